@@ -17,8 +17,8 @@ use wire::pb;
 use wire::pb::partition_offset_query::At;
 
 use crate::source::{
-    FetchPosition, FetchedPartition, Source, SourceConfig, SourceCredentials, SourceFetch, SourceGroup,
-    SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic, SourceTopicSettings,
+    FetchPosition, FetchedPartition, GroupOffsetQuery, Source, SourceConfig, SourceCredentials, SourceFetch,
+    SourceGroup, SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic, SourceTopicSettings,
 };
 
 /// Long enough for a TLS handshake between continents.
@@ -147,12 +147,14 @@ impl Source for AltairSource {
         })
     }
 
-    fn group_offsets<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceGroup>> {
+    fn group_offsets<'a>(&'a self, query: &'a GroupOffsetQuery) -> SourceResult<'a, Vec<SourceGroup>> {
         Box::pin(async move {
-            let request = pb::SnapshotTransactionsRequest { topics: topics.to_vec() };
+            let request = pb::SnapshotTransactionsRequest { topics: query.topics.keys().cloned().collect() };
             let snapshot =
                 self.client.transactions().snapshot(request).await.map_err(ClientError::into_api)?;
-            Ok(snapshot.groups.into_iter().map(group_from_proto).collect())
+            let groups =
+                snapshot.groups.into_iter().filter(|group| !query.excluded.contains(&group.group_id));
+            Ok(groups.map(group_from_proto).collect())
         })
     }
 }

@@ -231,3 +231,12 @@ where
 pub(crate) fn prefix_error(subject: &str, error: ApiError) -> ApiError {
     ApiError { message: format!("cannot copy {subject}: {}", error.message), ..error }
 }
+
+/// Like [`prefix_error`] for a consumer group or a queue, which the operator can exclude.
+pub(crate) fn group_error(subject: &str, error: ApiError) -> ApiError {
+    let mut error = prefix_error(subject, error);
+    if !error.retriable() {
+        error.message.push_str(" (to skip it, update the mirror to exclude the group)");
+    }
+    error
+}

@@ -10,9 +10,8 @@ use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 
 use crate::context::{MirrorContext, POLL_INTERVAL};
-use crate::group_offsets::{self, CopiedOffsets};
 use crate::queues::{self, CopiedSettings};
-use crate::{schemas, switchover, topics};
+use crate::{group_offsets, schemas, switchover, topics};
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between complete copies of the schema registry. New schema IDs are copied with the records.
@@ -105,7 +104,6 @@ fn has_pending_topics(context: &MirrorContext) -> bool {
 /// Remembers what was copied, to skip what has not changed. Losing it only causes redundant writes.
 #[derive(Default)]
 struct SyncState {
-    offsets: CopiedOffsets,
     queues: CopiedSettings,
     schemas_copied_at: Option<Instant>,
 }
@@ -129,7 +127,7 @@ impl SyncState {
         if !copied.is_empty() {
             let names: Vec<String> = copied.iter().map(|topic| topic.local.name.clone()).collect();
             let states = context.partition_states(&copied).await;
-            let offsets = group_offsets::sync(context, &names, &states, &mut self.offsets);
+            let offsets = group_offsets::sync(context, &states, false);
             let (offsets, queues) =
                 join(offsets, queues::sync(context, &names, &states, &mut self.queues)).await;
             results.extend([offsets, queues]);

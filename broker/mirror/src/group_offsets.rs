@@ -1,42 +1,35 @@
-//! Copies the committed offsets of consumer groups.
+//! Copies the committed offsets of consumer groups. The source's offsets replace any that a group has
+//! committed in this cluster, so that a test read of the copy does not make it skip records after a failover.
 
 use std::collections::BTreeMap;
 
-use api::{KafkaCommitRequest, PartitionCommit};
+use api::{DeleteOffsetsRequest, KafkaCommitRequest, PartitionCommit};
 use disk::mutant::{self, Mutant};
-use engine::metadata::image::MetadataImage;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, TopicPartition};
 
-use crate::context::{MirrorContext, PartitionStates, call_source, prefix_error, run_all};
-use crate::source::{SourceGroup, SourceGroupOffset};
-
-/// The offsets that were last copied, by group. An offset is copied again only after it has changed, so a
-/// commit in this cluster lasts until the group commits in the source.
-pub(crate) type CopiedOffsets = BTreeMap<String, BTreeMap<TopicPartition, Offset>>;
+use crate::context::{MirrorContext, PartitionStates, call_source, group_error, run_all};
+use crate::source::{GroupOffsetQuery, SourceGroup, SourceGroupOffset};
 
 /// Copies the offsets in the partitions of `states`. Fails if any group could not be copied.
 pub(crate) async fn sync(
     context: &MirrorContext,
-    topics: &[String],
     states: &PartitionStates,
-    copied: &mut CopiedOffsets,
+    require_stable: bool,
 ) -> Result<(), ApiError> {
-    let groups = call_source(context.source.reader.group_offsets(topics)).await?;
-    let mut previous = std::mem::take(copied);
-    copied.extend(
-        groups
-            .iter()
-            .map(|group| (group.group_id.clone(), previous.remove(&group.group_id).unwrap_or_default())),
-    );
-    let by_id: BTreeMap<&String, &SourceGroup> =
-        groups.iter().map(|group| (&group.group_id, group)).collect();
+    let mut topics = BTreeMap::<String, u32>::new();
+    for partition in states.0.keys() {
+        *topics.entry(partition.topic.clone()).or_default() += 1;
+    }
+    let query =
+        GroupOffsetQuery { topics, excluded: context.mirror()?.excluded_groups.clone(), require_stable };
+    let groups = call_source(context.source.reader.group_offsets(&query)).await?;
     let mut requests = Vec::new();
-    for (copied, group) in copied.values_mut().zip(by_id.into_values()) {
+    for group in &groups {
         requests.push(async move {
-            let result = copy_group(context, group, states, copied).await;
-            result.map_err(|error| prefix_error(&format!("the offsets of group {:?}", group.group_id), error))
+            let result = copy_group(context, group, states).await;
+            result.map_err(|error| group_error(&format!("the offsets of group {:?}", group.group_id), error))
         });
     }
     run_all(requests).await
@@ -46,11 +39,11 @@ async fn copy_group(
     context: &MirrorContext,
     group: &SourceGroup,
     states: &PartitionStates,
-    copied: &mut BTreeMap<TopicPartition, Offset>,
 ) -> Result<(), ApiError> {
-    let (image, id) = (context.image(), GroupId(group.group_id.clone()));
-    let (mut offsets, mut current, mut unavailable) = (Vec::new(), BTreeMap::new(), Ok(()));
+    let (mut local, mut offsets, mut unavailable) =
+        (local_offsets(context, &group.group_id), Vec::new(), Ok(()));
     for SourceGroupOffset { partition, offset, metadata } in &group.offsets {
+        let committed = local.remove(partition);
         let offset = match states.get(partition) {
             Ok(_) if mutant::is_active(Mutant::CopiedOffsetUnclamped) => Offset(*offset),
             Ok(state) => state.end.min(Offset(*offset)),
@@ -59,7 +52,6 @@ async fn copy_group(
                 continue;
             }
         };
-        current.insert(partition.clone(), offset);
         // The source's leader epochs have no meaning in this cluster.
         let commit = PartitionCommit {
             topic_partition: partition.clone(),
@@ -67,13 +59,13 @@ async fn copy_group(
             leader_epoch: None,
             metadata: metadata.clone(),
         };
-        if is_due(&image, &id, &commit, copied) {
+        if committed != Some((offset, metadata.clone())) {
             offsets.push(commit);
         }
     }
     if !offsets.is_empty() {
         // Unlike a native commit, a Kafka commit can lower an offset. Both fail while the group has members.
-        let request = KafkaCommitRequest { group: id.0, identity: None, offsets };
+        let request = KafkaCommitRequest { group: group.group_id.clone(), identity: None, offsets };
         match context.api.groups.commit_kafka_offsets(&context.local_request()?, request).await {
             Ok(mut rejected) => rejected.pop().map_or(Ok(()), |rejected| Err(rejected.error))?,
             Err(error) if error.code == ErrorCode::UnknownMember => {
@@ -85,21 +77,24 @@ async fn copy_group(
             Err(error) => return Err(error),
         }
     }
-    *copied = current;
+    let partitions: Vec<_> = local.into_keys().filter(|partition| states.0.contains_key(partition)).collect();
+    if !partitions.is_empty() {
+        let request = DeleteOffsetsRequest { group: group.group_id.clone(), partitions };
+        context.api.groups.delete_offsets(&context.local_request()?, request).await?;
+    }
     unavailable
 }
 
-fn is_due(
-    image: &MetadataImage,
-    group: &GroupId,
-    commit: &PartitionCommit,
-    copied: &BTreeMap<TopicPartition, Offset>,
-) -> bool {
-    let partition = &commit.topic_partition;
-    let offsets = image.consumer_groups.get(group).zip(image.topic(&partition.topic));
-    let local = offsets.and_then(|(group, topic)| group.offsets.get(&topic.id)?.get(&partition.partition));
-    local.is_none_or(|local| {
-        let differs = local.offset != commit.offset || local.metadata != commit.metadata;
-        differs && copied.get(partition) != Some(&commit.offset)
-    })
+/// Returns the offsets that a group has in this cluster, with their metadata.
+fn local_offsets(context: &MirrorContext, group: &str) -> BTreeMap<TopicPartition, (Offset, String)> {
+    let (image, mut local) = (context.image(), BTreeMap::new());
+    let Some(group) = image.consumer_groups.get(&GroupId(group.to_owned())) else { return local };
+    for (id, offsets) in &group.offsets {
+        let Some(topic) = image.topic_by_id(*id).filter(|topic| topic.deleted_ms.is_none()) else { continue };
+        local.extend(offsets.iter().map(|(index, committed)| {
+            let partition = TopicPartition { topic: topic.name.clone(), partition: *index };
+            (partition, (committed.offset, committed.metadata.clone()))
+        }));
+    }
+    local
 }

@@ -34,6 +34,7 @@ mod topics;
 pub use metrics::MirrorMetrics;
 pub use service::MirrorService;
 pub use source::{
-    FetchPosition, FetchedPartition, OpenSource, Source, SourceConfig, SourceCredentials, SourceFetch,
-    SourceGroup, SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic, SourceTopicSettings,
+    FetchPosition, FetchedPartition, GroupOffsetQuery, OpenSource, Source, SourceConfig, SourceCredentials,
+    SourceFetch, SourceGroup, SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic,
+    SourceTopicSettings,
 };

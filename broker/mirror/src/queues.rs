@@ -18,7 +18,7 @@ use wire::pb;
 use wire::topic_name::{DISCARD_DEAD_LETTERS, INTERNAL_PREFIX};
 use wire::topic_pattern::TopicPattern;
 
-use crate::context::{MirrorContext, PartitionStates, call_source, prefix_error, run_all};
+use crate::context::{MirrorContext, PartitionStates, call_source, group_error, run_all};
 
 /// Maximum number of acknowledged offsets in one request.
 const MAX_ACKS_PER_REQUEST: u64 = 100_000;
@@ -39,13 +39,14 @@ pub(crate) async fn sync(
     let mut queues = call_source(listed).await?.queues;
     queues.retain(|queue| !queue.name.starts_with(INTERNAL_PREFIX) && reads_any(queue, topics));
     let (image, mirror) = (context.image(), context.mirror()?);
+    queues.retain(|queue| !mirror.excluded_groups.contains(&queue.name));
     let (mut owned, mut conflict) = (BTreeMap::<String, bool>::new(), Ok(()));
     for queue in &queues {
         let local = image.queues.get(&GroupId(queue.name.clone()));
         if let Some(local) = local.filter(|_| !mirror.queues.contains_key(&queue.name))
             && let Err(error) = adopt(context, local, topics).await
         {
-            conflict = Err(prefix_error(&format!("queue {:?}", queue.name), error));
+            conflict = Err(group_error(&format!("queue {:?}", queue.name), error));
             continue;
         }
         // A subscription has new secrets and lacks its headers, so only the operator resumes it.
@@ -73,7 +74,7 @@ pub(crate) async fn sync(
                 copy_settings(context, queue, copied).await?;
                 copy_progress(context, client, queue, states).await
             };
-            copy.await.map_err(|error| prefix_error(&format!("queue {:?}", queue.name), error))
+            copy.await.map_err(|error| group_error(&format!("queue {:?}", queue.name), error))
         });
     }
     run_all(requests).await.and(conflict)

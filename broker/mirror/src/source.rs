@@ -1,6 +1,6 @@
 //! [`Source`], the interface through which a mirror reads an Altair or Kafka cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,9 +36,9 @@ pub trait Source: Send + Sync {
         request: SourceFetch,
     ) -> SourceResult<'a, Vec<Result<FetchedPartition, ApiError>>>;
 
-    /// Returns the groups that have committed offsets in `topics`, with only those offsets. Fails if the
+    /// Returns the groups that have committed offsets in the topics, with only those offsets. Fails if the
     /// offsets of any group cannot be read, because a switchover relies on a complete result.
-    fn group_offsets<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceGroup>>;
+    fn group_offsets<'a>(&'a self, query: &'a GroupOffsetQuery) -> SourceResult<'a, Vec<SourceGroup>>;
 }
 
 /// The addresses and credentials of a source cluster.
@@ -146,6 +146,18 @@ pub struct FetchedPartition {
     /// True if compaction removed records between the requested offset and `next_offset`. Set only by sources
     /// that report no `tombstone_horizon`.
     pub has_compacted_gap: bool,
+}
+
+/// A request for the committed offsets of all consumer groups.
+#[derive(Debug, Clone, Default)]
+pub struct GroupOffsetQuery {
+    /// The topics, each with its partition count.
+    pub topics: BTreeMap<String, u32>,
+    /// The groups to omit.
+    pub excluded: BTreeSet<String>,
+    /// If true, a Kafka source fails while a transaction has pending offsets in the topics. The seal of an Altair
+    /// source aborts such transactions.
+    pub require_stable: bool,
 }
 
 /// The committed offsets of a consumer group in a source cluster.

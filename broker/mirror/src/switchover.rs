@@ -171,7 +171,7 @@ impl Switchover<'_> {
     async fn copy_state(
         &mut self,
         topics: &[CopiedTopic],
-        compare_tails: bool,
+        is_final: bool,
     ) -> Result<PartitionStates, ApiError> {
         let context = self.context;
         let states = context.partition_states(topics).await;
@@ -186,11 +186,11 @@ impl Switchover<'_> {
             for id in topic.partitions() {
                 let verify =
                     || verify_partition(context, topic, id.partition, &states, &slots, &budget).boxed();
-                comparisons.extend(compare_tails.then(verify));
+                comparisons.extend(is_final.then(verify));
             }
         }
         try_join4(
-            group_offsets::sync(context, &names, &states, &mut BTreeMap::new()).boxed(),
+            group_offsets::sync(context, &states, is_final).boxed(),
             queues::sync(context, &names, &states, &mut self.queues).boxed(),
             schemas::sync(context).boxed(),
             try_join_all(comparisons),

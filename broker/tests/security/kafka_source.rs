@@ -10,7 +10,8 @@ use engine::runtime::{
     BrokerEventReporter, Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver, disk_io,
 };
 use mirror::{
-    FetchPosition, FetchedPartition, Source, SourceConfig, SourceCredentials, SourceFetch, SourceTopic,
+    FetchPosition, FetchedPartition, GroupOffsetQuery, Source, SourceConfig, SourceCredentials, SourceFetch,
+    SourceTopic,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -129,10 +130,23 @@ async fn source_reads_committed_records_log_bounds_and_group_offsets() {
     };
     let request = CommitOffsetsRequest { group: "billing".to_owned(), member: None, offsets: vec![commit] };
     assert!(api.groups.commit_offsets(&context, request).await.unwrap().is_empty());
-    let groups = source.group_offsets(&["orders".to_owned()]).await.unwrap();
+    let query =
+        |topic: &str| GroupOffsetQuery { topics: [(topic.to_owned(), 1)].into(), ..Default::default() };
+    let groups = source.group_offsets(&query("orders")).await.unwrap();
     let offset = &groups[0].offsets[0];
     assert_eq!((groups[0].group_id.as_str(), offset.offset, offset.metadata.as_str()), ("billing", 4, "m"));
-    assert_eq!(source.group_offsets(&["other".to_owned()]).await.unwrap(), []);
+    assert_eq!(source.group_offsets(&query("other")).await.unwrap(), []);
+
+    // The group's first offset in this topic is pending.
+    broker.topic("other", 1).await;
+    let producer = support::transaction::open_offset_transaction(api, &context, "billing", "other").await;
+    let stable = GroupOffsetQuery { require_stable: true, ..query("other") };
+    assert_eq!(source.group_offsets(&stable).await.unwrap_err().code, ErrorCode::OffsetUndecided);
+    let without_group = GroupOffsetQuery { excluded: ["billing".to_owned()].into(), ..stable.clone() };
+    assert_eq!(source.group_offsets(&without_group).await.unwrap(), []);
+    api.groups.end_transaction(&context, producer, TransactionOutcome::Commit, false).await.unwrap();
+    assert_eq!(source.group_offsets(&stable).await.unwrap()[0].offsets.len(), 1);
+
     let settings = source.topic_settings(&["orders".to_owned()]).await.unwrap();
     assert_eq!(settings[0].settings["cleanup_policy"], "delete");
 

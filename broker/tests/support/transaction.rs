@@ -1,10 +1,10 @@
 //! A transactional producer helper that calls the broker's internal API.
 
 use api::{
-    Acks, Api, InitTransactionalProducerRequest, ProduceItem, ProducePayload, ProduceRequest,
-    ProducerIdentity, RequestContext,
+    Acks, Api, InitTransactionalProducerRequest, KafkaCommitRequest, PartitionCommit, ProduceItem,
+    ProducePayload, ProduceRequest, ProducerIdentity, RequestContext,
 };
-use wire::ids::{PartitionIndex, TopicPartition};
+use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
 /// Opens a transaction under a new transactional id and writes one record to partition 0 of the topic.
@@ -52,5 +52,28 @@ pub async fn open_keyed_transaction(
         .expect("the response should have one result")
         .result
         .expect("failed to write the record");
+    producer
+}
+
+/// Opens a transaction that holds only the group's offset 0 in partition 0 of the topic.
+pub async fn open_offset_transaction(
+    api: &Api,
+    context: &RequestContext,
+    group: &str,
+    topic: &str,
+) -> (String, ProducerIdentity) {
+    let request = InitTransactionalProducerRequest {
+        id: group.to_owned(),
+        current_producer: None,
+        timeout_ms: 600_000,
+    };
+    let producer =
+        (group.to_owned(), api.groups.init_transactional_producer(context, request).await.unwrap());
+    api.groups.add_partitions_to_transaction(context, producer.clone(), Vec::new()).await.unwrap();
+    let topic_partition = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
+    let commit =
+        PartitionCommit { topic_partition, offset: Offset(0), leader_epoch: None, metadata: String::new() };
+    let request = KafkaCommitRequest { group: group.to_owned(), identity: None, offsets: vec![commit] };
+    assert_eq!(api.groups.commit_in_transaction(context, producer.clone(), request).await, Ok(Vec::new()));
     producer
 }

@@ -105,6 +105,9 @@ features! {
     DETACHED_TOPICS = super::mirror::DETACHED_TOPICS_LEVEL, "the topic patterns of consumer groups skip topics that a mirror has detached";
     /// Older brokers would drop [`crate::queue::QueueSettings::origin`] when they update a queue.
     QUEUE_ORIGINS = 13, "mirrored queues keep their webhook IDs and do not deliver records that expired in the source";
+    /// Adds [`super::mirror::MirrorChange::ExcludeGroups`].
+    MIRROR_EXCLUSIONS = 13, "mirrors that exclude consumer groups and queues";
+    SEAL_PENDING_OFFSETS = 13, "a switchover aborts transactions that would commit offsets of the sealed topics";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -1,9 +1,9 @@
 //! Reads the committed offsets of Kafka's consumer groups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
-use mirror::{SourceGroup, SourceGroupOffset};
+use mirror::{GroupOffsetQuery, SourceGroup, SourceGroupOffset};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -14,18 +14,21 @@ use crate::apis::offset_fetch::{self, BATCH_MIN_VERSION, GroupResponse, OffsetFe
 use crate::apis::{find_coordinator, list_groups, metadata};
 use crate::error_code_mapping::{GROUP_ID_NOT_FOUND, NOT_COORDINATOR};
 use crate::request_context::to_topic_partition;
+use crate::shared_structs::TopicWithPartitions;
 
 /// The topic in which Kafka stores groups. The leaders of its partitions are the group coordinators.
 pub(super) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const GROUPS_PER_REQUEST: usize = 100;
+/// Limit on the partitions that one request names, summed over its groups.
+const PARTITIONS_PER_REQUEST: usize = 20_000;
 /// The protocol type of share groups, which have no committed offsets.
 const SHARE_PROTOCOL_TYPE: &str = "share";
 
-/// Returns the groups that have offsets in `topics`. `cluster` is the metadata of [`OFFSETS_TOPIC`].
+/// Returns the groups that have offsets in the topics. `cluster` is the metadata of [`OFFSETS_TOPIC`].
 pub(super) async fn read_group_offsets(
     pool: &ConnectionPool,
     cluster: &metadata::Response,
-    topics: &[String],
+    query: &GroupOffsetQuery,
 ) -> Result<Vec<SourceGroup>, ApiError> {
     let brokers = broker_addresses(cluster);
     if cluster
@@ -39,8 +42,7 @@ pub(super) async fn read_group_offsets(
             format!("failed to list the groups in Kafka: a partition of {OFFSETS_TOPIC} has no leader");
         return Err(ApiError::new(ErrorCode::Unavailable, message));
     }
-    let topics: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
-    let reads: Vec<_> = brokers.values().map(|broker| read_broker_groups(pool, broker, &topics)).collect();
+    let reads: Vec<_> = brokers.values().map(|broker| read_broker_groups(pool, broker, query)).collect();
     // Two brokers can list a group while its coordinator changes.
     let groups =
         try_join_all(reads).await?.into_iter().flatten().map(|group| (group.group_id.clone(), group));
@@ -51,26 +53,31 @@ pub(super) async fn read_group_offsets(
 async fn read_broker_groups(
     pool: &ConnectionPool,
     broker: &str,
-    topics: &BTreeSet<&str>,
+    query: &GroupOffsetQuery,
 ) -> Result<Vec<SourceGroup>, ApiError> {
     let listing = pool.call(broker, &list_groups::Request::default()).await?;
     check_error_code(listing.error_code, || "list the groups".to_owned())?;
     let listed = listing.groups.into_iter().filter(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);
-    let group_ids: Vec<String> = listed.map(|group| group.group_id).collect();
+    let group_ids: Vec<String> =
+        listed.map(|group| group.group_id).filter(|id| !query.excluded.contains(id)).collect();
     let can_batch = pool.version::<offset_fetch::Request>(broker).await? >= BATCH_MIN_VERSION;
+    let named: usize =
+        query.topics.values().filter(|_| query.require_stable).map(|count| *count as usize).sum();
+    let batch_size = (PARTITIONS_PER_REQUEST / named.max(1)).clamp(1, GROUPS_PER_REQUEST);
     let mut groups = Vec::new();
-    for chunk in group_ids.chunks(if can_batch { GROUPS_PER_REQUEST } else { 1 }) {
-        let mut responses = fetch_offsets(pool, broker, chunk).await?;
+    for chunk in group_ids.chunks(if can_batch { batch_size } else { 1 }) {
+        let mut responses = fetch_offsets(pool, broker, chunk, query).await?;
         for group_id in chunk {
             let mut response = responses.remove(group_id);
             if response.as_ref().is_none_or(|response| response.error_code == NOT_COORDINATOR) {
                 let coordinator = locate_coordinator(pool, broker, group_id).await?;
-                response =
-                    fetch_offsets(pool, &coordinator, std::slice::from_ref(group_id)).await?.remove(group_id);
+                response = fetch_offsets(pool, &coordinator, std::slice::from_ref(group_id), query)
+                    .await?
+                    .remove(group_id);
             }
             let response =
                 response.unwrap_or(GroupResponse { error_code: NOT_COORDINATOR, ..Default::default() });
-            let offsets = convert_offsets(group_id, response, topics)?;
+            let offsets = convert_offsets(group_id, response, query)?;
             if !offsets.is_empty() {
                 groups.push(SourceGroup { group_id: group_id.clone(), offsets });
             }
@@ -79,18 +86,31 @@ async fn read_broker_groups(
     Ok(groups)
 }
 
-/// Requests all offsets of the groups. Versions before [`BATCH_MIN_VERSION`] cover only the first group.
+/// Requests the offsets of the groups. Versions before [`BATCH_MIN_VERSION`] cover only the first group.
 async fn fetch_offsets(
     pool: &ConnectionPool,
     broker: &str,
     group_ids: &[String],
+    query: &GroupOffsetQuery,
 ) -> Result<BTreeMap<String, GroupResponse>, ApiError> {
-    let to_group =
-        |group_id: &String| OffsetFetchRequestGroup { group_id: group_id.clone(), ..Default::default() };
+    // A request for all offsets omits a partition whose first commit is still pending.
+    let topics: Option<Vec<TopicWithPartitions<i32>>> = query.require_stable.then(|| {
+        let topics = query.topics.iter().map(|(name, count)| TopicWithPartitions {
+            name: name.clone(),
+            partitions: (0..count.cast_signed()).collect(),
+        });
+        topics.collect()
+    });
+    let to_group = |group_id: &String| OffsetFetchRequestGroup {
+        group_id: group_id.clone(),
+        topics: topics.clone(),
+        ..Default::default()
+    };
     let request = offset_fetch::Request {
         group_id: group_ids.first().cloned().unwrap_or_default(),
         groups: group_ids.iter().map(to_group).collect(),
-        ..Default::default()
+        topics,
+        require_stable: query.require_stable,
     };
     let offset_fetch::Response { mut groups, topics, error_code, .. } = pool.call(broker, &request).await?;
     if groups.is_empty() {
@@ -109,7 +129,7 @@ async fn locate_coordinator(pool: &ConnectionPool, broker: &str, group_id: &str)
 fn convert_offsets(
     group_id: &str,
     response: GroupResponse,
-    topics: &BTreeSet<&str>,
+    query: &GroupOffsetQuery,
 ) -> Result<Vec<SourceGroupOffset>, ApiError> {
     let action = || format!("read the offsets of group {}", quote(group_id));
     if response.error_code == GROUP_ID_NOT_FOUND {
@@ -117,7 +137,7 @@ fn convert_offsets(
     }
     check_error_code(response.error_code, action)?;
     let mut offsets = Vec::new();
-    for topic in response.topics.into_iter().filter(|topic| topics.contains(topic.name.as_str())) {
+    for topic in response.topics.into_iter().filter(|topic| query.topics.contains_key(&topic.name)) {
         for committed in topic.partitions {
             check_error_code(committed.error_code, action)?;
             if let (Ok(offset), 0..) = (u64::try_from(committed.committed_offset), committed.partition_index)

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use engine::runtime::Env;
 use futures::FutureExt as _;
 use mirror::{
-    FetchedPartition, Source, SourceConfig, SourceFetch, SourceGroup, SourceMetadata, SourceResult,
-    SourceTopicSettings,
+    FetchedPartition, GroupOffsetQuery, Source, SourceConfig, SourceFetch, SourceGroup, SourceMetadata,
+    SourceResult, SourceTopicSettings,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -181,10 +181,10 @@ impl Source for KafkaSource {
         .boxed()
     }
 
-    fn group_offsets<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceGroup>> {
+    fn group_offsets<'a>(&'a self, query: &'a GroupOffsetQuery) -> SourceResult<'a, Vec<SourceGroup>> {
         async move {
             let cluster = self.request_metadata(Some(OFFSETS_TOPIC)).await?;
-            read_group_offsets(&self.pool, &cluster, topics).await
+            read_group_offsets(&self.pool, &cluster, query).await
         }
         .boxed()
     }

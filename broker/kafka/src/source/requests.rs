@@ -120,6 +120,7 @@ pub(super) fn check_error_code(code: i16, action: impl FnOnce() -> String) -> Re
         3 | UNKNOWN_TOPIC_ID => (ErrorCode::Unavailable, "the broker does not know the topic", ""),
         5 | 6 | 9 | 74 | 75 | 78 => (ErrorCode::NotLeader, "the partition's leader is changing", ""),
         14..=16 => (ErrorCode::Unavailable, "the group coordinator is changing", ""),
+        88 => (ErrorCode::OffsetUndecided, "an open transaction has pending offsets", ""),
         _ => (ErrorCode::Unavailable, "the broker reported an error", "check the logs of the Kafka brokers"),
     };
     let message = format!("failed to {} in Kafka: {cause} (Kafka error {code})", action());

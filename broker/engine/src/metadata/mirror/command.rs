@@ -1,6 +1,6 @@
 //! The metadata commands of mirroring.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use wire::ids::{TopicId, TopicIdPartition};
@@ -95,6 +95,8 @@ pub enum MirrorChange {
     /// Completes the resync of a topic that the source has deleted: renames and detaches the copy, and removes
     /// the topic from the mirror. Has no effect unless a resync of this topic is pending.
     RemoveTopic(String),
+    /// Replaces [`Mirror::excluded_groups`].
+    ExcludeGroups(BTreeSet<String>),
 }
 
 /// The parameters of a new copy.
@@ -113,13 +115,18 @@ pub struct NewCopy {
 impl MirrorCommand {
     /// False for an operator's changes, which another operator may have reverted between two attempts.
     pub(crate) fn is_retry_safe(&self) -> bool {
-        use MirrorChange::{BeginSwitchover, Delete, Resync, SetPaused, Update};
+        use MirrorChange::{BeginSwitchover, Delete, ExcludeGroups, Resync, SetPaused, Update};
         !matches!(
             self,
             Self::Release(_)
                 | Self::Change(
                     _,
-                    Update(_) | SetPaused(_) | Resync(_) | BeginSwitchover { .. } | Delete { .. }
+                    Update(_)
+                        | ExcludeGroups(_)
+                        | SetPaused(_)
+                        | Resync(_)
+                        | BeginSwitchover { .. }
+                        | Delete { .. }
                 )
         )
     }

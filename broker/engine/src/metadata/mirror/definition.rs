@@ -1,6 +1,6 @@
 //! A mirror: its source, the topics that it copies, and its state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -38,6 +38,9 @@ pub struct Mirror {
     pub pending_unseal: Option<u64>,
     /// Why the last switchover was cancelled.
     pub switchover_error: Option<String>,
+    /// The consumer groups and queues that are not copied. A snapshot stores them in a separate part.
+    #[serde(skip)]
+    pub excluded_groups: BTreeSet<String>,
 }
 
 impl Mirror {
@@ -61,6 +64,7 @@ impl Mirror {
             queues: BTreeMap::new(),
             pending_unseal: None,
             switchover_error: None,
+            excluded_groups: BTreeSet::new(),
         }
     }
 

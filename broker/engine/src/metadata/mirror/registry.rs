@@ -1,6 +1,6 @@
 //! The mirrors and topic roles in the metadata image, and their snapshot parts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -101,6 +101,8 @@ pub(crate) enum MirrorSnapshotPart {
     Mirror(Arc<Mirror>),
     Topics(Vec<(TopicId, TopicMirrorState)>),
     SkippedProducers(u64, u64),
+    /// Follows the mirror with this name.
+    ExcludedGroups(String, BTreeSet<String>),
 }
 
 impl MirrorRegistry {
@@ -193,6 +195,12 @@ impl MirrorRegistry {
         parts.extend(topics.chunks(TOPICS_PER_PART).map(|chunk| MirrorSnapshotPart::Topics(chunk.to_vec())));
         let Range { start, end } = self.skipped_producers;
         parts.extend((end > 0).then_some(MirrorSnapshotPart::SkippedProducers(start, end)));
+        for mirror in self.all().filter(|mirror| !mirror.excluded_groups.is_empty()) {
+            parts.push(MirrorSnapshotPart::ExcludedGroups(
+                mirror.name.clone(),
+                mirror.excluded_groups.clone(),
+            ));
+        }
         parts
     }
 
@@ -201,6 +209,11 @@ impl MirrorRegistry {
             MirrorSnapshotPart::Mirror(mirror) => self.put(mirror),
             MirrorSnapshotPart::Topics(topics) => Arc::make_mut(&mut self.topics).extend(topics),
             MirrorSnapshotPart::SkippedProducers(start, end) => self.skipped_producers = start..end,
+            MirrorSnapshotPart::ExcludedGroups(name, groups) => {
+                if let Some(mirror) = Arc::make_mut(&mut self.mirrors).get_mut(&name) {
+                    Arc::make_mut(mirror).excluded_groups = groups;
+                }
+            }
         }
     }
 }

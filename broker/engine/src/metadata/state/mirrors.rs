@@ -119,6 +119,10 @@ impl MetadataState {
             (MirrorChange::AdoptTopic { name, origin }, _) => self.adopt_topic(&mut mirror, name, origin),
             (MirrorChange::Checkpoint(checkpoints), _) => self.advance_checkpoints(&mut mirror, checkpoints),
             (MirrorChange::SetQueues(queues), _) => mirror.queues.clone_from(queues),
+            (MirrorChange::ExcludeGroups(groups), _) => {
+                mirror.queues.retain(|name, _| !groups.contains(name));
+                mirror.excluded_groups.clone_from(groups);
+            }
             (MirrorChange::Update(spec), _) => self.update_spec(&mut mirror, spec),
             (MirrorChange::SetPaused(true), _) => mirror.state = MirrorState::Paused,
             (MirrorChange::SetPaused(false), _) => mirror.state = MirrorState::Active,

@@ -8,9 +8,10 @@ use wire::ids::{GroupId, TopicId};
 use super::MetadataState;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
+use crate::metadata::feature_level;
 use crate::metadata::mirror::{MirrorError, SEALED_PAUSE_REASON, SealToken, TopicRole};
 use crate::queue::{PauseInfo, QueueDefinition};
-use crate::transaction::TransactionCommand;
+use crate::transaction::{TransactionCommand, TxnState};
 
 pub(super) fn conflict(message: String, hint: &str) -> MetadataCommandError {
     MetadataCommandError::Mirror(MirrorError::Conflict { message, hint: hint.to_owned() })
@@ -58,8 +59,22 @@ impl MetadataState {
             self.set_queue_pause(&queue.name, Some(pause));
         }
         let topics: BTreeSet<&TopicId> = topics.iter().collect();
+        let has_offsets = |state: &TxnState| match state {
+            TxnState::Open { offsets, .. }
+                if self.image.feature_level >= feature_level::SEAL_PENDING_OFFSETS =>
+            {
+                offsets
+                    .values()
+                    .flat_map(|pending| pending.offsets.keys())
+                    .any(|id| topics.contains(&id.topic))
+            }
+            _ => false,
+        };
         let open: Vec<(String, u64)> = (self.image.transactions.open())
-            .filter(|(_, open)| open.state.partitions().any(|partition| topics.contains(&partition.topic)))
+            .filter(|(_, open)| {
+                has_offsets(&open.state)
+                    || open.state.partitions().any(|partition| topics.contains(&partition.topic))
+            })
             .filter_map(|(id, open)| Some((id.clone(), open.state.number()?)))
             .collect();
         for (id, number) in open {

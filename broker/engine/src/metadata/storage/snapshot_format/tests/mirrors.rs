@@ -100,5 +100,20 @@ fn topic_removal_encoding_is_stable() {
     assert!(bytes.ends_with(&[14, 1, b'c']), "{bytes:?}");
 }
 
+#[test]
+fn excluded_groups_round_trip_with_a_stable_encoding() {
+    let change = MirrorChange::ExcludeGroups(["g".to_owned()].into());
+    assert!(codec::encode(codec::MIRRORS, &change).unwrap().ends_with(&[15, 1, 1, b'g']));
+    let mut applied = sample_state();
+    let exclude = Command::Mirror { command: MirrorCommand::Change(MIRROR, change), time_ms: 6 };
+    for command in [applied_commands().remove(0), exclude] {
+        applied.state.apply(applied.state.image().version, &command).unwrap();
+    }
+    let mirrors = &applied.state.image().mirrors;
+    let decoded = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
+    assert_eq!(&decoded.state.image().mirrors, mirrors);
+    assert!(codec::encode(codec::MIRRORS, &mirrors.to_parts()).unwrap().ends_with(&[3, 1, b'm', 1, 1, b'g']));
+}
+
 const GOLDEN_PARTS: (usize, u32) = (204, 3_948_492_297);
 const GOLDEN_MESSAGES: [(usize, u32); 2] = [(672, 2_296_580_462), (25, 1_894_430_239)];
