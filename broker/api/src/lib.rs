@@ -162,7 +162,7 @@ pub use engine::transaction::{
 };
 
 pub use diagnostics::{Cause, Diagnosis, DiagnosisSubject, SubjectKind, SubjectSummary};
-pub use schema_formats::{Schema as ParsedSchema, SchemaId};
+pub use schema_formats::{Frame, KEY_SCHEMA_HEADER, Schema as ParsedSchema, SchemaId, VALUE_SCHEMA_HEADER};
 
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)

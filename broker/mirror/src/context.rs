@@ -21,6 +21,7 @@ use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 use crate::altair_source::AltairSource;
 use crate::fetch_queue::FetchQueue;
 use crate::progress::ProgressTable;
+use crate::schema_conflicts::SchemaConflicts;
 use crate::source::{FetchPosition, OpenSource, Source, SourceConfig, SourceCredentials, SourceMetadata};
 
 /// Timeout for every call to the source.
@@ -72,8 +73,8 @@ pub(crate) struct MirrorContext {
     pub(crate) source: SourceClient,
     pub(crate) progress: Arc<ProgressTable>,
     pub(crate) fetches: FetchQueue,
-    /// The source's last schema ID when this broker last copied the registry. Locked while it copies.
-    pub(crate) copied_schema_id: Mutex<u32>,
+    /// Locked while a fetch copies the registry.
+    pub(crate) schemas: Mutex<SchemaConflicts>,
 }
 
 /// A topic that is being copied.

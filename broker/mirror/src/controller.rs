@@ -132,7 +132,8 @@ impl SyncState {
                 join(offsets, queues::sync(context, &names, &states, &mut self.queues)).await;
             results.extend([offsets, queues]);
         }
-        if self.schemas_copied_at.is_none_or(|time| time.elapsed() >= SCHEMA_SYNC_INTERVAL) {
+        let has_conflicts = !context.schemas.lock().await.rejected.is_empty();
+        if has_conflicts || self.schemas_copied_at.is_none_or(|time| time.elapsed() >= SCHEMA_SYNC_INTERVAL) {
             let result = schemas::sync(context).await;
             self.schemas_copied_at = result.is_ok().then(Instant::now);
             results.push(result);

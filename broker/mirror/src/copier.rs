@@ -16,11 +16,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition};
-use wire::record::{RecordError, dense, records_in, retain_records, split_batches};
+use wire::record::{BatchHeader, RecordError, dense, records_in, retain_records, split_batches};
 
 use crate::context::{CopiedTopic, CopyError, MirrorContext, POLL_INTERVAL, call_source, not_ready};
 use crate::fetch_queue::FetchKind;
 use crate::progress::LagTracker;
+use crate::schemas;
 use crate::source::{FetchPosition, FetchedPartition};
 use crate::tail_check::{check_source_end, compare_tail, is_compacted};
 
@@ -175,7 +176,7 @@ impl<'a> PartitionCopier<'a> {
             let fetch = self.context.fetches.fetch(FetchKind::Records, position.clone());
             let (fetched, appended) = join(fetch, self.append(pending.take())).await;
             appended?;
-            let (fetched, permit) = fetched.map_err(|error| stop_if_unusable(&position, error))?;
+            let (mut fetched, permit) = fetched.map_err(|error| stop_if_unusable(&position, error))?;
             check_source_end(&fetched, &position, log.end)?;
             self.record_source_end(&fetched);
             // A later response can come from a replica with an older log start offset. The skipped offsets must
@@ -192,8 +193,13 @@ impl<'a> PartitionCopier<'a> {
                 position.offset = log.end;
                 continue;
             }
-            let batches = batches_from(fetched.batches.clone(), log.end)
+            let mut batches = batches_from(fetched.batches.clone(), log.end)
                 .map_err(|error| stop_if_unusable(&position, error.into()))?;
+            if let Some((index, error)) = schemas::first_blocked_batch(self.context, &batches).await {
+                batches.truncate(index);
+                let last = batches.last().ok_or(error)?;
+                fetched.next_offset = BatchHeader::parse(last).map_err(ApiError::from)?.next_offset().0;
+            }
             self.check_tombstones(&position, &fetched, &batches, log.start >= log.end).await?;
             let (next_offset, log_start) = (Offset(fetched.next_offset), Offset(log.start));
             pending =
@@ -332,7 +338,7 @@ fn batches_from(batches: Bytes, offset: u64) -> Result<Vec<Bytes>, RecordError> 
 #[cfg(test)]
 mod tests {
     use wire::ids::LeaderEpoch;
-    use wire::record::{BatchHeader, Compression, RecordBatchBuilder, filler};
+    use wire::record::{Compression, RecordBatchBuilder, filler};
 
     use super::*;
 

@@ -22,6 +22,7 @@ mod group_offsets;
 mod metrics;
 mod progress;
 mod queues;
+mod schema_conflicts;
 mod schemas;
 mod service;
 mod source;

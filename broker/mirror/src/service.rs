@@ -117,7 +117,7 @@ impl Supervisor {
                 source,
                 progress: progress.clone(),
                 fetches,
-                copied_schema_id: tokio::sync::Mutex::new(0),
+                schemas: tokio::sync::Mutex::default(),
             });
         progress.set_warnings(context.as_ref().err().map(|error| format!("{error:#}")).into_iter().collect());
         let (task, handle) = abortable(async move {
@@ -156,7 +156,8 @@ impl Supervisor {
                     "switch over or fail over the source cluster's mirror first, or exclude the topic",
                 ));
             }
-            if spec.schemas {
+            // A conflict must not prevent other changes to the mirror that already copies the schemas.
+            if spec.schemas && image.mirrors.schema_owner().is_none() {
                 schemas::check_conflicts(&altair.client, &image.schemas).await?;
             }
         }
