@@ -28,9 +28,11 @@ calls! {
     describe_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
         mirror_to_proto(api.mirrors.mirror_status(&context, name).await?)
     }
-    update_mirror(pb::UpdateMirrorRequest { name, from, topics, security }) -> pb::Mirror within SOURCE_TIMEOUT {
+    update_mirror(pb::UpdateMirrorRequest { name, from, topics, security, schemas, exclude_groups, include_groups })
+        -> pb::Mirror within SOURCE_TIMEOUT {
         let [from, topics] = [from, topics].map(|list| Some(list).filter(|list| !list.is_empty()));
         let update = security_from_proto(security).into_update(name, from, topics)?;
+        let update = api::UpdateMirrorRequest { schemas, exclude_groups, include_groups, ..update };
         mirror_to_proto(api.mirrors.update_mirror(&context, update).await?)
     }
     pause_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
@@ -104,6 +106,7 @@ fn mirror_to_proto(mirror: MirrorStatus) -> pb::Mirror {
         state: mirror.state.name().to_owned(),
         warnings: mirror.warnings,
         schemas: mirror.schemas,
+        excluded_groups: mirror.excluded_groups,
         replication_factor: Some(mirror.replication_factor).filter(|factor| *factor > 0),
         source_user: mirror.source_user.unwrap_or_default(),
         source_tls: mirror.tls,

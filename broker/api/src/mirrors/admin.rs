@@ -1,9 +1,11 @@
 //! The requests that create, describe, change and delete mirrors.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::command_error::MetadataCommandError;
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::{
     Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, MirrorState, MirrorTopicState,
@@ -34,6 +36,7 @@ const FIRST_FETCH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RESPONSE_MARGIN: Duration = Duration::from_millis(1_500);
 /// Timeout for the metadata refresh of a status request, which must work without a quorum.
 const STATUS_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+const EXCLUDED_GROUPS_MAX: usize = 1_000;
 
 /// A request to create a mirror.
 #[derive(Debug, Clone, Default)]
@@ -61,6 +64,12 @@ pub struct UpdateMirrorRequest {
     pub tls: Option<bool>,
     /// The CA certificates. The empty string removes them.
     pub ca_pem: Option<String>,
+    /// Whether the schema registry is copied.
+    pub schemas: Option<bool>,
+    /// Consumer groups and queues to stop copying.
+    pub exclude_groups: Vec<String>,
+    /// Excluded consumer groups and queues to copy again.
+    pub include_groups: Vec<String>,
 }
 
 /// The time until which a request may wait and still respond before its `deadline`.
@@ -204,7 +213,20 @@ impl MirrorLayer {
         let deadline = context.deadline;
         self.run_change(self.audited(admitted, &request.name), async move {
             let mirror = self.find(&request.name, deadline).await?;
+            let excluded = updated_exclusions(&mirror, &request)?;
+            if excluded != mirror.excluded_groups {
+                let message = "a mirror cannot exclude groups until the cluster upgrade is finalized";
+                self.access
+                    .require_feature_level(feature_level::MIRROR_EXCLUSIONS, message, deadline)
+                    .await?;
+            }
             let mut spec = updated_spec(&mirror.spec, request);
+            if let Some(other) =
+                self.image().mirrors.schema_owner().filter(|other| spec.schemas && other.id != mirror.id)
+            {
+                let message = format!("mirror {:?} already copies a schema registry", other.name);
+                return Err(ApiError::new(ErrorCode::MirrorConflict, message));
+            }
             normalize_spec(&mut spec)?;
             let mut added = Vec::new();
             // In the other states, the state machine rejects the change with a better error than the source would.
@@ -214,6 +236,9 @@ impl MirrorLayer {
                 existing_topics(&self.image(), &mirror, &added, false)?;
             }
             self.apply(mirror.id, MirrorChange::Update(Box::new(spec)), deadline).await?;
+            if excluded != mirror.excluded_groups {
+                self.apply(mirror.id, MirrorChange::ExcludeGroups(excluded), deadline).await?;
+            }
             self.wait_for_copies(mirror.id, &added, deadline).await
         })
     }
@@ -442,9 +467,23 @@ fn existing_topics(
     }
 }
 
+fn updated_exclusions(mirror: &Mirror, request: &UpdateMirrorRequest) -> Result<BTreeSet<String>, ApiError> {
+    let mut excluded = mirror.excluded_groups.clone();
+    excluded.retain(|name| !request.include_groups.contains(name));
+    excluded.extend(request.exclude_groups.iter().cloned());
+    // The names are not validated as group ids, because an invalid id is a reason to exclude a Kafka group.
+    if excluded.len() > EXCLUDED_GROUPS_MAX || excluded.iter().map(String::len).sum::<usize>() > 256 << 10 {
+        let message =
+            format!("a mirror can exclude at most {EXCLUDED_GROUPS_MAX} groups, with 256 KiB of names");
+        return Err(invalid(&message, "delete unused groups in the source cluster"));
+    }
+    Ok(excluded)
+}
+
 fn updated_spec(old: &MirrorSpec, request: UpdateMirrorRequest) -> MirrorSpec {
-    let UpdateMirrorRequest { topics, addresses, credentials, tls, ca_pem, .. } = request;
+    let UpdateMirrorRequest { topics, addresses, credentials, tls, ca_pem, schemas, .. } = request;
     let mut spec = old.clone();
+    spec.schemas = schemas.unwrap_or(spec.schemas);
     spec.topics = topics.unwrap_or(spec.topics);
     spec.source.addresses = addresses.unwrap_or(spec.source.addresses);
     spec.source.credentials = credentials.unwrap_or(spec.source.credentials);

@@ -48,7 +48,15 @@ impl SourceSecurity {
     ) -> Result<UpdateMirrorRequest, ApiError> {
         let addresses = from.map(|from| parse_source_addresses(&from)).transpose()?.map(|(_, list)| list);
         let credentials = self.credentials()?;
-        Ok(UpdateMirrorRequest { name, topics, addresses, credentials, tls: self.tls, ca_pem: self.ca })
+        Ok(UpdateMirrorRequest {
+            name,
+            topics,
+            addresses,
+            credentials,
+            tls: self.tls,
+            ca_pem: self.ca,
+            ..Default::default()
+        })
     }
 
     fn credentials(&self) -> Result<Option<SourceCredentials>, ApiError> {

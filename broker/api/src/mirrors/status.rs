@@ -35,6 +35,8 @@ pub struct MirrorStatus {
     pub patterns: Vec<String>,
     /// True if the schema registry is copied.
     pub schemas: bool,
+    /// The consumer groups and queues that are not copied.
+    pub excluded_groups: Vec<String>,
     /// The replication factor of the copies; 0 is the default.
     pub replication_factor: u32,
     /// Creation time, in Unix milliseconds.
@@ -153,6 +155,7 @@ impl MirrorLayer {
             tls: source.tls,
             patterns: mirror.spec.topics.clone(),
             schemas: mirror.spec.schemas,
+            excluded_groups: mirror.excluded_groups.iter().cloned().collect(),
             replication_factor: mirror.spec.replication_factor,
             created_ms: mirror.created_ms,
             topics: view.topics(),

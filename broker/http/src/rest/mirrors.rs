@@ -88,6 +88,12 @@ struct UpdateMirrorBody {
     /// Topic names or patterns. A mirrored topic that no longer matches is detached: it stays read-only and
     /// is no longer updated.
     topics: Option<Vec<String>>,
+    /// Start or stop copying the schema registry.
+    schemas: Option<bool>,
+    /// Consumer groups and queues to stop copying.
+    exclude_groups: Option<Vec<String>>,
+    /// Excluded consumer groups and queues to copy again.
+    include_groups: Option<Vec<String>>,
     /// The credentials and TLS settings for the source cluster.
     security: Option<SourceSecurityBody>,
 }
@@ -140,6 +146,8 @@ document! {
         patterns: Vec<String> = mirror.patterns,
         /// True if the schema registry is copied.
         schemas: bool = mirror.schemas,
+        /// The consumer groups and queues that are not copied.
+        excluded_groups: Vec<String> = mirror.excluded_groups,
         /// The replication factor of the copies, or null for the default.
         replication_factor: Option<u32> = Some(mirror.replication_factor).filter(|factor| *factor > 0),
         /// The ID of the source cluster.
@@ -244,6 +252,12 @@ async fn describe(req: RestRequest) -> MirrorResponse {
 async fn update(req: RestRequest, body: UpdateMirrorBody) -> MirrorResponse {
     let request =
         source_security(body.security).into_update(req.path_param("name"), body.from, body.topics)?;
+    let request = api::UpdateMirrorRequest {
+        schemas: body.schemas,
+        exclude_groups: body.exclude_groups.unwrap_or_default(),
+        include_groups: body.include_groups.unwrap_or_default(),
+        ..request
+    };
     Ok(respond(req.api.mirrors.update_mirror(&req.context, request).await?))
 }
 

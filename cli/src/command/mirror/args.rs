@@ -28,7 +28,7 @@ pub(crate) enum MirrorCommand {
         #[command(flatten)]
         watch: WatchArgs,
     },
-    /// Change the addresses, topics or credentials of a mirror
+    /// Change the addresses or credentials of a mirror, or what it copies
     Update {
         /// Mirror name
         name: String,
@@ -38,6 +38,15 @@ pub(crate) enum MirrorCommand {
         /// Replace the topic names and patterns; can be repeated
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
+        /// Copy the schema registry; --schemas=false stops this and makes this cluster's registry writable
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+        schemas: Option<bool>,
+        /// Stop copying a consumer group, queue or subscription; can be repeated
+        #[arg(long = "exclude-group", value_name = "GROUP")]
+        exclude_groups: Vec<String>,
+        /// Copy an excluded consumer group, queue or subscription again; can be repeated
+        #[arg(long = "include-group", value_name = "GROUP")]
+        include_groups: Vec<String>,
         #[command(flatten)]
         security: SourceSecurityArgs,
     },

@@ -39,15 +39,24 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
             let show = || async { context.out.show(status(&describe(context, admin, &name).await?)) };
             return context.watch(&watch, show).await;
         }
-        MirrorCommand::Update { name, from, topics, security } => {
+        MirrorCommand::Update { name, from, topics, schemas, exclude_groups, include_groups, security } => {
             let security = security.read()?;
-            if from.is_empty() && topics.is_empty() && security.is_none() {
+            let lists = [&from, &topics, &exclude_groups, &include_groups];
+            if lists.iter().all(|list| list.is_empty()) && schemas.is_none() && security.is_none() {
                 return Err(CommandFailure::usage(
                     "no changes specified",
-                    "use --from, --topic or --source-*",
+                    "use --from, --topic, --schemas, --exclude-group, --include-group or --source-*",
                 ));
             }
-            let update = pb::UpdateMirrorRequest { name, from, topics, security: None };
+            let update = pb::UpdateMirrorRequest {
+                name,
+                from,
+                topics,
+                schemas,
+                exclude_groups,
+                include_groups,
+                security: None,
+            };
             // The request is logged before the credentials are added.
             let update =
                 pb::UpdateMirrorRequest { security, ..context.log_request("Mirrors/UpdateMirror", update) };
