@@ -40,7 +40,7 @@ pub async fn mirror(log: ScriptedPartition<'_>) {
     target.stop().await;
 }
 
-async fn two_clusters(topics: &[&str]) -> (TestCluster, TestCluster) {
+pub async fn two_clusters(topics: &[&str]) -> (TestCluster, TestCluster) {
     let (source, target) = join(TestCluster::start(1), TestCluster::start(1)).await;
     for topic in topics {
         source.0[0].topic(topic, 1).await;
@@ -52,25 +52,25 @@ fn describe(cluster: &TestCluster, topic: &str) -> Option<TopicDescription> {
     cluster.api().mirrors.watch().borrow().topic(topic).map(|topic| (&**topic).into())
 }
 
-fn committed_offset(cluster: &TestCluster, group: &str, topic: &str) -> Option<u64> {
+pub fn committed_offset(cluster: &TestCluster, group: &str, topic: &str) -> Option<u64> {
     let image = cluster.api().mirrors.watch().borrow().clone();
     let offsets =
         image.consumer_groups.get(&GroupId(group.to_owned()))?.offsets.get(&image.topic(topic)?.id)?;
     Some(offsets.get(&PartitionIndex(0))?.offset.0)
 }
 
-async fn commit(cluster: &TestCluster, group: &str, topic: &str, offset: u64) {
+pub async fn commit(cluster: &TestCluster, group: &str, topic: &str, offset: u64) {
     let offsets = json!({ "offsets": [{ "topic": topic, "partition": 0, "offset": offset }] });
     cluster.send(&format!("POST groups/{group}/offsets"), offsets).await;
 }
 
-async fn receive(cluster: &TestCluster, queue: &str) -> Vec<Value> {
+pub async fn receive(cluster: &TestCluster, queue: &str) -> Vec<Value> {
     let response =
         cluster.send(&format!("POST queues/{queue}/receive"), json!({ "max": 10, "wait": "10s" })).await;
     response["messages"].as_array().unwrap().clone()
 }
 
-async fn register_schema(cluster: &TestCluster, subject: &str, kind: &str) -> (u16, Value) {
+pub async fn register_schema(cluster: &TestCluster, subject: &str, kind: &str) -> (u16, Value) {
     let body = json!({ "schema": format!("{kind:?}") });
     rest::send(rest::http(&cluster.0[0]), &format!("POST /subjects/{subject}/versions"), body).await
 }

@@ -8,6 +8,7 @@ mod delivery_checks;
 mod mirror_admin;
 mod mirror_checks;
 mod mirror_cluster;
+mod mirror_copied_state;
 mod mirror_operator;
 mod mirror_read_only;
 mod mirrored_copy;
