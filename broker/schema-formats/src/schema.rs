@@ -8,7 +8,7 @@ use aws_lc_rs::digest;
 use md5::{Digest, Md5};
 use serde_json::Value;
 
-use crate::avro::AvroSchema;
+use crate::avro::{AvroSchema, remove_java_extensions};
 use crate::error::{PayloadError, SchemaError, printable};
 use crate::frame::{Frame, id_prefix};
 use crate::json::JsonSchema;
@@ -75,7 +75,7 @@ pub struct Dependency {
     pub text: String,
 }
 
-/// A valid schema with its references resolved.
+/// A schema with its references resolved.
 pub struct Schema {
     text: String,
     /// Equal for equivalent spellings. Stored fingerprints depend on it, so it must never change.
@@ -87,16 +87,51 @@ enum Parsed {
     Avro(AvroSchema),
     Protobuf(ProtobufSchema),
     Json(Box<JsonSchema>),
+    /// An imported schema that the parser rejects with this error.
+    Opaque(Format, SchemaError),
 }
 
 impl Schema {
-    /// Parses a schema. A Protobuf schema is `.proto` text or a `FileDescriptorProto` in base64.
+    /// Parses a new schema. A Protobuf schema is `.proto` text or a `FileDescriptorProto` in base64.
     /// `dependencies` may be in any order. If a name is repeated, the first one is used.
     ///
     /// # Errors
     ///
     /// Fails if the schema is invalid, has an unresolved reference or exceeds a limit.
     pub fn parse(format: Format, text: &str, dependencies: &[Dependency]) -> Result<Self, SchemaError> {
+        let schema = Self::parse_leniently(format, text, dependencies)?;
+        schema.defect().cloned().map_or(Ok(schema), Err)
+    }
+
+    /// Parses a schema that a registry has accepted, possibly under other rules. The result may have a
+    /// [defect](Self::defect), and may be [opaque](Self::is_opaque).
+    pub fn parse_stored(format: Format, text: &str, dependencies: &[Dependency]) -> Self {
+        Self::parse_leniently(format, text, dependencies).unwrap_or_else(|error| {
+            let text = strip_bom(text);
+            let json = (text.len() <= MAX_SCHEMA_BYTES).then(|| serde_json::from_str::<Value>(text));
+            let normal_form = match json {
+                Some(Ok(json)) => json.to_string(),
+                _ => text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect(),
+            };
+            Self { text: text.to_owned(), normal_form, parsed: Parsed::Opaque(format, error) }
+        })
+    }
+
+    /// Why [`Self::parse`] rejects this schema.
+    pub fn defect(&self) -> Option<&SchemaError> {
+        match &self.parsed {
+            Parsed::Avro(schema) => schema.defect.as_ref(),
+            Parsed::Opaque(_, error) => Some(error),
+            Parsed::Protobuf(_) | Parsed::Json(_) => None,
+        }
+    }
+
+    /// True if the schema can be stored and looked up, but neither compared nor applied to payloads.
+    pub fn is_opaque(&self) -> bool {
+        matches!(self.parsed, Parsed::Opaque(..))
+    }
+
+    fn parse_leniently(format: Format, text: &str, dependencies: &[Dependency]) -> Result<Self, SchemaError> {
         let text = strip_bom(text);
         let dependencies: BTreeMap<&str, &str> =
             dependencies.iter().rev().map(|d| (d.name.as_str(), strip_bom(&d.text))).collect();
@@ -125,6 +160,7 @@ impl Schema {
         let mut text = text.to_owned();
         let (parsed, normal_form) = match format {
             Format::Avro => {
+                text = remove_java_extensions(&text);
                 AvroSchema::parse(&text, dependencies).map(|(s, form)| (Parsed::Avro(s), form))?
             }
             Format::Json => {
@@ -144,10 +180,11 @@ impl Schema {
             Parsed::Avro(_) => Format::Avro,
             Parsed::Protobuf(_) => Format::Protobuf,
             Parsed::Json(_) => Format::Json,
+            Parsed::Opaque(format, _) => format,
         }
     }
 
-    /// The text to store: the input without a BOM, or `.proto` text if the input was a descriptor.
+    /// The text to store: the input without a BOM and Avro comments, or `.proto` text if the input was a descriptor.
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -158,6 +195,19 @@ impl Schema {
             Parsed::Protobuf(schema) => Some(schema.serialized()),
             _ => None,
         }
+    }
+
+    /// The text of an Avro schema that has references, with the referenced types inlined. `None` if that text
+    /// would exceed a limit.
+    pub fn resolved(&self) -> Option<&str> {
+        let Parsed::Avro(schema) = &self.parsed else { return None };
+        schema.resolved.as_ref().map(|(text, _)| text.as_str())
+    }
+
+    /// True if `other` is equivalent to the [resolved](Self::resolved) text of this schema.
+    pub fn resolves_to(&self, other: &Self) -> bool {
+        let (Parsed::Avro(schema), Parsed::Avro(_)) = (&self.parsed, &other.parsed) else { return false };
+        schema.resolved.as_ref().is_some_and(|(_, normal_form)| *normal_form == other.normal_form)
     }
 
     /// The SHA-256 hash of the format, the normal form and the references, in any order.
@@ -204,6 +254,9 @@ impl Schema {
             (Parsed::Avro(reader), Parsed::Avro(writer)) => reader.incompatibilities(writer),
             (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => reader.incompatibilities(writer, policy),
             (Parsed::Json(reader), Parsed::Json(writer)) => reader.incompatibilities(writer, policy),
+            (Parsed::Opaque(_, error), _) | (_, Parsed::Opaque(_, error)) => vec![format!(
+                "only the compatibility level NONE accepts this change, because a schema cannot be parsed: {error}"
+            )],
             _ => vec![format!(
                 "the reader's format is {}, but the writer's is {}",
                 self.format(),
@@ -224,6 +277,7 @@ impl Schema {
             Parsed::Avro(schema) => schema.validate(frame.body),
             Parsed::Protobuf(schema) => schema.validate(frame),
             Parsed::Json(schema) => schema.decode(frame.body).map(drop),
+            Parsed::Opaque(_, error) => Err(unusable_schema(error)),
         })
     }
 
@@ -237,6 +291,7 @@ impl Schema {
             Parsed::Avro(schema) => schema.decode(frame.body),
             Parsed::Protobuf(schema) => schema.decode(frame),
             Parsed::Json(schema) => schema.decode(frame.body),
+            Parsed::Opaque(_, error) => Err(unusable_schema(error)),
         })
     }
 
@@ -250,6 +305,7 @@ impl Schema {
         let mut out = id_prefix(id);
         catch_panic(|| match &self.parsed {
             Parsed::Protobuf(schema) => schema.encode(message, value, &mut out),
+            Parsed::Opaque(_, error) => Err(unusable_schema(error)),
             _ if message.is_some() => {
                 Err(PayloadError::new("only a Protobuf schema has messages to choose from"))
             }
@@ -264,6 +320,10 @@ impl fmt::Debug for Schema {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Schema").field("format", &self.format()).finish_non_exhaustive()
     }
+}
+
+fn unusable_schema(error: &SchemaError) -> PayloadError {
+    PayloadError::new(format_args!("Altair cannot apply this imported schema to records: {error}"))
 }
 
 fn strip_bom(text: &str) -> &str {

@@ -1,10 +1,11 @@
-//! Avro. `apache-avro` parses the schemas. Payloads are traversed here, because the library's errors do not
+//! Avro. `apache-avro` checks new schemas. Payloads are traversed here, because the library's errors do not
 //! name the field, and its memory limit is global instead of proportional to the payload.
 
 mod compatibility;
 mod decoder;
 mod encoder;
 mod normalizer;
+mod rewriter;
 mod types;
 
 use std::collections::{BTreeMap, HashSet};
@@ -13,7 +14,8 @@ use serde_json::{Value, json};
 
 use self::decoder::Decoder;
 use self::encoder::Encoder;
-use self::normalizer::{Document, Normalizer};
+use self::normalizer::{Document, Normalizer, redefined_type, undefined_type};
+pub(crate) use self::rewriter::remove_java_extensions;
 use self::types::{Type, TypeId, Types};
 use crate::error::{PayloadError, SchemaError};
 use crate::limits::{Budget, MAX_TOTAL_BYTES};
@@ -21,6 +23,10 @@ use crate::limits::{Budget, MAX_TOTAL_BYTES};
 pub(crate) struct AvroSchema {
     types: Types,
     root: TypeId,
+    /// The text with its references inlined, and the normal form of that text. `None` without references.
+    pub(crate) resolved: Option<(String, String)>,
+    /// The first rule for new schemas that this one violates. Payloads can be converted nevertheless.
+    pub(crate) defect: Option<SchemaError>,
 }
 
 impl AvroSchema {
@@ -34,16 +40,15 @@ impl AvroSchema {
         let normal_form = root.schema.to_string();
         let dependencies =
             dependencies.values().map(|text| normalizer.normalize(text)).collect::<Result<_, _>>()?;
-
-        // As fields of one record, the documents are parsed in order and can use each other's types.
-        let fields: Vec<Value> = (sort_by_dependency(dependencies, root)?.into_iter().enumerate())
-            .map(|(index, schema)| json!({"name": format!("f{index}"), "type": normalizer::shield(schema)}))
-            .collect();
-        let all = json!({"type": "record", "name": "__documents", "fields": fields});
-        let (types, root) =
-            Types::from_documents(&apache_avro::Schema::parse(all).map_err(SchemaError::invalid)?)?;
-        let schema = Self { types, root };
-        schema.check_defaults()?;
+        let documents = sort_by_dependency(dependencies, root);
+        let (types, root, definitions) = Types::from_documents(&documents)?;
+        let resolved = documents.last().filter(|_| documents.len() > 1).and_then(|root| {
+            let text = rewriter::inline_references(&root.schema, &definitions)?;
+            let normal_form = Normalizer::default().normalize(&text).ok()?.schema.to_string();
+            Some((text, normal_form))
+        });
+        let mut schema = Self { types, root, resolved, defect: None };
+        schema.defect = check_specification(documents).and_then(|()| schema.check_defaults()).err();
         Ok((schema, normal_form))
     }
 
@@ -84,8 +89,9 @@ impl AvroSchema {
     }
 }
 
-/// Orders the documents so that every type is defined before it is used. `root` is last.
-fn sort_by_dependency(mut pending: Vec<Document>, root: Document) -> Result<Vec<Value>, SchemaError> {
+/// Orders the documents so that, where possible, every type is defined before it is used. `root` is last. Only
+/// the documents for which that fails keep external names.
+fn sort_by_dependency(mut pending: Vec<Document>, mut root: Document) -> Vec<Document> {
     let mut defined = HashSet::new();
     let mut sorted = Vec::new();
     let is_resolved = |document: &mut Document, defined: &HashSet<String>| {
@@ -94,15 +100,22 @@ fn sort_by_dependency(mut pending: Vec<Document>, root: Document) -> Result<Vec<
     };
     while let Some(index) = pending.iter_mut().position(|document| is_resolved(document, &defined)) {
         let document = pending.remove(index);
-        defined.extend(document.defined);
-        sorted.push(document.schema);
+        defined.extend(document.defined.iter().cloned());
+        sorted.push(document);
     }
-    let mut used = pending.iter().flat_map(|document| &document.external).chain(&root.external);
-    if let Some(name) = used.find(|name| !defined.contains(*name)) {
-        return Err(SchemaError::invalid(format_args!(
-            "the type `{name}` is neither defined before its use nor provided by a reference"
-        )));
+    root.external.retain(|name| !defined.contains(name));
+    sorted.into_iter().chain(pending).chain([root]).collect()
+}
+
+/// Checks sorted documents against the rules of the Avro specification, except those for defaults.
+fn check_specification(documents: Vec<Document>) -> Result<(), SchemaError> {
+    let mut fields = Vec::new();
+    for Document { schema, external, redefined, .. } in documents {
+        redefined.map_or(Ok(()), |name| Err(redefined_type(&name)))?;
+        external.last().map_or(Ok(()), |name| Err(undefined_type(name)))?;
+        fields.push(json!({"name": format!("f{}", fields.len()), "type": normalizer::shield(schema)}));
     }
-    sorted.push(root.schema);
-    Ok(sorted)
+    // As fields of one record, the documents are parsed in order and can use each other's types.
+    let all = json!({"type": "record", "name": "__documents", "fields": fields});
+    apache_avro::Schema::parse(all).map(drop).map_err(SchemaError::invalid)
 }

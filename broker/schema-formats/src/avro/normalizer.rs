@@ -10,11 +10,6 @@ use serde_json::{Map, Value};
 use crate::error::SchemaError;
 use crate::limits::{MAX_ELEMENTS, MAX_NAME_BYTES};
 
-/// The attribute to which [`shield`] moves the default of a field.
-pub(super) const SHIELDED_DEFAULT: &str = "altair:default";
-/// The attribute to which [`shield`] moves the aliases of a named type.
-pub(super) const SHIELDED_ALIASES: &str = "altair:aliases";
-
 /// The library copies an element once for each record that encloses it. This bounds the number of copies.
 const MAX_ELEMENT_COPIES: usize = 4 * MAX_ELEMENTS;
 
@@ -28,6 +23,8 @@ pub(super) struct Document {
     pub(super) defined: HashSet<String>,
     /// The full names that the document uses without having defined them.
     pub(super) external: Vec<String>,
+    /// A name that the document defines more than once.
+    pub(super) redefined: Option<String>,
 }
 
 /// Normalizes a schema and its dependencies, which share the limits.
@@ -115,8 +112,11 @@ impl Normalizer {
         let short =
             name.as_str().ok_or_else(|| SchemaError::invalid("the `name` of a type must be a string"))?;
         let full = qualify(short, declared.as_str().unwrap_or(enclosing))?;
-        if PRIMITIVES.contains(&full.as_str()) || !self.document.defined.insert(full.clone()) {
-            return Err(SchemaError::invalid(format_args!("the type `{full}` is defined twice")));
+        if PRIMITIVES.contains(&full.as_str()) {
+            return Err(redefined_type(&full));
+        }
+        if !self.document.defined.insert(full.clone()) {
+            self.document.redefined = Some(full.clone());
         }
         *name = full.as_str().into();
         let namespace = full.rsplit_once('.').map_or("", |(namespace, _)| namespace);
@@ -145,6 +145,14 @@ impl Normalizer {
         *aliases = names.into();
         Ok(())
     }
+}
+
+pub(super) fn redefined_type(name: &str) -> SchemaError {
+    SchemaError::invalid(format_args!("the type `{name}` is defined twice"))
+}
+
+pub(super) fn undefined_type(name: &str) -> SchemaError {
+    SchemaError::invalid(format_args!("the type `{name}` is neither defined before its use nor provided by a reference"))
 }
 
 fn required<'a>(object: &'a mut Map<String, Value>, attribute: &str) -> Result<&'a mut Value, SchemaError> {
@@ -182,7 +190,7 @@ pub(super) fn shield(mut schema: Value) -> Value {
             Value::String(name) => anchor(name),
             Value::Object(object) => {
                 object.retain(|key, value| key != "logicalType" || value == "decimal");
-                rename(object, "aliases", SHIELDED_ALIASES);
+                object.remove("aliases");
                 if is_record(object) {
                     object.insert("type".to_owned(), "record".into());
                 }
@@ -203,7 +211,7 @@ pub(super) fn shield(mut schema: Value) -> Value {
                 }
                 for field in child.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
                     field.remove("logicalType");
-                    rename(field, "default", SHIELDED_DEFAULT);
+                    field.remove("default");
                     pending.extend(field.get_mut("type"));
                 }
             }
@@ -217,12 +225,5 @@ pub(super) fn shield(mut schema: Value) -> Value {
 fn anchor(name: &mut String) {
     if !name.contains('.') && !PRIMITIVES.contains(&name.as_str()) {
         name.insert(0, '.');
-    }
-}
-
-fn rename(object: &mut Map<String, Value>, from: &str, to: &str) {
-    object.remove(to);
-    if let Some(value) = object.remove(from) {
-        object.insert(to.to_owned(), value);
     }
 }

@@ -211,3 +211,58 @@ fn compatibility_follows_schema_resolution() {
         ],
     );
 }
+
+#[test]
+fn comments_and_null_docs_are_removed() {
+    let plain = r#"{"type":"record","name":"R","fields":[{"name":"a","type":"string","default":"\"/*é*/ //\\"}]}"#;
+    for text in [format!("/* \" */ {plain} // end"), plain.replace(r#""name""#, "\"doc\":null, // x\n\"name\"")] {
+        let stored: Value = serde_json::from_str(avro(&text).text()).unwrap();
+        assert_eq!(stored, serde_json::from_str::<Value>(plain).unwrap());
+    }
+    assert_eq!(avro(plain).text(), plain);
+    assert!(parse_with(Format::Avro, r#""int" /* open"#, &[]).is_err());
+}
+
+#[test]
+fn stored_schemas_that_violate_the_specification_still_decode() {
+    let e = "{'type':'enum','name':'E','symbols':['A','B']}";
+    for (namespace, fields, expected) in [
+        ("n", "{'name':'a','type':'string','default':null}".to_owned(), json!({"a": "\0"})),
+        ("n", "{'name':'a','type':['null','int'],'default':'null'}".to_owned(), json!({"a": 0})),
+        ("my-shop.2024", "{'name':'a','type':['null','int']}".to_owned(), json!({"a": 0})),
+        ("n", "{'name':'größe','type':['null','int']}".to_owned(), json!({"größe": 0})),
+        ("n", format!("{{'name':'a','type':'E'}},{{'name':'b','type':{e}}}"), json!({"a": "B", "b": "A"})),
+        ("n", format!("{{'name':'a','type':{e}}},{{'name':'b','type':{e}}}"), json!({"a": "B", "b": "A"})),
+    ] {
+        let text = format!("{{'type':'record','name':'{namespace}.R','fields':[{fields}]}}").replace('\'', "\"");
+        assert!(parse_with(Format::Avro, &text, &[]).is_err(), "{text}");
+        let (schema, record) = (Schema::parse_stored(Format::Avro, &text, &[]), [0, 0, 0, 0, 1, 2, 0]);
+        assert_eq!(decode(&schema, &record).unwrap(), expected);
+        assert_eq!(schema.encode(1, None, &expected).unwrap(), record);
+        assert_eq!(schema.incompatibilities(&schema, Policy::Strict), [""; 0]);
+    }
+}
+
+#[test]
+fn opaque_schema_has_a_fingerprint_but_passes_no_check() {
+    let stored = |text| Schema::parse_stored(Format::Avro, text, &[]);
+    let schema = stored(r#"{"type":"array","items":"Missing"}"#);
+    assert_eq!(schema.fingerprint(&[]), stored(r#"{"items": "Missing", "type": "array"}"#).fingerprint(&[]));
+    assert_ne!(schema.fingerprint(&[]), stored(r#""Missing""#).fingerprint(&[]));
+    assert_contains(violation(&schema, &[0]), "`Missing` is neither defined");
+    assert_contains(&avro(r#""int""#).incompatibilities(&schema, Policy::Strict)[0], "cannot be parsed");
+}
+
+#[test]
+fn resolved_text_defines_each_type_at_its_first_use() {
+    let record = |name: &str, a: &Value, b: &Value| {
+        json!({"type": "record", "name": name, "fields": [{"name": "a", "type": a}, {"name": "b", "type": b}]})
+    };
+    let e = json!({"type": "enum", "name": "E", "namespace": "", "symbols": ["X"]});
+    let f = json!({"type": "fixed", "name": "n.F", "size": 1});
+    let root = record("n.R", &json!("F"), &json!(["null", "Z"])).to_string();
+    let schema = parse_with(Format::Avro, &root, &[("n.Z", &record("n.Z", &e, &f).to_string())]).unwrap();
+    let expanded = record("n.R", &f, &json!(["null", record("n.Z", &e, &json!("n.F"))])).to_string();
+    assert_eq!(schema.resolved(), Some(expanded.as_str()));
+    assert!(schema.resolves_to(&avro(&expanded)) && !schema.resolves_to(&avro(&expanded.replace('X', "Y"))));
+}
