@@ -2,7 +2,7 @@
 
 use api::{
     DEFAULT_METADATA_TIMEOUT, ImportedVersion, ListSchemasQuery, RegisterSchemaRequest, RegisteredSchema,
-    SchemaDefinition, SchemaId, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,
+    SchemaDefinition, SchemaId, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,
 };
 use engine::schema::{
     CompatibilityLevel, CompatibilityPolicy, DeleteVersions, RegistryMode, RegistrySettings, SchemaFormat,
@@ -37,11 +37,12 @@ calls! {
     }
     get_schema(pb::GetSchemaRequest { id, guid }) -> pb::Schema within DEFAULT_METADATA_TIMEOUT {
         let id = if guid.is_empty() { SchemaId::Id(id) } else { SchemaId::Guid(parse_guid(&guid)?.into_bytes()) };
-        schema_to_proto(api.schemas.get_schema(&context, id, false).await?)
+        schema_to_proto(api.schemas.get_schema(&context, id, SchemaTextForm::Stored).await?)
     }
     get_schema_version(pb::GetSchemaVersionRequest { subject, version, include_deleted })
         -> pb::SchemaVersion within DEFAULT_METADATA_TIMEOUT {
-        let query = VersionQuery { subject, version: selector(version), include_deleted, serialized: false };
+        let form = SchemaTextForm::Stored;
+        let query = VersionQuery { subject, version: selector(version), include_deleted, form };
         version_to_proto(api.schemas.get_schema_version(&context, query).await?)
     }
     list_subjects(pb::ListSubjectsRequest { prefix, include_deleted })

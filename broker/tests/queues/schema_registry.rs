@@ -30,7 +30,7 @@ pub(crate) async fn ok(address: SocketAddr, request_line: &str, body: Value) -> 
 }
 
 /// Sends a request that must fail, and returns Confluent's error code.
-async fn error_code(address: SocketAddr, request_line: &str, body: Value) -> u64 {
+pub(crate) async fn error_code(address: SocketAddr, request_line: &str, body: Value) -> u64 {
     let (status, response) = send(address, request_line, body).await;
     let code = response["error_code"].as_u64().unwrap_or_else(|| panic!("{request_line}: {response}"));
     assert!(
@@ -151,6 +151,7 @@ async fn compatibility_level_selects_the_versions_and_directions_to_check() {
         result["is_compatible"] == true
     };
     assert!(check(&["a"], "/latest").await, "an unknown subject accepts any schema");
+    assert_eq!(error_code(address, "POST /compatibility/subjects/s/versions/3", avro(&["a"])).await, 40402);
     register(address, "s", avro(&["a"])).await;
     register(address, "s", avro(&["a?", "b?"])).await;
     let (status, rejection) = send(address, "POST /subjects/s/versions", avro(&["missing"])).await;
@@ -267,4 +268,26 @@ async fn concurrent_registrations_at_all_brokers_get_one_id_per_schema_and_stay_
         assert_eq!(statuses, [200, 409, 409]);
     }
     join_all(brokers.into_iter().map(|broker| broker.stop())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn avro_schema_with_references_is_found_by_its_resolved_form() {
+    let broker = start().await;
+    let address = http(&broker);
+    let cart = |ty: Value| json!({"type": "record", "name": "Cart", "fields": [{"name": "order", "type": ty}]});
+    let expanded = |field| cart(serde_json::from_str(avro(&[field])["schema"].as_str().unwrap()).unwrap());
+    register(address, "order", avro(&["id"])).await;
+    let references = json!([{"name": "Order", "subject": "order", "version": 1}]);
+    register(address, "cart", json!({"schema": cart(json!("Order")).to_string(), "references": references})).await;
+    let [same, other] = ["id", "other"].map(|field| json!({"schema": expanded(field).to_string()}));
+    assert_eq!(ok(address, "POST /subjects/cart", same.clone()).await["id"], 2);
+    assert_eq!(register(address, "cart", same).await, 2);
+    assert_eq!(error_code(address, "POST /subjects/cart", other).await, 40403);
+    let gets = [
+        ("/subjects/cart/versions", json!([1])),
+        ("/schemas/ids/2/schema?format=resolved", expanded("id")),
+        ("/subjects/cart/versions/1/schema?format=resolved", expanded("id")),
+    ];
+    assert_gets(address, &gets).await;
+    broker.stop().await;
 }

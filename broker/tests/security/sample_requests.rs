@@ -570,12 +570,12 @@ async fn call_schema_operation(
         Operation::CheckCompatibility => {
             schemas.check_compatibility(context, subject, None, definition).await.map(drop)
         }
-        Operation::GetSchema => schemas.get_schema(context, id, false).await.map(drop),
+        Operation::GetSchema => schemas.get_schema(context, id, api::SchemaTextForm::Stored).await.map(drop),
         Operation::DecodeRecord => schemas.parsed_schema(context, id).await.map(drop),
         Operation::EncodeRecord => schemas.latest_parsed_schema(context, &subject).await.map(drop),
         Operation::ListSchemaUsage => schemas.schema_usage(context, 1, false).await.map(drop),
         Operation::GetSchemaVersion => {
-            let query = api::VersionQuery { subject, version, include_deleted: false, serialized: false };
+            let query = api::VersionQuery { subject, version, include_deleted: false, form: api::SchemaTextForm::Stored };
             schemas.get_schema_version(context, query).await.map(drop)
         }
         Operation::ListReferencingSchemas => {

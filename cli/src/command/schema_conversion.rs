@@ -158,7 +158,7 @@ impl RecordDecoder {
                 // `Denied` means that the user may not read a subject that the schema references.
                 Err(error)
                     if self.is_requested
-                        && !matches!(error.code, ErrorCode::UnknownSchema | ErrorCode::Denied) =>
+                        && !matches!(error.code, ErrorCode::UnknownSchema | ErrorCode::Denied | ErrorCode::InvalidSchema) =>
                 {
                     return Err(error);
                 }
@@ -254,7 +254,9 @@ async fn parse(client: &Client, schema: pb::Schema) -> Result<(u32, Schema), Api
     };
     let format =
         Format::from_name(&schema.schema_type).ok_or_else(|| invalid("its type is unknown".to_owned()))?;
-    let parsed =
-        Schema::parse(format, &schema.text, &dependencies).map_err(|error| invalid(error.to_string()))?;
+    let parsed = Schema::parse_stored(format, &schema.text, &dependencies);
+    if let Some(defect) = parsed.defect().filter(|_| parsed.is_opaque()) {
+        return Err(invalid(defect.to_string()));
+    }
     Ok((schema.id, parsed))
 }

@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use crate::schemas::SchemaLayer;
 use crate::schemas::stored_schemas::stored;
 use crate::schemas::types::{
-    ListSchemasQuery, RegisteredSchema, SchemaPage, SchemaVersion, ScopeSettings, SubjectDescription,
+    ListSchemasQuery, RegisteredSchema, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription,
     VersionQuery, validate_subject,
 };
 use crate::{Operation, RequestContext};
@@ -20,8 +20,7 @@ use crate::{Operation, RequestContext};
 const LISTED_OVERHEAD_BYTES: usize = 128;
 
 impl SchemaLayer {
-    /// Returns a schema by id or GUID, also if its versions are soft-deleted. With `serialized`, a Protobuf schema
-    /// is returned as a base64 `FileDescriptorProto`.
+    /// Returns a schema by id or GUID, also if its versions are soft-deleted.
     ///
     /// # Errors
     /// `UnknownSchema`, also if the caller may read none of the schema's subjects; `NoQuorum`.
@@ -29,7 +28,7 @@ impl SchemaLayer {
         &self,
         context: &RequestContext,
         id: SchemaId,
-        serialized: bool,
+        form: SchemaTextForm,
     ) -> BoxFuture<'_, Result<RegisteredSchema, ApiError>> {
         let (admitted, context) = (self.access.admit(context, Operation::GetSchema, &[]), context.clone());
         self.access.run_admitted(admitted, async move {
@@ -37,7 +36,7 @@ impl SchemaLayer {
                 |registry: &SchemaRegistry| Ok((self.readable_id(&context, registry, id)?, registry.clone()));
             let (id, registry) = self.read_local_first(context.deadline, query).await?;
             let mut schema = RegisteredSchema::new(id, stored(&registry, id)?)?;
-            self.serialize_if(serialized, registry, &mut schema).await?;
+            self.convert_text(&context, form, registry, &mut schema).await?;
             Ok(schema)
         })
     }
@@ -114,16 +113,16 @@ impl SchemaLayer {
         query: VersionQuery,
     ) -> BoxFuture<'_, Result<SchemaVersion, ApiError>> {
         let admitted = self.access.admit(context, Operation::GetSchemaVersion, &[&query.subject]);
-        let deadline = context.deadline;
+        let (context, deadline) = (context.clone(), context.deadline);
         self.access.run_admitted(admitted, async move {
-            let VersionQuery { subject, version, include_deleted, serialized } = query;
+            let VersionQuery { subject, version, include_deleted, form } = query;
             validate_subject(&subject)?;
             let query = |registry: &SchemaRegistry| {
                 let found = registry.version(&subject, version, include_deleted)?;
                 Ok((SchemaVersion::new(registry, &subject, found)?, registry.clone()))
             };
             let (mut found, registry) = self.read_current(deadline, query).await?;
-            self.serialize_if(serialized, registry, &mut found.schema).await?;
+            self.convert_text(&context, form, registry, &mut found.schema).await?;
             Ok(found)
         })
     }
@@ -245,19 +244,26 @@ impl SchemaLayer {
         found.ok_or_else(|| Kind::UnknownSchema.error(format!("{} not found", describe_id(id))).into())
     }
 
-    /// If `serialized` is set, replaces the text of a Protobuf schema with its base64 descriptor.
-    async fn serialize_if(
+    /// Replaces the stored text of a schema with another form.
+    async fn convert_text(
         &self,
-        serialized: bool,
+        context: &RequestContext,
+        form: SchemaTextForm,
         registry: SchemaRegistry,
-        schema: &mut RegisteredSchema,
+        RegisteredSchema { id, definition, .. }: &mut RegisteredSchema,
     ) -> Result<(), ApiError> {
-        if serialized
-            && schema.definition.format == SchemaFormat::Protobuf
-            && let Some(descriptor) = self.parsed(registry, schema.id).await?.serialized()
-        {
-            schema.definition.text = descriptor;
+        match (form, definition.format) {
+            (SchemaTextForm::Serialized, SchemaFormat::Protobuf) => {}
+            (SchemaTextForm::Resolved, SchemaFormat::Avro) if !definition.references.is_empty() => {
+                self.authorize_references(context, definition)?;
+            }
+            _ => return Ok(()),
         }
+        let parsed = self.parsed(registry, *id).await?;
+        definition.text = parsed.serialized().or_else(|| parsed.resolved().map(str::to_owned)).ok_or_else(|| {
+            let reason = parsed.defect().map_or_else(|| "it is nested too deeply".to_owned(), ToString::to_string);
+            Kind::InvalidSchema.error(format!("schema {id} is not available in this format: {reason}"))
+        })?;
         Ok(())
     }
 }

@@ -29,7 +29,7 @@ use crate::schemas::stored_schemas::stored;
 
 pub use types::{
     ImportedVersion, ListSchemasQuery, RegisterSchemaRequest, RegisteredSchema, SchemaDefinition, SchemaPage,
-    SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,
+    SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,
 };
 
 /// Number of registrations that one broker proposes concurrently. Their commands must fit in one peer RPC.

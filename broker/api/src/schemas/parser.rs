@@ -64,10 +64,7 @@ impl ParsedSchemaCache {
         }
         let (text, dependencies) =
             (decompress(source)?, dependencies(registry, source.format, &source.references)?);
-        let parsed =
-            Arc::new(Schema::parse(to_format(source.format), &text, &dependencies).map_err(|error| {
-                ApiError::new(ErrorCode::Internal, format!("failed to parse the stored schema {id}: {error}"))
-            })?);
+        let parsed = Arc::new(Schema::parse_stored(to_format(source.format), &text, &dependencies));
         let text_bytes = text.len() + dependencies.iter().map(|used| used.text.len()).sum::<usize>();
         let entry_weight = text_bytes.max(CACHE_ENTRY_BYTES_MIN);
         let CacheState { entries, weight, clock } = &mut *locked(&self.0);
@@ -85,7 +82,8 @@ impl ParsedSchemaCache {
 }
 
 /// Parses a client's schema, and converts it to the form in which it would be stored. A reference to a
-/// soft-deleted version is resolved only with `include_deleted`.
+/// soft-deleted version is resolved only with `include_deleted`. The caller decides whether a
+/// [defect](Schema::defect) is acceptable.
 pub(super) fn parse_definition(
     registry: &SchemaRegistry,
     definition: &SchemaDefinition,
@@ -98,10 +96,10 @@ pub(super) fn parse_definition(
     let resolve = |reference| resolve_reference(registry, reference, include_deleted);
     let references: Vec<SchemaReference> = references.iter().map(resolve).collect::<Result<_, _>>()?;
     let dependencies = dependencies(registry, *format, &references)?;
-    let parsed = Schema::parse(to_format(*format), text, &dependencies).map_err(|error| match error {
-        SchemaError::TooLarge(message) => Kind::TooLarge.error(message),
-        SchemaError::Invalid(message) => Kind::InvalidSchema.error(message),
-    })?;
+    if text.trim().is_empty() {
+        return Err(Kind::InvalidSchema.error("the schema is empty").into());
+    }
+    let parsed = Schema::parse_stored(to_format(*format), text, &dependencies);
     if parsed.text().len() > MAX_SCHEMA_BYTES {
         let message = format!("the schema has more than {MAX_SCHEMA_BYTES} bytes as text");
         return Err(Kind::TooLarge.error(message).into());
@@ -119,6 +117,15 @@ pub(super) fn parse_definition(
         ApiError::new(ErrorCode::Internal, format!("failed to compress a schema: {error}"))
     })?;
     Ok((parsed, StoredSchema { format: *format, compressed_text, references, guid, fingerprint }))
+}
+
+/// Fails if a schema violates a rule for new schemas.
+pub(super) fn reject_defect(schema: &Schema) -> Result<(), ApiError> {
+    match schema.defect() {
+        Some(SchemaError::TooLarge(message)) => Err(Kind::TooLarge.error(message).into()),
+        Some(SchemaError::Invalid(message)) => Err(Kind::InvalidSchema.error(message).into()),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a reference exists, and replaces "latest" with a version number.

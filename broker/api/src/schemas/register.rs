@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engine::metadata::feature_level::NONCONFORMING_SCHEMAS;
 use engine::metadata::image::MetadataImage;
 use engine::schema::{
     RegisterVersion, SchemaCommand, SchemaErrorKind as Kind, SchemaReply, VersionOrigin, VersionSelector,
@@ -13,7 +14,7 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::schemas::compatibility::incompatibilities;
+use crate::schemas::compatibility::{check_validity, find_by_resolved_form, incompatibilities};
 use crate::schemas::parser::{ParsedSchemaCache, parse_definition};
 use crate::schemas::types::{
     ImportedVersion, RegisterSchemaRequest, RegisteredSchema, SchemaDefinition, SchemaVersion,
@@ -35,6 +36,8 @@ struct NewVersion {
 enum CheckedVersion {
     Exists(SchemaVersion),
     New(RegisterVersion),
+    /// A new version that violates a rule for new schemas.
+    Nonconforming(RegisterVersion),
 }
 
 impl SchemaLayer {
@@ -125,11 +128,17 @@ impl SchemaLayer {
             validate_subject(&subject)?;
             self.authorize_references(&context, &definition)?;
             let (refreshed, image) = (self.refresh(deadline).await, self.image());
-            let lookup = move |_: &ParsedSchemaCache| {
+            let lookup = move |cache: &ParsedSchemaCache| {
                 let registry = &image.schemas;
                 registry.existing_subject(&subject, include_deleted)?;
-                let (_, schema) = parse_definition(registry, &definition, true)?;
-                let found = registry.find_version(&subject, schema.fingerprint, include_deleted);
+                let (parsed, schema) = parse_definition(registry, &definition, true)?;
+                let mut found = registry.find_version(&subject, schema.fingerprint, include_deleted);
+                if found.is_none() {
+                    found = find_by_resolved_form((registry, cache), &subject, (&parsed, &schema), include_deleted)?;
+                }
+                if found.is_none() {
+                    check_validity((registry, cache), &subject, (&parsed, &schema))?;
+                }
                 let missing =
                     || Kind::UnknownSchema.error(format!("schema not found in subject {subject:?}"));
                 SchemaVersion::new(registry, &subject, found.ok_or_else(missing)?)
@@ -139,7 +148,7 @@ impl SchemaLayer {
     }
 
     /// Returns why a schema violates a subject's compatibility level, compared with one version or, if `version`
-    /// is `None`, as in a registration. Every schema is compatible with an unknown subject.
+    /// is `None`, as in a registration. Every schema is compatible with the latest version of an unknown subject.
     ///
     /// # Errors
     /// `InvalidSchema`, `NoQuorum`, or `UnknownSchema` for an unknown version number.
@@ -158,7 +167,10 @@ impl SchemaLayer {
             self.refresh(deadline).await?;
             let image = self.image();
             self.run_parser(move |cache| {
-                let (parsed, _) = parse_definition(&image.schemas, &definition, false)?;
+                let (parsed, schema) = parse_definition(&image.schemas, &definition, false)?;
+                if image.schemas.find_version(&subject, schema.fingerprint, false).is_none() {
+                    check_validity((&image.schemas, cache), &subject, (&parsed, &schema))?;
+                }
                 incompatibilities((&image.schemas, cache), &subject, version, &parsed)
             })
             .await
@@ -167,7 +179,7 @@ impl SchemaLayer {
 
     /// Fails unless the caller may read the referenced subjects. Otherwise errors and decoded records would
     /// reveal their content.
-    fn authorize_references(
+    pub(super) fn authorize_references(
         &self,
         context: &RequestContext,
         definition: &SchemaDefinition,
@@ -202,6 +214,11 @@ impl SchemaLayer {
                     (Ok(CheckedVersion::Exists(version)), _) => return Ok((version, false)),
                     (_, Err(error)) | (Err(error), _) => return Err(error),
                     (Ok(CheckedVersion::New(register)), Ok(())) => register,
+                    (Ok(CheckedVersion::Nonconforming(register)), Ok(())) => {
+                        let message = "an invalid schema cannot be imported until the cluster upgrade is finalized";
+                        self.access.require_feature_level(NONCONFORMING_SCHEMAS, message, deadline).await?;
+                        register
+                    }
                 };
             let (schema, deleted) = (register.schema.clone(), new.is_deleted());
             match self.propose(SchemaCommand::Register(register), deadline).await? {
@@ -252,6 +269,15 @@ impl NewVersion {
         if let Some(existing) = registry.already_registered(&register) {
             return SchemaVersion::new(registry, subject, existing).map(CheckedVersion::Exists);
         }
+        if !is_import {
+            let new = (&parsed, &*register.schema);
+            if let Some(existing) = find_by_resolved_form((registry, cache), subject, new, false)?
+                && self.requested_numbers().1.is_none_or(|number| number == existing.0)
+            {
+                return SchemaVersion::new(registry, subject, existing).map(CheckedVersion::Exists);
+            }
+            check_validity((registry, cache), subject, new)?;
+        }
         registry.check_mode(&register)?;
         let reasons = if is_import {
             Vec::new()
@@ -259,7 +285,10 @@ impl NewVersion {
             incompatibilities((registry, cache), subject, None, &parsed)?
         };
         if reasons.is_empty() {
-            return Ok(CheckedVersion::New(register));
+            return Ok(match parsed.defect() {
+                Some(_) => CheckedVersion::Nonconforming(register),
+                None => CheckedVersion::New(register),
+            });
         }
         let level = registry.effective_settings(Some(subject)).compatibility.unwrap_or_default().name();
         let message =

@@ -107,8 +107,19 @@ pub struct VersionQuery {
     pub version: VersionSelector,
     /// Whether a soft-deleted version is found.
     pub include_deleted: bool,
-    /// Returns a Protobuf schema as a base64 `FileDescriptorProto` instead of `.proto` text.
-    pub serialized: bool,
+    /// The form of the returned text.
+    pub form: SchemaTextForm,
+}
+
+/// The form in which a schema's text is returned. A form that does not apply to the schema's format is ignored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SchemaTextForm {
+    /// The text as it was registered.
+    Stored,
+    /// Protobuf as a base64 `FileDescriptorProto`.
+    Serialized,
+    /// Avro with the referenced types inlined.
+    Resolved,
 }
 
 /// Selects versions, which are listed by subject and version number.

@@ -108,6 +108,8 @@ features! {
     /// Adds [`super::mirror::MirrorChange::ExcludeGroups`].
     MIRROR_EXCLUSIONS = 13, "mirrors that exclude consumer groups and queues";
     SEAL_PENDING_OFFSETS = 13, "a switchover aborts transactions that would commit offsets of the sealed topics";
+    /// Older brokers cannot parse them.
+    NONCONFORMING_SCHEMAS = 13, "imports of schemas that would be invalid as new schemas";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

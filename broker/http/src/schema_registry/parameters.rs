@@ -1,5 +1,6 @@
 //! The path and query parameters of the registry's routes.
 
+use api::SchemaTextForm;
 use engine::schema::{ID_MAX, SchemaErrorKind, VersionSelector};
 use wire::api_error::ApiError;
 
@@ -12,8 +13,9 @@ pub(super) const ACCEPTED: &[ParameterSpec] = &[
     ParameterSpec::text("defaultToGlobal", "Return the global setting if the subject has none").repeated(),
     ParameterSpec::text("deleted", "Include soft-deleted subjects and versions").repeated(),
     ParameterSpec::text("deletedOnly", "List only soft-deleted subjects or versions").repeated(),
+    ParameterSpec::text("fetchMaxId", "Also return the highest assigned schema id").repeated(),
     ParameterSpec::text("force", "Enter IMPORT mode even if schema versions already exist").repeated(),
-    ParameterSpec::text("format", "`serialized` returns Protobuf schemas as base64 descriptors").repeated(),
+    ParameterSpec::text("format", "`serialized` for Protobuf descriptors, `resolved` for inlined Avro").repeated(),
     ParameterSpec::text("latestOnly", "List only the latest version of each subject").repeated(),
     ParameterSpec::text("limit", "Maximum number of entries; negative for all").repeated(),
     ParameterSpec::text("offset", "Number of entries to skip").repeated(),
@@ -30,8 +32,12 @@ pub(super) fn flag(req: &RestRequest, name: &'static str) -> bool {
     req.query.text(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-pub(super) fn is_serialized(req: &RestRequest) -> bool {
-    req.query.text("format").is_some_and(|format| format.eq_ignore_ascii_case("serialized"))
+pub(super) fn text_form(req: &RestRequest) -> SchemaTextForm {
+    match req.query.text("format").map(str::to_ascii_lowercase).as_deref() {
+        Some("serialized") => SchemaTextForm::Serialized,
+        Some("resolved") => SchemaTextForm::Resolved,
+        _ => SchemaTextForm::Stored,
+    }
 }
 
 pub(super) fn unqualified(name: &str) -> String {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wire::api_error::ApiError;
 
 use super::documents::{schema_document, version_document};
-use super::parameters::{flag, is_serialized, page, page_bounds, subject_prefix};
+use super::parameters::{flag, text_form, page, page_bounds, subject_prefix};
 use crate::problem_json::HttpProblem;
 use crate::rest::framework::operation_definition::RestRequest;
 use crate::rest::framework::query_params::quote_input;
@@ -36,7 +36,12 @@ pub(super) async fn list(req: RestRequest) -> Result<Value, HttpProblem> {
 }
 
 pub(super) async fn get(req: RestRequest) -> Result<Value, HttpProblem> {
-    Ok(schema_document(find(&req).await?))
+    let mut document = schema_document(find(&req).await?);
+    if flag(&req, "fetchMaxId") {
+        let settings = req.api.schemas.schema_settings(&req.context, None).await?;
+        document["maxId"] = json!(settings.last_id);
+    }
+    Ok(document)
 }
 
 pub(super) async fn get_text(req: RestRequest) -> Result<String, HttpProblem> {
@@ -60,7 +65,7 @@ fn find(req: &RestRequest) -> impl Future<Output = Result<RegisteredSchema, ApiE
         "" => path_id(req).map(SchemaId::Id),
         guid => parse_guid(guid).map(|guid| SchemaId::Guid(guid.into_bytes())),
     };
-    let found = id.map(|id| req.api.schemas.get_schema(&req.context, id, is_serialized(req)));
+    let found = id.map(|id| req.api.schemas.get_schema(&req.context, id, text_form(req)));
     async { found?.await }
 }
 

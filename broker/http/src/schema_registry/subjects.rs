@@ -1,11 +1,11 @@
 //! The routes under `/subjects` and `/compatibility`.
 
-use api::{RegisterSchemaRequest, SchemaId, SchemaVersion, VersionQuery};
+use api::{RegisterSchemaRequest, SchemaId, SchemaTextForm, SchemaVersion, VersionQuery};
 use engine::schema::{DeleteVersions, VersionSelector};
 use serde_json::{Value, json};
 
 use super::documents::{SchemaBody, parse_body, version_document};
-use super::parameters::{flag, is_serialized, page, subject, subject_prefix, version};
+use super::parameters::{flag, text_form, page, subject, subject_prefix, version};
 use crate::problem_json::HttpProblem;
 use crate::rest::framework::operation_definition::RestRequest;
 
@@ -43,8 +43,9 @@ pub(super) async fn lookup(req: RestRequest) -> Result<Value, HttpProblem> {
     let (definition, schemas) = (parse_body::<SchemaBody>(&req)?.into_definition()?, &req.api.schemas);
     let mut found =
         schemas.lookup_schema(&req.context, subject(&req), definition, flag(&req, "deleted")).await?;
-    if is_serialized(&req) {
-        found.schema = schemas.get_schema(&req.context, SchemaId::Id(found.schema.id), true).await?;
+    let form = text_form(&req);
+    if form != SchemaTextForm::Stored {
+        found.schema = schemas.get_schema(&req.context, SchemaId::Id(found.schema.id), form).await?;
     }
     Ok(version_document(found))
 }
@@ -88,6 +89,6 @@ fn version_query(req: &RestRequest) -> Result<VersionQuery, HttpProblem> {
         subject: subject(req),
         version: version(req)?.unwrap_or(VersionSelector::Latest),
         include_deleted: flag(req, "deleted"),
-        serialized: is_serialized(req),
+        form: text_form(req),
     })
 }
