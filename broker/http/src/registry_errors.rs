@@ -17,7 +17,7 @@ const PATH_ROOTS: [&str; 7] =
 
 /// True if errors for this path must have Confluent's format.
 pub(super) fn is_registry_path(path: &str) -> bool {
-    path.split('/').nth(1).is_some_and(|root| PATH_ROOTS.contains(&root))
+    path.starts_with("/v1/metadata/") || path.split('/').nth(1).is_some_and(|root| PATH_ROOTS.contains(&root))
 }
 
 /// Converts a response that was built from an [`HttpProblem`], keeping its other headers. Other responses are

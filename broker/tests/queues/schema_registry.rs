@@ -60,6 +60,10 @@ async fn schemas_are_registered_looked_up_and_listed() {
     let address = http(&broker);
     let (first, mut second) = (avro(&["id"]), avro(&["id", "count?"]));
     (second["references"], second["ruleSet"], second["unknown"]) = (Value::Null, Value::Null, json!(1));
+    second["metadata"] = json!({"tags": {}, "sensitive": []});
+    ok(address, "PUT /config", json!({"defaultRuleSet": {"domainRules": []}})).await;
+    let scope = get(address, "/v1/metadata/id").await.1["scope"].take();
+    assert_eq!(scope["clusters"]["kafka-cluster"].as_str().map(str::len), Some(22), "{scope}");
     let ids = [
         register(address, "a%2Fb", first.clone()).await,
         register(address, "a%2Fb", second).await,

@@ -3,7 +3,7 @@
 use api::{RegisteredSchema, SchemaDefinition, SchemaVersion};
 use engine::schema::{SchemaErrorKind, SchemaReference};
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use wire::api_error::ApiError;
 
@@ -21,8 +21,8 @@ pub(super) struct SchemaBody {
     references: Option<Vec<ReferenceBody>>,
     id: Option<i64>,
     version: Option<i64>,
-    metadata: Option<IgnoredAny>,
-    rule_set: Option<IgnoredAny>,
+    metadata: Option<Value>,
+    rule_set: Option<Value>,
 }
 
 #[derive(Deserialize)]
@@ -35,6 +35,15 @@ struct ReferenceBody {
 /// Parses a request body, which may start with a byte order mark.
 pub(super) fn parse_body<T: DeserializeOwned>(req: &RestRequest) -> Result<T, HttpProblem> {
     json_body_parser::parse(req.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&req.body))
+}
+
+/// False for the values that clients send for an unused feature, such as `{"domainRules": []}`.
+pub(super) fn has_content(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => members.values().any(has_content),
+        Value::Array(items) => !items.is_empty(),
+        other => !other.is_null() && other != "",
+    }
 }
 
 /// Converts an id or a version. Clients send 0 or -1 for "none" and "latest".
@@ -50,7 +59,7 @@ impl SchemaBody {
 
     pub(super) fn into_definition(self) -> Result<SchemaDefinition, ApiError> {
         // Ignoring a rule could make a client send plaintext that the rule was meant to encrypt.
-        if self.metadata.is_some() || self.rule_set.is_some() {
+        if self.metadata.iter().chain(&self.rule_set).any(has_content) {
             return Err(SchemaErrorKind::InvalidSchema
                 .error("schema metadata and rules are not supported")
                 .into());

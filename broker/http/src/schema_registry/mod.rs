@@ -10,6 +10,7 @@ mod subjects;
 use std::future::Future;
 
 use api::Api;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use futures::FutureExt as _;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -27,6 +28,7 @@ pub(super) fn routes(api: &Api, max_body_bytes: u64) -> Vec<Route> {
         // the next URL, and then fails if the last broker in its list is down.
         operation("GET /associations/resources/{namespace}/{name}", |_| async { Ok(json!([])) }),
         operation("GET /contexts", |_| async { Ok(json!(["."])) }),
+        operation("GET /v1/metadata/id", cluster_id),
         operation("GET /schemas", schemas::list),
         operation("GET /schemas/types", |_| async { Ok(json!(["JSON", "PROTOBUF", "AVRO"])) }),
         operation("GET /schemas/guids/{guid}", schemas::get),
@@ -59,6 +61,12 @@ pub(super) fn routes(api: &Api, max_body_bytes: u64) -> Vec<Route> {
         operation("DELETE /mode/{subject}", settings::delete_mode),
     ];
     operations.into_iter().map(|operation| operation.into_route(api, max_body_bytes)).collect()
+}
+
+/// Returns the cluster id as Kafka clients see it. An import recognizes Altair by the registry's name.
+async fn cluster_id(req: RestRequest) -> Result<Value, HttpProblem> {
+    let id = BASE64_URL_SAFE_NO_PAD.encode(req.api.schemas.cluster_id().as_bytes());
+    Ok(json!({"scope": {"path": [], "clusters": {"kafka-cluster": id, "schema-registry-cluster": "altair"}}}))
 }
 
 /// Creates an operation that responds with JSON.

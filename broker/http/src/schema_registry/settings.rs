@@ -3,11 +3,10 @@
 use api::ScopeSettings;
 use engine::schema::{RegistryMode, RegistrySettings, SchemaErrorKind as Kind, SettingsChange};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use wire::api_error::ApiError;
 
-use super::documents::parse_body;
+use super::documents::{has_content, parse_body};
 use super::parameters::{flag, subject};
 use crate::problem_json::HttpProblem;
 use crate::rest::framework::operation_definition::RestRequest;
@@ -19,12 +18,12 @@ struct ConfigBody {
     /// The name in responses, which some clients send back.
     compatibility_level: Option<String>,
     compatibility_policy: Option<String>,
-    alias: Option<IgnoredAny>,
-    compatibility_group: Option<IgnoredAny>,
-    default_metadata: Option<IgnoredAny>,
-    override_metadata: Option<IgnoredAny>,
-    default_rule_set: Option<IgnoredAny>,
-    override_rule_set: Option<IgnoredAny>,
+    alias: Option<Value>,
+    compatibility_group: Option<Value>,
+    default_metadata: Option<Value>,
+    override_metadata: Option<Value>,
+    default_rule_set: Option<Value>,
+    override_rule_set: Option<Value>,
 }
 
 #[derive(Deserialize)]
@@ -37,7 +36,7 @@ impl ConfigBody {
         let metadata = [self.default_metadata, self.override_metadata, self.compatibility_group];
         let unsupported =
             metadata.into_iter().chain([self.default_rule_set, self.override_rule_set, self.alias]);
-        if unsupported.flatten().next().is_some() {
+        if unsupported.flatten().any(|value| has_content(&value)) {
             let message = "aliases, compatibility groups, metadata and rules are not supported";
             return Err(Kind::InvalidCompatibility.error(message).into());
         }
