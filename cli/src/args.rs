@@ -314,7 +314,8 @@ pub(crate) struct TopicConfigArgs {
     /// Set a topic setting: retention_ms, retention_bytes, segment_bytes, max_batch_bytes,
     /// min_insync_replicas, timestamp_type, cleanup_policy, min_cleanable_dirty_ratio, delete_retention_ms,
     /// min_compaction_lag_ms, max_compaction_lag_ms, key_index, key_schema_validation,
-    /// value_schema_validation, auto_partitions_max, auto_partitions_bytes_per_second,
+    /// value_schema_validation, key_subject_name_strategy, value_subject_name_strategy,
+    /// auto_partitions_max, auto_partitions_bytes_per_second,
     /// auto_partitions_window_ms or description; can be repeated
     #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_topic_setting)]
     pub(crate) config: Vec<(String, String)>,

@@ -150,6 +150,16 @@ const TOPIC_SETTINGS = {
     hint: "none: accept any value. id: require the ID of a schema in the subject TOPIC-value. full: also validate the value against it.",
     ...textCodec,
   },
+  key_subject_name_strategy: {
+    label: "Key subject name strategy",
+    hint: "The subject for key validation. topic: TOPIC-key. record: the name of the record type. topic_record: TOPIC-NAME.",
+    ...textCodec,
+  },
+  value_subject_name_strategy: {
+    label: "Value subject name strategy",
+    hint: "The subject for value validation. topic: TOPIC-value. record: the name of the record type. topic_record: TOPIC-NAME.",
+    ...textCodec,
+  },
   auto_partitions_max: {
     label: "Maximum partitions for automatic growth",
     hint: "Under sustained load, partitions are added up to this number, which changes the partition that a key maps to. Enter 0 to disable growth.",

@@ -6,7 +6,7 @@ use engine::metadata::topic::auto_partitions::{
 };
 use engine::metadata::topic::cleanup_policy::{KEY_INDEX, MAX_COMPACTION_LAG_MS};
 use engine::metadata::topic::config::kafka_only_settings;
-use engine::metadata::topic::schema_validation::{KEY_SCHEMA_VALIDATION, VALUE_SCHEMA_VALIDATION};
+use engine::metadata::topic::schema_validation::{KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SUBJECT_NAME_STRATEGY, VALUE_SCHEMA_VALIDATION};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -91,7 +91,7 @@ const fn fixed_config(
 }
 
 /// The configs that are reported for every topic.
-const TOPIC_CONFIGS: [ConfigDef; 20] = [
+const TOPIC_CONFIGS: [ConfigDef; 22] = [
     native_config(
         AUTO_PARTITIONS_BYTES_PER_SECOND,
         ConfigType::Long,
@@ -131,14 +131,28 @@ const TOPIC_CONFIGS: [ConfigDef; 20] = [
         ConfigType::Boolean,
         KEY_SCHEMA_VALIDATION,
         "true or false",
-        "whether record keys must carry a schema id of the subject TOPIC-key",
+        "whether record keys must carry a schema id of their subject",
+    ),
+    native_config(
+        "confluent.key.subject.name.strategy",
+        ConfigType::String,
+        KEY_SUBJECT_NAME_STRATEGY,
+        "TopicNameStrategy, RecordNameStrategy or TopicRecordNameStrategy",
+        "selects the subject against which a record key is validated",
     ),
     native_config(
         "confluent.value.schema.validation",
         ConfigType::Boolean,
         VALUE_SCHEMA_VALIDATION,
         "true or false",
-        "whether record values must carry a schema id of the subject TOPIC-value",
+        "whether record values must carry a schema id of their subject",
+    ),
+    native_config(
+        "confluent.value.subject.name.strategy",
+        ConfigType::String,
+        VALUE_SUBJECT_NAME_STRATEGY,
+        "TopicNameStrategy, RecordNameStrategy or TopicRecordNameStrategy",
+        "selects the subject against which a record value is validated",
     ),
     native_config(
         "delete.retention.ms",
@@ -352,6 +366,10 @@ fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigE
             let is_enabled = topic.overridden.iter().any(|native| native == key);
             (if is_enabled { "true" } else { "false" }, is_enabled, false)
         }
+        NativeOrFixedConfig::Native(key @ (KEY_SUBJECT_NAME_STRATEGY | VALUE_SUBJECT_NAME_STRATEGY), _) => {
+            let strategy = topic.config.get(key).and_then(|name| SubjectNameStrategy::parse(name)).unwrap_or_default();
+            (strategy.class_name(), strategy != SubjectNameStrategy::Topic, false)
+        }
         NativeOrFixedConfig::Native(KEY_INDEX, _) => {
             let value = topic.config.get(KEY_INDEX).map_or("false", String::as_str);
             (value, topic.overridden.iter().any(|native| native == KEY_INDEX), false)
@@ -420,6 +438,21 @@ mod tests {
             TOPIC_CONFIGS.len(),
             "ignored configs must be listed only for topics that set them"
         );
+    }
+
+    #[test]
+    fn subject_name_strategy_is_reported_as_it_was_set() {
+        let name = "confluent.value.subject.name.strategy";
+        for class in ["Topic", "Record", "TopicRecord"] {
+            let class = format!("io.confluent.kafka.serializers.subject.{class}NameStrategy");
+            let (key, value) = translate_config(name, Some(&class)).unwrap().unwrap();
+            let (config, overridden) = engine::metadata::topic::config::TopicConfig::default()
+                .with_overrides([(key.as_str(), value.as_deref().unwrap())])
+                .unwrap();
+            let topic = TopicDescription { config: config.all_entries(&overridden), ..Default::default() };
+            let reported = describe_topic_configs(&topic).into_iter().find(|entry| entry.name == name);
+            assert_eq!(reported.unwrap().value, Some(class));
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 
 use aws_lc_rs::digest;
 use md5::{Digest, Md5};
@@ -81,6 +82,8 @@ pub struct Schema {
     /// Equal for equivalent spellings. Stored fingerprints depend on it, so it must never change.
     pub(crate) normal_form: String,
     parsed: Parsed,
+    /// The `title` of a JSON Schema.
+    title: OnceLock<Option<String>>,
 }
 
 enum Parsed {
@@ -113,7 +116,7 @@ impl Schema {
                 Some(Ok(json)) => json.to_string(),
                 _ => text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect(),
             };
-            Self { text: text.to_owned(), normal_form, parsed: Parsed::Opaque(format, error) }
+            Self { text: text.to_owned(), normal_form, parsed: Parsed::Opaque(format, error), title: OnceLock::new() }
         })
     }
 
@@ -171,7 +174,7 @@ impl Schema {
                 ProtobufSchema::parse(&text, dependencies).map(|(s, form)| (Parsed::Protobuf(s), form))?
             }
         };
-        Ok(Self { text, normal_form, parsed })
+        Ok(Self { text, normal_form, parsed, title: OnceLock::new() })
     }
 
     /// The language of the schema.
@@ -265,6 +268,18 @@ impl Schema {
         };
         let reasons = run_on_large_stack(compare).unwrap_or_else(|| vec![TOO_COMPLEX.to_owned()]);
         reasons.iter().take(MAX_REASONS).map(printable).collect()
+    }
+
+    /// The name from which serializers derive a payload's subject: the full name of its Avro type or Protobuf
+    /// message, or the `title` of its JSON Schema.
+    pub fn record_name(&self, frame: &Frame<'_>) -> Option<String> {
+        let title = || serde_json::from_str::<Value>(&self.text).ok()?["title"].as_str().map(str::to_owned);
+        match &self.parsed {
+            Parsed::Avro(schema) => Some(schema.name().to_owned()),
+            Parsed::Protobuf(schema) => schema.message_name(frame),
+            Parsed::Json(_) | Parsed::Opaque(Format::Json, _) => self.title.get_or_init(title).clone(),
+            Parsed::Opaque(..) => None,
+        }
     }
 
     /// Checks that the payload conforms to the schema and has no trailing bytes.

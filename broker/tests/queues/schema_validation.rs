@@ -214,3 +214,33 @@ async fn records_that_a_route_and_its_dead_letter_topic_reject_are_kept_and_redr
     assert!(wait_for_values(&broker, "in", 5).await[3..].contains(&json!(UNFRAMED)));
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subject_name_strategy_selects_the_subject() {
+    let broker = start_validating("id").await;
+    let proto = "syntax = \"proto3\"; package shop; message Paid {} message Refunded {}";
+    for (subject, body) in [
+        ("orders-Order", avro(&["second"])),
+        ("Note", json!({"schemaType": "JSON", "schema": r#"{"title":"Note"}"#})),
+        ("orders-shop.Paid", json!({"schemaType": "PROTOBUF", "schema": proto})),
+        ("shop.Refunded", json!({"schemaType": "PROTOBUF", "schema": proto})),
+    ] {
+        register(http(&broker), subject, body).await;
+    }
+    let (order, note) = ("\0\0\0\0\x02\x0e", "\0\0\0\0\x03{}");
+    let (paid, refunded) = ("\0\0\0\0\x04\0", "\0\0\0\0\x04\x02\x02");
+    let mut kafka = RawKafkaClient::connect(&broker).await;
+    for (change, accepted) in [
+        ("-c value_subject_name_strategy=topic_record", [paid, order]),
+        ("-c value_subject_name_strategy=RecordNameStrategy", [refunded, note]),
+        ("--reset value_subject_name_strategy", [VALID, VALID]),
+    ] {
+        run_ok(&broker, &format!("topic update orders {change}")).await;
+        for value in [VALID, FOREIGN_ID, order, note, paid, refunded] {
+            let records = batch(&[accepted[0], value], Compression::None);
+            let expected = if accepted.contains(&value) { 0 } else { KAFKA_INVALID_RECORD };
+            assert_eq!(kafka.produce("orders", 0, -1, &records).await.0, expected, "{change}: {value:?}");
+        }
+    }
+    broker.stop().await;
+}

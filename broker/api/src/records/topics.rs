@@ -29,7 +29,7 @@ use engine::metadata::topic::config::{
     override_key, parse_setting,
 };
 use engine::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
-use engine::metadata::topic::schema_validation::{RecordPart, SchemaValidation};
+use engine::metadata::topic::schema_validation::{SchemaValidation, SubjectNameStrategy};
 use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -173,12 +173,8 @@ impl RecordsLayer {
                 let mut warnings =
                     settings_stored_in_labels::convert_create(&mut request.config, &mut request.labels)?;
                 let mut create = self.plan_topic(&image, &request)?;
-                if create
-                    .overridden
-                    .iter()
-                    .any(|entry| RecordPart::from_setting_key(override_key(entry)).is_some())
-                {
-                    self.schemas.require_support(deadline).await?;
+                for entry in &create.overridden {
+                    self.schemas.require_topic_setting(override_key(entry), deadline).await?;
                 }
                 let is_compacted = CleanupPolicy::from_overrides(&create.overridden).compacts;
                 let supports_cleanup =
@@ -301,16 +297,19 @@ impl RecordsLayer {
         changes: [&mut Vec<TopicSetting>; 2],
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let is_validation = |setting: &TopicSetting| matches!(setting, TopicSetting::SchemaValidation(..));
-        for settings in
-            changes.into_iter().filter(|settings| settings.iter().any(is_validation)).collect::<Vec<_>>()
-        {
-            let Err(error) = self.schemas.require_support(deadline).await else { continue };
-            settings.retain(|setting| {
-                !matches!(setting, TopicSetting::SchemaValidation(_, SchemaValidation::None))
-            });
-            if settings.iter().any(is_validation) {
-                return Err(error);
+        for settings in changes {
+            for setting in std::mem::take(settings) {
+                let is_default = matches!(
+                    setting,
+                    TopicSetting::SchemaValidation(_, SchemaValidation::None)
+                        | TopicSetting::SubjectNameStrategy(_, SubjectNameStrategy::Topic)
+                );
+                let supported = self.schemas.require_topic_setting(setting.key(), deadline).await;
+                match supported {
+                    Ok(()) => settings.push(setting),
+                    Err(_) if is_default => {}
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(())

@@ -110,6 +110,7 @@ features! {
     SEAL_PENDING_OFFSETS = 13, "a switchover aborts transactions that would commit offsets of the sealed topics";
     /// Older brokers cannot parse them.
     NONCONFORMING_SCHEMAS = 13, "imports of schemas that would be invalid as new schemas";
+    SUBJECT_NAME_STRATEGIES = 13, "schema validation for topics with several record types";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

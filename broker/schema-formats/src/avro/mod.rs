@@ -69,6 +69,12 @@ impl AvroSchema {
         Ok(())
     }
 
+    /// The full name of the top-level type.
+    pub(crate) fn name(&self) -> &str {
+        let root = &self.types[self.root];
+        root.name().map_or(root.keyword(), |name| &name.full)
+    }
+
     pub(crate) fn incompatibilities(&self, writer: &Self) -> Vec<String> {
         compatibility::compare((&self.types, self.root), (&writer.types, writer.root))
     }

@@ -64,6 +64,12 @@ impl ProtobufSchema {
         validator::validate(&self.message_at(&indexes)?, payload, Budget::for_validating(payload.len()))
     }
 
+    /// The full name of the payload's message.
+    pub(crate) fn message_name(&self, frame: &Frame<'_>) -> Option<String> {
+        let (indexes, _) = frame.split_message_indexes().ok()?;
+        Some(self.message_at(&indexes).ok()?.full_name().to_owned())
+    }
+
     pub(crate) fn decode(&self, frame: &Frame<'_>) -> Result<Value, PayloadError> {
         let (indexes, payload) = frame.split_message_indexes()?;
         let descriptor = self.message_at(&indexes)?;

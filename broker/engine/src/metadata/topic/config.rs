@@ -15,7 +15,7 @@ use super::cleanup_policy::{
     MAX_COMPACTION_LAG_MS,
 };
 use super::schema_validation::{
-    KEY_SCHEMA_VALIDATION, RecordPart, SchemaValidation, VALUE_SCHEMA_VALIDATION,
+    KEY_SCHEMA_VALIDATION, RecordPart, SchemaValidation, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SUBJECT_NAME_STRATEGY, VALUE_SCHEMA_VALIDATION,
 };
 
 /// Minimum segment size of a topic. With smaller segments, the overhead of file headers would dominate.
@@ -63,7 +63,7 @@ impl Default for TopicConfig {
 }
 
 /// Canonical names of the settings, in display order.
-pub const SETTING_KEYS: [&str; 18] = [
+pub const SETTING_KEYS: [&str; 20] = [
     "retention_ms",
     "retention_bytes",
     "segment_bytes",
@@ -72,6 +72,8 @@ pub const SETTING_KEYS: [&str; 18] = [
     TIMESTAMP_TYPE,
     KEY_SCHEMA_VALIDATION,
     VALUE_SCHEMA_VALIDATION,
+    KEY_SUBJECT_NAME_STRATEGY,
+    VALUE_SUBJECT_NAME_STRATEGY,
     CLEANUP_POLICY,
     DIRTY_RATIO,
     DELETE_RETENTION_MS,
@@ -98,7 +100,7 @@ pub const APPEND_TIME: &str = "append";
 pub const RESTORING: &str = "restoring";
 
 /// Alternative names used by other systems and by the documentation, each with its canonical name.
-const ALIASES: [(&str, &str); 22] = [
+const ALIASES: [(&str, &str); 24] = [
     ("retention", "retention_ms"),
     ("retention.ms", "retention_ms"),
     ("retention.bytes", "retention_bytes"),
@@ -114,6 +116,8 @@ const ALIASES: [(&str, &str); 22] = [
     ("message.timestamp.type", TIMESTAMP_TYPE),
     ("confluent.key.schema.validation", KEY_SCHEMA_VALIDATION),
     ("confluent.value.schema.validation", VALUE_SCHEMA_VALIDATION),
+    ("confluent.key.subject.name.strategy", KEY_SUBJECT_NAME_STRATEGY),
+    ("confluent.value.subject.name.strategy", VALUE_SUBJECT_NAME_STRATEGY),
     ("cleanup", CLEANUP_POLICY),
     ("cleanup.policy", CLEANUP_POLICY),
     ("min.cleanable.dirty.ratio", DIRTY_RATIO),
@@ -151,6 +155,8 @@ pub enum TopicSetting {
     /// The key and value of an [`auto_partitions`] setting. Only used once the cluster's feature level supports
     /// it.
     AutoPartitions(String, u64),
+    /// The subjects for the validation of keys or values. Only used once the cluster's feature level supports it.
+    SubjectNameStrategy(RecordPart, SubjectNameStrategy),
 }
 
 /// An error from parsing a topic setting.
@@ -224,6 +230,10 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettin
     if let Some(part) = RecordPart::from_setting_key(key) {
         let mode = SchemaValidation::parse(text).ok_or_else(|| invalid("none, id or full"))?;
         return Ok(TopicSetting::SchemaValidation(part, mode));
+    }
+    if let Some(part) = RecordPart::from_strategy_key(key) {
+        let strategy = SubjectNameStrategy::parse(text).ok_or_else(|| invalid("topic, record or topic_record"))?;
+        return Ok(TopicSetting::SubjectNameStrategy(part, strategy));
     }
     if auto_partitions::is_setting(key) {
         let value = parse_auto_partitions_value(key, text).map_err(invalid)?;
@@ -307,6 +317,8 @@ impl TopicSetting {
             Self::SchemaValidation(_, mode) => {
                 _ = overridden.insert(format!("{}={}", self.key(), mode.name()))
             }
+            Self::SubjectNameStrategy(_, SubjectNameStrategy::Topic) => {}
+            Self::SubjectNameStrategy(_, strategy) => _ = overridden.insert(format!("{}={}", self.key(), strategy.name())),
             Self::Cleanup(key, value) => _ = overridden.insert(format!("{key}={value}")),
             Self::AutoPartitions(key, value) => _ = overridden.insert(format!("{key}={value}")),
             other => _ = overridden.insert(other.key().to_owned()),
@@ -328,6 +340,7 @@ impl TopicSetting {
             Self::MinInsyncReplicas(_) => "min_insync_replicas",
             Self::Description(_) => "description",
             Self::SchemaValidation(part, _) => part.setting_key(),
+            Self::SubjectNameStrategy(part, _) => part.strategy_key(),
             Self::Restoring => RESTORING,
             Self::TimestampType(_) => TIMESTAMP_TYPE,
             Self::Cleanup(key, _) | Self::AutoPartitions(key, _) => key,
@@ -351,7 +364,7 @@ impl TopicConfig {
             TopicSetting::MaxBatchBytes(value) => self.max_batch_bytes = *value,
             TopicSetting::MinInsyncReplicas(value) => self.min_insync_replicas = *value,
             TopicSetting::Description(value) => self.description.clone_from(value),
-            TopicSetting::SchemaValidation(..) | TopicSetting::AutoPartitions(..) => {}
+            TopicSetting::SchemaValidation(..) | TopicSetting::SubjectNameStrategy(..) | TopicSetting::AutoPartitions(..) => {}
             TopicSetting::Restoring | TopicSetting::TimestampType(_) | TopicSetting::Cleanup(..) => {}
         }
     }
@@ -361,6 +374,9 @@ impl TopicConfig {
     pub fn get(&self, key: &str) -> Option<TopicSetting> {
         if let Some(part) = RecordPart::from_setting_key(key) {
             return Some(TopicSetting::SchemaValidation(part, SchemaValidation::None));
+        }
+        if let Some(part) = RecordPart::from_strategy_key(key) {
+            return Some(TopicSetting::SubjectNameStrategy(part, SubjectNameStrategy::Topic));
         }
         if let Some((key, default)) = auto_partitions::DEFAULTS.into_iter().find(|(known, _)| *known == key) {
             return parse_setting(key, default).ok();
@@ -412,8 +428,10 @@ impl TopicConfig {
             .map(|(key, default)| (key, cleanup_policy::override_value(overridden, key).unwrap_or(default)));
         let validation = RecordPart::ALL
             .map(|part| (part.setting_key(), SchemaValidation::from_overrides(overridden, part).name()));
+        let strategies = RecordPart::ALL
+            .map(|part| (part.strategy_key(), SubjectNameStrategy::from_overrides(overridden, part).name()));
         let extra = extra
-            .chain(validation)
+            .chain(validation).chain(strategies)
             .chain([(TIMESTAMP_TYPE, timestamp_type)])
             .map(|(key, value)| (key, value.to_owned()));
         self.entries().into_iter().chain(extra).map(|(key, value)| (key.to_owned(), value)).collect()
@@ -477,6 +495,12 @@ mod tests {
         let setting = TopicSetting::AutoPartitions("k".to_owned(), 8);
         let bytes = raft_store::envelope_codec::encode(0, 1, &setting).unwrap();
         assert_eq!(bytes[12..], [10, 1, b'k', 8], "the payload follows a header of 12 bytes");
+    }
+
+    #[test]
+    fn subject_name_strategy_has_stable_bytes() {
+        let setting = TopicSetting::SubjectNameStrategy(RecordPart::Value, SubjectNameStrategy::TopicRecord);
+        assert_eq!(raft_store::envelope_codec::encode(0, 1, &setting).unwrap()[12..], [11, 1, 2]);
     }
 
     #[test]

@@ -10,6 +10,10 @@ use super::cleanup_policy::override_value;
 pub const KEY_SCHEMA_VALIDATION: &str = "key_schema_validation";
 /// Key of the setting that validates record values.
 pub const VALUE_SCHEMA_VALIDATION: &str = "value_schema_validation";
+/// Key of the setting that selects the subjects for record keys.
+pub const KEY_SUBJECT_NAME_STRATEGY: &str = "key_subject_name_strategy";
+/// Key of the setting that selects the subjects for record values.
+pub const VALUE_SUBJECT_NAME_STRATEGY: &str = "value_subject_name_strategy";
 
 /// The key or the value of a record. The variant order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +42,19 @@ impl RecordPart {
             Self::Key => KEY_SCHEMA_VALIDATION,
             Self::Value => VALUE_SCHEMA_VALIDATION,
         }
+    }
+
+    /// Key of the topic setting that has this part's [`SubjectNameStrategy`].
+    pub const fn strategy_key(self) -> &'static str {
+        match self {
+            Self::Key => KEY_SUBJECT_NAME_STRATEGY,
+            Self::Value => VALUE_SUBJECT_NAME_STRATEGY,
+        }
+    }
+
+    /// Returns the part whose [`SubjectNameStrategy`] the topic setting `key` has.
+    pub fn from_strategy_key(key: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|part| part.strategy_key() == key)
     }
 
     /// Returns the part that the topic setting `key` validates.
@@ -82,6 +99,51 @@ impl SchemaValidation {
             Self::None => "none",
             Self::Id => "id",
             Self::Full => "full",
+        }
+    }
+}
+
+/// The subject that must contain a record's schema. The variant order is part of the stored format.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SubjectNameStrategy {
+    /// `TOPIC-key` or `TOPIC-value`.
+    #[default]
+    Topic,
+    /// The full name of the record type.
+    Record,
+    /// The topic, a hyphen and the full name of the record type.
+    TopicRecord,
+}
+
+impl SubjectNameStrategy {
+    /// Reads the strategy for `part` from a topic's overridden settings.
+    pub fn from_overrides(overridden: &BTreeSet<String>, part: RecordPart) -> Self {
+        override_value(overridden, part.strategy_key()).and_then(Self::parse).unwrap_or_default()
+    }
+
+    /// Parses a name, or a class name with or without its package.
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::Topic, Self::Record, Self::TopicRecord].into_iter().find(|strategy| {
+            let class = strategy.class_name();
+            strategy.name().eq_ignore_ascii_case(text) || class == text || class.rsplit('.').next() == Some(text)
+        })
+    }
+
+    /// The name shown to users.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Topic => "topic",
+            Self::Record => "record",
+            Self::TopicRecord => "topic_record",
+        }
+    }
+
+    /// The value of Confluent's equivalent setting.
+    pub const fn class_name(self) -> &'static str {
+        match self {
+            Self::Topic => "io.confluent.kafka.serializers.subject.TopicNameStrategy",
+            Self::Record => "io.confluent.kafka.serializers.subject.RecordNameStrategy",
+            Self::TopicRecord => "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
         }
     }
 }
