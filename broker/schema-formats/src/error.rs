@@ -41,6 +41,10 @@ impl PayloadError {
         Self { field: String::new(), reason: printable(reason) }
     }
 
+    pub(crate) fn unusable_schema(defect: &SchemaError) -> Self {
+        Self::new(format_args!("Altair cannot apply this imported schema to records: {defect}"))
+    }
+
     /// Prepends the name of the enclosing field to the path.
     pub(crate) fn in_field(mut self, name: &str) -> Self {
         let separator = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };

@@ -114,7 +114,7 @@ impl Schema {
             let json = (text.len() <= MAX_SCHEMA_BYTES).then(|| serde_json::from_str::<Value>(text));
             let normal_form = match json {
                 Some(Ok(json)) => json.to_string(),
-                _ => text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect(),
+                _ => trim_lines(text),
             };
             Self { text: text.to_owned(), normal_form, parsed: Parsed::Opaque(format, error), title: OnceLock::new() }
         })
@@ -125,13 +125,19 @@ impl Schema {
         match &self.parsed {
             Parsed::Avro(schema) => schema.defect.as_ref(),
             Parsed::Opaque(_, error) => Some(error),
-            Parsed::Protobuf(_) | Parsed::Json(_) => None,
+            Parsed::Protobuf(schema) => schema.defect.as_ref(),
+            Parsed::Json(schema) => schema.defect(),
         }
     }
 
     /// True if the schema can be stored and looked up, but neither compared nor applied to payloads.
     pub fn is_opaque(&self) -> bool {
         matches!(self.parsed, Parsed::Opaque(..))
+    }
+
+    /// False if a [defect](Self::defect) prevents validating, encoding and decoding.
+    pub fn supports_payloads(&self) -> bool {
+        matches!(self.parsed, Parsed::Avro(_) | Parsed::Protobuf(_)) || self.defect().is_none()
     }
 
     fn parse_leniently(format: Format, text: &str, dependencies: &[Dependency]) -> Result<Self, SchemaError> {
@@ -171,7 +177,9 @@ impl Schema {
             }
             Format::Protobuf => {
                 text = ProtobufSchema::print_if_serialized(&text, dependencies)?.unwrap_or(text);
-                ProtobufSchema::parse(&text, dependencies).map(|(s, form)| (Parsed::Protobuf(s), form))?
+                ProtobufSchema::parse(&text, dependencies).or_else(|defect| {
+                    ProtobufSchema::parse_without_custom_options(&text, dependencies, defect).map(|s| (s, trim_lines(&text)))
+                }).map(|(s, form)| (Parsed::Protobuf(s), form))?
             }
         };
         Ok(Self { text, normal_form, parsed, title: OnceLock::new() })
@@ -292,7 +300,7 @@ impl Schema {
             Parsed::Avro(schema) => schema.validate(frame.body),
             Parsed::Protobuf(schema) => schema.validate(frame),
             Parsed::Json(schema) => schema.decode(frame.body).map(drop),
-            Parsed::Opaque(_, error) => Err(unusable_schema(error)),
+            Parsed::Opaque(_, error) => Err(PayloadError::unusable_schema(error)),
         })
     }
 
@@ -306,7 +314,7 @@ impl Schema {
             Parsed::Avro(schema) => schema.decode(frame.body),
             Parsed::Protobuf(schema) => schema.decode(frame),
             Parsed::Json(schema) => schema.decode(frame.body),
-            Parsed::Opaque(_, error) => Err(unusable_schema(error)),
+            Parsed::Opaque(_, error) => Err(PayloadError::unusable_schema(error)),
         })
     }
 
@@ -320,7 +328,7 @@ impl Schema {
         let mut out = id_prefix(id);
         catch_panic(|| match &self.parsed {
             Parsed::Protobuf(schema) => schema.encode(message, value, &mut out),
-            Parsed::Opaque(_, error) => Err(unusable_schema(error)),
+            Parsed::Opaque(_, error) => Err(PayloadError::unusable_schema(error)),
             _ if message.is_some() => {
                 Err(PayloadError::new("only a Protobuf schema has messages to choose from"))
             }
@@ -337,8 +345,9 @@ impl fmt::Debug for Schema {
     }
 }
 
-fn unusable_schema(error: &SchemaError) -> PayloadError {
-    PayloadError::new(format_args!("Altair cannot apply this imported schema to records: {error}"))
+/// The normal form of a text that cannot be compiled as it is: its lines without indentation.
+fn trim_lines(text: &str) -> String {
+    text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect()
 }
 
 fn strip_bom(text: &str) -> &str {

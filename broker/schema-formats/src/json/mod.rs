@@ -25,7 +25,8 @@ const MAX_URI_BYTES: usize = 400;
 const MAX_LOCATION_BYTES_PER_BYTE: usize = 100;
 
 pub(crate) struct JsonSchema {
-    validator: Validator<Metered>,
+    /// An imported schema that does not compile can still be compared.
+    validator: Result<Validator<Metered>, SchemaError>,
     graph: Graph,
 }
 
@@ -78,8 +79,12 @@ impl JsonSchema {
                     ""
                 };
                 SchemaError::invalid(format_args!("at `#{}`: {error}{hint}", error.instance_path()))
-            })?;
+            });
         Ok((Self { validator, graph }, normal_form))
+    }
+
+    pub(crate) fn defect(&self) -> Option<&SchemaError> {
+        self.validator.as_ref().err()
     }
 
     pub(crate) fn incompatibilities(&self, writer: &Self, policy: Policy) -> Vec<String> {
@@ -99,12 +104,13 @@ impl JsonSchema {
     }
 
     fn validate(&self, value: &Value) -> Result<(), PayloadError> {
+        let validator = self.validator.as_ref().map_err(PayloadError::unusable_schema)?;
         let size = measure(value, 0)?;
-        match metered::run(size, || self.validator.is_valid(MeteredValue(value))) {
+        match metered::run(size, || validator.is_valid(MeteredValue(value))) {
             Some(true) => Ok(()),
             // Explaining a violation can cost much more than detecting it.
             Some(false) => Err(metered::run(size, || {
-                self.validator.validate(MeteredValue(value)).err().map(|e| explain(&e))
+                validator.validate(MeteredValue(value)).err().map(|e| explain(&e))
             })
             .flatten()
             .unwrap_or_else(|| PayloadError::new("the document does not match the schema"))),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor, ReflectMessage, Value};
-use prost_types::FileDescriptorProto;
+use prost_types::{FileDescriptorProto, UninterpretedOption};
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
 use super::printer::default_json_name;
@@ -24,11 +24,17 @@ pub(super) struct Linker<'a> {
     /// The files whose imports are being linked.
     importing: Vec<String>,
     elements: usize,
+    drops_custom_options: bool,
 }
 
 impl<'a> Linker<'a> {
     pub(super) fn new(dependencies: &'a BTreeMap<&'a str, &'a str>) -> Self {
-        Self { dependencies, pool: DescriptorPool::new(), importing: Vec::new(), elements: 0 }
+        Self { dependencies, pool: DescriptorPool::new(), importing: Vec::new(), elements: 0, drops_custom_options: false }
+    }
+
+    /// Also drops the imports that nothing provides. A field that uses a type from one still fails to link.
+    pub(super) fn without_custom_options(self) -> Self {
+        Self { drops_custom_options: true, ..self }
     }
 
     pub(super) fn link_text(mut self, text: &str) -> Result<FileDescriptor, SchemaError> {
@@ -65,7 +71,17 @@ impl<'a> Linker<'a> {
     }
 
     fn add(&mut self, mut file: FileDescriptorProto) -> Result<(), SchemaError> {
+        if self.drops_custom_options {
+            file.dependency.retain(|import| self.dependencies.contains_key(import.as_str()) || self.open(import).is_ok());
+            // Dropping an import shifts the indexes of the public ones.
+            file.public_dependency = (0..).take(file.dependency.len()).collect();
+        }
         self.prepare(&file)?;
+        if self.drops_custom_options {
+            let mut dynamic = file.transcode_to_dynamic();
+            remove_custom_options(&mut dynamic);
+            file = dynamic.transcode_to().map_err(SchemaError::invalid)?;
+        }
         if file.syntax() != "proto3" && file.package() != "google.protobuf" {
             let mut dynamic = file.transcode_to_dynamic();
             separate_json_names(&mut dynamic);
@@ -143,6 +159,21 @@ impl<'a> Linker<'a> {
             }
         }
         Ok(())
+    }
+}
+
+fn remove_custom_options(declaration: &mut DynamicMessage) {
+    let is_custom = |option: &Value| {
+        let option = option.as_message().and_then(|option| option.transcode_to::<UninterpretedOption>().ok());
+        option.is_some_and(|option| option.name.iter().any(|part| part.is_extension))
+    };
+    for (field, value) in declaration.fields_mut() {
+        match value {
+            Value::List(options) if field.name() == "uninterpreted_option" => options.retain(|option| !is_custom(option)),
+            Value::List(children) => children.iter_mut().filter_map(Value::as_message_mut).for_each(remove_custom_options),
+            Value::Message(child) => remove_custom_options(child),
+            _ => {}
+        }
     }
 }
 

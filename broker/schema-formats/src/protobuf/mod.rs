@@ -23,6 +23,8 @@ use crate::policy::Policy;
 
 pub(crate) struct ProtobufSchema {
     file: FileDescriptor,
+    /// Why the text does not compile with its custom options and all of its imports.
+    pub(crate) defect: Option<SchemaError>,
 }
 
 impl ProtobufSchema {
@@ -48,7 +50,20 @@ impl ProtobufSchema {
     ) -> Result<(Self, String), SchemaError> {
         let file = Linker::new(dependencies).link_text(text)?;
         let normal_form = printer::print(&file);
-        Ok((Self { file }, normal_form))
+        Ok((Self { file, defect: None }, normal_form))
+    }
+
+    /// Parses a text that [`Self::parse`] has rejected with `defect`. Confluent's registry resolves neither custom
+    /// options nor the imports that define them, and they do not affect payloads.
+    pub(crate) fn parse_without_custom_options(
+        text: &str,
+        dependencies: &BTreeMap<&str, &str>,
+        defect: SchemaError,
+    ) -> Result<Self, SchemaError> {
+        match Linker::new(dependencies).without_custom_options().link_text(text) {
+            Ok(file) => Ok(Self { file, defect: Some(defect) }),
+            Err(_) => Err(defect),
+        }
     }
 
     pub(crate) fn serialized(&self) -> String {

@@ -109,3 +109,20 @@ fn a_header_takes_precedence_over_the_prefix() {
     let frame = Frame::parse(b"\x0a\x01a", Some(&second_message)).unwrap();
     assert_eq!(sample(Format::Protobuf).decode(&frame).unwrap(), serde_json::json!({"reason": "YQ=="}));
 }
+
+#[test]
+fn stored_schemas_with_lookahead_or_unresolved_options_are_compared() {
+    let proto = r#"syntax="proto3"; import "checks.proto"; message M { string id=1 [(checks.rule).min=7]; }"#;
+    for (format, text, other_type, payload, decoded) in [
+        (Format::Protobuf, proto, "double", &b"\0\x0a\x01a"[..], Some(serde_json::json!({"id": "a"}))),
+        (Format::Json, r#"{"type":"string","pattern":"^(?!7)"}"#, "number", &b"\"7\""[..], None),
+    ] {
+        assert!(parse_with(format, text, &[]).is_err());
+        let stored = |text: &str| Schema::parse_stored(format, text, &[]);
+        let schema = stored(text);
+        assert_eq!(stored(text).incompatibilities(&schema, Policy::Strict), [""; 0]);
+        assert_ne!(stored(&text.replace("string", other_type)).incompatibilities(&schema, Policy::Strict), [""; 0]);
+        assert_ne!(stored(&text.replace('7', "8")).fingerprint(&[]), schema.fingerprint(&[]));
+        assert_eq!(decode(&schema, &[&[0, 0, 0, 0, 1], payload].concat()).ok(), decoded);
+    }
+}
