@@ -36,7 +36,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("key-index", "broker/key-index", &["disk"]),
     ("schema-formats", "broker/schema-formats", &[]),
     ("client", "client", &["wire"]),
-    ("backup", "cli/backup", &["client", "encryption", "wire"]),
+    ("backup", "cli/backup", &["client", "encryption", "schema-formats", "wire"]),
     ("verify", "cli/verify", &["client", "wire"]),
     (
         "cli",

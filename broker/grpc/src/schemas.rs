@@ -2,7 +2,8 @@
 
 use api::{
     DEFAULT_METADATA_TIMEOUT, ImportedVersion, ListSchemasQuery, RegisterSchemaRequest, RegisteredSchema,
-    SchemaDefinition, SchemaId, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,
+    SchemaDefinition, SchemaId, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription,
+    VersionQuery, parse_guid,
 };
 use engine::schema::{
     CompatibilityLevel, CompatibilityPolicy, DeleteVersions, RegistryMode, RegistrySettings, SchemaFormat,

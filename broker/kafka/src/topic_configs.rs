@@ -6,7 +6,10 @@ use engine::metadata::topic::auto_partitions::{
 };
 use engine::metadata::topic::cleanup_policy::{KEY_INDEX, MAX_COMPACTION_LAG_MS};
 use engine::metadata::topic::config::kafka_only_settings;
-use engine::metadata::topic::schema_validation::{KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SUBJECT_NAME_STRATEGY, VALUE_SCHEMA_VALIDATION};
+use engine::metadata::topic::schema_validation::{
+    KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SCHEMA_VALIDATION,
+    VALUE_SUBJECT_NAME_STRATEGY,
+};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -367,7 +370,8 @@ fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigE
             (if is_enabled { "true" } else { "false" }, is_enabled, false)
         }
         NativeOrFixedConfig::Native(key @ (KEY_SUBJECT_NAME_STRATEGY | VALUE_SUBJECT_NAME_STRATEGY), _) => {
-            let strategy = topic.config.get(key).and_then(|name| SubjectNameStrategy::parse(name)).unwrap_or_default();
+            let strategy =
+                topic.config.get(key).and_then(|name| SubjectNameStrategy::parse(name)).unwrap_or_default();
             (strategy.class_name(), strategy != SubjectNameStrategy::Topic, false)
         }
         NativeOrFixedConfig::Native(KEY_INDEX, _) => {

@@ -21,7 +21,9 @@ pub use error::{PayloadError, SchemaError};
 pub use frame::{Frame, KEY_SCHEMA_HEADER, SchemaId, VALUE_SCHEMA_HEADER};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{fuzz_payload, fuzz_schema};
-pub use limits::{MAX_DEPENDENCIES, MAX_SCHEMA_BYTES};
+pub use limits::{
+    MAX_DEPENDENCIES, MAX_REFERENCE_NAME_BYTES, MAX_SCHEMA_BYTES, MAX_SUBJECT_BYTES, MAX_TOTAL_BYTES,
+};
 pub use policy::Policy;
 pub use protobuf::{declare_map_entries, move_map_entries_last};
 pub use schema::{Dependency, Format, Reference, Schema};

@@ -7,7 +7,11 @@ pub const MAX_SCHEMA_BYTES: usize = 1 << 20;
 /// Maximum number of schemas that one schema references, directly or transitively.
 pub const MAX_DEPENDENCIES: usize = 1000;
 /// Maximum size of a schema together with the schemas that it references.
-pub(crate) const MAX_TOTAL_BYTES: usize = 4 << 20;
+pub const MAX_TOTAL_BYTES: usize = 4 << 20;
+/// Maximum length of a subject name. It has room for a topic name and a record name.
+pub const MAX_SUBJECT_BYTES: usize = 512;
+/// Maximum length of a reference's name.
+pub const MAX_REFERENCE_NAME_BYTES: usize = 256;
 /// Maximum number of fields, types, enum values and subschemas in a schema and its references.
 pub(crate) const MAX_ELEMENTS: usize = 50_000;
 /// Maximum length of a fully qualified name. Every element stores one, so a long namespace multiplies.

@@ -116,7 +116,12 @@ impl Schema {
                 Some(Ok(json)) => json.to_string(),
                 _ => trim_lines(text),
             };
-            Self { text: text.to_owned(), normal_form, parsed: Parsed::Opaque(format, error), title: OnceLock::new() }
+            Self {
+                text: text.to_owned(),
+                normal_form,
+                parsed: Parsed::Opaque(format, error),
+                title: OnceLock::new(),
+            }
         })
     }
 
@@ -177,9 +182,12 @@ impl Schema {
             }
             Format::Protobuf => {
                 text = ProtobufSchema::print_if_serialized(&text, dependencies)?.unwrap_or(text);
-                ProtobufSchema::parse(&text, dependencies).or_else(|defect| {
-                    ProtobufSchema::parse_without_custom_options(&text, dependencies, defect).map(|s| (s, trim_lines(&text)))
-                }).map(|(s, form)| (Parsed::Protobuf(s), form))?
+                ProtobufSchema::parse(&text, dependencies)
+                    .or_else(|defect| {
+                        ProtobufSchema::parse_without_custom_options(&text, dependencies, defect)
+                            .map(|s| (s, trim_lines(&text)))
+                    })
+                    .map(|(s, form)| (Parsed::Protobuf(s), form))?
             }
         };
         Ok(Self { text, normal_form, parsed, title: OnceLock::new() })

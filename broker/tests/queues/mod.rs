@@ -14,6 +14,7 @@ mod rest_settings;
 mod schema_cli;
 mod schema_codecs;
 mod schema_conversion;
+mod schema_import;
 mod schema_registry;
 mod schema_validation;
 mod topic_routes;

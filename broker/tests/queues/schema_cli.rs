@@ -80,14 +80,25 @@ async fn contents(broker: &TestBroker) -> [(u16, Value); 2] {
 async fn import_keeps_ids_can_be_repeated_and_stops_at_a_conflict() {
     let (source, target, other) = tokio::join!(start(), start(), start());
     fill_registry(&source).await;
+    register(http(&source), "gone", avro(&["gone"])).await;
+    for query in ["", "?permanent=true"] {
+        ok(http(&source), &format!("DELETE /subjects/gone{query}"), json!({})).await;
+    }
     let import = format!("schema import --from http://{}/", http(&source));
     for (flags, imported) in [(" --dry-run", 4), ("", 4), ("", 0)] {
         assert_eq!(run_json(&target, &format!("{import}{flags}")).await["imported"], imported);
     }
     assert_eq!(contents(&target).await, contents(&source).await);
-    assert_eq!(register(http(&target), "new", avro(&["new"])).await, 91);
+    assert_eq!(register(http(&target), "new", avro(&["new"])).await, 92);
+    assert_eq!(get(http(&target), "/config/cart").await.0, 404, "the source has the same rules");
 
     register(http(&other), "mine", avro(&["mine"])).await;
+    register(http(&other), "cart", avro(&["mine"])).await;
+    let (_, conflicts) = run_err(&other, &format!("{import} --dry-run")).await;
+    assert!(
+        conflicts.contains("id 1 belongs") && conflicts.contains("already has schema id 1"),
+        "{conflicts}"
+    );
     let (code, error) = run_err(&other, &import).await;
     assert!(code == 4 && error.contains("schema id 1 belongs to a different schema"), "{error}");
     assert_eq!(get(http(&other), "/schemas/ids/1").await.1["schema"], avro(&["mine"])["schema"]);

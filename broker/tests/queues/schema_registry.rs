@@ -278,11 +278,13 @@ async fn concurrent_registrations_at_all_brokers_get_one_id_per_schema_and_stay_
 async fn avro_schema_with_references_is_found_by_its_resolved_form() {
     let broker = start().await;
     let address = http(&broker);
-    let cart = |ty: Value| json!({"type": "record", "name": "Cart", "fields": [{"name": "order", "type": ty}]});
+    let cart =
+        |ty: Value| json!({"type": "record", "name": "Cart", "fields": [{"name": "order", "type": ty}]});
     let expanded = |field| cart(serde_json::from_str(avro(&[field])["schema"].as_str().unwrap()).unwrap());
     register(address, "order", avro(&["id"])).await;
     let references = json!([{"name": "Order", "subject": "order", "version": 1}]);
-    register(address, "cart", json!({"schema": cart(json!("Order")).to_string(), "references": references})).await;
+    register(address, "cart", json!({"schema": cart(json!("Order")).to_string(), "references": references}))
+        .await;
     let [same, other] = ["id", "other"].map(|field| json!({"schema": expanded(field).to_string()}));
     assert_eq!(ok(address, "POST /subjects/cart", same.clone()).await["id"], 2);
     assert_eq!(register(address, "cart", same).await, 2);

@@ -575,7 +575,12 @@ async fn call_schema_operation(
         Operation::EncodeRecord => schemas.latest_parsed_schema(context, &subject).await.map(drop),
         Operation::ListSchemaUsage => schemas.schema_usage(context, 1, false).await.map(drop),
         Operation::GetSchemaVersion => {
-            let query = api::VersionQuery { subject, version, include_deleted: false, form: api::SchemaTextForm::Stored };
+            let query = api::VersionQuery {
+                subject,
+                version,
+                include_deleted: false,
+                form: api::SchemaTextForm::Stored,
+            };
             schemas.get_schema_version(context, query).await.map(drop)
         }
         Operation::ListReferencingSchemas => {

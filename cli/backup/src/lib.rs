@@ -37,6 +37,7 @@ mod point_in_time_restore;
 mod progress_counters;
 mod prune;
 mod registry_file;
+mod registry_import;
 mod registry_snapshot;
 mod restore;
 mod restore_offsets;
@@ -57,7 +58,7 @@ pub use manifest_format::{
 };
 pub use manifest_storage::{BackupSummary, ManifestWithPath, list_backups, list_runs};
 pub use progress_counters::CopyProgress;
-pub use registry_snapshot::RegistrySnapshot;
+pub use registry_import::{ImportReport, RegistryImport};
 pub use restore::{RestoreOptions, TopicRestoreResult, restore};
 pub use source_registry::SourceRegistry;
 pub use store::{BackupStore, FileEntry, StoreError};

@@ -1,8 +1,9 @@
 //! A copy of a schema registry, which is read from a cluster and applied to another.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use client::{ClientError, SchemaRegistry};
+use schema_formats::{Dependency, Format, Reference, Schema};
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -11,7 +12,7 @@ use wire::pb;
 /// The versions and settings of a registry. Fields may only be added, each with a default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RegistrySnapshot {
+pub(crate) struct RegistrySnapshot {
     pub(crate) versions: Vec<VersionCopy>,
     /// The explicit settings by subject. The global settings have the empty name.
     pub(crate) settings: BTreeMap<String, SettingsCopy>,
@@ -36,10 +37,10 @@ pub(crate) struct VersionCopy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReferenceCopy {
-    name: String,
-    subject: String,
+    pub(crate) name: String,
+    pub(crate) subject: String,
     /// -1 means the latest version.
-    version: i64,
+    pub(crate) version: i64,
 }
 
 /// The settings of a subject or a registry. An empty field is not set.
@@ -51,17 +52,36 @@ pub(crate) struct SettingsCopy {
     pub(crate) mode: String,
 }
 
+/// Versions by subject and number.
+pub(crate) type VersionIndex<'a> = BTreeMap<(&'a str, i64), &'a VersionCopy>;
+
 impl RegistrySnapshot {
-    /// Number of versions, including soft-deleted ones.
-    #[must_use]
-    pub fn version_count(&self) -> usize {
-        self.versions.len()
+    pub(crate) fn index(&self) -> VersionIndex<'_> {
+        self.versions.iter().map(|copy| (copy.key(), copy)).collect()
     }
 
-    /// Number of subjects that have a version.
-    #[must_use]
-    pub fn subject_count(&self) -> usize {
-        self.versions.iter().map(|version| &version.subject).collect::<BTreeSet<_>>().len()
+    /// Describes every id and version number that `existing` uses for another schema.
+    pub(crate) fn conflicts(&self, existing: &Self) -> Vec<String> {
+        let (own, by_name) = (self.index(), existing.index());
+        let by_id: BTreeMap<u32, &VersionCopy> =
+            existing.versions.iter().map(|copy| (copy.id, copy)).collect();
+        let conflict = |copy: &VersionCopy| {
+            let differs = |found: &&VersionCopy| {
+                (found.format(), &found.schema, found.references())
+                    != (copy.format(), &copy.schema, copy.references())
+                    && found.fingerprint(&by_name) != copy.fingerprint(&own)
+            };
+            if by_id.get(&copy.id).is_some_and(differs) {
+                return Some(format!(
+                    "schema id {} belongs to a different schema than {}",
+                    copy.id,
+                    copy.describe()
+                ));
+            }
+            let found = by_name.get(&copy.key()).filter(|found| found.id != copy.id)?;
+            Some(format!("{} already has schema id {}", copy.describe(), found.id))
+        };
+        self.versions.iter().filter_map(conflict).collect()
     }
 
     /// Returns the subjects that are referenced but have no version in the snapshot, because the user may not read
@@ -102,23 +122,25 @@ impl RegistrySnapshot {
     ///
     /// # Errors
     /// `SchemaConflict` if an id or version number belongs to another schema, or any other error from the cluster.
-    pub async fn apply(&self, registry: &SchemaRegistry, dry_run: bool) -> Result<usize, ApiError> {
+    pub(crate) async fn apply(&self, registry: &SchemaRegistry, dry_run: bool) -> Result<usize, ApiError> {
         let existing = Self::read(registry).await?;
-        let by_name: BTreeMap<(&str, u32), &VersionCopy> = existing
-            .versions
-            .iter()
-            .map(|version| ((version.subject.as_str(), version.version), version))
-            .collect();
+        reject_conflicts(&self.conflicts(&existing))?;
+        let by_name = existing.index();
         // Importing requires more permissions than restoring a topic, so it is avoided if nothing is missing.
-        let is_missing = |copy: &&VersionCopy| {
-            by_name
-                .get(&(copy.subject.as_str(), copy.version))
-                .is_none_or(|found| (found.id, &found.schema) != (copy.id, &copy.schema))
-        };
+        let is_missing = |copy: &&VersionCopy| !by_name.contains_key(&copy.key());
         let missing: Vec<pb::SchemaVersion> =
             self.versions.iter().filter(is_missing).map(VersionCopy::to_proto).collect();
         if dry_run {
             return Ok(missing.len());
+        }
+        // The ids are reserved first, so that no other schema gets one of them after an interruption.
+        if let Some(last_id) = self.last_id.filter(|id| Some(*id) > existing.last_id) {
+            let request = pb::ImportSchemasRequest { versions: Vec::new(), last_id };
+            match registry.import_schemas(request).await.map_err(ClientError::into_api) {
+                // A user who may not import can still restore topics if the backup has no schemas to import.
+                Err(error) if error.code == ErrorCode::Denied && self.versions.is_empty() => {}
+                result => result.map(drop)?,
+            }
         }
         let mut used: BTreeSet<&str> = by_name.keys().map(|(subject, _)| *subject).collect();
         used.extend(existing.settings.keys().map(String::as_str));
@@ -129,14 +151,6 @@ impl RegistrySnapshot {
             let (compatibility, compatibility_policy) = (compatibility.clone(), compatibility_policy.clone());
             let config = pb::SchemaConfig { compatibility, compatibility_policy, mode: String::new() };
             configure(registry, subject, config).await?;
-        }
-        if let Some(last_id) = self.last_id.filter(|id| Some(*id) > existing.last_id) {
-            let request = pb::ImportSchemasRequest { versions: Vec::new(), last_id };
-            match registry.import_schemas(request).await.map_err(ClientError::into_api) {
-                // A user who may not import can still restore topics if the backup has no schemas to import.
-                Err(error) if error.code == ErrorCode::Denied && self.versions.is_empty() => {}
-                result => result.map(drop)?,
-            }
         }
         let imported = registry.import(&missing).await.map_err(ClientError::into_api)?;
         let is_pending = |(subject, settings): &(&String, &SettingsCopy)| {
@@ -165,7 +179,16 @@ impl RegistrySnapshot {
     }
 }
 
-async fn configure(
+pub(crate) fn reject_conflicts(conflicts: &[String]) -> Result<(), ApiError> {
+    if conflicts.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::new(ErrorCode::SchemaConflict, "the schemas conflict with this cluster's registry")
+        .reason(conflicts.join("; "))
+        .hint("import into a writable registry that has not assigned these ids and versions"))
+}
+
+pub(crate) async fn configure(
     registry: &SchemaRegistry,
     subject: &str,
     config: pb::SchemaConfig,
@@ -178,7 +201,58 @@ async fn configure(
     registry.alter_schema_config(request).await.map(drop).map_err(ClientError::into_api)
 }
 
+impl ReferenceCopy {
+    pub(crate) fn key(&self) -> (&str, i64) {
+        (&self.subject, self.version)
+    }
+}
+
 impl VersionCopy {
+    pub(crate) fn key(&self) -> (&str, i64) {
+        (&self.subject, self.version.into())
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        format!("version {} of subject {:?}", self.version, self.subject)
+    }
+
+    pub(crate) fn references(&self) -> &[ReferenceCopy] {
+        self.references.as_deref().unwrap_or_default()
+    }
+
+    /// `None` for a custom schema type.
+    pub(crate) fn format(&self) -> Option<Format> {
+        self.schema_type
+            .as_deref()
+            .filter(|name| !name.is_empty())
+            .map_or(Some(Format::Avro), Format::from_name)
+    }
+
+    /// The direct and transitive references that `index` has.
+    pub(crate) fn dependencies(&self, index: &VersionIndex<'_>) -> Vec<Dependency> {
+        let mut pending: VecDeque<&ReferenceCopy> = self.references().iter().collect();
+        let (mut names, mut found) = (BTreeSet::new(), Vec::new());
+        while let Some(used) = pending.pop_front() {
+            if names.insert(&used.name)
+                && let Some(copy) = index.get(&used.key())
+            {
+                found.push(Dependency { name: used.name.clone(), text: copy.schema.clone() });
+                pending.extend(copy.references());
+            }
+        }
+        found
+    }
+
+    fn fingerprint(&self, index: &VersionIndex<'_>) -> Option<[u8; 32]> {
+        let references = self.references().iter().map(|used| Reference {
+            name: &used.name,
+            subject: &used.subject,
+            version: i32::try_from(used.version).unwrap_or(0),
+        });
+        let schema = Schema::parse_stored(self.format()?, &self.schema, &self.dependencies(index));
+        Some(schema.fingerprint(&references.collect::<Vec<_>>()))
+    }
+
     fn from_proto(pb::SchemaVersion { subject, version, deleted, schema }: pb::SchemaVersion) -> Self {
         let pb::Schema { id, guid, schema_type, text, references } = schema.unwrap_or_default();
         let reference = |pb::SchemaReference { name, subject, version }| ReferenceCopy {
@@ -199,7 +273,7 @@ impl VersionCopy {
         }
     }
 
-    fn to_proto(&self) -> pb::SchemaVersion {
+    pub(crate) fn to_proto(&self) -> pb::SchemaVersion {
         let Self { subject, version, deleted, id, guid, schema_type, schema: text, references } =
             self.clone();
         let reference = |ReferenceCopy { name, subject, version }| pb::SchemaReference {

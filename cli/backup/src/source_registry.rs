@@ -1,5 +1,6 @@
 //! Reads another schema registry through Confluent's API, for an import.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -14,7 +15,8 @@ use wire::error_code::ErrorCode;
 
 use crate::location::http_client_and_xml::HttpClient;
 use crate::location::proxy::HttpProxyConfig;
-use crate::registry_snapshot::{RegistrySnapshot, SettingsCopy, VersionCopy};
+use crate::registry_import::RegistryImport;
+use crate::registry_snapshot::{SettingsCopy, VersionCopy};
 
 /// Number of subjects that are read concurrently.
 const MAX_CONCURRENT_SUBJECTS: usize = 8;
@@ -22,9 +24,21 @@ const MAX_CONCURRENT_SUBJECTS: usize = 8;
 const RETRY_BACKOFFS_MS: [u64; 3] = [100, 500, 2_000];
 /// Maximum number of characters of the source's error response to display.
 const MAX_ERROR_CHARS: usize = 300;
-/// Fields of a version or a configuration that change how clients write records, and that Altair does not support.
-const UNSUPPORTED_FIELDS: [&str; 6] =
-    ["metadata", "ruleSet", "defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet"];
+/// Fields of a version or a configuration that change how clients write records. Without a rule that encrypts a
+/// field, they would send that field as plaintext.
+const RULE_FIELDS: [&str; 3] = ["ruleSet", "defaultRuleSet", "overrideRuleSet"];
+/// The other fields that Altair does not store.
+const DROPPED_FIELDS: [&str; 5] =
+    ["metadata", "defaultMetadata", "overrideMetadata", "alias", "compatibilityGroup"];
+
+/// A subject of the source, or its global configuration.
+#[derive(Default)]
+struct SourceScope {
+    versions: Vec<VersionCopy>,
+    settings: Option<SettingsCopy>,
+    /// The [`RULE_FIELDS`] and [`DROPPED_FIELDS`] that are in use.
+    unsupported: BTreeSet<&'static str>,
+}
 
 /// A registry that serves Confluent's API.
 pub struct SourceRegistry {
@@ -68,34 +82,74 @@ impl SourceRegistry {
     /// the source is usually read-only during a migration.
     ///
     /// # Errors
-    /// `ConnectionFailed`, `Denied`, or `InvalidSchema` if the source uses rules, metadata or contexts.
-    pub async fn read(&self) -> Result<RegistrySnapshot, ApiError> {
+    /// `ConnectionFailed`, `Denied`, or `InvalidSchema` if the source has global rules.
+    pub async fn read(&self) -> Result<RegistryImport, ApiError> {
         let subjects: Vec<String> =
             self.get("/subjects?deleted=true").await?.ok_or_else(|| self.not_a_registry())?;
-        if let Some(subject) = subjects.iter().find(|subject| subject.starts_with(":.")) {
-            return Err(unsupported(&format!("subject {subject:?}"), "a context"));
+        let global = self.read_settings("/config").await?;
+        if global.has_rules() {
+            return Err(ApiError::new(
+                ErrorCode::InvalidSchema,
+                "the source registry has global rules, which are not supported",
+            )
+            .reason("nothing was imported, because clients would behave differently without the rules")
+            .hint(
+                "remove the rules from the source registry, or register the needed schemas in IMPORT mode",
+            ));
         }
+        let mut import = RegistryImport::default();
+        let RegistryImport { snapshot, report, has_confluent_rules } = &mut import;
+        report.subjects = subjects.len();
+        // Each context has its own ids.
+        let (in_context, subjects): (Vec<_>, Vec<_>) =
+            subjects.into_iter().partition(|name| name.starts_with(":."));
+        report
+            .skipped
+            .extend(in_context.iter().map(|name| format!("subject {name:?}: contexts are not supported")));
         let reads = stream::iter(&subjects).map(|subject| self.read_subject(subject));
-        let copies: Vec<_> = reads.buffered(MAX_CONCURRENT_SUBJECTS).try_collect().await?;
-        let mut snapshot = RegistrySnapshot::default();
-        let global = self.read_settings("/config", "the global configuration").await?;
-        for (subject, (versions, settings)) in subjects.into_iter().zip(copies) {
-            snapshot.versions.extend(versions);
-            snapshot.settings.extend(settings.map(|settings| (subject, settings)));
+        let scopes: Vec<_> = reads.buffered(MAX_CONCURRENT_SUBJECTS).try_collect().await?;
+        for (subject, scope) in subjects.into_iter().zip(scopes).chain([(String::new(), global)]) {
+            report.versions += scope.versions.len();
+            snapshot.last_id = snapshot.last_id.max(scope.versions.iter().map(|copy| copy.id).max());
+            let described =
+                if subject.is_empty() { "the registry".to_owned() } else { format!("subject {subject:?}") };
+            // A serializer that uses the latest version would fall back to an older one that lacks the rules.
+            if scope.has_rules() {
+                report.skipped.push(format!("{described}: rules are not supported"));
+                continue;
+            }
+            report.warnings.extend(
+                scope.unsupported.iter().map(|field| format!("the {field} of {described} is not copied")),
+            );
+            snapshot.versions.extend(scope.versions);
+            snapshot.settings.extend(scope.settings.map(|settings| (subject, settings)));
         }
-        snapshot.settings.extend(global.map(|settings| (String::new(), settings)));
-        Ok(snapshot)
+        pin_latest_references(&mut snapshot.versions);
+        if let Some(id) = snapshot.last_id {
+            let max_id = self.probe(&format!("/schemas/ids/{id}?fetchMaxId=true")).await["maxId"].as_u64();
+            match max_id.and_then(|max_id| u32::try_from(max_id).ok()) {
+                Some(max_id) => snapshot.last_id = Some(id.max(max_id)),
+                None => report.warnings.push(format!(
+                    "the source does not report its highest id, so permanently deleted ids above {id} can be reused"
+                )),
+            }
+        }
+        *has_confluent_rules =
+            self.probe("/v1/metadata/id").await["scope"]["clusters"]["schema-registry-cluster"] != "altair";
+        Ok(import)
     }
 
-    async fn read_subject(
-        &self,
-        subject: &str,
-    ) -> Result<(Vec<VersionCopy>, Option<SettingsCopy>), ApiError> {
+    /// Gets a document that not every registry serves. Returns null if that fails.
+    async fn probe(&self, path: &str) -> Value {
+        self.get(path).await.ok().flatten().unwrap_or_default()
+    }
+
+    async fn read_subject(&self, subject: &str) -> Result<SourceScope, ApiError> {
         let encoded = utf8_percent_encode(subject, NON_ALPHANUMERIC).to_string();
         let path = format!("/subjects/{encoded}/versions");
         let all: Vec<u32> = self.get(&format!("{path}?deleted=true")).await?.unwrap_or_default();
         let live: Vec<u32> = self.get(&path).await?.unwrap_or_default();
-        let mut versions = Vec::with_capacity(all.len());
+        let mut scope = self.read_settings(&format!("/config/{encoded}")).await?;
         for version in all {
             let described = format!("version {version} of subject {subject:?}");
             let document: Value =
@@ -106,27 +160,24 @@ impl SourceRegistry {
                     )
                     .hint("make the source registry read-only, and run the import again")
                 })?;
-            reject_unsupported(&document, &described)?;
+            scope.unsupported.extend(unsupported_fields(&document));
             let copy: VersionCopy = serde_json::from_value(document).map_err(|_| self.not_a_registry())?;
-            versions.push(VersionCopy {
+            scope.versions.push(VersionCopy {
                 subject: subject.to_owned(),
                 version,
                 deleted: !live.contains(&version),
                 ..copy
             });
         }
-        Ok((
-            versions,
-            self.read_settings(&format!("/config/{encoded}"), &format!("subject {subject:?}")).await?,
-        ))
+        Ok(scope)
     }
 
-    async fn read_settings(&self, path: &str, described: &str) -> Result<Option<SettingsCopy>, ApiError> {
-        let Some(document): Option<Value> = self.get(path).await? else { return Ok(None) };
-        reject_unsupported(&document, described)?;
+    async fn read_settings(&self, path: &str) -> Result<SourceScope, ApiError> {
+        let Some(document): Option<Value> = self.get(path).await? else { return Ok(SourceScope::default()) };
         let text = |field: &str| document[field].as_str().unwrap_or_default().to_owned();
         let (compatibility, compatibility_policy) = (text("compatibilityLevel"), text("compatibilityPolicy"));
-        Ok(Some(SettingsCopy { compatibility, compatibility_policy, mode: String::new() }))
+        let settings = Some(SettingsCopy { compatibility, compatibility_policy, mode: String::new() });
+        Ok(SourceScope { versions: Vec::new(), settings, unsupported: unsupported_fields(&document) })
     }
 
     /// Gets a JSON document, and retries after transient failures. Returns `None` for status 404.
@@ -175,19 +226,34 @@ impl SourceRegistry {
     }
 }
 
-fn reject_unsupported(document: &Value, described: &str) -> Result<(), ApiError> {
-    let used = UNSUPPORTED_FIELDS.into_iter().find(|field| !document[field].is_null());
-    used.map_or(Ok(()), |field| Err(unsupported(described, field)))
+impl SourceScope {
+    fn has_rules(&self) -> bool {
+        RULE_FIELDS.iter().any(|field| self.unsupported.contains(field))
+    }
 }
 
-fn unsupported(described: &str, feature: &str) -> ApiError {
-    ApiError::new(
-        ErrorCode::InvalidSchema,
-        format!("{described} in the source registry has {feature}, which is not supported"),
-    )
-    .reason("nothing was imported, because clients would behave differently without this feature")
-    .hint(
-        "remove the feature from the source registry, or register the needed schemas individually in IMPORT \
-         mode",
-    )
+fn unsupported_fields(document: &Value) -> BTreeSet<&'static str> {
+    RULE_FIELDS.into_iter().chain(DROPPED_FIELDS).filter(|field| has_content(&document[field])).collect()
+}
+
+fn has_content(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => members.values().any(has_content),
+        Value::Array(items) => !items.is_empty(),
+        other => !other.is_null() && other != "",
+    }
+}
+
+/// Replaces references to the latest version with its number. A broker would take the latest one imported so far.
+fn pin_latest_references(versions: &mut [VersionCopy]) {
+    versions.sort_by_key(|copy| (!copy.deleted, copy.version));
+    let latest: BTreeMap<String, u32> =
+        versions.iter().map(|copy| (copy.subject.clone(), copy.version)).collect();
+    for used in versions.iter_mut().flat_map(|copy| copy.references.iter_mut().flatten()) {
+        if used.version <= 0
+            && let Some(&number) = latest.get(&used.subject)
+        {
+            used.version = number.into();
+        }
+    }
 }

@@ -158,7 +158,10 @@ impl RecordDecoder {
                 // `Denied` means that the user may not read a subject that the schema references.
                 Err(error)
                     if self.is_requested
-                        && !matches!(error.code, ErrorCode::UnknownSchema | ErrorCode::Denied | ErrorCode::InvalidSchema) =>
+                        && !matches!(
+                            error.code,
+                            ErrorCode::UnknownSchema | ErrorCode::Denied | ErrorCode::InvalidSchema
+                        ) =>
                 {
                     return Err(error);
                 }

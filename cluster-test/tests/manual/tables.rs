@@ -144,7 +144,9 @@ fn topic_settings_table_matches_engine() {
         let allowed_values = match key.as_str() {
             "timestamp_type" => vec!["create", "append"],
             "key_schema_validation" | "value_schema_validation" => vec!["none", "id", "full"],
-            "key_subject_name_strategy" | "value_subject_name_strategy" => vec!["topic", "record", "topic_record"],
+            "key_subject_name_strategy" | "value_subject_name_strategy" => {
+                vec!["topic", "record", "topic_record"]
+            }
             "key_index" => vec!["true", "false"],
             "cleanup_policy" => vec!["delete", "compact", "compact,delete"],
             _ => Vec::new(),

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use engine::schema::{CompatibilityPolicy, SchemaErrorKind as Kind, SchemaFormat, SchemaRegistry, StoredSchema, SubjectVersion, VersionSelector};
+use engine::schema::{
+    CompatibilityPolicy, SchemaErrorKind as Kind, SchemaFormat, SchemaRegistry, StoredSchema, SubjectVersion,
+    VersionSelector,
+};
 use schema_formats::{Policy, Schema};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -52,7 +55,10 @@ pub(super) fn incompatibilities(
                 .hint("delete old schema versions, or use a compatibility level that is not transitive"));
         }
         let old = cache.get_or_parse(registry, version.id)?;
-        if old.is_opaque() && old.fingerprint(&[]) == new.fingerprint(&[]) && !has_references(registry, version) {
+        if old.is_opaque()
+            && old.fingerprint(&[]) == new.fingerprint(&[])
+            && !has_references(registry, version)
+        {
             continue;
         }
         if level.is_backward() {
@@ -85,10 +91,14 @@ pub(super) fn check_validity(
     let without_positions =
         |schema: &Schema| schema.defect().map(|defect| defect.to_string().replace(char::is_numeric, ""));
     let latest = [false, true].map(|deleted| registry.version(subject, VersionSelector::Latest, deleted));
-    let referenced =
-        stored.references.iter().map(|used| registry.version(&used.subject, VersionSelector::Number(used.version), true));
+    let referenced = stored
+        .references
+        .iter()
+        .map(|used| registry.version(&used.subject, VersionSelector::Number(used.version), true));
     let deadline = Instant::now() + CHECK_TIMEOUT;
-    for (_, version) in latest.into_iter().chain(referenced).flatten().take_while(|_| Instant::now() < deadline) {
+    for (_, version) in
+        latest.into_iter().chain(referenced).flatten().take_while(|_| Instant::now() < deadline)
+    {
         let old = cache.get_or_parse(registry, version.id)?;
         // Any text is an opaque schema, so only the same error shows that it derives from the old one.
         let is_related = !new.is_opaque() || without_positions(&old) == without_positions(new);

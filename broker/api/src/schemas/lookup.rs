@@ -11,8 +11,8 @@ use wire::api_error::ApiError;
 use crate::schemas::SchemaLayer;
 use crate::schemas::stored_schemas::stored;
 use crate::schemas::types::{
-    ListSchemasQuery, RegisteredSchema, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription,
-    VersionQuery, validate_subject,
+    ListSchemasQuery, RegisteredSchema, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings,
+    SubjectDescription, VersionQuery, validate_subject,
 };
 use crate::{Operation, RequestContext};
 
@@ -260,10 +260,12 @@ impl SchemaLayer {
             _ => return Ok(()),
         }
         let parsed = self.parsed(registry, *id).await?;
-        definition.text = parsed.serialized().or_else(|| parsed.resolved().map(str::to_owned)).ok_or_else(|| {
-            let reason = parsed.defect().map_or_else(|| "it is nested too deeply".to_owned(), ToString::to_string);
-            Kind::InvalidSchema.error(format!("schema {id} is not available in this format: {reason}"))
-        })?;
+        definition.text =
+            parsed.serialized().or_else(|| parsed.resolved().map(str::to_owned)).ok_or_else(|| {
+                let reason =
+                    parsed.defect().map_or_else(|| "it is nested too deeply".to_owned(), ToString::to_string);
+                Kind::InvalidSchema.error(format!("schema {id} is not available in this format: {reason}"))
+            })?;
         Ok(())
     }
 }

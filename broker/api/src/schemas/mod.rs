@@ -124,7 +124,9 @@ impl SchemaLayer {
             self.require_support(deadline).await?;
         } else if RecordPart::from_strategy_key(key).is_some() {
             let message = "subject name strategies are not available until the cluster upgrade is finalized";
-            self.access.require_feature_level(feature_level::SUBJECT_NAME_STRATEGIES, message, deadline).await?;
+            self.access
+                .require_feature_level(feature_level::SUBJECT_NAME_STRATEGIES, message, deadline)
+                .await?;
         }
         Ok(())
     }

@@ -9,7 +9,8 @@ use engine::schema::{
     SchemaErrorKind as Kind, SchemaFormat, SchemaReference, SchemaRegistry, StoredSchema, VersionSelector,
 };
 use schema_formats::{
-    Dependency, Format, MAX_DEPENDENCIES, MAX_SCHEMA_BYTES, Reference, Schema, SchemaError,
+    Dependency, Format, MAX_DEPENDENCIES, MAX_REFERENCE_NAME_BYTES, MAX_SCHEMA_BYTES, MAX_TOTAL_BYTES,
+    Reference, Schema, SchemaError,
 };
 use uuid::Uuid;
 use wire::api_error::ApiError;
@@ -18,10 +19,6 @@ use wire::error_code::ErrorCode;
 use crate::schemas::stored_schemas::{decompress, stored};
 use crate::schemas::types::{SchemaDefinition, validate_subject};
 
-/// Maximum text size of the direct and transitive references of one schema.
-const DEPENDENCY_BYTES_MAX: usize = 4 << 20;
-/// Maximum length of a reference's name, in bytes.
-const REFERENCE_NAME_BYTES_MAX: usize = 256;
 /// Capacity of the cache, measured in schema text. A parsed schema is about ten times as large.
 const CACHE_TEXT_BYTES: usize = 8 << 20;
 /// Minimum weight of a cache entry, which bounds the number of entries.
@@ -135,9 +132,9 @@ fn resolve_reference(
     include_deleted: bool,
 ) -> Result<SchemaReference, ApiError> {
     let SchemaReference { name, subject, version } = reference;
-    if !(1..=REFERENCE_NAME_BYTES_MAX).contains(&name.len()) || validate_subject(subject).is_err() {
+    if !(1..=MAX_REFERENCE_NAME_BYTES).contains(&name.len()) || validate_subject(subject).is_err() {
         let message =
-            format!("a reference needs a subject and a name of 1 to {REFERENCE_NAME_BYTES_MAX} bytes");
+            format!("a reference needs a subject and a name of 1 to {MAX_REFERENCE_NAME_BYTES} bytes");
         return Err(Kind::InvalidSchema.error(message).into());
     }
     let found = match *version {
@@ -171,7 +168,7 @@ fn dependencies(
         }
         let text = decompress(schema)?;
         bytes += text.len();
-        if found.len() == MAX_DEPENDENCIES || bytes > DEPENDENCY_BYTES_MAX {
+        if found.len() == MAX_DEPENDENCIES || bytes > MAX_TOTAL_BYTES {
             return Err(too_many_references());
         }
         found.push(Dependency { name: name.clone(), text });
@@ -181,7 +178,7 @@ fn dependencies(
 }
 
 fn too_many_references() -> ApiError {
-    let max_mib = DEPENDENCY_BYTES_MAX >> 20;
+    let max_mib = MAX_TOTAL_BYTES >> 20;
     let message =
         format!("a schema can use at most {MAX_DEPENDENCIES} other schemas, of {max_mib} MiB in total");
     Kind::TooLarge.error(message).into()

@@ -134,7 +134,12 @@ impl SchemaLayer {
                 let (parsed, schema) = parse_definition(registry, &definition, true)?;
                 let mut found = registry.find_version(&subject, schema.fingerprint, include_deleted);
                 if found.is_none() {
-                    found = find_by_resolved_form((registry, cache), &subject, (&parsed, &schema), include_deleted)?;
+                    found = find_by_resolved_form(
+                        (registry, cache),
+                        &subject,
+                        (&parsed, &schema),
+                        include_deleted,
+                    )?;
                 }
                 if found.is_none() {
                     check_validity((registry, cache), &subject, (&parsed, &schema))?;
@@ -215,7 +220,8 @@ impl SchemaLayer {
                     (_, Err(error)) | (Err(error), _) => return Err(error),
                     (Ok(CheckedVersion::New(register)), Ok(())) => register,
                     (Ok(CheckedVersion::Nonconforming(register)), Ok(())) => {
-                        let message = "an invalid schema cannot be imported until the cluster upgrade is finalized";
+                        let message =
+                            "an invalid schema cannot be imported until the cluster upgrade is finalized";
                         self.access.require_feature_level(NONCONFORMING_SCHEMAS, message, deadline).await?;
                         register
                     }

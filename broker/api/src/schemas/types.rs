@@ -4,13 +4,12 @@ use engine::schema::{
     ID_MAX, RegistrySettings, SchemaErrorKind, SchemaFormat, SchemaReference, SchemaRegistry, StoredSchema,
     SubjectVersion, VersionSelector,
 };
+use schema_formats::MAX_SUBJECT_BYTES;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 
 use crate::schemas::stored_schemas::{decompress, stored};
 
-/// Maximum length of a subject name in bytes. It has room for a topic name and a record name.
-const SUBJECT_BYTES_MAX: usize = 512;
 /// Names that Confluent's registry reserves.
 const RESERVED_SUBJECTS: [&str; 2] = ["__GLOBAL", "__EMPTY"];
 
@@ -197,7 +196,7 @@ pub fn parse_guid(text: &str) -> Result<Uuid, ApiError> {
 /// Rejects a name that no subject can have.
 pub(super) fn validate_subject(name: &str) -> Result<(), ApiError> {
     // In Confluent's API, `:.context:name` is a subject in another context.
-    let is_valid = (1..=SUBJECT_BYTES_MAX).contains(&name.len())
+    let is_valid = (1..=MAX_SUBJECT_BYTES).contains(&name.len())
         && !name.chars().any(char::is_control)
         && !name.starts_with(":.")
         && !RESERVED_SUBJECTS.contains(&name);

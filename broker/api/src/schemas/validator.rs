@@ -124,7 +124,8 @@ impl SchemaLayer {
 
 /// True for a violation that [`SchemaLayer::confirm_violations`] must confirm.
 pub(crate) fn is_unknown_id(error: &ApiError) -> bool {
-    error.code == ErrorCode::SchemaViolation && [UNKNOWN_ID_HINT, UNKNOWN_RECORD_TYPE_HINT].contains(&error.hint.as_str())
+    error.code == ErrorCode::SchemaViolation
+        && [UNKNOWN_ID_HINT, UNKNOWN_RECORD_TYPE_HINT].contains(&error.hint.as_str())
 }
 
 /// Makes a violation name its record by the position in the client's request. For a frontend that split the
@@ -178,15 +179,23 @@ impl RecordValidator<'_> {
             let position = match validator.accepted.iter().position(|accepted| accepted.matches(&frame)) {
                 Some(position) => position,
                 None => {
-                    let found = validator.find_schema((self.registry, self.cache), topic, &frame)?.ok_or_else(|| {
-                        let (id, (subject, hint)) = (describe_id(frame.id), validator.describe_subject(topic));
-                        violation(format!("has {id}, which is not a version of subject {subject:?} or has been deleted")).hint(hint)
-                    })?;
+                    let found = validator
+                        .find_schema((self.registry, self.cache), topic, &frame)?
+                        .ok_or_else(|| {
+                            let (id, (subject, hint)) =
+                                (describe_id(frame.id), validator.describe_subject(topic));
+                            violation(format!(
+                                "has {id}, which is not a version of subject {subject:?} or has been deleted"
+                            ))
+                            .hint(hint)
+                        })?;
                     validator.accepted.push(found);
                     validator.accepted.len() - 1
                 }
             };
-            if validator.mode == SchemaValidation::Full && let Some(schema) = &validator.accepted[position].schema {
+            if validator.mode == SchemaValidation::Full
+                && let Some(schema) = &validator.accepted[position].schema
+            {
                 schema.validate(&frame).map_err(|error: PayloadError| {
                     violation(format!("does not conform to {}: {error}", describe_id(frame.id)))
                 })?;
@@ -213,7 +222,10 @@ impl PartValidator {
     /// permission to read the schema.
     fn describe_subject(&self, topic: &str) -> (String, &'static str) {
         let by_topic = self.strategy == SubjectNameStrategy::Topic;
-        (self.subject(topic, "<record name>"), if by_topic { UNKNOWN_ID_HINT } else { UNKNOWN_RECORD_TYPE_HINT })
+        (
+            self.subject(topic, "<record name>"),
+            if by_topic { UNKNOWN_ID_HINT } else { UNKNOWN_RECORD_TYPE_HINT },
+        )
     }
 
     /// Returns the schema of a key or value if it is a live version of the subject that the strategy selects.

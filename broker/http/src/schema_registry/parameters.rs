@@ -15,7 +15,8 @@ pub(super) const ACCEPTED: &[ParameterSpec] = &[
     ParameterSpec::text("deletedOnly", "List only soft-deleted subjects or versions").repeated(),
     ParameterSpec::text("fetchMaxId", "Also return the highest assigned schema id").repeated(),
     ParameterSpec::text("force", "Enter IMPORT mode even if schema versions already exist").repeated(),
-    ParameterSpec::text("format", "`serialized` for Protobuf descriptors, `resolved` for inlined Avro").repeated(),
+    ParameterSpec::text("format", "`serialized` for Protobuf descriptors, `resolved` for inlined Avro")
+        .repeated(),
     ParameterSpec::text("latestOnly", "List only the latest version of each subject").repeated(),
     ParameterSpec::text("limit", "Maximum number of entries; negative for all").repeated(),
     ParameterSpec::text("offset", "Number of entries to skip").repeated(),

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wire::api_error::ApiError;
 
 use super::documents::{schema_document, version_document};
-use super::parameters::{flag, text_form, page, page_bounds, subject_prefix};
+use super::parameters::{flag, page, page_bounds, subject_prefix, text_form};
 use crate::problem_json::HttpProblem;
 use crate::rest::framework::operation_definition::RestRequest;
 use crate::rest::framework::query_params::quote_input;

@@ -5,7 +5,7 @@ use engine::schema::{DeleteVersions, VersionSelector};
 use serde_json::{Value, json};
 
 use super::documents::{SchemaBody, parse_body, version_document};
-use super::parameters::{flag, text_form, page, subject, subject_prefix, version};
+use super::parameters::{flag, page, subject, subject_prefix, text_form, version};
 use crate::problem_json::HttpProblem;
 use crate::rest::framework::operation_definition::RestRequest;
 

@@ -152,7 +152,9 @@ pub(super) fn redefined_type(name: &str) -> SchemaError {
 }
 
 pub(super) fn undefined_type(name: &str) -> SchemaError {
-    SchemaError::invalid(format_args!("the type `{name}` is neither defined before its use nor provided by a reference"))
+    SchemaError::invalid(format_args!(
+        "the type `{name}` is neither defined before its use nor provided by a reference"
+    ))
 }
 
 fn required<'a>(object: &'a mut Map<String, Value>, attribute: &str) -> Result<&'a mut Value, SchemaError> {

@@ -60,7 +60,9 @@ pub(super) type Definitions<'a> = HashMap<&'a str, &'a Value>;
 impl Types {
     /// Converts documents, and also returns the type of the last one. Only their structure is checked, because
     /// names and defaults do not affect the binary encoding.
-    pub(super) fn from_documents(documents: &[Document]) -> Result<(Self, TypeId, Definitions<'_>), SchemaError> {
+    pub(super) fn from_documents(
+        documents: &[Document],
+    ) -> Result<(Self, TypeId, Definitions<'_>), SchemaError> {
         let names = documents.iter().flat_map(|document| &document.defined).map(String::as_str).collect();
         let (mut builder, mut root) = (TypesBuilder { names, ..TypesBuilder::default() }, 0);
         for document in documents {
@@ -99,7 +101,8 @@ impl<'a> TypesBuilder<'a> {
         let id = match (schema, schema["type"].as_str()) {
             (Value::String(name), _) => self.add_name(name),
             (Value::Array(branches), _) => {
-                let ids: Vec<TypeId> = branches.iter().map(|branch| self.add(branch)).collect::<Result<_, _>>()?;
+                let ids: Vec<TypeId> =
+                    branches.iter().map(|branch| self.add(branch)).collect::<Result<_, _>>()?;
                 if ids.iter().any(|&id| matches!(self.types[id], Type::Union(_))) {
                     return Err(SchemaError::invalid("a union cannot directly contain a union"));
                 }
@@ -136,7 +139,8 @@ impl<'a> TypesBuilder<'a> {
 
     fn resolve(&mut self, full: &'a str) -> TypeId {
         // Like the Java implementation, fall back to a type without a namespace.
-        let name = [full, short_name(full)].into_iter().find(|name| self.names.contains(name)).unwrap_or(full);
+        let name =
+            [full, short_name(full)].into_iter().find(|name| self.names.contains(name)).unwrap_or(full);
         if let Some(&id) = self.by_name.get(name).or(self.reserved.get(name)) {
             return id;
         }
@@ -151,16 +155,22 @@ impl<'a> TypesBuilder<'a> {
         let id = self.reserved.remove(full).unwrap_or_else(|| self.push(Type::Null));
         self.by_name.insert(full, id);
         self.definitions.insert(full, schema);
-        let name = TypeName { full: full.to_owned(), aliases: strings(&schema["aliases"]).unwrap_or_default() };
+        let name =
+            TypeName { full: full.to_owned(), aliases: strings(&schema["aliases"]).unwrap_or_default() };
         self.types[id] = match kind {
-            "fixed" => Type::Fixed(name, attribute(schema, "size", |size| usize::try_from(size.as_u64()?).ok())?, None),
+            "fixed" => Type::Fixed(
+                name,
+                attribute(schema, "size", |size| usize::try_from(size.as_u64()?).ok())?,
+                None,
+            ),
             "enum" => {
                 let symbols = attribute(schema, "symbols", strings)?;
                 let has_default = symbols.iter().any(|symbol| schema["default"] == *symbol);
                 Type::Enum { name, symbols, has_default }
             }
             _ => {
-                let fields = attribute(schema, "fields", Value::as_array)?.iter().filter(|field| field.is_object());
+                let fields =
+                    attribute(schema, "fields", Value::as_array)?.iter().filter(|field| field.is_object());
                 Type::Record(name, fields.map(|field| self.add_field(field)).collect::<Result<_, _>>()?)
             }
         };
@@ -182,7 +192,8 @@ fn attribute<'a, T>(
     name: &str,
     convert: impl FnOnce(&'a Value) -> Option<T>,
 ) -> Result<T, SchemaError> {
-    let invalid = || SchemaError::invalid(format_args!("the attribute `{name}` is missing or invalid in {object}"));
+    let invalid =
+        || SchemaError::invalid(format_args!("the attribute `{name}` is missing or invalid in {object}"));
     object.get(name).and_then(convert).ok_or_else(invalid)
 }
 
@@ -192,8 +203,10 @@ fn strings(array: &Value) -> Option<Vec<String>> {
 
 /// An invalid logical type is ignored, as the specification requires.
 fn parse_decimal(schema: &Value) -> Option<Decimal> {
-    let (precision, scale) = (schema["precision"].as_u64()?, schema.get("scale").map_or(Some(0), Value::as_u64)?);
-    let is_valid = schema["logicalType"] == "decimal" && (scale.max(1)..=MAX_DECIMAL_DIGITS as u64).contains(&precision);
+    let (precision, scale) =
+        (schema["precision"].as_u64()?, schema.get("scale").map_or(Some(0), Value::as_u64)?);
+    let is_valid =
+        schema["logicalType"] == "decimal" && (scale.max(1)..=MAX_DECIMAL_DIGITS as u64).contains(&precision);
     is_valid.then_some(Decimal { precision, scale: scale.cast_signed() })
 }
 

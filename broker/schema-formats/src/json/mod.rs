@@ -109,11 +109,11 @@ impl JsonSchema {
         match metered::run(size, || validator.is_valid(MeteredValue(value))) {
             Some(true) => Ok(()),
             // Explaining a violation can cost much more than detecting it.
-            Some(false) => Err(metered::run(size, || {
-                validator.validate(MeteredValue(value)).err().map(|e| explain(&e))
-            })
-            .flatten()
-            .unwrap_or_else(|| PayloadError::new("the document does not match the schema"))),
+            Some(false) => {
+                Err(metered::run(size, || validator.validate(MeteredValue(value)).err().map(|e| explain(&e)))
+                    .flatten()
+                    .unwrap_or_else(|| PayloadError::new("the document does not match the schema")))
+            }
             None => {
                 Err(PayloadError::new("validating the document against this schema takes too many steps"))
             }

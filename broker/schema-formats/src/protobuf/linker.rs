@@ -29,7 +29,13 @@ pub(super) struct Linker<'a> {
 
 impl<'a> Linker<'a> {
     pub(super) fn new(dependencies: &'a BTreeMap<&'a str, &'a str>) -> Self {
-        Self { dependencies, pool: DescriptorPool::new(), importing: Vec::new(), elements: 0, drops_custom_options: false }
+        Self {
+            dependencies,
+            pool: DescriptorPool::new(),
+            importing: Vec::new(),
+            elements: 0,
+            drops_custom_options: false,
+        }
     }
 
     /// Also drops the imports that nothing provides. A field that uses a type from one still fails to link.
@@ -72,7 +78,9 @@ impl<'a> Linker<'a> {
 
     fn add(&mut self, mut file: FileDescriptorProto) -> Result<(), SchemaError> {
         if self.drops_custom_options {
-            file.dependency.retain(|import| self.dependencies.contains_key(import.as_str()) || self.open(import).is_ok());
+            file.dependency.retain(|import| {
+                self.dependencies.contains_key(import.as_str()) || self.open(import).is_ok()
+            });
             // Dropping an import shifts the indexes of the public ones.
             file.public_dependency = (0..).take(file.dependency.len()).collect();
         }
@@ -169,8 +177,12 @@ fn remove_custom_options(declaration: &mut DynamicMessage) {
     };
     for (field, value) in declaration.fields_mut() {
         match value {
-            Value::List(options) if field.name() == "uninterpreted_option" => options.retain(|option| !is_custom(option)),
-            Value::List(children) => children.iter_mut().filter_map(Value::as_message_mut).for_each(remove_custom_options),
+            Value::List(options) if field.name() == "uninterpreted_option" => {
+                options.retain(|option| !is_custom(option))
+            }
+            Value::List(children) => {
+                children.iter_mut().filter_map(Value::as_message_mut).for_each(remove_custom_options)
+            }
             Value::Message(child) => remove_custom_options(child),
             _ => {}
         }

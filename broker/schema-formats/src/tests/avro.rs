@@ -214,8 +214,11 @@ fn compatibility_follows_schema_resolution() {
 
 #[test]
 fn comments_and_null_docs_are_removed() {
-    let plain = r#"{"type":"record","name":"R","fields":[{"name":"a","type":"string","default":"\"/*é*/ //\\"}]}"#;
-    for text in [format!("/* \" */ {plain} // end"), plain.replace(r#""name""#, "\"doc\":null, // x\n\"name\"")] {
+    let plain =
+        r#"{"type":"record","name":"R","fields":[{"name":"a","type":"string","default":"\"/*é*/ //\\"}]}"#;
+    for text in
+        [format!("/* \" */ {plain} // end"), plain.replace(r#""name""#, "\"doc\":null, // x\n\"name\"")]
+    {
         let stored: Value = serde_json::from_str(avro(&text).text()).unwrap();
         assert_eq!(stored, serde_json::from_str::<Value>(plain).unwrap());
     }
@@ -234,7 +237,8 @@ fn stored_schemas_that_violate_the_specification_still_decode() {
         ("n", format!("{{'name':'a','type':'E'}},{{'name':'b','type':{e}}}"), json!({"a": "B", "b": "A"})),
         ("n", format!("{{'name':'a','type':{e}}},{{'name':'b','type':{e}}}"), json!({"a": "B", "b": "A"})),
     ] {
-        let text = format!("{{'type':'record','name':'{namespace}.R','fields':[{fields}]}}").replace('\'', "\"");
+        let text =
+            format!("{{'type':'record','name':'{namespace}.R','fields':[{fields}]}}").replace('\'', "\"");
         assert!(parse_with(Format::Avro, &text, &[]).is_err(), "{text}");
         let (schema, record) = (Schema::parse_stored(Format::Avro, &text, &[]), [0, 0, 0, 0, 1, 2, 0]);
         assert_eq!(decode(&schema, &record).unwrap(), expected);
@@ -255,9 +259,7 @@ fn opaque_schema_has_a_fingerprint_but_passes_no_check() {
 
 #[test]
 fn resolved_text_defines_each_type_at_its_first_use() {
-    let record = |name: &str, a: &Value, b: &Value| {
-        json!({"type": "record", "name": name, "fields": [{"name": "a", "type": a}, {"name": "b", "type": b}]})
-    };
+    let record = |name: &str, a: &Value, b: &Value| json!({"type": "record", "name": name, "fields": [{"name": "a", "type": a}, {"name": "b", "type": b}]});
     let e = json!({"type": "enum", "name": "E", "namespace": "", "symbols": ["X"]});
     let f = json!({"type": "fixed", "name": "n.F", "size": 1});
     let root = record("n.R", &json!("F"), &json!(["null", "Z"])).to_string();

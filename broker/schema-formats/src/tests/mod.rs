@@ -121,7 +121,10 @@ fn stored_schemas_with_lookahead_or_unresolved_options_are_compared() {
         let stored = |text: &str| Schema::parse_stored(format, text, &[]);
         let schema = stored(text);
         assert_eq!(stored(text).incompatibilities(&schema, Policy::Strict), [""; 0]);
-        assert_ne!(stored(&text.replace("string", other_type)).incompatibilities(&schema, Policy::Strict), [""; 0]);
+        assert_ne!(
+            stored(&text.replace("string", other_type)).incompatibilities(&schema, Policy::Strict),
+            [""; 0]
+        );
         assert_ne!(stored(&text.replace('7', "8")).fingerprint(&[]), schema.fingerprint(&[]));
         assert_eq!(decode(&schema, &[&[0, 0, 0, 0, 1], payload].concat()).ok(), decoded);
     }

@@ -76,7 +76,7 @@ pub(crate) enum SchemaCommand {
         /// URL of a registry that serves Confluent's API
         #[arg(long, value_name = "URL")]
         from: String,
-        /// Show how many versions would be imported without changing anything
+        /// Show how many versions would be imported, and every problem, without changing anything
         #[arg(long)]
         dry_run: bool,
     },

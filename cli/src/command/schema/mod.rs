@@ -5,6 +5,8 @@ mod output_format;
 mod schema_file;
 
 use backup::SourceRegistry;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::{ConfigArgs, SchemaCommand, SchemaFileArgs};
@@ -164,8 +166,19 @@ async fn delete(
 
 async fn import(context: &CommandContext, url: &str, dry_run: bool) -> Result<(), CommandFailure> {
     let user_info = std::env::var(IMPORT_USER_INFO_ENV_VAR).ok().filter(|text| !text.is_empty());
-    let source = SourceRegistry::new(url, user_info, context.timeout())?.read().await?;
-    let imported = source.apply(&context.client()?.schemas(), dry_run).await?;
-    let view = CommandOutput::single(&IMPORTS, output_format::import(&source, imported));
-    context.out.show(view.suggest_next("imported", dry_run, "altair-cli schema list"))
+    let mut import = SourceRegistry::new(url, user_info, context.timeout())?.read().await?;
+    let applied = import.apply(&context.client()?.schemas(), dry_run).await;
+    let report = import.report;
+    stderr_messages::warn(&report.warnings);
+    report.skipped.iter().for_each(|skipped| stderr_messages::note(&format!("cannot import {skipped}")));
+    applied?;
+    let view = CommandOutput::single(&IMPORTS, output_format::import(&report));
+    context.out.show(view.suggest_next("imported", dry_run, "altair-cli schema list"))?;
+    if report.skipped.is_empty() {
+        return Ok(());
+    }
+    let message =
+        format!("{} of the source's subjects and versions cannot be imported", report.skipped.len());
+    let hint = "keep the source registry for their clients, or correct them there and run the import again";
+    Err(ApiError::new(ErrorCode::InvalidSchema, message).hint(hint).into())
 }

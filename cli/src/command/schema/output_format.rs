@@ -64,10 +64,12 @@ kind! {
 
 kind! {
     pub(super) IMPORTS = "imports" [subjects "SUBJECTS" Number, versions "VERSIONS" Number, imported "IMPORTED" Number]
-    import(source: &backup::RegistrySnapshot, imported: usize)
-    subjects: "number", "subjects in the source" = source.subject_count();
-    versions: "number", "versions in the source, including soft-deleted ones" = source.version_count();
-    imported: "number", "versions that this cluster did not have" = imported;
+    import(report: &backup::ImportReport)
+    subjects: "number", "subjects in the source" = report.subjects;
+    versions: "number", "versions in the source, including soft-deleted ones" = report.versions;
+    imported: "number", "versions that this cluster did not have" = report.imported;
+    skipped: "array of string", "the subjects and versions that cannot be imported, with the reasons" = report.skipped;
+    warnings: "array of string", "the restrictions of the imported schemas" = report.warnings;
 }
 
 fn reference(reference: &pb::SchemaReference) -> Value {

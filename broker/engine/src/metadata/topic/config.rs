@@ -15,7 +15,8 @@ use super::cleanup_policy::{
     MAX_COMPACTION_LAG_MS,
 };
 use super::schema_validation::{
-    KEY_SCHEMA_VALIDATION, RecordPart, SchemaValidation, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SUBJECT_NAME_STRATEGY, VALUE_SCHEMA_VALIDATION,
+    KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, RecordPart, SchemaValidation, SubjectNameStrategy,
+    VALUE_SCHEMA_VALIDATION, VALUE_SUBJECT_NAME_STRATEGY,
 };
 
 /// Minimum segment size of a topic. With smaller segments, the overhead of file headers would dominate.
@@ -232,7 +233,8 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettin
         return Ok(TopicSetting::SchemaValidation(part, mode));
     }
     if let Some(part) = RecordPart::from_strategy_key(key) {
-        let strategy = SubjectNameStrategy::parse(text).ok_or_else(|| invalid("topic, record or topic_record"))?;
+        let strategy =
+            SubjectNameStrategy::parse(text).ok_or_else(|| invalid("topic, record or topic_record"))?;
         return Ok(TopicSetting::SubjectNameStrategy(part, strategy));
     }
     if auto_partitions::is_setting(key) {
@@ -318,7 +320,9 @@ impl TopicSetting {
                 _ = overridden.insert(format!("{}={}", self.key(), mode.name()))
             }
             Self::SubjectNameStrategy(_, SubjectNameStrategy::Topic) => {}
-            Self::SubjectNameStrategy(_, strategy) => _ = overridden.insert(format!("{}={}", self.key(), strategy.name())),
+            Self::SubjectNameStrategy(_, strategy) => {
+                _ = overridden.insert(format!("{}={}", self.key(), strategy.name()))
+            }
             Self::Cleanup(key, value) => _ = overridden.insert(format!("{key}={value}")),
             Self::AutoPartitions(key, value) => _ = overridden.insert(format!("{key}={value}")),
             other => _ = overridden.insert(other.key().to_owned()),
@@ -364,7 +368,9 @@ impl TopicConfig {
             TopicSetting::MaxBatchBytes(value) => self.max_batch_bytes = *value,
             TopicSetting::MinInsyncReplicas(value) => self.min_insync_replicas = *value,
             TopicSetting::Description(value) => self.description.clone_from(value),
-            TopicSetting::SchemaValidation(..) | TopicSetting::SubjectNameStrategy(..) | TopicSetting::AutoPartitions(..) => {}
+            TopicSetting::SchemaValidation(..)
+            | TopicSetting::SubjectNameStrategy(..)
+            | TopicSetting::AutoPartitions(..) => {}
             TopicSetting::Restoring | TopicSetting::TimestampType(_) | TopicSetting::Cleanup(..) => {}
         }
     }
@@ -431,7 +437,8 @@ impl TopicConfig {
         let strategies = RecordPart::ALL
             .map(|part| (part.strategy_key(), SubjectNameStrategy::from_overrides(overridden, part).name()));
         let extra = extra
-            .chain(validation).chain(strategies)
+            .chain(validation)
+            .chain(strategies)
             .chain([(TIMESTAMP_TYPE, timestamp_type)])
             .map(|(key, value)| (key, value.to_owned()));
         self.entries().into_iter().chain(extra).map(|(key, value)| (key.to_owned(), value)).collect()

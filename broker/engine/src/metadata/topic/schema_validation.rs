@@ -125,7 +125,9 @@ impl SubjectNameStrategy {
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Topic, Self::Record, Self::TopicRecord].into_iter().find(|strategy| {
             let class = strategy.class_name();
-            strategy.name().eq_ignore_ascii_case(text) || class == text || class.rsplit('.').next() == Some(text)
+            strategy.name().eq_ignore_ascii_case(text)
+                || class == text
+                || class.rsplit('.').next() == Some(text)
         })
     }
 
