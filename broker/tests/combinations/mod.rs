@@ -75,7 +75,7 @@ rows! {
     compacted_transactions: [Commit("ab"), Abort("a"), Commit("bc"), Put("c"), Abort("b"), Compact];
     truncated_compacted_and_open: [Put("abc"), Commit("bd"), Abort("c"), Put("d"), DeleteBefore(1), Compact, Open("c"), Put("b")];
     written_by_librdkafka: [Librdkafka("abc", "zstd"), Librdkafka("bd", "snappy"), Librdkafka("da", "lz4"), Compact];
-    // librdkafka assigns these keys to partition 0, but Altair's partitioner does not.
+    // librdkafka assigns these keys to partition 0, but Altair's partitioner assigns some to partition 1.
     partitioned_by_librdkafka: [AddPartition, Librdkafka("defd", "gzip")];
 }
 

@@ -1,5 +1,7 @@
 //! Columns of the test matrix that read a log or report on it: fetch, seek, lag and `explain`.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use serde_json::{Value, json};
 use wire::pb;
@@ -179,7 +181,10 @@ pub async fn explain(log: ScriptedPartition<'_>) {
 /// Enables the key index on the finished log. Each key has its newest committed value, also if that follows an
 /// open transaction. A conditional write sees the same state.
 pub async fn key_lookup(mut log: ScriptedPartition<'_>) {
-    log.configure(json!({ "cleanup_policy": "compact,delete", "key_index": "true" })).await;
+    let updated = log.configure(json!({ "cleanup_policy": "compact,delete", "key_index": "true" })).await;
+    if log.partition_count > 1 {
+        return check_misplaced_keys(&log, &updated["warnings"].to_string()).await;
+    }
     let (address, topic) = (http(log.broker), log.topic.clone());
     let newest = |log: &ScriptedPartition<'_>, key: char| {
         let newest = log.committed().into_iter().rfind(|record| record.key == key.to_string());
@@ -208,4 +213,17 @@ pub async fn key_lookup(mut log: ScriptedPartition<'_>) {
             assert_eq!(status, expected, "{key}: {body}");
         }
     }
+}
+
+/// The warnings count exactly the keys that a lookup does not find, and a lookup in their partition finds them.
+async fn check_misplaced_keys(log: &ScriptedPartition<'_>, warnings: &str) {
+    let newest: BTreeMap<_, _> =
+        log.committed().into_iter().map(|record| (record.key.clone(), record)).collect();
+    let mut hidden = 0;
+    for (key, record) in newest {
+        let path = format!("topics/{}/keys/{key}", log.topic);
+        assert_eq!(ExpectedLogRecord::from_json(&log.get(&format!("{path}?partition=0")).await), record);
+        hidden += u32::from(rest::get(http(log.broker), &format!("/api/v1/{path}")).await.0 == 404);
+    }
+    assert!(hidden > 0 && warnings.contains(&format!("has {hidden} key")), "{hidden}: {warnings}");
 }

@@ -248,8 +248,8 @@ impl<'a> ScriptedPartition<'a> {
         TopicPartition { topic: self.topic.clone(), partition: PartitionIndex(0) }
     }
 
-    pub async fn configure(&self, config: Value) {
-        self.send(&format!("PATCH topics/{}", self.topic), json!({ "config": config })).await;
+    pub async fn configure(&self, config: Value) -> Value {
+        self.send(&format!("PATCH topics/{}", self.topic), json!({ "config": config })).await
     }
 
     async fn wait_for_log_start(&mut self, start: u64) {
