@@ -8,7 +8,6 @@ use wire::ids::{GroupId, TopicId};
 use super::MetadataState;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
-use crate::metadata::feature_level;
 use crate::metadata::mirror::{MirrorError, SEALED_PAUSE_REASON, SealToken, TopicRole};
 use crate::queue::{PauseInfo, QueueDefinition};
 use crate::transaction::{TransactionCommand, TxnState};
