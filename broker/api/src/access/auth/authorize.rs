@@ -118,7 +118,7 @@ impl AccessLayer {
     /// True if the caller may join `group`. Used by frontends that report a denied group and a denied topic
     /// differently.
     pub fn may_read_group(&self, context: &RequestContext, group: &str) -> bool {
-        self.check_permission(context, (AclOperation::Read, ResourceKind::Group), &[group]).is_ok()
+        self.first_denied(context, (AclOperation::Read, ResourceKind::Group), &[group]).is_none()
     }
 
     /// Fails unless the ACLs allow the caller to read at least one possible topic.
