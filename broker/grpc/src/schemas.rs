@@ -77,7 +77,7 @@ calls! {
             mode: non_empty(mode).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
         };
         let change = SettingsChange { subject: non_empty(subject), set, reset_compatibility, reset_mode, force };
-        settings_to_proto(api.schemas.alter_schema_settings(&context, change).await?)
+        settings_to_proto(api.schemas.alter_schema_settings(&context, change, Default::default()).await?)
     }
     import_schemas(pb::ImportSchemasRequest { versions, last_id })
         -> pb::ImportSchemasResponse within DEFAULT_METADATA_TIMEOUT {
@@ -144,7 +144,7 @@ fn subject_to_proto(
 }
 
 fn settings_to_proto(
-    ScopeSettings { own, effective, last_id }: ScopeSettings,
+    ScopeSettings { own, effective, last_id, .. }: ScopeSettings,
 ) -> pb::GetSchemaConfigResponse {
     let to_proto = |settings: RegistrySettings| pb::SchemaConfig {
         compatibility: settings.compatibility.map_or("", CompatibilityLevel::name).to_owned(),

@@ -181,6 +181,11 @@ async fn compatibility_level_selects_the_versions_and_directions_to_check() {
     assert_eq!([check(&["a", "b"], "/latest").await, check(&["a", "b"], "/1").await], [true, false]);
     let removed = ok(address, "DELETE /config/s", json!({})).await;
     assert_eq!(removed, json!({"compatibilityLevel": "FULL_TRANSITIVE"}));
+    ok(address, "PUT /config/s", json!({"normalize": true})).await;
+    ok(address, "PUT /config/s", json!({"validateFields": false})).await;
+    let flags = json!({"compatibilityLevel": "BACKWARD", "normalize": true, "validateFields": false});
+    assert_gets(address, &[("/config/s", flags)]).await;
+    ok(address, "DELETE /config/s", json!({})).await;
     assert_gets(address, &[("/config/s", json!(40408)), ("/mode/s", json!(40409))]).await;
     broker.stop().await;
 }

@@ -596,7 +596,7 @@ async fn call_schema_operation(
         Operation::GetSchemaSettings => schemas.schema_settings(context, Some(subject)).await.map(drop),
         _ => {
             let change = SettingsChange { subject: Some(subject), ..SettingsChange::default() };
-            schemas.alter_schema_settings(context, change).await.map(drop)
+            schemas.alter_schema_settings(context, change, Default::default()).await.map(drop)
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The requests that delete subjects and that read and change the registry's settings.
 
-use engine::schema::{DeleteVersions, RegistryMode, SchemaCommand, SchemaReply, SettingsChange};
+use engine::metadata::feature_level::SCHEMA_CONFIG_FLAGS;
+use engine::schema::{ConfigFlags, DeleteVersions, RegistryMode, SchemaCommand, SchemaReply, SettingsChange};
 use engine::security::{AclOperation, CLUSTER_RESOURCE, ResourceKind, WILDCARD};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -64,6 +65,7 @@ impl SchemaLayer {
         &self,
         context: &RequestContext,
         change: SettingsChange,
+        flags: ConfigFlags,
     ) -> BoxFuture<'_, Result<ScopeSettings, ApiError>> {
         let admitted =
             self.access.admit(context, Operation::AlterSchemaSettings, change.subject.as_deref().as_slice());
@@ -85,7 +87,11 @@ impl SchemaLayer {
             writable?;
             let subject = change.subject.clone();
             subject.as_deref().map(validate_subject).transpose()?;
-            self.change(SchemaCommand::Configure(change), deadline).await?;
+            // The flags have no effect, so they are dropped while older brokers could not decode them.
+            let stores_flags = flags != ConfigFlags::default()
+                && self.access.require_feature_level(SCHEMA_CONFIG_FLAGS, "", deadline).await.is_ok();
+            let command = if stores_flags { SchemaCommand::ConfigureWithFlags(change, flags) } else { SchemaCommand::Configure(change) };
+            self.change(command, deadline).await?;
             Ok(ScopeSettings::new(&self.image().schemas, subject.as_deref()))
         })
     }

@@ -1,7 +1,7 @@
 //! The request and result types of the schema registry.
 
 use engine::schema::{
-    ID_MAX, RegistrySettings, SchemaErrorKind, SchemaFormat, SchemaReference, SchemaRegistry, StoredSchema,
+    ConfigFlags, ID_MAX, RegistrySettings, SchemaErrorKind, SchemaFormat, SchemaReference, SchemaRegistry, StoredSchema,
     SubjectVersion, VersionSelector,
 };
 use schema_formats::MAX_SUBJECT_BYTES;
@@ -156,6 +156,10 @@ pub struct ScopeSettings {
     pub own: RegistrySettings,
     /// The settings including inherited ones. Unset fields have their defaults.
     pub effective: RegistrySettings,
+    /// The flags that were set explicitly.
+    pub own_flags: ConfigFlags,
+    /// The flags including inherited ones.
+    pub effective_flags: ConfigFlags,
     /// The id after which the registry assigns new ones.
     pub last_id: u32,
 }
@@ -165,6 +169,8 @@ impl ScopeSettings {
         Self {
             own: registry.own_settings(subject),
             effective: registry.effective_settings(subject),
+            own_flags: registry.own_flags(subject),
+            effective_flags: registry.own_flags(subject).or(registry.own_flags(None)),
             last_id: registry.last_id(),
         }
     }

@@ -111,6 +111,7 @@ features! {
     /// Older brokers cannot parse them.
     NONCONFORMING_SCHEMAS = 13, "imports of schemas that would be invalid as new schemas";
     SUBJECT_NAME_STRATEGIES = 13, "schema validation for topics with several record types";
+    SCHEMA_CONFIG_FLAGS = 13, "the schema registry stores the options `normalize` and `validateFields`";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -11,7 +11,7 @@ use super::registry::{
     ID_MAX, REGISTRY_BYTES_MAX, SUBJECT_OVERHEAD_BYTES, SchemaRegistry, Subject, SubjectVersion,
     VERSION_BYTES,
 };
-use super::settings::{RegistryMode, RegistrySettings};
+use super::settings::{ConfigFlags, RegistryMode, RegistrySettings};
 
 /// An imported id above this one does not advance the id counter, so that one import cannot exhaust the ids.
 const COUNTED_IMPORT_ID_MAX: u32 = 1 << 30;
@@ -30,7 +30,10 @@ impl SchemaRegistry {
             SchemaCommand::Register(register) => self.register(index, register),
             SchemaCommand::Delete(delete) => self.delete(index, delete).map(SchemaReply::Deleted),
             SchemaCommand::Configure(change) => {
-                self.configure(index, change).map(|()| SchemaReply::Configured)
+                self.configure(index, change, ConfigFlags::default()).map(|()| SchemaReply::Configured)
+            }
+            SchemaCommand::ConfigureWithFlags(change, flags) => {
+                self.configure(index, change, *flags).map(|()| SchemaReply::Configured)
             }
             SchemaCommand::ReserveIds(last_id) => {
                 self.header.last_id = self.header.last_id.max(COUNTED_IMPORT_ID_MAX.min(*last_id));
@@ -185,7 +188,7 @@ impl SchemaRegistry {
             }
         }
         if !subject.is_live() {
-            subject.settings = RegistrySettings::default();
+            (subject.settings, subject.flags) = Default::default();
         }
         subject.changed_at = index;
         self.put_subject(name, Some(Arc::new(subject)));
@@ -231,7 +234,7 @@ impl SchemaRegistry {
         }
     }
 
-    fn configure(&mut self, index: u64, change: &SettingsChange) -> Result<(), SchemaError> {
+    fn configure(&mut self, index: u64, change: &SettingsChange, flags: ConfigFlags) -> Result<(), SchemaError> {
         let scope = change.subject.as_deref();
         let old = self.own_settings(scope);
         let kept = RegistrySettings {
@@ -240,7 +243,8 @@ impl SchemaRegistry {
             mode: old.mode.filter(|_| !change.reset_mode),
         };
         let new = change.set.or(kept);
-        if new == old {
+        let flags = if change.reset_compatibility { flags } else { flags.or(self.own_flags(scope)) };
+        if new == old && flags == self.own_flags(scope) {
             return Ok(());
         }
         if new.mode == old.mode {
@@ -258,12 +262,12 @@ impl SchemaRegistry {
             }
         }
         let Some(name) = scope else {
-            (self.header.settings, self.header.changed_at) = (new, index);
+            (self.header.settings, self.header.changed_at, self.global_flags) = (new, index, flags);
             return Ok(());
         };
         self.check_capacity(name, 0)?;
         let subject = self.subject(name).map(|subject| Subject::clone(subject)).unwrap_or_default();
-        self.put_subject(name, Some(Arc::new(Subject { settings: new, changed_at: index, ..subject })));
+        self.put_subject(name, Some(Arc::new(Subject { settings: new, flags, changed_at: index, ..subject })));
         self.evict_oldest_deleted_subject();
         Ok(())
     }

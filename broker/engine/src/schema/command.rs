@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::settings::RegistrySettings;
+use super::settings::{ConfigFlags, RegistrySettings};
 use super::stored_schema::StoredSchema;
 
 /// A change to the registry.
@@ -19,6 +19,8 @@ pub enum SchemaCommand {
     Configure(SettingsChange),
     /// Keeps the registry from assigning this id or a lower one, because another registry has assigned them.
     ReserveIds(u32),
+    /// Changes settings and sets flags. Only used once the cluster's feature level supports it.
+    ConfigureWithFlags(SettingsChange, ConfigFlags),
 }
 
 /// Adds a version to a subject, unless the subject has it already.
@@ -91,7 +93,7 @@ pub struct SettingsChange {
     pub subject: Option<String>,
     /// The settings to set.
     pub set: RegistrySettings,
-    /// Removes the compatibility level and policy first.
+    /// Removes the compatibility level, the policy and the flags first.
     pub reset_compatibility: bool,
     /// Removes the mode first.
     pub reset_mode: bool,

@@ -19,7 +19,7 @@ pub use command::{
 };
 pub use error::{SchemaError, SchemaErrorKind};
 pub use registry::{ID_MAX, REGISTRY_BYTES_MAX, SchemaRegistry, Subject, SubjectVersion};
-pub use settings::{CompatibilityLevel, CompatibilityPolicy, RegistryMode, RegistrySettings};
+pub use settings::{CompatibilityLevel, CompatibilityPolicy, ConfigFlags, RegistryMode, RegistrySettings};
 pub use stored_schema::{SchemaFormat, SchemaReference, StoredSchema};
 
 #[cfg(test)]

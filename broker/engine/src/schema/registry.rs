@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::command::VersionSelector;
 use super::error::{SchemaError, SchemaErrorKind};
-use super::settings::{RegistryMode, RegistrySettings};
+use super::settings::{ConfigFlags, RegistryMode, RegistrySettings};
 use super::stored_schema::StoredSchema;
 
 /// Maximum stored size of all schemas and subjects. Every metadata snapshot contains them.
@@ -27,6 +27,7 @@ const PART_BYTES: usize = 4 << 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SchemaRegistry {
     pub(super) header: RegistryHeader,
+    pub(super) global_flags: ConfigFlags,
     pub(super) schemas: Arc<BTreeMap<u32, Arc<StoredSchema>>>,
     /// Includes subjects without versions, which keep their settings and their highest version number.
     pub(super) subjects: Arc<BTreeMap<Arc<str>, Arc<Subject>>>,
@@ -59,6 +60,9 @@ pub struct Subject {
     pub settings: RegistrySettings,
     /// Log index of the last change.
     pub changed_at: u64,
+    /// The flags that the subject overrides. A snapshot stores them in a part of their own.
+    #[serde(skip)]
+    pub flags: ConfigFlags,
 }
 
 /// One version of a subject.
@@ -76,6 +80,8 @@ pub(crate) enum SchemaSnapshotPart {
     Header(RegistryHeader),
     Schemas(Vec<(u32, Arc<StoredSchema>)>),
     Subjects(Vec<(Arc<str>, Arc<Subject>)>),
+    /// The flags by subject. The global flags have none.
+    Flags(Vec<(Option<Arc<str>>, ConfigFlags)>),
 }
 
 impl Subject {
@@ -201,6 +207,12 @@ impl SchemaRegistry {
         RegistrySettings { mode, ..RegistrySettings::default() }.or(self.own_settings(subject)).or(global)
     }
 
+    /// The explicit flags of a subject, or the global ones.
+    pub fn own_flags(&self, subject: Option<&str>) -> ConfigFlags {
+        let Some(name) = subject else { return self.global_flags };
+        self.subject(name).map(|subject| subject.flags).unwrap_or_default()
+    }
+
     /// Number of schemas.
     pub fn schema_count(&self) -> usize {
         self.schemas.len()
@@ -257,6 +269,11 @@ impl SchemaRegistry {
         let mut parts: Vec<_> = header.into_iter().map(SchemaSnapshotPart::Header).collect();
         parts.extend(split_by_size(schemas).into_iter().map(SchemaSnapshotPart::Schemas));
         parts.extend(split_by_size(subjects).into_iter().map(SchemaSnapshotPart::Subjects));
+        let flags = (self.subjects.iter().map(|(name, subject)| (Some(name), subject.flags)))
+            .chain([(None, self.global_flags)])
+            .filter(|(_, flags)| *flags != ConfigFlags::default())
+            .map(|(name, flags)| ((name.cloned(), flags), SUBJECT_OVERHEAD_BYTES + name.map_or(0, |name| name.len())));
+        parts.extend(split_by_size(flags).into_iter().map(SchemaSnapshotPart::Flags));
         parts
     }
 
@@ -270,6 +287,17 @@ impl SchemaRegistry {
                         return false;
                     }
                     self.insert_schema(id, schema);
+                }
+            }
+            SchemaSnapshotPart::Flags(scopes) => {
+                let subjects = Arc::make_mut(&mut self.subjects);
+                for (name, flags) in scopes {
+                    let Some(name) = name else {
+                        self.global_flags = flags;
+                        continue;
+                    };
+                    let Some(subject) = subjects.get_mut(&name) else { return false };
+                    Arc::make_mut(subject).flags = flags;
                 }
             }
             SchemaSnapshotPart::Subjects(subjects) => {

@@ -123,3 +123,24 @@ impl RegistrySettings {
         }
     }
 }
+
+/// Options of Confluent's API that configuration tools expect to read back. They have no effect: schemas are always
+/// normalized, and have no metadata that reserves fields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigFlags {
+    /// The option `normalize`.
+    pub normalize: Option<bool>,
+    /// The option `validateFields`.
+    pub validate_fields: Option<bool>,
+}
+
+impl ConfigFlags {
+    /// Fills the unset fields from `fallback`.
+    #[must_use]
+    pub fn or(self, fallback: Self) -> Self {
+        Self {
+            normalize: self.normalize.or(fallback.normalize),
+            validate_fields: self.validate_fields.or(fallback.validate_fields),
+        }
+    }
+}

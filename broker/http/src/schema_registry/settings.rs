@@ -1,7 +1,7 @@
 //! The routes under `/config` and `/mode`.
 
 use api::ScopeSettings;
-use engine::schema::{RegistryMode, RegistrySettings, SchemaErrorKind as Kind, SettingsChange};
+use engine::schema::{ConfigFlags, RegistryMode, RegistrySettings, SchemaErrorKind as Kind, SettingsChange};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use wire::api_error::ApiError;
@@ -18,6 +18,8 @@ struct ConfigBody {
     /// The name in responses, which some clients send back.
     compatibility_level: Option<String>,
     compatibility_policy: Option<String>,
+    normalize: Option<bool>,
+    validate_fields: Option<bool>,
     alias: Option<Value>,
     compatibility_group: Option<Value>,
     default_metadata: Option<Value>,
@@ -55,14 +57,16 @@ impl ConfigBody {
 pub(super) async fn get_config(req: RestRequest) -> Result<Value, HttpProblem> {
     let settings = req.api.schemas.schema_settings(&req.context, scope(&req)).await?;
     require_own(&req, has_config(settings) || flag(&req, "defaultToGlobal"), Kind::NoCompatibility)?;
-    Ok(config_document("compatibilityLevel", settings.effective))
+    Ok(config_document("compatibilityLevel", settings))
 }
 
 pub(super) async fn put_config(req: RestRequest) -> Result<Value, HttpProblem> {
-    let set = parse_body::<ConfigBody>(&req)?.into_settings()?;
+    let body: ConfigBody = parse_body(&req)?;
+    let flags = ConfigFlags { normalize: body.normalize, validate_fields: body.validate_fields };
+    let set = body.into_settings()?;
     let change = SettingsChange { subject: scope(&req), set, ..SettingsChange::default() };
-    let settings = req.api.schemas.alter_schema_settings(&req.context, change).await?;
-    Ok(config_document("compatibility", settings.effective))
+    let settings = req.api.schemas.alter_schema_settings(&req.context, change, flags).await?;
+    Ok(config_document("compatibility", settings))
 }
 
 pub(super) async fn delete_config(req: RestRequest) -> Result<Value, HttpProblem> {
@@ -70,8 +74,8 @@ pub(super) async fn delete_config(req: RestRequest) -> Result<Value, HttpProblem
     require_own(&req, has_config(before), Kind::UnknownSubject)?;
     let change =
         SettingsChange { subject: scope(&req), reset_compatibility: true, ..SettingsChange::default() };
-    req.api.schemas.alter_schema_settings(&req.context, change).await?;
-    Ok(config_document("compatibilityLevel", before.effective))
+    req.api.schemas.alter_schema_settings(&req.context, change, Default::default()).await?;
+    Ok(config_document("compatibilityLevel", before))
 }
 
 pub(super) async fn get_mode(req: RestRequest) -> Result<Value, HttpProblem> {
@@ -86,7 +90,7 @@ pub(super) async fn put_mode(req: RestRequest) -> Result<Value, HttpProblem> {
         RegistrySettings { mode: Some(name.parse().map_err(ApiError::from)?), ..RegistrySettings::default() };
     let change =
         SettingsChange { subject: scope(&req), set, force: flag(&req, "force"), ..SettingsChange::default() };
-    req.api.schemas.alter_schema_settings(&req.context, change).await?;
+    req.api.schemas.alter_schema_settings(&req.context, change, Default::default()).await?;
     Ok(mode_document(set.mode))
 }
 
@@ -94,7 +98,7 @@ pub(super) async fn delete_mode(req: RestRequest) -> Result<Value, HttpProblem> 
     let before = req.api.schemas.schema_settings(&req.context, scope(&req)).await?;
     require_own(&req, before.own.mode.is_some(), Kind::UnknownSubject)?;
     let change = SettingsChange { subject: scope(&req), reset_mode: true, ..SettingsChange::default() };
-    req.api.schemas.alter_schema_settings(&req.context, change).await?;
+    req.api.schemas.alter_schema_settings(&req.context, change, Default::default()).await?;
     Ok(mode_document(before.own.mode))
 }
 
@@ -104,7 +108,7 @@ fn scope(req: &RestRequest) -> Option<String> {
 }
 
 fn has_config(settings: ScopeSettings) -> bool {
-    settings.own.compatibility.is_some() || settings.own.policy.is_some()
+    settings.own.compatibility.is_some() || settings.own.policy.is_some() || settings.own_flags != ConfigFlags::default()
 }
 
 /// Fails with `kind` if the request is for a subject that does not have the setting.
@@ -117,10 +121,16 @@ fn require_own(req: &RestRequest, has_setting: bool, kind: Kind) -> Result<(), A
     }
 }
 
-fn config_document(level_field: &str, settings: RegistrySettings) -> Value {
+fn config_document(level_field: &str, scope: ScopeSettings) -> Value {
+    let (settings, flags) = (scope.effective, scope.effective_flags);
     let mut document = json!({level_field: settings.compatibility.unwrap_or_default().name()});
     if let Some(policy) = settings.policy {
         document["compatibilityPolicy"] = json!(policy.name());
+    }
+    for (name, value) in [("normalize", flags.normalize), ("validateFields", flags.validate_fields)] {
+        if let Some(value) = value {
+            document[name] = json!(value);
+        }
     }
     document
 }

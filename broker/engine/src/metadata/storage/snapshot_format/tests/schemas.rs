@@ -56,6 +56,20 @@ fn registry_round_trips_in_parts_that_follow_the_older_ones() {
 }
 
 #[test]
+fn config_flags_survive_a_snapshot_and_have_stable_bytes() {
+    let flags = crate::schema::ConfigFlags { normalize: Some(true), validate_fields: None };
+    let commands = [Some("a".to_owned()), None]
+        .map(|subject| SchemaCommand::ConfigureWithFlags(SettingsChange { subject, ..Default::default() }, flags));
+    assert_eq!(codec::encode(codec::FIELD, &commands[1]).unwrap()[12..], [4, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0]);
+    let mut applied = sample_state();
+    let index = applied.state.image().version;
+    assert!(applied.state.apply_all(index, &commands.map(Command::Schema)).iter().all(Result::is_ok));
+    let bytes = applied.encode_snapshot().unwrap();
+    assert!(bytes.ends_with(&[3, 2, 1, 1, b'a', 1, 1, 0, 0, 1, 1, 0]));
+    assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
+}
+
+#[test]
 fn schema_command_reply_and_setting_encodings_are_stable() {
     let bytes = encode_commands(&schema_commands()).unwrap();
     assert_eq!(decode_commands(&bytes).unwrap(), schema_commands());
