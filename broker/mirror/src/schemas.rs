@@ -94,7 +94,11 @@ pub(crate) async fn sync(context: &MirrorContext) -> Result<(), ApiError> {
         let local = context.image().schemas.own_settings(subject.as_deref());
         if (local.compatibility, local.policy) != (set.compatibility, set.policy) {
             let change = SettingsChange { subject, set, reset_compatibility: true, ..Default::default() };
-            let altered = context.api.schemas.alter_schema_settings(&context.local_request()?, change, Default::default()).await;
+            let altered = context
+                .api
+                .schemas
+                .alter_schema_settings(&context.local_request()?, change, Default::default())
+                .await;
             result = result.and(altered.map(drop));
         }
     }

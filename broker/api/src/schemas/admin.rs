@@ -90,7 +90,11 @@ impl SchemaLayer {
             // The flags have no effect, so they are dropped while older brokers could not decode them.
             let stores_flags = flags != ConfigFlags::default()
                 && self.access.require_feature_level(SCHEMA_CONFIG_FLAGS, "", deadline).await.is_ok();
-            let command = if stores_flags { SchemaCommand::ConfigureWithFlags(change, flags) } else { SchemaCommand::Configure(change) };
+            let command = if stores_flags {
+                SchemaCommand::ConfigureWithFlags(change, flags)
+            } else {
+                SchemaCommand::Configure(change)
+            };
             self.change(command, deadline).await?;
             Ok(ScopeSettings::new(&self.image().schemas, subject.as_deref()))
         })

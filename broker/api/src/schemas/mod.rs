@@ -66,11 +66,6 @@ impl SchemaLayer {
         self.access.deps().metadata.image()
     }
 
-    /// The id of the cluster that stores the registry. Every authenticated client may know it.
-    pub fn cluster_id(&self) -> uuid::Uuid {
-        self.image().cluster_id
-    }
-
     /// Waits until the local image includes every acknowledged change.
     async fn refresh(&self, deadline: Instant) -> Result<(), ApiError> {
         let metadata = &self.access.deps().metadata;

@@ -1,8 +1,8 @@
 //! The request and result types of the schema registry.
 
 use engine::schema::{
-    ConfigFlags, ID_MAX, RegistrySettings, SchemaErrorKind, SchemaFormat, SchemaReference, SchemaRegistry, StoredSchema,
-    SubjectVersion, VersionSelector,
+    ConfigFlags, ID_MAX, RegistrySettings, SchemaErrorKind, SchemaFormat, SchemaReference, SchemaRegistry,
+    StoredSchema, SubjectVersion, VersionSelector,
 };
 use schema_formats::MAX_SUBJECT_BYTES;
 use uuid::Uuid;

@@ -234,7 +234,12 @@ impl SchemaRegistry {
         }
     }
 
-    fn configure(&mut self, index: u64, change: &SettingsChange, flags: ConfigFlags) -> Result<(), SchemaError> {
+    fn configure(
+        &mut self,
+        index: u64,
+        change: &SettingsChange,
+        flags: ConfigFlags,
+    ) -> Result<(), SchemaError> {
         let scope = change.subject.as_deref();
         let old = self.own_settings(scope);
         let kept = RegistrySettings {
@@ -267,7 +272,10 @@ impl SchemaRegistry {
         };
         self.check_capacity(name, 0)?;
         let subject = self.subject(name).map(|subject| Subject::clone(subject)).unwrap_or_default();
-        self.put_subject(name, Some(Arc::new(Subject { settings: new, flags, changed_at: index, ..subject })));
+        self.put_subject(
+            name,
+            Some(Arc::new(Subject { settings: new, flags, changed_at: index, ..subject })),
+        );
         self.evict_oldest_deleted_subject();
         Ok(())
     }

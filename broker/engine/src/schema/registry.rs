@@ -272,7 +272,9 @@ impl SchemaRegistry {
         let flags = (self.subjects.iter().map(|(name, subject)| (Some(name), subject.flags)))
             .chain([(None, self.global_flags)])
             .filter(|(_, flags)| *flags != ConfigFlags::default())
-            .map(|(name, flags)| ((name.cloned(), flags), SUBJECT_OVERHEAD_BYTES + name.map_or(0, |name| name.len())));
+            .map(|(name, flags)| {
+                ((name.cloned(), flags), SUBJECT_OVERHEAD_BYTES + name.map_or(0, |name| name.len()))
+            });
         parts.extend(split_by_size(flags).into_iter().map(SchemaSnapshotPart::Flags));
         parts
     }

@@ -108,7 +108,9 @@ fn scope(req: &RestRequest) -> Option<String> {
 }
 
 fn has_config(settings: ScopeSettings) -> bool {
-    settings.own.compatibility.is_some() || settings.own.policy.is_some() || settings.own_flags != ConfigFlags::default()
+    settings.own.compatibility.is_some()
+        || settings.own.policy.is_some()
+        || settings.own_flags != ConfigFlags::default()
 }
 
 /// Fails with `kind` if the request is for a subject that does not have the setting.

@@ -58,8 +58,9 @@ fn registry_round_trips_in_parts_that_follow_the_older_ones() {
 #[test]
 fn config_flags_survive_a_snapshot_and_have_stable_bytes() {
     let flags = crate::schema::ConfigFlags { normalize: Some(true), validate_fields: None };
-    let commands = [Some("a".to_owned()), None]
-        .map(|subject| SchemaCommand::ConfigureWithFlags(SettingsChange { subject, ..Default::default() }, flags));
+    let commands = [Some("a".to_owned()), None].map(|subject| {
+        SchemaCommand::ConfigureWithFlags(SettingsChange { subject, ..Default::default() }, flags)
+    });
     assert_eq!(codec::encode(codec::FIELD, &commands[1]).unwrap()[12..], [4, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0]);
     let mut applied = sample_state();
     let index = applied.state.image().version;
