@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::cli::run_ok;
 use super::schema_registry::register;
-use crate::support::rest::{get, http};
+use crate::support::rest::{get, http, send};
 use crate::support::{TestBroker, start};
 
 const ORDER_V1: &str = r#"{"type": "record", "name": "Order", "fields": [

@@ -76,13 +76,17 @@ impl CompatibilityLevel {
 }
 
 named_enum! {
-    /// How strictly JSON schemas are compared.
+    /// How strictly JSON and Protobuf schemas are compared.
     CompatibilityPolicy, "compatibility policy", InvalidCompatibility {
         /// Rejects every change that could invalidate a document.
         #[default]
         Strict = "STRICT",
         /// Also allows a new optional property in an open object.
         Lenient = "LENIENT",
+        /// Allows the changes that Confluent's registry allows by default.
+        Confluent = "CONFLUENT",
+        /// Combines `Confluent` and `Lenient`.
+        ConfluentLenient = "CONFLUENT_LENIENT",
     }
 }
 

@@ -118,8 +118,8 @@ pub(crate) struct ConfigArgs {
     /// BACKWARD, FORWARD, FULL, one of these with _TRANSITIVE, or NONE
     #[arg(long, value_name = "LEVEL", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) compatibility: Option<String>,
-    /// Compatibility policy for JSON schemas: STRICT, or LENIENT to allow adding properties to objects that
-    /// accept additional properties
+    /// Compatibility policy: STRICT, LENIENT (allows adding properties to JSON objects that accept additional
+    /// properties), CONFLUENT (allows what Confluent's registry allows) or CONFLUENT_LENIENT
     #[arg(long, value_name = "POLICY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) policy: Option<String>,
     /// READWRITE, READONLY, READONLY_OVERRIDE or IMPORT

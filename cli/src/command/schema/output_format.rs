@@ -49,7 +49,7 @@ kind! {
     ] settings(subject: &str, own: &pb::SchemaConfig, effective: &pb::SchemaConfig)
     subject: "string or null", "subject name; null for the global settings" = non_empty(subject);
     compatibility: "string", "effective compatibility level" = effective.compatibility;
-    policy: "string", "compatibility policy that applies to JSON schemas" = effective.compatibility_policy;
+    policy: "string", "compatibility policy for JSON and Protobuf schemas" = effective.compatibility_policy;
     mode: "string", "effective mode" = effective.mode;
     overridden: "array of string", "the settings that are set explicitly instead of inherited" = overridden(own);
 }
