@@ -141,9 +141,9 @@ pub use routing::describe_brokers::{BrokerDescription, BrokerWithHostedPartition
 pub use schemas::validator::renumber_violation;
 pub use schemas::webhook_decoding::DecodedRecord;
 pub use schemas::{
-    ImportedVersion, ListSchemasQuery, RegisterSchemaRequest, RegisteredSchema, SchemaDefinition,
-    SchemaLayer, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery,
-    parse_guid,
+    ImportedVersion, ListSchemasQuery, MessageNumbering, RegisterSchemaRequest, RegisteredSchema,
+    SchemaDefinition, SchemaLayer, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings,
+    SubjectDescription, VersionQuery, parse_guid,
 };
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};

@@ -95,11 +95,17 @@ fn selector(version: u32) -> VersionSelector {
 }
 
 fn definition(schema: Option<pb::Schema>) -> Result<SchemaDefinition, ApiError> {
-    let pb::Schema { schema_type, text, references, .. } = schema.unwrap_or_default();
+    let pb::Schema { schema_type, text, references, text_indexes, .. } = schema.unwrap_or_default();
     let format = non_empty(schema_type).map(|name| name.parse()).transpose()?.unwrap_or_default();
     let reference =
         |pb::SchemaReference { name, subject, version }| SchemaReference { name, subject, version };
-    Ok(SchemaDefinition { format, text, references: references.into_iter().map(reference).collect() })
+    let numbering = api::MessageNumbering::from_text_indexes(text_indexes);
+    Ok(SchemaDefinition {
+        format,
+        text,
+        numbering,
+        references: references.into_iter().map(reference).collect(),
+    })
 }
 
 fn imported_version(version: pb::SchemaVersion) -> Result<ImportedVersion, ApiError> {
@@ -117,6 +123,7 @@ fn schema_to_proto(RegisteredSchema { id, guid, definition }: RegisteredSchema) 
         guid: guid.to_string(),
         schema_type: definition.format.name().to_owned(),
         text: definition.text,
+        text_indexes: definition.format == SchemaFormat::Protobuf,
         references: definition.references.into_iter().map(reference).collect(),
     }
 }

@@ -224,10 +224,11 @@ fn non_empty(text: &str) -> Option<&str> {
 
 fn version_from_proto(version: pb::SchemaVersion) -> Result<ImportedVersion, ApiError> {
     let pb::SchemaVersion { subject, version, deleted, schema } = version;
-    let pb::Schema { id, guid, schema_type, text, references } = schema.unwrap_or_default();
+    let pb::Schema { id, guid, schema_type, text, references, text_indexes } = schema.unwrap_or_default();
     let reference =
         |pb::SchemaReference { name, subject, version }| SchemaReference { name, subject, version };
     let references = references.into_iter().map(reference).collect();
-    let definition = SchemaDefinition { format: schema_type.parse()?, text, references };
+    let numbering = api::MessageNumbering::from_text_indexes(text_indexes);
+    let definition = SchemaDefinition { format: schema_type.parse()?, text, references, numbering };
     Ok(ImportedVersion { subject, version, deleted, id, guid: Some(parse_guid(&guid)?), definition })
 }

@@ -1,7 +1,7 @@
 //! Tests of the SDK's typed codecs against a broker.
 
 use bytes::Bytes;
-use client::codec::{Avro, Json, Protobuf};
+use client::codec::{Avro, Codec, Json, Protobuf};
 use client::{Client, ClientConfig, ClientError, ConsumedRecord, ErrorCode, ProducerConfig, ProducerRecord};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -150,12 +150,30 @@ async fn protobuf_registers_imports_and_checks_the_message() {
     let first = Protobuf::new(proto).unwrap().import("money.proto", money).unwrap();
     let items = client.codec::<Item>(first.clone().message("Order.Item").unwrap()).subject("orders-value");
     let written = items.encode(&Item { count: 3 }).await.unwrap();
-    assert_eq!(written, b"\0\0\0\0\x02\x04\0\x02\x08\x03"[..]);
+    assert_eq!(written, b"\0\0\0\0\x02\x04\0\0\x08\x03"[..]);
     assert_eq!(get(http(&broker), "/subjects").await.1, json!(["money.proto", "orders-value"]));
     assert_eq!(decoded_by_broker(&broker, &client, written.clone()).await, json!({"count": 3}));
-    for value in [written, Bytes::from("\0\0\0\0\x02\x04\0\0\x08\x03")] {
-        assert_eq!(items.decode(&record(value)).await.unwrap(), Item { count: 3 });
+    assert_eq!(items.decode(&record(written)).await.unwrap(), Item { count: 3 });
+    let miscounted = record("\0\0\0\0\x02\x04\0\x02\x08\x03");
+    assert_fails(items.decode(&miscounted).await, ErrorCode::SchemaViolation, "indexes");
+
+    // A client that counts the entry type gets another id, whose text declares that type.
+    let mut schema = Codec::<Item>::schema(&first).unwrap().schema;
+    schema.text_indexes = false;
+    let request = wire::pb::RegisterSchemaRequest { subject: "orders-value".into(), schema: Some(schema) };
+    let compiled = client.schemas().register_schema(request).await.unwrap().schema.unwrap();
+    assert_eq!(items.decode(&record("\0\0\0\0\x03\x04\0\x02\x08\x03")).await.unwrap(), Item { count: 3 });
+    let (item, mut payload) = (first.clone().message("Order.Item").unwrap(), Vec::new());
+    let encoder = Codec::<Item>::for_registered(&item, &compiled).unwrap().unwrap();
+    encoder.encode(&Item { count: 3 }, &mut payload).unwrap();
+    assert_eq!(payload, b"\x04\0\x02\x08\x03");
+    let references = json!([{"name": "money.proto", "subject": "money.proto", "version": 1}]);
+    let body = json!({"schemaType": "PROTOBUF", "schema": compiled.text, "references": references});
+    for (normalize, id) in [(false, 3), (true, 2)] {
+        let lookup = format!("POST /subjects/orders-value?normalize={normalize}");
+        assert_eq!(send(http(&broker), &lookup, body.clone()).await.1["id"], id);
     }
+
     let order = client.codec::<()>(first.clone()).subject("orders-value").encode(&()).await.unwrap();
     assert_eq!(order, b"\0\0\0\0\x02\0"[..]);
     assert_fails(items.decode(&record(order)).await, ErrorCode::SchemaViolation, "Order, not Order.Item");

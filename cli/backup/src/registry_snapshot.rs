@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use client::{ClientError, SchemaRegistry};
-use schema_formats::{Dependency, Format, Reference, Schema};
+use schema_formats::{Dependency, Format, Reference, Schema, declare_map_entries};
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -33,6 +33,9 @@ pub(crate) struct VersionCopy {
     pub(crate) schema_type: Option<String>,
     pub(crate) schema: String,
     pub(crate) references: Option<Vec<ReferenceCopy>>,
+    /// See [`pb::Schema::text_indexes`]. Confluent's API lacks this field.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) text_indexes: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,8 +70,8 @@ impl RegistrySnapshot {
             existing.versions.iter().map(|copy| (copy.id, copy)).collect();
         let conflict = |copy: &VersionCopy| {
             let differs = |found: &&VersionCopy| {
-                (found.format(), &found.schema, found.references())
-                    != (copy.format(), &copy.schema, copy.references())
+                (found.format(), &found.schema, found.references(), found.text_indexes)
+                    != (copy.format(), &copy.schema, copy.references(), copy.text_indexes)
                     && found.fingerprint(&by_name) != copy.fingerprint(&own)
             };
             if by_id.get(&copy.id).is_some_and(differs) {
@@ -249,12 +252,14 @@ impl VersionCopy {
             subject: &used.subject,
             version: i32::try_from(used.version).unwrap_or(0),
         });
-        let schema = Schema::parse_stored(self.format()?, &self.schema, &self.dependencies(index));
+        let declared = if self.text_indexes { None } else { declare_map_entries(&self.schema) };
+        let text = declared.as_ref().unwrap_or(&self.schema);
+        let schema = Schema::parse_stored(self.format()?, text, &self.dependencies(index));
         Some(schema.fingerprint(&references.collect::<Vec<_>>()))
     }
 
     fn from_proto(pb::SchemaVersion { subject, version, deleted, schema }: pb::SchemaVersion) -> Self {
-        let pb::Schema { id, guid, schema_type, text, references } = schema.unwrap_or_default();
+        let pb::Schema { id, guid, schema_type, text, references, text_indexes } = schema.unwrap_or_default();
         let reference = |pb::SchemaReference { name, subject, version }| ReferenceCopy {
             name,
             subject,
@@ -269,12 +274,13 @@ impl VersionCopy {
             guid: Some(guid),
             schema_type: Some(schema_type),
             schema: text,
+            text_indexes,
             references,
         }
     }
 
     pub(crate) fn to_proto(&self) -> pb::SchemaVersion {
-        let Self { subject, version, deleted, id, guid, schema_type, schema: text, references } =
+        let Self { subject, version, deleted, id, guid, schema_type, schema: text, references, text_indexes } =
             self.clone();
         let reference = |ReferenceCopy { name, subject, version }| pb::SchemaReference {
             name,
@@ -283,7 +289,7 @@ impl VersionCopy {
         };
         let (guid, schema_type) = (guid.unwrap_or_default(), schema_type.unwrap_or_default());
         let references = references.into_iter().flatten().map(reference).collect();
-        let schema = Some(pb::Schema { id, guid, schema_type, text, references });
+        let schema = Some(pb::Schema { id, guid, schema_type, text, references, text_indexes });
         pb::SchemaVersion { subject, version, deleted, schema }
     }
 }

@@ -166,6 +166,7 @@ impl SourceRegistry {
                 subject: subject.to_owned(),
                 version,
                 deleted: !live.contains(&version),
+                text_indexes: copy.format() == Some(schema_formats::Format::Protobuf),
                 ..copy
             });
         }

@@ -257,7 +257,8 @@ async fn parse(client: &Client, schema: pb::Schema) -> Result<(u32, Schema), Api
     };
     let format =
         Format::from_name(&schema.schema_type).ok_or_else(|| invalid("its type is unknown".to_owned()))?;
-    let parsed = Schema::parse_stored(format, &schema.text, &dependencies);
+    let declared = if schema.text_indexes { None } else { schema_formats::declare_map_entries(&schema.text) };
+    let parsed = Schema::parse_stored(format, declared.as_ref().unwrap_or(&schema.text), &dependencies);
     if let Some(defect) = parsed.defect().filter(|_| !parsed.supports_payloads()) {
         return Err(invalid(defect.to_string()));
     }

@@ -23,6 +23,15 @@ pub trait Codec<T>: Send + Sync + 'static {
     /// `SchemaViolation` if the value does not conform to the schema.
     fn encode(&self, value: &T, out: &mut Vec<u8>) -> Result<(), ClientError>;
 
+    /// Returns a codec that encodes in place of this one, if payloads depend on how the registry spells
+    /// [`schema`](Self::schema). A codec that wraps another must forward this call. The result is cached.
+    ///
+    /// # Errors
+    /// `InvalidSchema` if the codec cannot parse the registered schema.
+    fn for_registered(&self, _registered: &pb::Schema) -> Result<Option<Box<dyn Codec<T>>>, ClientError> {
+        Ok(None)
+    }
+
     /// Prepares to read payloads that were written with `writer`, which has the same type as
     /// [`schema`](Self::schema), and is `None` if that is. The result is cached.
     ///

@@ -27,7 +27,7 @@ struct DeclaredMessage {
     name: String,
     /// The position of the message in the file, and in each enclosing message.
     indexes: Vec<u64>,
-    /// The same for clients that do not count the entry types that are generated for maps.
+    /// The same for clients that do not count the entry types of maps, even if the text declares them.
     indexes_without_maps: Vec<u64>,
 }
 
@@ -37,7 +37,7 @@ impl Protobuf {
     /// # Errors
     /// `InvalidSchema` if the text is invalid or has no message.
     pub fn new(proto: &str) -> Result<Self, ClientError> {
-        let (source, messages) = parse(proto)?;
+        let (source, messages) = parse(proto, true)?;
         let selected = messages.first().cloned();
         let selected =
             selected.ok_or_else(|| failure(ErrorCode::InvalidSchema, "the schema has no message"))?;
@@ -61,7 +61,7 @@ impl Protobuf {
     /// # Errors
     /// `InvalidSchema` if the text is invalid.
     pub fn import(mut self, path: &str, proto: &str) -> Result<Self, ClientError> {
-        self.source.dependencies.push((path.to_owned(), parse(proto)?.0.schema));
+        self.source.dependencies.push((path.to_owned(), parse(proto, true)?.0.schema));
         Ok(self)
     }
 }
@@ -78,8 +78,14 @@ impl<T: Message + Default + 'static> Codec<T> for Protobuf {
         value.encode(out).map_err(|error| failure(ErrorCode::SchemaViolation, error))
     }
 
+    fn for_registered(&self, registered: &pb::Schema) -> Result<Option<Box<dyn Codec<T>>>, ClientError> {
+        let (_, messages) = parse(&registered.text, registered.text_indexes)?;
+        Ok(Some(Box::new(Self { messages, ..self.clone() }.message(&self.selected.name)?)))
+    }
+
     fn decoder(&self, writer: Option<&ResolvedSchema>) -> Result<Decoder<T>, ClientError> {
-        let (_, messages) = parse(&writer.unwrap_or(&self.source).schema.text)?;
+        let writer = &writer.unwrap_or(&self.source).schema;
+        let (_, messages) = parse(&writer.text, writer.text_indexes)?;
         let expected = self.selected.name.clone();
         Ok(Box::new(move |mut payload: &[u8]| {
             let indexes = read_indexes(&mut payload).unwrap_or_default();
@@ -108,8 +114,9 @@ fn read_indexes(payload: &mut &[u8]) -> Option<Vec<u64>> {
     }
 }
 
-fn parse(proto: &str) -> Result<(ResolvedSchema, Vec<DeclaredMessage>), ClientError> {
+fn parse(proto: &str, text_indexes: bool) -> Result<(ResolvedSchema, Vec<DeclaredMessage>), ClientError> {
     let mut source = ResolvedSchema::new("PROTOBUF", proto);
+    source.schema.text_indexes = text_indexes;
     let file: FileDescriptorProto = protox::file::File::from_source("schema.proto", &source.schema.text)
         .map_err(|error| failure(ErrorCode::InvalidSchema, format_args!("{error:?}")))?
         .into();
@@ -123,14 +130,29 @@ fn parse(proto: &str) -> Result<(ResolvedSchema, Vec<DeclaredMessage>), ClientEr
     let mut messages = Vec::new();
     let file_scope =
         DeclaredMessage { name: String::new(), indexes: Vec::new(), indexes_without_maps: Vec::new() };
-    declare(&file_scope, &file.message_type, &mut messages);
+    declare(&file_scope, &file.message_type, text_indexes, &mut messages);
     Ok((source, messages))
 }
 
-fn declare(parent: &DeclaredMessage, children: &[DescriptorProto], out: &mut Vec<DeclaredMessage>) {
-    let is_map_entry =
+fn declare(
+    parent: &DeclaredMessage,
+    children: &[DescriptorProto],
+    text_indexes: bool,
+    out: &mut Vec<DeclaredMessage>,
+) {
+    // The options in the text are uninterpreted, so only the parser can have set this one.
+    let is_generated =
         |child: &DescriptorProto| child.options.as_ref().is_some_and(|options| options.map_entry());
-    let children = (0..).zip(children).filter(|(_, child)| !is_map_entry(child));
+    let is_map_entry = |child: &DescriptorProto| {
+        let mut options = child.options.iter().flat_map(|options| &options.uninterpreted_option);
+        is_generated(child)
+            || options.any(|option| {
+                option.identifier_value() == "true"
+                    && option.name.iter().all(|part| part.name_part == "map_entry")
+            })
+    };
+    let counted = children.iter().filter(|child| !(text_indexes && is_generated(child)));
+    let children = (0..).zip(counted).filter(|(_, child)| !is_map_entry(child));
     for (index_without_maps, (index, child)) in (0..).zip(children) {
         let message = DeclaredMessage {
             name: format!("{}.{}", parent.name, child.name()).trim_start_matches('.').to_owned(),
@@ -138,6 +160,6 @@ fn declare(parent: &DeclaredMessage, children: &[DescriptorProto], out: &mut Vec
             indexes_without_maps: [&parent.indexes_without_maps[..], &[index_without_maps]].concat(),
         };
         out.push(message.clone());
-        declare(&message, &child.nested_type, out);
+        declare(&message, &child.nested_type, text_indexes, out);
     }
 }

@@ -29,6 +29,9 @@ enum WriterId {
     Guid(Uuid),
 }
 
+/// The id of a schema, and the codec that encodes for that id.
+type Registration<T> = (u32, Arc<dyn Codec<T>>);
+
 /// Encodes and decodes values of type `T`. The registry is contacted once per schema. Clones share the cache.
 pub struct TypedCodec<T> {
     registry: SchemaRegistry,
@@ -36,7 +39,7 @@ pub struct TypedCodec<T> {
     schema: Option<Arc<ResolvedSchema>>,
     subject: Option<String>,
     auto_register: bool,
-    id: Arc<OnceCell<u32>>,
+    id: Arc<OnceCell<Registration<T>>>,
     decoders: Arc<Mutex<BTreeMap<WriterId, Arc<Decoder<T>>>>>,
 }
 
@@ -65,22 +68,23 @@ impl<T: 'static> TypedCodec<T> {
     /// `SchemaViolation` if the value does not conform to the schema, `IncompatibleSchema` if the subject
     /// rejects the schema, or `UnknownSchema` if it must not be registered and the subject lacks it.
     pub async fn encode(&self, value: &T) -> Result<Bytes, ClientError> {
-        let mut out = Vec::new();
+        let (mut out, mut codec) = (Vec::new(), &self.codec);
         if let Some(schema) = &self.schema {
-            let id = self.id.get_or_try_init(|| Box::pin(self.resolve_id(schema))).await?;
+            let (id, registered) = self.id.get_or_try_init(|| Box::pin(self.resolve_id(schema))).await?;
+            codec = registered;
             out.push(0);
             out.extend(id.to_be_bytes());
         }
-        self.codec.encode(value, &mut out)?;
+        codec.encode(value, &mut out)?;
         Ok(out.into())
     }
 
     /// Like Confluent's serializers, uses the name of each reference as its subject.
-    async fn resolve_id(&self, resolved: &ResolvedSchema) -> Result<u32, ClientError> {
+    async fn resolve_id(&self, resolved: &ResolvedSchema) -> Result<Registration<T>, ClientError> {
         let missing = || failure(ErrorCode::InvalidConfig, "the codec needs a subject to encode values");
         let mut all = resolved.dependencies.clone();
         all.push((self.subject.clone().ok_or_else(missing)?, resolved.schema.clone()));
-        let (mut versions, mut id) = (BTreeMap::new(), 0);
+        let (mut versions, mut registered) = (BTreeMap::new(), pb::Schema::default());
         for (name, mut schema) in all {
             for reference in &mut schema.references {
                 reference.version = versions.get(&reference.subject).copied().unwrap_or(reference.version);
@@ -94,9 +98,10 @@ impl<T: 'static> TypedCodec<T> {
                     .await?
             };
             versions.insert(name, found.version);
-            id = found.schema.unwrap_or_default().id;
+            registered = found.schema.unwrap_or_default();
         }
-        Ok(id)
+        let codec: Option<Arc<dyn Codec<T>>> = self.codec.for_registered(&registered)?.map(Arc::from);
+        Ok((registered.id, codec.unwrap_or_else(|| Arc::clone(&self.codec))))
     }
 
     /// Decodes the value of a record.
@@ -199,7 +204,7 @@ impl<T> fmt::Debug for TypedCodec<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TypedCodec")
             .field("subject", &self.subject)
-            .field("id", &self.id.get())
+            .field("id", &self.id.get().map(|(id, _)| id))
             .finish_non_exhaustive()
     }
 }

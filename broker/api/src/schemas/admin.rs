@@ -1,7 +1,10 @@
 //! The requests that delete subjects and that read and change the registry's settings.
 
 use engine::metadata::feature_level::{CONFLUENT_POLICIES, SCHEMA_CONFIG_FLAGS};
-use engine::schema::{CompatibilityPolicy, ConfigFlags, DeleteVersions, RegistryMode, SchemaCommand, SchemaReply, SettingsChange};
+use engine::schema::{
+    CompatibilityPolicy, ConfigFlags, DeleteVersions, RegistryMode, SchemaCommand, SchemaReply,
+    SettingsChange,
+};
 use engine::security::{AclOperation, CLUSTER_RESOURCE, ResourceKind, WILDCARD};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -87,8 +90,12 @@ impl SchemaLayer {
             writable?;
             let subject = change.subject.clone();
             subject.as_deref().map(validate_subject).transpose()?;
-            if matches!(change.set.policy, Some(CompatibilityPolicy::Confluent | CompatibilityPolicy::ConfluentLenient)) {
-                let message = "this compatibility policy is not available until the cluster upgrade is finalized";
+            if matches!(
+                change.set.policy,
+                Some(CompatibilityPolicy::Confluent | CompatibilityPolicy::ConfluentLenient)
+            ) {
+                let message =
+                    "this compatibility policy is not available until the cluster upgrade is finalized";
                 self.access.require_feature_level(CONFLUENT_POLICIES, message, deadline).await?;
             }
             // The flags have no effect, so they are dropped while older brokers could not decode them.

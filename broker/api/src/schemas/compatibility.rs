@@ -29,8 +29,8 @@ pub(super) fn incompatibilities(
     let policy = match settings.policy.unwrap_or_default() {
         CompatibilityPolicy::Strict => Policy::Strict,
         CompatibilityPolicy::Lenient => Policy::Lenient,
- CompatibilityPolicy::Confluent => Policy::Confluent,
- CompatibilityPolicy::ConfluentLenient => Policy::ConfluentLenient,
+        CompatibilityPolicy::Confluent => Policy::Confluent,
+        CompatibilityPolicy::ConfluentLenient => Policy::ConfluentLenient,
     };
     let existing = match (registry.existing_subject(subject, false), version) {
         (Ok(existing), _) => existing,

@@ -3,6 +3,7 @@
 mod admin;
 mod compatibility;
 mod lookup;
+mod message_numbering;
 mod parser;
 mod register;
 mod stored_schemas;
@@ -29,8 +30,9 @@ use crate::schemas::parser::ParsedSchemaCache;
 use crate::schemas::stored_schemas::stored;
 
 pub use types::{
-    ImportedVersion, ListSchemasQuery, RegisterSchemaRequest, RegisteredSchema, SchemaDefinition, SchemaPage,
-    SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,
+    ImportedVersion, ListSchemasQuery, MessageNumbering, RegisterSchemaRequest, RegisteredSchema,
+    SchemaDefinition, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription,
+    VersionQuery, parse_guid,
 };
 
 /// Number of registrations that one broker proposes concurrently. Their commands must fit in one peer RPC.

@@ -86,7 +86,7 @@ pub(super) fn parse_definition(
     definition: &SchemaDefinition,
     include_deleted: bool,
 ) -> Result<(Schema, StoredSchema), ApiError> {
-    let SchemaDefinition { format, text, references } = definition;
+    let SchemaDefinition { format, text, references, .. } = definition;
     if references.len() > MAX_DEPENDENCIES {
         return Err(too_many_references());
     }

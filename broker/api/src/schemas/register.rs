@@ -15,7 +15,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::schemas::compatibility::{check_validity, find_by_resolved_form, incompatibilities};
-use crate::schemas::parser::{ParsedSchemaCache, parse_definition};
+use crate::schemas::message_numbering::parse_numbered;
+use crate::schemas::parser::ParsedSchemaCache;
 use crate::schemas::types::{
     ImportedVersion, RegisterSchemaRequest, RegisteredSchema, SchemaDefinition, SchemaVersion,
     validate_number, validate_subject,
@@ -131,7 +132,7 @@ impl SchemaLayer {
             let lookup = move |cache: &ParsedSchemaCache| {
                 let registry = &image.schemas;
                 registry.existing_subject(&subject, include_deleted)?;
-                let (parsed, schema) = parse_definition(registry, &definition, true)?;
+                let (parsed, schema) = parse_numbered(&image, &definition, None, true)?;
                 let mut found = registry.find_version(&subject, schema.fingerprint, include_deleted);
                 if found.is_none() {
                     found = find_by_resolved_form(
@@ -172,7 +173,7 @@ impl SchemaLayer {
             self.refresh(deadline).await?;
             let image = self.image();
             self.run_parser(move |cache| {
-                let (parsed, schema) = parse_definition(&image.schemas, &definition, false)?;
+                let (parsed, schema) = parse_numbered(&image, &definition, None, false)?;
                 if image.schemas.find_version(&subject, schema.fingerprint, false).is_none() {
                     check_validity((&image.schemas, cache), &subject, (&parsed, &schema))?;
                 }
@@ -268,7 +269,8 @@ impl NewVersion {
     fn check(&self, image: &MetadataImage, cache: &ParsedSchemaCache) -> Result<CheckedVersion, ApiError> {
         let (registry, subject) = (&image.schemas, &self.subject);
         let is_import = self.requested_numbers().0.is_some();
-        let (parsed, mut schema) = parse_definition(registry, &self.definition, is_import)?;
+        let (parsed, mut schema) =
+            parse_numbered(image, &self.definition, self.requested_numbers().0, is_import)?;
         schema.guid = self.guid.unwrap_or(schema.guid);
         let (schema, checked_at) = (Arc::new(schema), image.version);
         let register = RegisterVersion { subject: subject.clone(), schema, checked_at, origin: self.origin };

@@ -22,6 +22,27 @@ pub struct SchemaDefinition {
     pub text: String,
     /// The direct references. Version 0 means the subject's latest version.
     pub references: Vec<SchemaReference>,
+    /// How the sender numbers Protobuf messages.
+    pub numbering: MessageNumbering,
+}
+
+/// The types that the message indexes of a Protobuf record count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum MessageNumbering {
+    /// The messages that the text declares.
+    #[default]
+    Text,
+    /// Also the entry types that a compiler generates for maps.
+    Compiled,
+    /// No entry type, even if the text declares it. Confluent's Java serializer does this with `normalize.schemas`.
+    Normalized,
+}
+
+impl MessageNumbering {
+    /// Converts the field `text_indexes` of the gRPC API.
+    pub fn from_text_indexes(text_indexes: bool) -> Self {
+        if text_indexes { Self::Text } else { Self::Compiled }
+    }
 }
 
 /// A request to add a version to a subject.
@@ -68,7 +89,12 @@ pub struct RegisteredSchema {
 impl RegisteredSchema {
     pub(super) fn new(id: u32, schema: &StoredSchema) -> Result<Self, ApiError> {
         let (format, references) = (schema.format, schema.references.clone());
-        let definition = SchemaDefinition { format, text: decompress(schema)?, references };
+        let definition = SchemaDefinition {
+            format,
+            text: decompress(schema)?,
+            references,
+            numbering: MessageNumbering::Text,
+        };
         Ok(Self { id, guid: schema.guid, definition })
     }
 }

@@ -110,6 +110,8 @@ features! {
     SEAL_PENDING_OFFSETS = 13, "a switchover aborts transactions that would commit offsets of the sealed topics";
     /// Older brokers cannot parse them.
     NONCONFORMING_SCHEMAS = 13, "imports of schemas that would be invalid as new schemas";
+    /// Older brokers count the entry types of maps in every schema.
+    TEXT_MESSAGE_INDEXES = 13, "new Protobuf schemas number nested messages as Confluent's registry does";
     CONFLUENT_POLICIES = 13, "compatibility policies with the rules of Confluent's schema registry";
     SUBJECT_NAME_STRATEGIES = 13, "schema validation for topics with several record types";
     SCHEMA_CONFIG_FLAGS = 13, "the schema registry stores the options `normalize` and `validateFields`";

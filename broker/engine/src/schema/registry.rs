@@ -112,7 +112,8 @@ impl SchemaRegistry {
         self.by_guid.range((guid, 0)..=(guid, u32::MAX)).map(|(_, id)| *id)
     }
 
-    pub(super) fn ids_with_fingerprint(&self, fingerprint: [u8; 32]) -> impl Iterator<Item = u32> {
+    /// The ids of the schemas with this fingerprint.
+    pub fn ids_with_fingerprint(&self, fingerprint: [u8; 32]) -> impl Iterator<Item = u32> {
         self.by_fingerprint.range((fingerprint, 0)..=(fingerprint, u32::MAX)).map(|(_, id)| *id)
     }
 

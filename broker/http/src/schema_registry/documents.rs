@@ -73,12 +73,12 @@ impl SchemaBody {
             version: positive(version).unwrap_or(0),
         };
         let references = self.references.into_iter().flatten().map(reference).collect();
-        Ok(SchemaDefinition { format: format.unwrap_or_default(), text, references })
+        Ok(SchemaDefinition { format: format.unwrap_or_default(), text, references, ..Default::default() })
     }
 }
 
 pub(super) fn schema_document(RegisteredSchema { id, guid, definition }: RegisteredSchema) -> Value {
-    let SchemaDefinition { format, text, references } = definition;
+    let SchemaDefinition { format, text, references, .. } = definition;
     let reference = |SchemaReference { name, subject, version }| json!({"name": name, "subject": subject, "version": version});
     let references: Vec<Value> = references.into_iter().map(reference).collect();
     json!({"id": id, "guid": guid, "schemaType": format.name(), "references": references, "schema": text})

@@ -19,6 +19,7 @@ pub(super) const ACCEPTED: &[ParameterSpec] = &[
         .repeated(),
     ParameterSpec::text("latestOnly", "List only the latest version of each subject").repeated(),
     ParameterSpec::text("limit", "Maximum number of entries; negative for all").repeated(),
+    ParameterSpec::text("normalize", "Do not count map entry types in Protobuf message indexes").repeated(),
     ParameterSpec::text("offset", "Number of entries to skip").repeated(),
     ParameterSpec::text("permanent", "Permanently remove versions that are already soft-deleted").repeated(),
     ParameterSpec::text("subjectPrefix", "List only subjects with this prefix").repeated(),

@@ -1,6 +1,9 @@
 //! The routes under `/subjects` and `/compatibility`.
 
-use api::{RegisterSchemaRequest, SchemaId, SchemaTextForm, SchemaVersion, VersionQuery};
+use api::{
+    MessageNumbering, RegisterSchemaRequest, SchemaDefinition, SchemaId, SchemaTextForm, SchemaVersion,
+    VersionQuery,
+};
 use engine::schema::{DeleteVersions, VersionSelector};
 use serde_json::{Value, json};
 
@@ -31,8 +34,12 @@ pub(super) async fn list_versions(req: RestRequest) -> Result<Value, HttpProblem
 pub(super) async fn register(req: RestRequest) -> Result<Value, HttpProblem> {
     let body: SchemaBody = parse_body(&req)?;
     let (id, version) = body.id_and_version();
-    let request =
-        RegisterSchemaRequest { subject: subject(&req), definition: body.into_definition()?, id, version };
+    let request = RegisterSchemaRequest {
+        subject: subject(&req),
+        definition: numbered_definition(&req, body)?,
+        id,
+        version,
+    };
     let SchemaVersion { version, schema, .. } =
         req.api.schemas.register_schema(&req.context, request).await?;
     // Serializers that put the GUID into a record header take it from this response.
@@ -40,7 +47,7 @@ pub(super) async fn register(req: RestRequest) -> Result<Value, HttpProblem> {
 }
 
 pub(super) async fn lookup(req: RestRequest) -> Result<Value, HttpProblem> {
-    let (definition, schemas) = (parse_body::<SchemaBody>(&req)?.into_definition()?, &req.api.schemas);
+    let (definition, schemas) = (numbered_definition(&req, parse_body(&req)?)?, &req.api.schemas);
     let mut found =
         schemas.lookup_schema(&req.context, subject(&req), definition, flag(&req, "deleted")).await?;
     let form = text_form(&req);
@@ -82,6 +89,12 @@ pub(super) async fn delete(req: RestRequest) -> Result<Value, HttpProblem> {
     let request = DeleteVersions { subject: subject(&req), version, permanent: flag(&req, "permanent") };
     let deleted = req.api.schemas.delete_subject(&req.context, request).await?;
     Ok(if version.is_some() { json!(deleted.first()) } else { json!(deleted) })
+}
+
+fn numbered_definition(req: &RestRequest, body: SchemaBody) -> Result<SchemaDefinition, HttpProblem> {
+    let numbering =
+        if flag(req, "normalize") { MessageNumbering::Normalized } else { MessageNumbering::Text };
+    Ok(SchemaDefinition { numbering, ..body.into_definition()? })
 }
 
 fn version_query(req: &RestRequest) -> Result<VersionQuery, HttpProblem> {

@@ -32,7 +32,7 @@ pub(super) fn read(args: &SchemaFileArgs) -> Result<pb::Schema, CommandFailure> 
         CommandFailure::new(ErrorCode::InvalidSchema, format!("{name} is not text: {error}"))
     })?;
     let (schema_type, references) = (value_name(schema_type), args.references.clone());
-    Ok(pb::Schema { schema_type, text, references, ..pb::Schema::default() })
+    Ok(pb::Schema { schema_type, text, references, text_indexes: true, ..pb::Schema::default() })
 }
 
 #[expect(clippy::disallowed_types, reason = "the file belongs to the user, not to a broker")]
