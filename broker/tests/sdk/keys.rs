@@ -70,6 +70,8 @@ async fn wait_for_metric(broker: &TestBroker, line: &str) {
 
 /// Writes more than a lookup scans, so that older keys can be found only through the index.
 async fn write_filler(client: &Client) {
+    // Compaction would otherwise remove the filler.
+    client.admin().alter_topic(TopicChange::new("t").config("min_compaction_lag_ms", "1h")).await.unwrap();
     for _ in 0..20 {
         let producer = client.producer(ProducerConfig::default()).unwrap();
         producer.send(record("filler", vec![7; 1_000_000])).await.unwrap().await.unwrap();
