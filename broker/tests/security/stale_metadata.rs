@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::{allow_acl, broker_context};
-use crate::support::rest::{cluster, http, send};
+use crate::support::rest::{call, cluster, http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_that_matches_the_local_metadata_needs_a_quorum() {
@@ -26,21 +26,23 @@ async fn change_that_matches_the_local_metadata_needs_a_quorum() {
     let error_codes = async |context: RequestContext| {
         let acl = allow_acl("ann", AclOperation::Read, ResourceKind::Topic, "t");
         let topic = UpdateTopicRequest { name: "t".into(), partitions: 1, ..Default::default() };
-        let (acls, user, scram, acl, queue, topic) = tokio::join!(
-            api.access.list_current_acls(&context),
+        let (user, scram, acl, queue, topic) = tokio::join!(
             api.access.put_user(&context, user(true)),
             api.access.alter_scram_credentials(&context, "bob".into(), BTreeMap::new()),
             api.access.alter_acls(&context, vec![acl], false),
             api.queues.pause_queue(&context, PauseQueueRequest { name: "q".into(), paused: false }),
             api.records.update_topic(&context, topic),
         );
-        [acls.err(), user.err(), scram.err(), acl.err(), queue.err(), topic.err()]
+        [user.err(), scram.err(), acl.err(), queue.err(), topic.err()]
             .map(|error| error.map(|error| error.code))
     };
-    assert_eq!(error_codes(broker_context()).await, [None; 6]);
+    assert_eq!(error_codes(broker_context()).await, [None; 5]);
     for other in brokers {
         other.stop().await;
     }
     let context = RequestContext::internal("test", Instant::now() + Duration::from_secs(2));
-    assert_eq!(error_codes(context).await, [Some(ErrorCode::NoQuorum); 6]);
+    let remove_by_id = call(http(&broker), "DELETE /api/v1/rules/0123456789ab", "", "");
+    let (codes, (_, _, response)) = tokio::join!(error_codes(context), remove_by_id);
+    assert_eq!(codes, [Some(ErrorCode::NoQuorum); 5]);
+    assert!(response.contains(ErrorCode::NoQuorum.code()), "{response}");
 }

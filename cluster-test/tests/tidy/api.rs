@@ -20,6 +20,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "check_joined",
     "startup",
     "stale_for",
+    "require_current_metadata",
     "metrics_text",
     "spawn_traffic_sampler",
     "now_ms",

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -47,13 +49,13 @@ impl AccessLayer {
     ///
     /// # Errors
     /// `NoQuorum`.
-    pub async fn require_current_metadata(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.deps().metadata.refresh(deadline).await.map_err(|_| {
+    pub fn require_current_metadata(&self, deadline: Instant) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(self.deps().metadata.refresh(deadline).map_err(|_| {
             ApiError::new(ErrorCode::NoQuorum, "this broker cannot confirm that its metadata is current")
                 .reason("nothing was changed")
                 .hint("start the missing brokers: a majority of the metadata voters must be running")
                 .retry_after_ms(RETRY_AFTER_MS)
-        })
+        }))
     }
 
     /// Fails until this broker has joined its cluster, because until then it cannot tell whether a topic

@@ -156,7 +156,8 @@ async fn add(req: RestRequest, body: AddAclRuleBody) -> Result<JsonResponse<AclR
 
 async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
     let id = req.path_param("rule");
-    let rules = req.api.access.list_current_acls(&req.context).await?;
+    req.api.access.require_current_metadata(req.context.deadline).await?;
+    let rules = req.api.access.list_acls(&req.context)?;
     let matching = rules.into_iter().filter(|(rule_id, _)| *rule_id == id);
     let matching: Vec<AclRule> = matching.map(|(_, rule)| rule).collect();
     if matching.is_empty() {

@@ -45,7 +45,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         error_message,
         matching_acls: Vec::new(),
     };
-    let rules = call.api.access.list_current_acls(&call.context).await;
+    let refreshed = call.api.access.require_current_metadata(call.context.deadline).await;
+    let rules = call.api.access.list_acls(&call.context).and_then(|rules| refreshed.map(|()| rules));
     let status = if call.api.access.is_security_enabled() {
         admin_code_and_message(&rules)
     } else {

@@ -325,28 +325,11 @@ impl AccessLayer {
     /// Only the errors common to all requests.
     pub fn list_acls(&self, context: &RequestContext) -> Result<Vec<(String, AclRule)>, ApiError> {
         self.admit(context, Operation::ListRules, &[CLUSTER_RESOURCE])?;
-        Ok(self.sorted_acls())
-    }
-
-    /// Like [`AccessLayer::list_acls`], but never stale. Use it to select the ACLs to remove.
-    ///
-    /// # Errors
-    /// `NoQuorum`.
-    pub async fn list_current_acls(
-        &self,
-        context: &RequestContext,
-    ) -> Result<Vec<(String, AclRule)>, ApiError> {
-        self.admit(context, Operation::ListRules, &[CLUSTER_RESOURCE])?;
-        self.require_current_metadata(context.deadline).await?;
-        Ok(self.sorted_acls())
-    }
-
-    fn sorted_acls(&self) -> Vec<(String, AclRule)> {
         let security = self.security();
         let rules = security.acls.iter().map(|(id, rule)| (id.clone(), AclRule::clone(rule)));
         let mut rules: Vec<(String, AclRule)> = rules.collect();
         rules.sort_by(|(_, a), (_, b)| a.cmp(b));
-        rules
+        Ok(rules)
     }
 
     /// Evaluates the ACLs for a user and a resource. Also returns whether the user is stored in the cluster,
