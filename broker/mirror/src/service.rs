@@ -162,6 +162,7 @@ impl Supervisor {
             }
         }
         let topics = metadata.topics.into_keys().filter(|name| spec.covers(name)).collect();
+        let origins = origins.into_iter().filter_map(source_listing::summarize).collect();
         Ok(SourceCheck { cluster_id: metadata.cluster_id, topics, origins })
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::{SourceListing, SourceTopicSummary};
 use tokio::time::sleep;
+use wire::pb;
 
 use crate::context::{MirrorContext, POLL_INTERVAL, call_source};
 
@@ -33,19 +34,20 @@ async fn list(context: &MirrorContext) -> Option<SourceListing> {
     let Some(altair) = &context.source.altair else {
         let topics = context.source_metadata().await.ok()?.topics.into_iter();
         let topics = topics.filter(|(name, _)| context.spec.covers(name)).map(|(name, topic)| {
-            (name, SourceTopicSummary { id: topic.id, partitions: topic.leaders.len(), is_sealed: false })
+            (name, SourceTopicSummary { id: topic.id, partitions: topic.leaders.len(), ..Default::default() })
         });
         return Some(SourceListing { topics: topics.collect(), restricted_patterns: Vec::new() });
     };
     let described = call_source(altair.describe(false)).await.ok()?;
-    let topics = described.topics.into_iter().filter_map(|info| {
-        let (is_sealed, topic) = (info.sealed(), info.topic?);
-        Some((
-            topic.name,
-            SourceTopicSummary { id: topic.topic_id, partitions: topic.partitions.len(), is_sealed },
-        ))
-    });
+    let topics = described.topics.into_iter().filter_map(summarize);
     let listing =
         SourceListing { topics: topics.collect(), restricted_patterns: described.restricted_patterns };
     (described.cluster_id == context.source_cluster).then_some(listing)
+}
+
+/// Returns the name and the summary of an Altair source's topic.
+pub(crate) fn summarize(info: pb::SourceTopicInfo) -> Option<(String, SourceTopicSummary)> {
+    let (is_sealed, topic) = (info.sealed(), info.topic?);
+    let summary = SourceTopicSummary { id: topic.topic_id, partitions: topic.partitions.len(), is_sealed, origin_topic_id: info.origin_topic_id, copied_ends: info.copied_ends.into_iter().collect() };
+    Some((topic.name, summary))
 }

@@ -22,7 +22,7 @@ use wire::ids::TopicId;
 
 use super::MirrorLayer;
 use super::failback::FailbackTopic;
-use super::runner_interface::SourceCheck;
+use super::runner_interface::{SourceCheck, SourceTopicSummary};
 use super::status::{MirrorStatus, MirrorTopicHealth};
 use super::validate::{check_name, normalize_spec, truncate_name};
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
@@ -88,7 +88,8 @@ impl MirrorLayer {
         context: &RequestContext,
         request: CreateMirrorRequest,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
-        self.create_or_preview(context, request, Operation::CreateMirror)
+        let admitted = self.access.admit(context, Operation::CreateMirror, &[CLUSTER_RESOURCE]);
+self.create_or_preview(admitted, request, false, context.deadline)
     }
 
     /// Runs the checks of [`MirrorLayer::create_mirror`] and changes nothing. The status has one warning for each
@@ -101,17 +102,11 @@ impl MirrorLayer {
         context: &RequestContext,
         request: CreateMirrorRequest,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
-        self.create_or_preview(context, request, Operation::PreviewMirror)
+        let admitted = self.access.admit(context, Operation::PreviewMirror, &[CLUSTER_RESOURCE]);
+self.create_or_preview(admitted, request, true, context.deadline)
     }
 
-    fn create_or_preview(
-        &self,
-        context: &RequestContext,
-        request: CreateMirrorRequest,
-        operation: Operation,
-    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
-        let admitted = self.access.admit(context, operation, &[CLUSTER_RESOURCE]);
-        let deadline = context.deadline;
+    fn create_or_preview(&self, admitted: Result<AdmittedRequestAudit, ApiError>, request: CreateMirrorRequest, is_preview: bool, deadline: Instant) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         self.run_change(self.audited(admitted, &request.name), async move {
             let CreateMirrorRequest { name, mut spec, failback } = request;
             check_name(&name)?;
@@ -139,13 +134,12 @@ impl MirrorLayer {
             let id = MirrorId(self.access.deps().env.random.uuid());
             let mirror = Box::new(Mirror::new(id, name, spec, cluster_id, self.access.now_ms()));
             let failback = existing_topics(&self.image(), &mirror, &topics, failback)?;
-            let pair = |source: wire::pb::SourceTopicInfo| {
-                let name = source.topic.as_ref()?.name.clone();
+            let pair = |(name, source): (String, SourceTopicSummary)| {
                 Some(FailbackTopic { local: self.image().topic(&name)?.id, name, source })
             };
             let replaced: Vec<FailbackTopic> = origins.into_iter().filter_map(pair).collect();
             let warnings = self.check_failback(&replaced, deadline).await?;
-            if operation == Operation::PreviewMirror {
+            if is_preview {
                 return Ok(MirrorStatus { warnings, ..self.describe(&mirror, deadline).await });
             }
             self.propose(MirrorCommand::Create { mirror, failback }, deadline).await?;

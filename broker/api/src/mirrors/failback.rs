@@ -5,16 +5,16 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
-use wire::pb;
 
 use super::MirrorLayer;
 use super::partition_states::{PartitionStates, partitions_of};
+use super::runner_interface::SourceTopicSummary;
 
 /// A local topic, and the source's topic of the same name.
 pub(super) struct FailbackTopic {
     pub(super) name: String,
     pub(super) local: TopicId,
-    pub(super) source: pb::SourceTopicInfo,
+    pub(super) source: SourceTopicSummary,
 }
 
 impl MirrorLayer {
@@ -32,7 +32,7 @@ impl MirrorLayer {
         for topic in topics {
             let role = self.image().mirrors.role(topic.local);
             let warning = self.rename_warning(topic, &states).filter(|_| role != TopicRole::Copy);
-            if topic.source.sealed() && (role == TopicRole::Writable || warning.is_some()) {
+            if topic.source.is_sealed && (role == TopicRole::Writable || warning.is_some()) {
                 let message = format!(
                     "cannot fail back: topic {:?} is sealed (read-only) in the source cluster",
                     topic.name
@@ -49,13 +49,12 @@ impl MirrorLayer {
     /// Returns `None` if the source's topic is a promoted copy that received all local records.
     fn rename_warning(&self, topic: &FailbackTopic, states: &PartitionStates) -> Option<String> {
         let (FailbackTopic { name, local, source }, image) = (topic, self.image());
-        let listed = source.topic.as_ref()?;
         let origin = image.mirrors.topic(*local).and_then(|state| state.origin.as_ref());
-        let was_copied_from_source = origin.is_some_and(|origin| origin.topic.to_string() == listed.topic_id);
+        let was_copied_from_source = origin.is_some_and(|origin| origin.topic.to_string() == source.id);
         let was_copied_to_source = source.origin_topic_id == local.to_string();
         let (mut total, mut local_only, mut is_kept) = (0_u64, 0_u64, true);
         for id in partitions_of(&image, &[*local]) {
-            let has_copy = was_copied_to_source && (id.partition.0 as usize) < listed.partitions.len();
+            let has_copy = was_copied_to_source && (id.partition.0 as usize) < source.partitions;
             let sent = if has_copy { source.copied_ends.get(&id.partition.0).copied() } else { Some(0) };
             let (Some(state), Some(sent)) = (states.get(&id), sent) else {
                 return Some(format!(

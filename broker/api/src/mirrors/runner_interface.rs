@@ -23,14 +23,14 @@ pub trait MirrorRunner: Send + Sync + 'static {
 }
 
 /// The result of [`MirrorRunner::check`].
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourceCheck {
     /// The id of the source cluster.
     pub cluster_id: String,
     /// The names of the source's topics that the mirror covers.
     pub topics: Vec<String>,
     /// The origins and seals of these topics. Empty for a Kafka source.
-    pub origins: Vec<wire::pb::SourceTopicInfo>,
+    pub origins: BTreeMap<String, SourceTopicSummary>,
 }
 
 /// One broker's part of a mirror's status.
@@ -54,8 +54,8 @@ pub struct SourceListing {
     pub restricted_patterns: Vec<String>,
 }
 
-/// One topic of a [`SourceListing`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// One topic of a [`SourceListing`] or a [`SourceCheck`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceTopicSummary {
     /// The topic id. Empty if the source has no topic ids.
     pub id: String,
@@ -63,6 +63,10 @@ pub struct SourceTopicSummary {
     pub partitions: usize,
     /// True if a switchover or failback has made the topic read-only.
     pub is_sealed: bool,
+    /// The id of the topic that this one is, or was, a copy of. Empty if it never was a copy.
+    pub origin_topic_id: String,
+    /// The offset at which each partition stopped being a copy. Only a [`SourceCheck`] has these.
+    pub copied_ends: BTreeMap<u32, u64>,
 }
 
 /// How far the copy of one partition is behind its source.
