@@ -48,6 +48,12 @@ async fn list(context: &MirrorContext) -> Option<SourceListing> {
 /// Returns the name and the summary of an Altair source's topic.
 pub(crate) fn summarize(info: pb::SourceTopicInfo) -> Option<(String, SourceTopicSummary)> {
     let (is_sealed, topic) = (info.sealed(), info.topic?);
-    let summary = SourceTopicSummary { id: topic.topic_id, partitions: topic.partitions.len(), is_sealed, origin_topic_id: info.origin_topic_id, copied_ends: info.copied_ends.into_iter().collect() };
+    let summary = SourceTopicSummary {
+        id: topic.topic_id,
+        partitions: topic.partitions.len(),
+        is_sealed,
+        origin_topic_id: info.origin_topic_id,
+        copied_ends: info.copied_ends.into_iter().collect(),
+    };
     Some((topic.name, summary))
 }

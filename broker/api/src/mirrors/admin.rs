@@ -89,7 +89,7 @@ impl MirrorLayer {
         request: CreateMirrorRequest,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::CreateMirror, &[CLUSTER_RESOURCE]);
-self.create_or_preview(admitted, request, false, context.deadline)
+        self.create_or_preview(admitted, request, false, context.deadline)
     }
 
     /// Runs the checks of [`MirrorLayer::create_mirror`] and changes nothing. The status has one warning for each
@@ -103,10 +103,16 @@ self.create_or_preview(admitted, request, false, context.deadline)
         request: CreateMirrorRequest,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::PreviewMirror, &[CLUSTER_RESOURCE]);
-self.create_or_preview(admitted, request, true, context.deadline)
+        self.create_or_preview(admitted, request, true, context.deadline)
     }
 
-    fn create_or_preview(&self, admitted: Result<AdmittedRequestAudit, ApiError>, request: CreateMirrorRequest, is_preview: bool, deadline: Instant) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+    fn create_or_preview(
+        &self,
+        admitted: Result<AdmittedRequestAudit, ApiError>,
+        request: CreateMirrorRequest,
+        is_preview: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         self.run_change(self.audited(admitted, &request.name), async move {
             let CreateMirrorRequest { name, mut spec, failback } = request;
             check_name(&name)?;

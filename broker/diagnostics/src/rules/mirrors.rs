@@ -52,7 +52,7 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
     });
     let sealed = facts.sealed_topics.first().filter(|_| topic.is_none()).map(|first| {
         let count = pluralize(facts.sealed_topics.len() as u64, "topic");
-        format!("Mirroring has sealed {count} (read-only); see `altair-cli explain topic {first}`.")
+        format!("Mirroring has sealed {count} (read-only); see `explain topic {first}`.")
     });
     RuleFindings {
         lines: lost.into_iter().chain(sealed).collect(),

@@ -132,6 +132,7 @@ fn format_diagnosis(subject: &DiagnosisSubject, diagnosis: &Diagnosis, from_file
             cause.text
         );
         for effect in &cause.effects {
+            let effect = crate::stderr_messages::with_connection_flags(effect);
             let _ = write!(text, "\n    effect: {effect}");
         }
     }
