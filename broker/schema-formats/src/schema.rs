@@ -135,6 +135,16 @@ impl Schema {
         }
     }
 
+    /// True if the schema has a [defect](Self::defect), or a nonstandard spelling that the parser rewrites. Older
+    /// brokers cannot parse such a schema.
+    pub fn is_nonconforming(&self) -> bool {
+        match &self.parsed {
+            Parsed::Json(schema) if schema.is_nonstandard => true,
+            Parsed::Protobuf(schema) if schema.has_json_name_collision() => true,
+            _ => self.defect().is_some(),
+        }
+    }
+
     /// True if the schema can be stored and looked up, but neither compared nor applied to payloads.
     pub fn is_opaque(&self) -> bool {
         matches!(self.parsed, Parsed::Opaque(..))

@@ -125,3 +125,26 @@ async fn registry_acls_and_validation_need_the_finalized_upgrade() -> Result<()>
     assert_eq!(attempts().await, [None; 3]);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() -> Result<()> {
+    let mut target = TestCluster::prepare_upgradable(1, &[]).await?;
+    target.set_binary(1, &binary_at_feature_level(target.dir(), SCHEMAS)?)?;
+    target.brokers.start_all(TIMEOUT).await?;
+    let registry = target.client().await?.schemas();
+    let schema = |id, schema_type: &str, text: &str| {
+        let (schema_type, text) = (schema_type.to_owned(), text.to_owned());
+        Some(pb::Schema { id, schema_type, text, text_indexes: true, ..Default::default() })
+    };
+    let (nonstandard, rejected) = (r#"{"pattern":"[\\w-.]"}"#, Some(ErrorCode::NotSupported));
+    let collision = "syntax = 'proto2'; message M { optional int32 a_b = 1; optional int32 aB = 2; }";
+    for (subject, schema, expected) in [
+        ("standard", schema(0, "JSON", r#"{"required":[]}"#), None),
+        ("pattern", schema(0, "JSON", nonstandard), rejected),
+        ("collision", schema(0, "PROTOBUF", collision), rejected),
+    ] {
+        let result = registry.register_schema(pb::RegisterSchemaRequest { subject: subject.into(), schema }).await;
+        assert_eq!(result.err().as_ref().map(ClientError::code), expected, "{subject}");
+    }
+    Ok(())
+}

@@ -37,7 +37,7 @@ struct NewVersion {
 enum CheckedVersion {
     Exists(SchemaVersion),
     New(RegisterVersion),
-    /// A new version that violates a rule for new schemas.
+    /// A new version that older brokers cannot parse.
     Nonconforming(RegisterVersion),
 }
 
@@ -222,7 +222,7 @@ impl SchemaLayer {
                     (Ok(CheckedVersion::New(register)), Ok(())) => register,
                     (Ok(CheckedVersion::Nonconforming(register)), Ok(())) => {
                         let message =
-                            "an invalid schema cannot be imported until the cluster upgrade is finalized";
+                            "a nonconforming schema cannot be stored until the cluster upgrade is finalized";
                         self.access.require_feature_level(NONCONFORMING_SCHEMAS, message, deadline).await?;
                         register
                     }
@@ -293,9 +293,9 @@ impl NewVersion {
             incompatibilities((registry, cache), subject, None, &parsed)?
         };
         if reasons.is_empty() {
-            return Ok(match parsed.defect() {
-                Some(_) => CheckedVersion::Nonconforming(register),
-                None => CheckedVersion::New(register),
+            return Ok(match parsed.is_nonconforming() {
+                true => CheckedVersion::Nonconforming(register),
+                false => CheckedVersion::New(register),
             });
         }
         let level = registry.effective_settings(Some(subject)).compatibility.unwrap_or_default().name();

@@ -109,7 +109,7 @@ features! {
     MIRROR_EXCLUSIONS = 13, "mirrors that exclude consumer groups and queues";
     SEAL_PENDING_OFFSETS = 13, "a switchover aborts transactions that would commit offsets of the sealed topics";
     /// Older brokers cannot parse them.
-    NONCONFORMING_SCHEMAS = 13, "imports of schemas that would be invalid as new schemas";
+    NONCONFORMING_SCHEMAS = 13, "nonconforming schemas that other registries accept";
     /// Older brokers count the entry types of maps in every schema.
     TEXT_MESSAGE_INDEXES = 13, "new Protobuf schemas number nested messages as Confluent's registry does";
     CONFLUENT_POLICIES = 13, "compatibility policies with the rules of Confluent's schema registry";

@@ -28,6 +28,8 @@ pub(crate) struct JsonSchema {
     /// An imported schema that does not compile can still be compared.
     validator: Result<Validator<Metered>, SchemaError>,
     graph: Graph,
+    /// True if the schema compiles only after [`dialect::standardize`].
+    pub(crate) is_nonstandard: bool,
 }
 
 impl JsonSchema {
@@ -49,7 +51,15 @@ impl JsonSchema {
             ));
         }
         let draft = settle_draft(&mut root);
+        let original = root.clone();
         dialect::standardize(&mut root, draft, true);
+        let mut schema = Self::compile(&root, draft, dependencies)?;
+        schema.is_nonstandard = root != original
+            && Self::compile(&original, draft, dependencies).and_then(|schema| schema.validator).is_err();
+        Ok((schema, normal_form))
+    }
+
+    fn compile(root: &Value, draft: Draft, dependencies: &BTreeMap<&str, &str>) -> Result<Self, SchemaError> {
         let retriever = DependencyRetriever {
             texts: dependencies
                 .iter()
@@ -58,7 +68,7 @@ impl JsonSchema {
             retrieved_bytes: AtomicUsize::new(0),
         };
         let registry = (Registry::new().draft(draft).retriever(retriever))
-            .add(BASE_URI, draft.create_resource_ref(&root))
+            .add(BASE_URI, draft.create_resource_ref(root))
             .and_then(|builder| builder.prepare())
             .map_err(|error| SchemaError::invalid(error.to_string().replace(BASE_URI, "")))?;
         let graph = Graph::build(&registry)?;
@@ -69,7 +79,7 @@ impl JsonSchema {
             .with_base_uri(BASE_URI)
             .with_registry(&registry)
             .with_pattern_options(PatternOptions::regex().size_limit(size_limit).dfa_size_limit(size_limit))
-            .build(&root)
+            .build(root)
             .map_err(|error| {
                 let is_pattern =
                     matches!(error.kind(), ValidationErrorKind::Format { format } if format == "regex");
@@ -80,7 +90,7 @@ impl JsonSchema {
                 };
                 SchemaError::invalid(format_args!("at `#{}`: {error}{hint}", error.instance_path()))
             });
-        Ok((Self { validator, graph }, normal_form))
+        Ok(Self { validator, graph, is_nonstandard: false })
     }
 
     pub(crate) fn defect(&self) -> Option<&SchemaError> {

@@ -7,7 +7,7 @@ mod map_entries;
 mod printer;
 mod validator;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost::Message;
@@ -77,6 +77,15 @@ impl ProtobufSchema {
     pub(crate) fn validate(&self, frame: &Frame<'_>) -> Result<(), PayloadError> {
         let (indexes, payload) = frame.split_message_indexes()?;
         validator::validate(&self.message_at(&indexes)?, payload, Budget::for_validating(payload.len()))
+    }
+
+    /// True if two fields of a message use their own names in JSON because their default JSON names are equal.
+    pub(crate) fn has_json_name_collision(&self) -> bool {
+        self.file.parent_pool().all_messages().any(|message| {
+            let mut defaults = BTreeSet::new();
+            let mut fields = message.fields().filter(|field| field.json_name() == field.name());
+            fields.any(|field| !defaults.insert(printer::default_json_name(field.name())))
+        })
     }
 
     /// The full name of the payload's message.
