@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use client::SchemaRegistry;
+use client::{Client, SchemaRegistry};
 use client::admin::references_first;
 use schema_formats::{
     Format, MAX_DEPENDENCIES, MAX_REFERENCE_NAME_BYTES, MAX_SCHEMA_BYTES, MAX_SUBJECT_BYTES, MAX_TOTAL_BYTES,
@@ -46,12 +46,14 @@ impl RegistryImport {
     /// Adds the versions that a cluster's registry lacks, and completes the report.
     ///
     /// # Errors
-    /// `SchemaConflict` with every conflict, before anything is written; any other error from the cluster.
-    pub async fn apply(&mut self, registry: &SchemaRegistry, dry_run: bool) -> Result<(), ApiError> {
+    /// `SchemaConflict` with every conflict, and `NotSupported` if the cluster must be upgraded, both before anything
+    /// is written; any other error from the cluster.
+    pub async fn apply(&mut self, client: &Client, dry_run: bool) -> Result<(), ApiError> {
+        let registry = &client.schemas();
         self.check_versions();
         let existing = RegistrySnapshot::read(registry).await?;
         reject_conflicts(&[self.snapshot.conflicts(&existing), self.read_only_subjects(&existing)].concat())?;
-        self.report.imported = self.snapshot.apply(registry, dry_run).await?;
+        self.report.imported = self.snapshot.apply(client, dry_run).await?;
         if self.has_confluent_rules && !dry_run {
             self.select_confluent_policies(registry, &existing).await?;
         }

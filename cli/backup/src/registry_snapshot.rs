@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use client::{ClientError, SchemaRegistry};
+use client::{Client, ClientError, SchemaRegistry};
 use schema_formats::{Dependency, Format, Reference, Schema, declare_map_entries};
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
+
+/// The feature level that introduced the registry. It cannot store everything that later levels can.
+const FIRST_REGISTRY_LEVEL: u32 = 12;
 
 /// The versions and settings of a registry. Fields may only be added, each with a default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,8 +127,10 @@ impl RegistrySnapshot {
     /// sets the modes that an interrupted one did not.
     ///
     /// # Errors
-    /// `SchemaConflict` if an id or version number belongs to another schema, or any other error from the cluster.
-    pub(crate) async fn apply(&self, registry: &SchemaRegistry, dry_run: bool) -> Result<usize, ApiError> {
+    /// `SchemaConflict` if an id or version number belongs to another schema, and `NotSupported` if the cluster
+    /// must be upgraded, both before anything is written; any other error from the cluster.
+    pub(crate) async fn apply(&self, client: &Client, dry_run: bool) -> Result<usize, ApiError> {
+        let registry = &client.schemas();
         let existing = Self::read(registry).await?;
         reject_conflicts(&self.conflicts(&existing))?;
         let by_name = existing.index();
@@ -133,6 +138,9 @@ impl RegistrySnapshot {
         let is_missing = |copy: &&VersionCopy| !by_name.contains_key(&copy.key());
         let missing: Vec<pb::SchemaVersion> =
             self.versions.iter().filter(is_missing).map(VersionCopy::to_proto).collect();
+        if !missing.is_empty() && has_first_registry_level(client).await? {
+            self.check_first_registry_level(&by_name)?;
+        }
         if dry_run {
             return Ok(missing.len());
         }
@@ -168,6 +176,31 @@ impl RegistrySnapshot {
         Ok(usize::try_from(imported).unwrap_or(usize::MAX))
     }
 
+    /// Fails with a list of the missing versions and the policies that [`FIRST_REGISTRY_LEVEL`] cannot store.
+    fn check_first_registry_level(&self, existing: &VersionIndex<'_>) -> Result<(), ApiError> {
+        let (index, mut reasons) = (self.index(), Vec::new());
+        for copy in self.versions.iter().filter(|copy| !existing.contains_key(&copy.key())) {
+            let Some(format) = copy.format() else { continue };
+            if Schema::parse_stored(format, &copy.schema, &copy.dependencies(&index)).is_nonconforming() {
+                reasons.push(format!("{} is a nonconforming schema", copy.describe()));
+            } else if copy.text_indexes && declare_map_entries(&copy.schema).is_some() {
+                reasons.push(format!("{} nests a message after a map", copy.describe()));
+            }
+        }
+        let policies: BTreeSet<&str> =
+            self.settings.values().map(|settings| settings.compatibility_policy.as_str()).collect();
+        for policy in policies.into_iter().filter(|policy| policy.starts_with("CONFLUENT")) {
+            reasons.push(format!("the compatibility policy {policy} is in use"));
+        }
+        if reasons.is_empty() {
+            return Ok(());
+        }
+        let message = "the schemas cannot be imported until the cluster upgrade is finalized";
+        Err(ApiError::new(ErrorCode::NotSupported, message)
+            .reason(reasons.join("; "))
+            .hint("upgrade all brokers, finalize the upgrade, and run the command again"))
+    }
+
     /// True if `existing` has what an interrupted [`Self::apply`] leaves of a subject, or of the registry if
     /// `subject` is empty: the snapshot's levels, no mode, and no version that the snapshot lacks.
     fn lacks_only_mode(&self, existing: &Self, subject: &str) -> bool {
@@ -179,6 +212,14 @@ impl RegistrySnapshot {
         };
         let levels = SettingsCopy { mode: String::new(), ..settings(self) };
         settings(existing) == levels && versions(existing).is_subset(&versions(self))
+    }
+}
+
+async fn has_first_registry_level(client: &Client) -> Result<bool, ApiError> {
+    match client.admin().upgrade_status(pb::UpgradeStatusRequest {}).await.map_err(ClientError::into_api) {
+        // Such a user or cluster cannot import at all, which the first write reports.
+        Err(error) if matches!(error.code, ErrorCode::Denied | ErrorCode::UnsupportedVersion) => Ok(false),
+        status => Ok(status?.feature_level == FIRST_REGISTRY_LEVEL),
     }
 }
 

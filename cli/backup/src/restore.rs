@@ -172,7 +172,7 @@ async fn restore_schemas(
     for file in files {
         let snapshot = registry_file::read(store, &options.name, file).await?;
         imported +=
-            snapshot.apply(&cluster.client.schemas(), options.dry_run).await.map_err(
+            snapshot.apply(&cluster.client, options.dry_run).await.map_err(
                 |error| {
                     match error.code {
                 ErrorCode::SchemaConflict => error.hint(

@@ -1,5 +1,6 @@
 //! The schema registry while brokers are killed, restarted and upgraded.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -146,5 +147,30 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
         let result = registry.register_schema(pb::RegisterSchemaRequest { subject: subject.into(), schema }).await;
         assert_eq!(result.err().as_ref().map(ClientError::code), expected, "{subject}");
     }
+
+    let source = TestCluster::start(1).await?;
+    let nested = "syntax = 'proto3'; message M { map<string, string> m = 1; message N {} }";
+    let versions = [
+        ("valid", schema(2, "AVRO", &text("a"))),
+        ("hyphen", schema(3, "AVRO", &text("a-b"))),
+        ("pattern", schema(4, "JSON", nonstandard)),
+        ("nested", schema(5, "PROTOBUF", nested)),
+    ]
+    .map(|(subject, schema)| pb::SchemaVersion { subject: subject.into(), version: 1, deleted: false, schema });
+    let source_registry = source.client().await?.schemas();
+    source_registry.import(&versions).await?;
+    let config = Some(pb::SchemaConfig { compatibility_policy: "CONFLUENT".into(), ..Default::default() });
+    let request = pb::AlterSchemaConfigRequest { subject: "pattern".into(), config, ..Default::default() };
+    source_registry.alter_schema_config(request).await?;
+    let (from, to) = (source.brokers.addresses(1)?.http, target.brokers.addresses(1)?.grpc);
+    for flag in ["--dry-run", ""] {
+        let args = format!("cli --addr {to} schema import --from http://{from} {flag}");
+        let output = Command::new(altair()).args(args.split_whitespace()).output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        for reason in ["\"hyphen\" is a nonconforming", "\"pattern\" is a nonconforming", "\"nested\" nests", "CONFLUENT"] {
+            assert!(!output.status.success() && stderr.contains(reason), "{args}: {stderr}");
+        }
+    }
+    assert_eq!(registry.get_schema_config(pb::GetSchemaConfigRequest::default()).await?.last_id, 1);
     Ok(())
 }

@@ -167,7 +167,7 @@ async fn delete(
 async fn import(context: &CommandContext, url: &str, dry_run: bool) -> Result<(), CommandFailure> {
     let user_info = std::env::var(IMPORT_USER_INFO_ENV_VAR).ok().filter(|text| !text.is_empty());
     let mut import = SourceRegistry::new(url, user_info, context.timeout())?.read().await?;
-    let applied = import.apply(&context.client()?.schemas(), dry_run).await;
+    let applied = import.apply(&context.client()?, dry_run).await;
     let report = import.report;
     stderr_messages::warn(&report.warnings);
     report.skipped.iter().for_each(|skipped| stderr_messages::note(&format!("cannot import {skipped}")));
