@@ -137,6 +137,32 @@ async fn schema_conflict_holds_back_only_its_records_and_can_be_resolved() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nonconforming_schemas_are_copied_with_their_records() {
+    let (source, target) = two_clusters(&["typed"]).await;
+    call_registry(&source, "PUT /mode", json!({ "mode": "IMPORT" })).await;
+    for (id, format, text) in [
+        (7, "AVRO", r#"{"type":"record","name":"my-shop.R","fields":[]}"#),
+        (8, "PROTOBUF", "syntax = 'proto3'; enum A { X = 0; } enum B { X = 0; } message M {}"),
+    ] {
+        let body = json!({ "id": id, "version": 1, "schemaType": format, "schema": text });
+        call_registry(&source, &format!("POST /subjects/{format}/versions"), body).await;
+    }
+    let values = ["\0\0\0\0\x07", "\0\0\0\0\x08\0"];
+    for value in values {
+        assert!(source.try_write("typed", "k", Some(value)).await.0 < 300);
+    }
+    let mut request = mirror_request(&source.0[0], &["typed"]);
+    request.spec.schemas = true;
+    target.create_mirror(request).await.unwrap();
+    target.expect_values("typed", 0, &values.concat()).await;
+    for path in ["/subjects/AVRO/versions/1", "/subjects/PROTOBUF/versions/1"] {
+        let original = rest::get(rest::http(&source.0[0]), path).await.1;
+        assert_eq!(rest::get(rest::http(&target.0[0]), path).await, (200, original));
+    }
+    join(source.stop(), target.stop()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_follow_the_source_unless_they_are_excluded() {
     let (source, target) = two_clusters(&["orders", "unread"]).await;
     join(source.write("orders", "abc"), source.write("unread", "a")).await;
