@@ -256,3 +256,19 @@ async fn expired_records_and_webhook_ids_survive_a_switchover() {
     assert_eq!(webhook_id_prefix(&target).await, original);
     join(source.stop(), target.stop()).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trace_and_seek_treat_a_detached_topic_as_unread_by_a_pattern() {
+    let (source, target) = two_clusters(&["shop.old", "shop.new"]).await;
+    source.write("shop.old", "a").await;
+    target.mirror(&source, &["shop.*"]).await;
+    target.expect_values("shop.old", 0, "a").await;
+    target.send("PATCH mirrors/m", json!({ "topics": ["shop.new"] })).await;
+    target.send("POST queues", json!({ "name": "work", "topics": ["shop.*"] })).await;
+    let trace = target.send("GET topics/shop.old/partitions/0/messages/0/trace", json!({})).await;
+    assert_eq!(trace["steps"].as_array().unwrap().len(), 1, "{trace}");
+    let seek = json!({ "to": "earliest", "topic": "shop.old" });
+    let (_, problem) = target.try_send("POST queues/work/seek", seek).await;
+    assert!(problem.to_string().contains("does not read topic"), "{problem}");
+    join(source.stop(), target.stop()).await;
+}

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use client::{Client, SchemaRegistry};
 use client::admin::references_first;
+use client::{Client, SchemaRegistry};
 use schema_formats::{
     Format, MAX_DEPENDENCIES, MAX_REFERENCE_NAME_BYTES, MAX_SCHEMA_BYTES, MAX_SUBJECT_BYTES, MAX_TOTAL_BYTES,
     Schema,

@@ -172,9 +172,7 @@ async fn restore_schemas(
     for file in files {
         let snapshot = registry_file::read(store, &options.name, file).await?;
         imported +=
-            snapshot.apply(&cluster.client, options.dry_run).await.map_err(
-                |error| {
-                    match error.code {
+            snapshot.apply(&cluster.client, options.dry_run).await.map_err(|error| match error.code {
                 ErrorCode::SchemaConflict => error.hint(
                     "restore into a cluster whose registry has not assigned these ids, or add --no-schemas",
                 ),
@@ -182,9 +180,7 @@ async fn restore_schemas(
                     error.hint("import the subjects that the schema references first, or add --no-schemas")
                 }
                 _ => error,
-            }
-                },
-            )?;
+            })?;
     }
     let verb = if options.dry_run { "to restore" } else { "restored" };
     Ok((imported > 0).then(|| format!("schema versions {verb}: {imported}")))

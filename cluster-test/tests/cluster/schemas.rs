@@ -144,7 +144,8 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
         ("pattern", schema(0, "JSON", nonstandard), rejected),
         ("collision", schema(0, "PROTOBUF", collision), rejected),
     ] {
-        let result = registry.register_schema(pb::RegisterSchemaRequest { subject: subject.into(), schema }).await;
+        let result =
+            registry.register_schema(pb::RegisterSchemaRequest { subject: subject.into(), schema }).await;
         assert_eq!(result.err().as_ref().map(ClientError::code), expected, "{subject}");
     }
 
@@ -156,7 +157,12 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
         ("pattern", schema(4, "JSON", nonstandard)),
         ("nested", schema(5, "PROTOBUF", nested)),
     ]
-    .map(|(subject, schema)| pb::SchemaVersion { subject: subject.into(), version: 1, deleted: false, schema });
+    .map(|(subject, schema)| pb::SchemaVersion {
+        subject: subject.into(),
+        version: 1,
+        deleted: false,
+        schema,
+    });
     let source_registry = source.client().await?.schemas();
     source_registry.import(&versions).await?;
     let config = Some(pb::SchemaConfig { compatibility_policy: "CONFLUENT".into(), ..Default::default() });
@@ -167,7 +173,12 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
         let args = format!("cli --addr {to} schema import --from http://{from} {flag}");
         let output = Command::new(altair()).args(args.split_whitespace()).output()?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        for reason in ["\"hyphen\" is a nonconforming", "\"pattern\" is a nonconforming", "\"nested\" nests", "CONFLUENT"] {
+        for reason in [
+            "\"hyphen\" is a nonconforming",
+            "\"pattern\" is a nonconforming",
+            "\"nested\" nests",
+            "CONFLUENT",
+        ] {
             assert!(!output.status.success() && stderr.contains(reason), "{args}: {stderr}");
         }
     }

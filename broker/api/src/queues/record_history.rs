@@ -98,7 +98,7 @@ impl QueueLayer {
                 let position = Some((tp.clone(), offset));
                 let query = QueueReportOptions { record: position, with_acked: true, with_unfinished: false };
                 let reads_topic = |queue: &&Arc<QueueDefinition>| {
-                    queue.settings.topics.covers(&topic.name) && is_visible(&queue.name.0)
+                    image.is_subscribed(&queue.settings.topics, &topic.name) && is_visible(&queue.name.0)
                 };
                 for queue in image.queues.values().filter(reads_topic) {
                     let reports = self.leader_reports(&image, queue, &query, deadline).await;

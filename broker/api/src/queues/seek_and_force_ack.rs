@@ -72,7 +72,7 @@ impl QueueLayer {
                 let image = self.access.deps().metadata.image();
                 if !request.topic.is_empty() {
                     let topic = self.routing.topic(&image, &request.topic)?;
-                    if !queue.settings.topics.covers(&topic.name) {
+                    if !image.is_subscribed(&queue.settings.topics, &topic.name) {
                         let message =
                             format!("queue {:?} does not read topic {:?}", request.name, request.topic);
                         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
