@@ -277,17 +277,20 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Log(DataDirDumpCommand),
     /// Explain an error code, or list all of them
+    #[command(after_help = "Example: altair-cli error ALT-1104")]
     Error {
         /// The error code, for example ALT-2107 or 2107
         code: Option<String>,
     },
     /// Print a completion script for your shell; to use it: source <(altair-cli completion bash)
+    #[command(after_help = "Example: altair-cli completion zsh")]
     Completion {
         /// The shell to generate the script for
         #[arg(value_parser = ["bash", "zsh", "fish", "powershell", "elvish"])]
         shell: String,
     },
     /// Print the version
+    #[command(after_help = "Example: altair-cli version")]
     Version,
 }
 
@@ -345,6 +348,7 @@ pub(crate) enum TopicCommand {
         watch: WatchArgs,
     },
     /// Show topics with their partitions and settings
+    #[command(after_help = "Example: altair-cli topic describe orders")]
     Describe {
         /// Topic names
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::topics))]
@@ -358,6 +362,7 @@ pub(crate) enum TopicCommand {
         altair-cli topic update orders --unprotect")]
     Update(TopicUpdateArgs),
     /// Compact topics now, keeping only the latest record for each key
+    #[command(after_help = "Example: altair-cli topic compact prices")]
     Compact {
         /// Topic names
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::topics))]
@@ -369,6 +374,7 @@ pub(crate) enum TopicCommand {
         altair-cli topic undelete orders --as orders-old")]
     Undelete(TopicUndeleteArgs),
     /// Delete topics with all their records
+    #[command(after_help = "Example: altair-cli topic delete orders --dry-run")]
     Delete {
         /// Topic names
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::topics))]
@@ -475,6 +481,7 @@ pub(crate) struct TopicUpdateArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum PartitionCommand {
     /// List partitions with leader, replicas, offsets and size
+    #[command(after_help = "Example: altair-cli partition list orders")]
     List {
         /// List only the partitions of this topic
         #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
@@ -483,6 +490,7 @@ pub(crate) enum PartitionCommand {
         watch: WatchArgs,
     },
     /// Transfer the leadership of a partition to another replica
+    #[command(after_help = "Example: altair-cli partition transfer-leader orders/3 --to 2")]
     TransferLeader {
         /// The partition, for example orders/3
         partition: String,
@@ -622,11 +630,13 @@ pub(crate) struct ProduceArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum BrokerCommand {
     /// List the brokers of the cluster
+    #[command(after_help = "Example: altair-cli broker list -o wide")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
     },
     /// Show one broker and the partitions it leads and follows
+    #[command(after_help = "Example: altair-cli broker describe 3")]
     Describe {
         /// Broker ID
         id: u32,
@@ -642,6 +652,7 @@ pub(crate) enum BrokerCommand {
         manner: CommonJobFlags,
     },
     /// Return a drained broker to service
+    #[command(after_help = "Example: altair-cli broker undrain 3")]
     Undrain {
         /// Broker ID
         id: u32,
@@ -666,11 +677,13 @@ pub(crate) enum BrokerCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Show the brokers, the number of topics and all current problems
+    #[command(after_help = "Example: altair-cli cluster status --watch")]
     Status {
         #[command(flatten)]
         watch: WatchArgs,
     },
     /// Check whether the cluster is healthy; if not, the exit code is 10
+    #[command(after_help = "Example: altair-cli cluster health --wait --timeout 10m")]
     Health {
         /// Wait until the cluster is healthy, but no longer than --timeout
         #[arg(long)]
@@ -684,6 +697,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Automatic rebalancing tolerates an imbalance of up to 10% between brokers; this command also corrects
     /// that remaining imbalance.
+    #[command(after_help = "Example: altair-cli cluster rebalance --dry-run")]
     Rebalance {
         #[command(flatten)]
         manner: CommonJobFlags,
@@ -739,6 +753,7 @@ pub(crate) enum UpgradeCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataDirDumpCommand {
     /// List the files of a data directory: write-ahead log, checkpoints and partitions. Nothing is modified
+    #[command(after_help = "Example: altair-cli log dump /var/lib/altair --records --topic orders")]
     Dump {
         /// Data directory of the broker (storage.data_dir)
         directory: PathBuf,

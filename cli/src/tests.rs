@@ -1,11 +1,17 @@
 //! Checks that every `altair-cli …` command in the source code and the documentation parses.
 
 mod command_scanner;
+mod help_examples;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 
 use crate::args::Cli;
+
+#[test]
+fn every_command_has_an_example_that_parses() {
+    help_examples::check::<Cli>();
+}
 
 #[test]
 fn every_suggested_command_parses() {

@@ -39,6 +39,7 @@ pub(super) enum CertsCommand {
     Create(CreateCertsArgs),
     /// Create a client certificate for mTLS authentication of a user. It cannot be used as a broker
     /// certificate
+    #[command(after_help = "Example: altair certs user alice --out certs")]
     User(IssueUserCertArgs),
 }
 

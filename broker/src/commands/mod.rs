@@ -29,8 +29,10 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a broker. Ctrl-C or SIGTERM starts a graceful shutdown; a second signal stops it immediately.
+    #[command(after_help = "Example: altair serve --config /etc/altair/altair.yaml")]
     Serve(serve::ServeArgs),
     /// Validate the configuration, and print every value with its source, or all errors.
+    #[command(after_help = "Example: altair check-config --config /etc/altair/altair.yaml")]
     CheckConfig(check_config::CheckConfigArgs),
     /// Check that this machine is suitable for the configured broker: disk, resource limits, clock, DNS and
     /// ports.
@@ -48,11 +50,14 @@ enum Command {
     /// Run a local development cluster with an interactive prompt.
     Dev(local_cluster::dev::DevArgs),
     /// Run a failover demo: kill a leader under load and verify that no record is lost.
+    #[command(after_help = "Example: altair demo --brokers 5")]
     Demo(local_cluster::demo::DemoArgs),
     /// Check whether a broker is ready, for example as a container health check or readiness probe.
+    #[command(after_help = "Example: altair health --addr 127.0.0.1:8080")]
     Health(health_probe::HealthArgs),
     /// Run the built-in altair-cli: `altair cli topic list` is the same as `altair-cli topic list`.
     #[command(disable_help_flag = true)]
+    #[command(after_help = "Example: altair cli topic list")]
     Cli {
         /// Arguments to pass to altair-cli.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -82,3 +87,6 @@ pub(crate) fn run(args: Args) -> ExitCode {
         if error.is::<ConfigError>() && !is_health { ExitCode::from(EXIT_USAGE) } else { ExitCode::FAILURE }
     })
 }
+
+#[cfg(test)]
+mod tests;

@@ -42,7 +42,11 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// command to the cluster that is already running in the same directory, for example
 /// `altair dev broker kill 2`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = format!("Commands (at the prompt, or as COMMAND):\n{}", command_parser::HELP))]
+#[command(after_help = format!(
+    "Examples:\n  altair dev --brokers 3\n  altair dev broker kill 2\n\n\
+     Commands (at the prompt, or as COMMAND):\n{}",
+    command_parser::HELP
+))]
 pub struct DevArgs {
     /// Number of brokers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]

@@ -16,12 +16,14 @@ pub(crate) enum AclCommand {
         altair-cli acl add --principal role:ops --allow all --cluster --host 10.1.0.0/16")]
     Add(AclSelectorArgs),
     /// List ACLs
+    #[command(after_help = "Example: altair-cli acl list --principal alice")]
     List {
         /// Show only the ACLs of this user or role:NAME
         #[arg(long, value_name = "NAME")]
         principal: Option<String>,
     },
     /// Remove ACLs, by ID or with the same flags that added them
+    #[command(after_help = "Example: altair-cli acl remove --principal alice --allow read --group billing")]
     Remove {
         /// ACL IDs, as shown by `acl list`
         ids: Vec<String>,

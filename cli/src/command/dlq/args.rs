@@ -13,6 +13,7 @@ use crate::watch_flag::WatchArgs;
 #[derive(Debug, Subcommand)]
 pub(crate) enum DlqCommand {
     /// List dead-letter (DLQ) topics, or the dead letters in one topic
+    #[command(after_help = "Example: altair-cli dlq list orders.dlq --reason rejected")]
     List {
         /// Dead-letter topic [default: list all dead-letter topics]
         #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]

@@ -25,6 +25,7 @@ pub(crate) enum GroupSubcommand {
     #[command(after_help = "Example: altair-cli group update billing --lease 5m --backoff 10s..1h")]
     Update(Box<QueueUpdateArgs>),
     /// List consumer groups and queues
+    #[command(after_help = "Example: altair-cli group list --watch")]
     List {
         /// Only groups whose ID contains this text
         filter: Option<String>,
@@ -32,6 +33,7 @@ pub(crate) enum GroupSubcommand {
         watch: WatchArgs,
     },
     /// Show the details of groups: members or workers, partitions and lag
+    #[command(after_help = "Example: altair-cli group describe billing")]
     Describe {
         /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
@@ -40,6 +42,7 @@ pub(crate) enum GroupSubcommand {
         watch: WatchArgs,
     },
     /// Show consumer lag, in records and in time
+    #[command(after_help = "Example: altair-cli group lag billing --partitions")]
     Lag {
         /// Group IDs [default: all]
         #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
@@ -60,6 +63,7 @@ pub(crate) enum GroupSubcommand {
     )]
     Seek(GroupSeekArgs),
     /// Delete queues or empty consumer groups, including their offsets
+    #[command(after_help = "Example: altair-cli group delete billing --dry-run")]
     Delete {
         /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
@@ -73,12 +77,14 @@ pub(crate) enum GroupSubcommand {
     },
     /// Pause consumption. Group members keep their partitions, and queue workers keep the records that they
     /// have already received
+    #[command(after_help = "Example: altair-cli group pause billing")]
     Pause {
         /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
         names: Vec<String>,
     },
     /// Resume paused groups
+    #[command(after_help = "Example: altair-cli group resume billing")]
     Resume {
         /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]

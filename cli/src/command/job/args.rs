@@ -8,6 +8,7 @@ use crate::watch_flag::WatchArgs;
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
     /// List running replica reassignment jobs, including those that the cluster started automatically
+    #[command(after_help = "Example: altair-cli job list --all")]
     List {
         /// Also list recently finished jobs
         #[arg(long)]
@@ -16,11 +17,13 @@ pub(crate) enum JobCommand {
         watch: WatchArgs,
     },
     /// Watch a job until it ends. Exits with code 4 if the job fails
+    #[command(after_help = "Example: altair-cli job watch 7")]
     Watch {
         /// Job number
         number: u64,
     },
     /// Cancel a job. Replica moves that are already in progress still complete
+    #[command(after_help = "Example: altair-cli job cancel 7 --dry-run")]
     Cancel {
         /// Job number
         number: u64,

@@ -16,12 +16,14 @@ pub(crate) enum MirrorCommand {
         altair-cli mirror create old --from kafka://k1:9092,k2:9092 --topic orders")]
     Create(CreateArgs),
     /// List mirrors
+    #[command(after_help = "Example: altair-cli mirror list")]
     List {
         #[command(flatten)]
         watch: WatchArgs,
     },
     /// Show the state, lag and lost records of each topic of a mirror
     #[command(visible_alias = "describe")]
+    #[command(after_help = "Example: altair-cli mirror status eu --watch")]
     Status {
         /// Mirror name
         name: String,
@@ -29,6 +31,7 @@ pub(crate) enum MirrorCommand {
         watch: WatchArgs,
     },
     /// Change the addresses or credentials of a mirror, or what it copies
+    #[command(after_help = "Example: altair-cli mirror update eu --exclude-group reports")]
     Update {
         /// Mirror name
         name: String,
@@ -51,20 +54,24 @@ pub(crate) enum MirrorCommand {
         security: SourceSecurityArgs,
     },
     /// Stop copying; the copies stay read-only
+    #[command(after_help = "Example: altair-cli mirror pause eu")]
     Pause {
         /// Mirror name
         name: String,
     },
     /// Resume a paused mirror
+    #[command(after_help = "Example: altair-cli mirror resume eu")]
     Resume {
         /// Mirror name
         name: String,
     },
     /// Planned move to this cluster: make the source cluster's topics read-only, copy the remaining records,
     /// and make the copies writable
+    #[command(after_help = "Example: altair-cli mirror switchover eu")]
     Switchover(SwitchoverArgs),
     /// Make the copies writable immediately, for use when the source cluster is lost. Records that were not
     /// copied yet are missing from the copies
+    #[command(after_help = "Example: altair-cli mirror failover eu")]
     Failover {
         /// Mirror name
         name: String,
@@ -74,6 +81,7 @@ pub(crate) enum MirrorCommand {
     },
     /// Copy topics again from the beginning after their mirroring has stopped. The existing copies are
     /// renamed and stay readable
+    #[command(after_help = "Example: altair-cli mirror resync eu --topic orders")]
     Resync {
         /// Mirror name
         name: String,
@@ -85,6 +93,7 @@ pub(crate) enum MirrorCommand {
         yes: bool,
     },
     /// Delete a mirror. Topics that a switchover or failover made writable are kept
+    #[command(after_help = "Example: altair-cli mirror delete eu")]
     Delete {
         /// Mirror name
         name: String,
@@ -97,6 +106,7 @@ pub(crate) enum MirrorCommand {
     },
     /// Make read-only topics writable. Use this for copies that are no longer mirrored (detached), or for
     /// topics sealed by a switchover to a cluster that has since been lost
+    #[command(after_help = "Example: altair-cli mirror unseal --topic orders")]
     Unseal {
         /// A read-only (sealed or detached) topic; can be repeated
         #[arg(long = "topic", value_name = "TOPIC", required = true)]

@@ -34,8 +34,10 @@ pub(crate) enum QuotaCommand {
         connections: Option<QuotaFlagValue>,
     },
     /// List quotas
+    #[command(after_help = "Example: altair-cli quota list")]
     List,
     /// Remove a quota
+    #[command(after_help = "Example: altair-cli quota delete --principal alice")]
     Delete {
         #[command(flatten)]
         whose: QuotaEntity,

@@ -10,6 +10,7 @@ use crate::watch_flag::WatchArgs;
 #[derive(Debug, Subcommand)]
 pub(crate) enum DelayedRecordsCommand {
     /// List delayed records, earliest delivery time first
+    #[command(after_help = "Example: altair-cli schedule list --topic reminders")]
     List {
         /// Only records for this topic
         #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
@@ -21,6 +22,7 @@ pub(crate) enum DelayedRecordsCommand {
         watch: WatchArgs,
     },
     /// Cancel delayed records so that they are never delivered
+    #[command(after_help = "Example: altair-cli schedule cancel 3@17")]
     Cancel {
         /// Schedule IDs, as printed by `produce --delay` and `schedule list`
         #[arg(required = true, value_name = "ID")]

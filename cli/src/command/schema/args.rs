@@ -23,6 +23,7 @@ pub(crate) enum SchemaCommand {
         version: Option<u32>,
     },
     /// List subjects
+    #[command(after_help = "Example: altair-cli schema list orders")]
     List {
         /// Only subjects whose name starts with this text
         prefix: Option<String>,
@@ -53,6 +54,7 @@ pub(crate) enum SchemaCommand {
     Config(ConfigArgs),
     /// Delete a subject or one version. By default this is a soft delete, after which the schemas can still
     /// be fetched by ID
+    #[command(after_help = "Example: altair-cli schema delete orders-value --version 2")]
     Delete {
         /// Subject name
         #[arg(value_parser = NonEmptyStringValueParser::new())]

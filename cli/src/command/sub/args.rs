@@ -29,6 +29,7 @@ pub(crate) enum SubscriptionCommand {
     )]
     Create(Box<SubscriptionCreateArgs>),
     /// List subscriptions and the status of their endpoints
+    #[command(after_help = "Example: altair-cli sub list --watch")]
     List {
         /// Only subscriptions whose name contains this text
         filter: Option<String>,
@@ -36,6 +37,7 @@ pub(crate) enum SubscriptionCommand {
         watch: WatchArgs,
     },
     /// Show the details of subscriptions, including the circuit breaker state and recent delivery attempts
+    #[command(after_help = "Example: altair-cli sub describe billing")]
     Describe {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
@@ -45,18 +47,21 @@ pub(crate) enum SubscriptionCommand {
     },
     /// Send one test record to the webhook and show the response. Exits with code 1 if the endpoint does not
     /// accept it
+    #[command(after_help = "Example: altair-cli sub test billing")]
     Test {
         /// Name of the subscription
         #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         name: String,
     },
     /// Pause delivery until `sub resume`
+    #[command(after_help = "Example: altair-cli sub pause billing")]
     Pause {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         names: Vec<String>,
     },
     /// Resume delivery for paused subscriptions
+    #[command(after_help = "Example: altair-cli sub resume billing")]
     Resume {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
@@ -73,6 +78,7 @@ pub(crate) enum SubscriptionCommand {
     #[command(after_help = "Example: altair-cli sub update billing --url https://shop.example/new --rate 50")]
     Update(Box<SubscriptionUpdateArgs>),
     /// Delete subscriptions. The records in their topics are kept
+    #[command(after_help = "Example: altair-cli sub delete billing --dry-run")]
     Delete {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
@@ -86,6 +92,7 @@ pub(crate) enum SubscriptionCommand {
     },
     /// Generate and print a new signing secret. During the overlap period, requests are signed with both
     /// secrets
+    #[command(after_help = "Example: altair-cli sub rotate-secret billing --overlap 1h")]
     RotateSecret {
         /// Name of the subscription
         #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]

@@ -24,8 +24,10 @@ pub(crate) enum TokenCommand {
         note: String,
     },
     /// List API tokens, without their secret values
+    #[command(after_help = "Example: altair-cli token list")]
     List,
     /// Revoke API tokens. Sessions that use them end within seconds
+    #[command(after_help = "Example: altair-cli token delete 79df2b274f0f")]
     Delete {
         /// Token IDs
         #[arg(required = true)]

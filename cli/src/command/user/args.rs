@@ -25,6 +25,7 @@ pub(crate) enum UserCommand {
         password: PasswordSourceArgs,
     },
     /// Change the roles of a user
+    #[command(after_help = "Example: altair-cli user update alice --role ops")]
     Update {
         /// Name of the user
         name: String,
@@ -33,6 +34,7 @@ pub(crate) enum UserCommand {
         roles: Vec<String>,
     },
     /// Change the password of a user. Every user may change their own password
+    #[command(after_help = "Example: altair-cli user passwd alice")]
     Passwd {
         /// Name of the user
         name: String,
@@ -40,10 +42,13 @@ pub(crate) enum UserCommand {
         password: PasswordSourceArgs,
     },
     /// List users
+    #[command(after_help = "Example: altair-cli user list")]
     List,
     /// Show the user that you are authenticated as
+    #[command(after_help = "Example: altair-cli user whoami")]
     Whoami,
     /// Delete users and their API tokens. Their sessions end within seconds
+    #[command(after_help = "Example: altair-cli user delete alice")]
     Delete {
         /// Names of users
         #[arg(required = true)]
