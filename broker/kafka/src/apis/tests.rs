@@ -45,11 +45,11 @@ fn unsupported_keys_and_versions_are_rejected() {
 }
 
 /// The manual page that documents the supported APIs.
-const KAFKA_DOCS: &str = include_str!("../../../../docs/kafka.md");
+const KAFKA_DOCS: &str = include_str!("../../../../docs/kafka-apis.md");
 
 #[test]
 fn documented_apis_match_the_table() {
-    let (_, rows) = KAFKA_DOCS.split_once("| API | versions | |\n|---|---|---|\n").unwrap();
+    let (_, rows) = KAFKA_DOCS.split_once("| API | Versions | Notes |\n|---|---|---|\n").unwrap();
     let rows = rows.lines().take_while(|line| line.starts_with('|'));
     let documented: Vec<String> =
         rows.map(|row| row.split('|').take(3).collect::<Vec<_>>().join("|")).collect();
