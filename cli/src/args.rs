@@ -35,6 +35,7 @@ use crate::command::transaction::args::TransactionSubcommand;
 use crate::command::user::args::UserCommand;
 use crate::command::verify::args::VerifyCommand;
 use crate::completion_candidates;
+use crate::completion_candidates::TOPIC_SETTING_KEYS;
 use crate::output::OutputFormat;
 use crate::value_parse_and_format;
 use crate::watch_flag::WatchArgs;
@@ -314,12 +315,8 @@ pub(crate) struct TopicConfigArgs {
     /// One-line description of the topic
     #[arg(long, value_name = "TEXT")]
     pub(crate) description: Option<String>,
-    /// Set a topic setting: retention_ms, retention_bytes, segment_bytes, max_batch_bytes,
-    /// min_insync_replicas, timestamp_type, cleanup_policy, min_cleanable_dirty_ratio, delete_retention_ms,
-    /// min_compaction_lag_ms, max_compaction_lag_ms, key_index, key_schema_validation,
-    /// value_schema_validation, key_subject_name_strategy, value_subject_name_strategy,
-    /// auto_partitions_max, auto_partitions_bytes_per_second,
-    /// auto_partitions_window_ms or description; can be repeated
+    #[arg(help = format!("Set a topic setting: {}; can be repeated", TOPIC_SETTING_KEYS.trim().replace('\n', ", ")))]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topic_settings))]
     #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_topic_setting)]
     pub(crate) config: Vec<(String, String)>,
 }
@@ -459,6 +456,7 @@ pub(crate) struct TopicUpdateArgs {
     pub(crate) settings: TopicConfigArgs,
     /// Comma-separated settings to reset to their defaults
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
+    #[arg(add = ArgValueCompleter::new(completion_candidates::topic_settings))]
     pub(crate) reset: Vec<String>,
     /// Set a label with KEY=VALUE, or remove one by appending a dash to its key (KEY-); can be repeated
     #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = value_parse_and_format::parse_label_change)]

@@ -13,6 +13,15 @@ use crate::terminal_escaping;
 /// A longer wait would make the shell feel stuck. After the timeout, no candidates are offered.
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// The names of the topic settings, one per line. The file is generated from the engine's `setting_table`.
+pub(crate) const TOPIC_SETTING_KEYS: &str = include_str!("topic_setting_keys.txt");
+
+/// Names of topic settings that begin with `current`.
+pub(crate) fn topic_settings(current: &OsStr) -> Vec<CompletionCandidate> {
+    let prefix = current.to_string_lossy();
+    TOPIC_SETTING_KEYS.lines().filter(|key| key.starts_with(&*prefix)).map(CompletionCandidate::new).collect()
+}
+
 /// Names of topics that begin with `current`.
 pub(crate) fn topics(current: &OsStr) -> Vec<CompletionCandidate> {
     fetch_candidates(current, async |client| {

@@ -1,15 +1,11 @@
 //! Mapping between Kafka topic configs and Altair's native topic settings.
 
+use std::sync::LazyLock;
+
 use api::TopicDescription;
-use engine::metadata::topic::auto_partitions::{
-    AUTO_PARTITIONS_BYTES_PER_SECOND, AUTO_PARTITIONS_MAX, AUTO_PARTITIONS_WINDOW_MS,
-};
-use engine::metadata::topic::cleanup_policy::{KEY_INDEX, MAX_COMPACTION_LAG_MS};
 use engine::metadata::topic::config::kafka_only_settings;
-use engine::metadata::topic::schema_validation::{
-    KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, SubjectNameStrategy, VALUE_SCHEMA_VALIDATION,
-    VALUE_SUBJECT_NAME_STRATEGY,
-};
+use engine::metadata::topic::setting_table::{self, MAX_COMPACTION_LAG_MS, TopicSettingDefinition};
+use engine::metadata::topic::setting_type::{NO_LIMIT, SettingType, SettingUnit, join_alternatives};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -63,190 +59,94 @@ struct ConfigDef {
 
 #[derive(Debug, Clone, Copy)]
 enum NativeOrFixedConfig {
-    /// Backed by a native setting: its key and a description of the valid values.
-    Native(&'static str, &'static str),
+    /// Backed by this native setting.
+    Native(&'static TopicSettingDefinition),
     /// Has this fixed value.
     Fixed(&'static str),
 }
 
-const fn native_config(
-    name: &'static str,
-    config_type: ConfigType,
-    native_key: &'static str,
-    valid_values: &'static str,
-    documentation: &'static str,
-) -> ConfigDef {
-    ConfigDef {
-        name,
-        config_type,
-        mapping: NativeOrFixedConfig::Native(native_key, valid_values),
-        documentation,
-    }
-}
-
-const fn fixed_config(
-    name: &'static str,
-    config_type: ConfigType,
-    value: &'static str,
-    documentation: &'static str,
-) -> ConfigDef {
-    ConfigDef { name, config_type, mapping: NativeOrFixedConfig::Fixed(value), documentation }
-}
-
-/// The configs that are reported for every topic.
-const TOPIC_CONFIGS: [ConfigDef; 22] = [
-    native_config(
-        AUTO_PARTITIONS_BYTES_PER_SECOND,
-        ConfigType::Long,
-        AUTO_PARTITIONS_BYTES_PER_SECOND,
-        "1 or more bytes per second",
-        "write throughput per partition above which the topic gains partitions",
-    ),
-    native_config(
-        AUTO_PARTITIONS_MAX,
-        ConfigType::Int,
-        AUTO_PARTITIONS_MAX,
-        "a number up to 10000, or 0 to disable growth",
-        "partition count up to which the topic grows under sustained load",
-    ),
-    native_config(
-        AUTO_PARTITIONS_WINDOW_MS,
-        ConfigType::Long,
-        AUTO_PARTITIONS_WINDOW_MS,
-        "5000 or more milliseconds",
-        "how long the throughput must stay above the threshold before the topic gains partitions",
-    ),
-    native_config(
-        "cleanup.policy",
-        ConfigType::List,
-        "cleanup_policy",
-        "delete, compact, or compact,delete",
-        "whether to delete old records, or to compact the log to the latest record per key",
-    ),
-    fixed_config(
+/// The name, type, value and documentation of the configs that are reported although no native setting backs them.
+const FIXED_CONFIGS: [(&str, ConfigType, &str, &str); 3] = [
+    (
         "compression.type",
         ConfigType::String,
         "producer",
         "batches are stored with the producer's compression",
     ),
-    native_config(
-        "confluent.key.schema.validation",
-        ConfigType::Boolean,
-        KEY_SCHEMA_VALIDATION,
-        "true or false",
-        "whether record keys must carry a schema id of their subject",
-    ),
-    native_config(
-        "confluent.key.subject.name.strategy",
-        ConfigType::String,
-        KEY_SUBJECT_NAME_STRATEGY,
-        "TopicNameStrategy, RecordNameStrategy or TopicRecordNameStrategy",
-        "selects the subject against which a record key is validated",
-    ),
-    native_config(
-        "confluent.value.schema.validation",
-        ConfigType::Boolean,
-        VALUE_SCHEMA_VALIDATION,
-        "true or false",
-        "whether record values must carry a schema id of their subject",
-    ),
-    native_config(
-        "confluent.value.subject.name.strategy",
-        ConfigType::String,
-        VALUE_SUBJECT_NAME_STRATEGY,
-        "TopicNameStrategy, RecordNameStrategy or TopicRecordNameStrategy",
-        "selects the subject against which a record value is validated",
-    ),
-    native_config(
-        "delete.retention.ms",
-        ConfigType::Long,
-        "delete_retention_ms",
-        "0 or more milliseconds",
-        "how long tombstones are retained in a compacted topic",
-    ),
-    native_config(
-        KEY_INDEX,
-        ConfigType::Boolean,
-        KEY_INDEX,
-        "true or false",
-        "whether a compacted topic serves key lookups and conditional writes",
-    ),
-    native_config(
-        kafka_only_settings::MAX_COMPACTION_LAG,
-        ConfigType::Long,
-        MAX_COMPACTION_LAG_MS,
-        "1 or more milliseconds",
-        "age at which a record is compacted regardless of the dirty ratio",
-    ),
-    native_config(
-        "max.message.bytes",
-        ConfigType::Int,
-        "max_batch_bytes",
-        "1024 to 8388608 bytes",
-        "maximum size of a record batch",
-    ),
-    native_config(
-        "message.timestamp.type",
-        ConfigType::String,
-        "timestamp_type",
-        "CreateTime or LogAppendTime",
-        "whether record timestamps are set by the producer or by the broker",
-    ),
-    native_config(
-        "min.cleanable.dirty.ratio",
-        ConfigType::Double,
-        "min_cleanable_dirty_ratio",
-        "a number from 0 to 1",
-        "minimum fraction of a partition that must be uncompacted before compaction runs",
-    ),
-    native_config(
-        "min.compaction.lag.ms",
-        ConfigType::Long,
-        "min_compaction_lag_ms",
-        "0 or more milliseconds",
-        "minimum age of a record before it can be compacted",
-    ),
-    native_config(
-        "min.insync.replicas",
-        ConfigType::Int,
-        "min_insync_replicas",
-        "a number from 1 to 7",
-        "minimum number of in-sync replicas required to accept a write",
-    ),
-    fixed_config(
+    (
         "remote.storage.enable",
         ConfigType::Boolean,
         "false",
         "all records are stored on the brokers' local disks",
     ),
-    native_config(
-        "retention.bytes",
-        ConfigType::Long,
-        "retention_bytes",
-        "1 or more bytes, or -1 for unlimited",
-        "partition size above which the oldest segments are deleted",
-    ),
-    native_config(
-        "retention.ms",
-        ConfigType::Long,
-        "retention_ms",
-        "1 or more milliseconds, or -1 for unlimited",
-        "age after which records can be deleted",
-    ),
-    native_config(
-        "segment.bytes",
-        ConfigType::Int,
-        "segment_bytes",
-        "65536 to 2147483647 bytes",
-        "size at which a new segment is rolled",
-    ),
-    fixed_config(
+    (
         "unclean.leader.election.enable",
         ConfigType::Boolean,
         "false",
         "only a replica that has all committed records can become leader",
     ),
 ];
+
+/// The configs that are reported for every topic, sorted by name.
+static TOPIC_CONFIGS: LazyLock<Vec<ConfigDef>> = LazyLock::new(|| {
+    let mut configs = Vec::new();
+    for setting in setting_table::TOPIC_SETTINGS.iter().filter(|setting| !setting.kafka_name.is_empty()) {
+        let (name, documentation) = (setting.kafka_name, setting.description);
+        let (config_type, mapping) = (kafka_type(setting.value_type), NativeOrFixedConfig::Native(setting));
+        configs.push(ConfigDef { name, config_type, mapping, documentation });
+    }
+    for (name, config_type, value, documentation) in FIXED_CONFIGS {
+        configs.push(ConfigDef {
+            name,
+            config_type,
+            mapping: NativeOrFixedConfig::Fixed(value),
+            documentation,
+        });
+    }
+    configs.sort_by_key(|definition| definition.name);
+    configs
+});
+
+fn kafka_type(value_type: SettingType) -> ConfigType {
+    match value_type {
+        SettingType::Range(unit, _, max) if unit.parse(max) < Some(1 << 31) => ConfigType::Int,
+        SettingType::Range(..) | SettingType::AtLeast(..) | SettingType::Limit(_) => ConfigType::Long,
+        SettingType::Fraction => ConfigType::Double,
+        SettingType::Choice([(_, "true" | "false"), ..]) => ConfigType::Boolean,
+        SettingType::Choice(_) | SettingType::Text(_) => ConfigType::String,
+        SettingType::List(_) => ConfigType::List,
+    }
+}
+
+/// Converts a canonical value to Kafka's notation.
+fn kafka_value(value_type: SettingType, value: &str) -> &str {
+    match value_type {
+        SettingType::Limit(_) if value == NO_LIMIT => UNLIMITED,
+        SettingType::Choice(names) => names.iter().find(|pair| pair.0 == value).map_or(value, |pair| pair.1),
+        _ => value,
+    }
+}
+
+/// Describes the valid values in Kafka's notation.
+fn valid_values(value_type: SettingType) -> String {
+    let number = |unit: SettingUnit, text: &str| unit.parse(text).unwrap_or_default();
+    let suffix = |unit: SettingUnit| match unit {
+        SettingUnit::Count => "",
+        SettingUnit::Millis => " milliseconds",
+        SettingUnit::Bytes => " bytes",
+    };
+    match value_type {
+        SettingType::Range(unit, min, max) if unit != SettingUnit::Count => {
+            format!("{} to {}{}", number(unit, min), number(unit, max), suffix(unit))
+        }
+        SettingType::AtLeast(unit, min) => format!("{} or more{}", number(unit, min), suffix(unit)),
+        SettingType::Limit(unit) => format!("1 or more{}, or -1 for unlimited", suffix(unit)),
+        SettingType::Choice(names) => {
+            join_alternatives(names.iter().filter_map(|(_, kafka)| kafka.rsplit('.').next()).collect())
+        }
+        _ => value_type.expected(),
+    }
+}
 
 /// Maximum number of characters of an unknown config name that an error message quotes.
 const MAX_QUOTED_NAME_CHARS: usize = 60;
@@ -256,9 +156,6 @@ const MIN_SUGGESTION_SIMILARITY: f64 = 0.7;
 const UNLIMITED: &str = "-1";
 /// [`kafka_only_settings::UNLIMITED_LAG_MS`] as a string.
 const UNLIMITED_LAG: &str = "9223372036854775807";
-/// Native setting values and their Kafka equivalents.
-const KAFKA_VALUE_NAMES: [(&str, &str); 3] =
-    [("none", UNLIMITED), ("create", "CreateTime"), ("append", "LogAppendTime")];
 
 /// Translates a Kafka config entry to the key and value of a native setting. Returns `None` if the config is
 /// valid but has no native setting.
@@ -276,8 +173,8 @@ pub(crate) fn translate_config(
     }
     match TOPIC_CONFIGS.iter().find(|definition| definition.name == name).map(|definition| definition.mapping)
     {
-        Some(NativeOrFixedConfig::Native(native_key, _)) => Ok(Some((
-            native_key.to_owned(),
+        Some(NativeOrFixedConfig::Native(setting)) => Ok(Some((
+            setting.key.to_owned(),
             value.map(|value| if value.trim() == UNLIMITED { "none" } else { value }.to_owned()),
         ))),
         Some(NativeOrFixedConfig::Fixed(_)) | None => Err(unknown_config_error(name)),
@@ -291,21 +188,21 @@ fn unknown_config_error(name: &str) -> ApiError {
     let nearest = TOPIC_CONFIGS.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
     let hint = match nearest.filter(|definition| similarity(definition) >= MIN_SUGGESTION_SIMILARITY) {
         Some(definition) => format!("{}, the most similar config name", definition.name),
-        None => TOPIC_CONFIGS.map(|definition| definition.name).join(", "),
+        None => TOPIC_CONFIGS.iter().map(|definition| definition.name).collect::<Vec<_>>().join(", "),
     };
     ApiError::new(ErrorCode::InvalidConfig, format!("unknown topic config {truncated:?}")).hint(hint)
 }
 
 /// Rewrites an error about a native setting so that it uses the Kafka config name and values.
 pub(crate) fn translate_config_error(mut error: ApiError) -> ApiError {
-    for definition in &TOPIC_CONFIGS {
-        let NativeOrFixedConfig::Native(native_key, valid_values) = definition.mapping else { continue };
-        if let Some(value) = rejected_value(&error.message, native_key) {
+    for definition in &*TOPIC_CONFIGS {
+        let NativeOrFixedConfig::Native(setting) = definition.mapping else { continue };
+        if let Some(value) = rejected_value(&error.message, setting.key) {
             let message = format!("invalid value \"{value}\" for {}", definition.name);
-            return ApiError { message, ..error }.hint(valid_values);
+            return ApiError { message, ..error }.hint(valid_values(setting.value_type));
         }
-        error.message = error.message.replace(native_key, definition.name);
-        error.hint = error.hint.replace(native_key, definition.name);
+        error.message = error.message.replace(setting.key, definition.name);
+        error.hint = error.hint.replace(setting.key, definition.name);
     }
     error
 }
@@ -323,9 +220,7 @@ fn rejected_value<'m>(message: &'m str, native_key: &str) -> Option<&'m str> {
 
 /// Returns true if the native setting `key` has a Kafka equivalent.
 pub(crate) fn has_kafka_equivalent(key: &str) -> bool {
-    TOPIC_CONFIGS.iter().any(
-        |definition| matches!(definition.mapping, NativeOrFixedConfig::Native(native_key, _) if native_key == key),
-    )
+    setting_table::find_setting(key).is_some_and(|setting| !setting.kafka_name.is_empty())
 }
 
 /// Returns true if the config's value is a comma-separated list.
@@ -362,28 +257,11 @@ fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigE
         NativeOrFixedConfig::Fixed(fixed) => {
             (label_value.unwrap_or(fixed), label_value.is_some(), label_value.is_none())
         }
-        NativeOrFixedConfig::Native(MAX_COMPACTION_LAG_MS, _) => {
+        NativeOrFixedConfig::Native(setting) if setting.key == MAX_COMPACTION_LAG_MS => {
             (label_value.unwrap_or(UNLIMITED_LAG), label_value.is_some(), false)
         }
-        NativeOrFixedConfig::Native(key @ (KEY_SCHEMA_VALIDATION | VALUE_SCHEMA_VALIDATION), _) => {
-            let is_enabled = topic.overridden.iter().any(|native| native == key);
-            (if is_enabled { "true" } else { "false" }, is_enabled, false)
-        }
-        NativeOrFixedConfig::Native(key @ (KEY_SUBJECT_NAME_STRATEGY | VALUE_SUBJECT_NAME_STRATEGY), _) => {
-            let strategy =
-                topic.config.get(key).and_then(|name| SubjectNameStrategy::parse(name)).unwrap_or_default();
-            (strategy.class_name(), strategy != SubjectNameStrategy::Topic, false)
-        }
-        NativeOrFixedConfig::Native(KEY_INDEX, _) => {
-            let value = topic.config.get(KEY_INDEX).map_or("false", String::as_str);
-            (value, topic.overridden.iter().any(|native| native == KEY_INDEX), false)
-        }
-        NativeOrFixedConfig::Native(key, _) => {
-            let value = topic.config.get(key).map_or(UNLIMITED, String::as_str);
-            let value = KAFKA_VALUE_NAMES
-                .iter()
-                .find(|(native, _)| *native == value)
-                .map_or(value, |(_, kafka_value)| kafka_value);
+        NativeOrFixedConfig::Native(&TopicSettingDefinition { key, value_type, default, .. }) => {
+            let value = kafka_value(value_type, topic.config.get(key).map_or(default, String::as_str));
             (value, label_value.is_some() || topic.overridden.iter().any(|native| native == key), false)
         }
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::{CopiedChunk, CopyCheckpoint, MirrorChange, MirrorState, PartitionCopyState};
 use bytes::Bytes;
 use disk::mutant::{self, Mutant};
-use engine::metadata::topic::cleanup_policy::DELETE_RETENTION_MS;
+use engine::metadata::topic::setting_table::DELETE_RETENTION_MS;
 use futures::future::{AbortHandle, abortable, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::{FetchRequest, Isolation, PartitionFetchRequest};
 use bytes::Bytes;
-use engine::metadata::topic::cleanup_policy::CLEANUP_POLICY;
+use engine::metadata::topic::setting_table::CLEANUP_POLICY;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use cluster_test::harness::{MirrorSourceBroker, TestCluster, altair_cli, eventually, run};
-use engine::metadata::topic::config::{SETTING_KEYS, TopicConfig, TopicSetting, parse_setting};
+use engine::metadata::topic::config::TopicConfig;
 use local_cluster::supervise::http_get;
 
 use super::page::ManualPage;
@@ -106,71 +106,6 @@ fn metrics_mentioned_on_other_pages_are_in_metrics_table() {
             })
             .collect();
         assert!(unknown.is_empty(), "{}: {unknown:?}", page.path);
-    }
-}
-
-/// Returns the numeric value of a setting, or `None` if it is unlimited or not numeric.
-fn numeric_value(setting: &TopicSetting) -> Option<u64> {
-    match setting {
-        TopicSetting::RetentionMs(value) | TopicSetting::RetentionBytes(value) => *value,
-        TopicSetting::SegmentBytes(value) | TopicSetting::AutoPartitions(_, value) => Some(*value),
-        TopicSetting::MaxBatchBytes(value) | TopicSetting::MinInsyncReplicas(value) => {
-            Some(u64::from(*value))
-        }
-        TopicSetting::Description(text) => u64::try_from(text.len()).ok(),
-        TopicSetting::Cleanup(_, value) => value.parse().ok(),
-        TopicSetting::SchemaValidation(..) | TopicSetting::SubjectNameStrategy(..) => None,
-        TopicSetting::Restoring | TopicSetting::TimestampType(_) => None,
-    }
-}
-
-#[test]
-fn topic_settings_table_matches_engine() {
-    let page = ManualPage::read("docs/topics.md");
-    let rows = page.table("setting");
-    assert_eq!(rows.iter().map(|row| row[0].as_str()).collect::<Vec<_>>(), SETTING_KEYS);
-    let parse = |key: &str, value: &str| parse_setting(key, value).unwrap_or_else(|error| panic!("{error}"));
-    for row in &rows {
-        let [key, default, from, to, ..] = row.as_slice() else { panic!("expected five cells: {row:?}") };
-        assert_eq!(Some(parse(key, default)), TopicConfig::default().get(key));
-        if key == "description" {
-            let bytes: usize = to.trim_end_matches(" bytes").parse().unwrap_or_default();
-            assert!(
-                parse_setting(key, &"x".repeat(bytes)).is_ok()
-                    && parse_setting(key, &"x".repeat(bytes + 1)).is_err()
-            );
-            continue;
-        }
-        let allowed_values = match key.as_str() {
-            "timestamp_type" => vec!["create", "append"],
-            "key_schema_validation" | "value_schema_validation" => vec!["none", "id", "full"],
-            "key_subject_name_strategy" | "value_subject_name_strategy" => {
-                vec!["topic", "record", "topic_record"]
-            }
-            "key_index" => vec!["true", "false"],
-            "cleanup_policy" => vec!["delete", "compact", "compact,delete"],
-            _ => Vec::new(),
-        };
-        if !allowed_values.is_empty() {
-            let all_documented = allowed_values
-                .iter()
-                .all(|value| row[4].contains(&format!("with {value} ")) && parse_setting(key, value).is_ok());
-            assert!(all_documented && parse_setting(key, "1").is_err(), "{row:?}");
-            continue;
-        }
-        let min = numeric_value(&parse(key, from)).unwrap_or_else(|| panic!("{key} should have a minimum"));
-        let below_min = i128::from(min) - 1;
-        assert!(
-            parse_setting(key, &below_min.to_string()).is_err(),
-            "{key} accepts a value below the documented minimum {from}"
-        );
-        if let Some(max) = Some(to).filter(|to| !to.is_empty()).and_then(|to| numeric_value(&parse(key, to)))
-        {
-            assert!(
-                parse_setting(key, &(max + 1).to_string()).is_err(),
-                "{key} accepts a value above the documented maximum {to}"
-            );
-        }
     }
 }
 

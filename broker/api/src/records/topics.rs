@@ -22,14 +22,13 @@ use engine::metadata::replica_limit::ReplicaCountsByBroker;
 use engine::metadata::state::topics::{
     check_cleanup_policy, check_config, check_partition_growth, compute_topic_change,
 };
-use engine::metadata::topic::auto_partitions;
-use engine::metadata::topic::cleanup_policy::{CleanupPolicy, KEY_INDEX, override_value};
+use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::{
-    RESTORING, TIMESTAMP_TYPE, TopicConfig, TopicSetting, TopicSettingParseError, canonical_key,
-    override_key, parse_setting,
+    RESTORING, TopicConfig, TopicSetting, canonical_key, override_key, parse_setting,
 };
 use engine::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::schema_validation::{SchemaValidation, SubjectNameStrategy};
+use engine::metadata::topic::setting_table::{TIMESTAMP_TYPE, find_setting};
 use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -174,7 +173,7 @@ impl RecordsLayer {
                     settings_stored_in_labels::convert_create(&mut request.config, &mut request.labels)?;
                 let mut create = self.plan_topic(&image, &request)?;
                 for entry in &create.overridden {
-                    self.schemas.require_topic_setting(override_key(entry), deadline).await?;
+                    self.require_topic_setting(override_key(entry), deadline).await?;
                 }
                 let is_compacted = CleanupPolicy::from_overrides(&create.overridden).compacts;
                 let supports_cleanup =
@@ -251,15 +250,6 @@ impl RecordsLayer {
         if !settings.iter().any(|entry| entry.contains('=')) {
             return Ok(true);
         }
-        if settings.iter().any(|entry| auto_partitions::is_setting(override_key(entry))) {
-            let message =
-                "automatic partition growth is not available until the cluster upgrade is finalized";
-            self.access.require_feature_level(feature_level::AUTO_PARTITIONS, message, deadline).await?;
-        }
-        if override_value(settings, KEY_INDEX).is_some() {
-            let message = "the key_index setting is not available until the cluster upgrade is finalized";
-            self.access.require_feature_level(feature_level::KEY_INDEX, message, deadline).await?;
-        }
         match self
             .access
             .require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline)
@@ -286,13 +276,20 @@ impl RecordsLayer {
                 deadline,
             )
             .await?;
-        set.retain(|setting| !should_drop || !matches!(setting, TopicSetting::Cleanup(..)));
+        set.retain(|setting| !should_drop || !matches!(setting, TopicSetting::KeyValue(..)));
         Ok(should_drop)
     }
 
-    /// Fails if a change enables schema validation in a cluster that does not support it. Changes that disable it
-    /// are dropped in such a cluster, because older brokers cannot decode them.
-    async fn check_schema_validation_supported(
+    /// Fails if some broker does not know the setting `key`.
+    async fn require_topic_setting(&self, key: &str, deadline: Instant) -> Result<(), ApiError> {
+        let level = find_setting(key).map_or(0, |setting| setting.level);
+        let message = format!("the {key} setting is not available until the cluster upgrade is finalized");
+        self.access.require_feature_level(level, &message, deadline).await
+    }
+
+    /// Fails if the cluster does not support a changed setting. Changes that disable schema validation are dropped
+    /// instead, because older brokers cannot decode them.
+    async fn check_settings_supported(
         &self,
         changes: [&mut Vec<TopicSetting>; 2],
         deadline: Instant,
@@ -304,7 +301,7 @@ impl RecordsLayer {
                     TopicSetting::SchemaValidation(_, SchemaValidation::None)
                         | TopicSetting::SubjectNameStrategy(_, SubjectNameStrategy::Topic)
                 );
-                let supported = self.schemas.require_topic_setting(setting.key(), deadline).await;
+                let supported = self.require_topic_setting(setting.key(), deadline).await;
                 match supported {
                     Ok(()) => settings.push(setting),
                     Err(_) if is_default => {}
@@ -319,11 +316,11 @@ impl RecordsLayer {
     fn default_settings(&self, topic: &Topic, names: &[String]) -> Result<Vec<TopicSetting>, ApiError> {
         let (defaults, mut reset) = (self.topic_defaults(), Vec::new());
         for name in names {
-            let key = canonical_key(name).map_err(invalid_setting_error)?;
-            // Skip cleanup and growth settings that the topic does not override, so that older brokers never see them.
+            let key = canonical_key(name)?;
+            // Skip `key=value` settings that the topic does not override, so that older brokers never see them.
             let is_set = topic.overridden.iter().any(|entry| override_key(entry) == key);
             let is_needed = |setting: &TopicSetting| {
-                is_set || !matches!(setting, TopicSetting::Cleanup(..) | TopicSetting::AutoPartitions(..))
+                is_set || !matches!(setting, TopicSetting::KeyValue(..) | TopicSetting::AutoPartitions(..))
             };
             reset.extend(defaults.get(key).filter(is_needed));
         }
@@ -421,8 +418,7 @@ impl RecordsLayer {
             check_replica_limit(image, partitions, rf)?;
         }
         let settings = request.config.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let (config, overridden) =
-            self.topic_defaults().with_overrides(settings).map_err(invalid_setting_error)?;
+        let (config, overridden) = self.topic_defaults().with_overrides(settings)?;
         if overridden.contains(RESTORING) {
             check_restore_supported(image)?;
         }
@@ -545,7 +541,7 @@ impl RecordsLayer {
                 )?;
                 let mut set = parse_updated_settings(&request)?;
                 let mut reset = self.default_settings(&before, &request.reset)?;
-                self.check_schema_validation_supported([&mut set, &mut reset], deadline).await?;
+                self.check_settings_supported([&mut set, &mut reset], deadline).await?;
                 let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
                 warnings.extend(self.check_growth(&before, request.partitions, request.dry_run)?);
                 if set.iter().chain(&reset).any(|setting| setting.key() == TIMESTAMP_TYPE) {
@@ -727,7 +723,7 @@ fn parse_updated_settings(request: &UpdateTopicRequest) -> Result<Vec<TopicSetti
     let invalid = |message| ApiError::new(ErrorCode::InvalidConfig, message);
     let (mut set, mut overridden) = (Vec::new(), BTreeSet::new());
     for (key, value) in &request.set {
-        let setting = parse_setting(key, value).map_err(invalid_setting_error)?;
+        let setting = parse_setting(key, value)?;
         if setting == TopicSetting::Restoring {
             let message = format!(
                 "topic {:?} already exists: a backup can only be restored into a new topic",
@@ -742,10 +738,6 @@ fn parse_updated_settings(request: &UpdateTopicRequest) -> Result<Vec<TopicSetti
         return Err(invalid("the audit log cannot be compacted: its entries have no keys".to_owned()));
     }
     Ok(set)
-}
-
-fn invalid_setting_error(error: TopicSettingParseError) -> ApiError {
-    ApiError::new(ErrorCode::InvalidConfig, error.to_string()).hint(error.hint())
 }
 
 /// Rejects the names of internal topics, which users may not write to or change.

@@ -17,7 +17,6 @@ use std::time::Duration;
 use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::topic::schema_validation::RecordPart;
 use engine::schema::{SchemaCommand, SchemaRegistry, SchemaReply};
 use schema_formats::Schema;
 use tokio::sync::{Mutex, Semaphore};
@@ -113,19 +112,6 @@ impl SchemaLayer {
     pub(crate) async fn require_support(&self, deadline: Instant) -> Result<(), ApiError> {
         let message = "the schema registry is not available until the cluster upgrade is finalized";
         self.access.require_feature_level(feature_level::SCHEMAS, message, deadline).await
-    }
-
-    /// Fails if `key` is a topic setting for schema validation that some broker does not know.
-    pub(crate) async fn require_topic_setting(&self, key: &str, deadline: Instant) -> Result<(), ApiError> {
-        if RecordPart::from_setting_key(key).is_some() {
-            self.require_support(deadline).await?;
-        } else if RecordPart::from_strategy_key(key).is_some() {
-            let message = "subject name strategies are not available until the cluster upgrade is finalized";
-            self.access
-                .require_feature_level(feature_level::SUBJECT_NAME_STRATEGIES, message, deadline)
-                .await?;
-        }
-        Ok(())
     }
 
     async fn propose(&self, command: SchemaCommand, deadline: Instant) -> Result<SchemaReply, ApiError> {

@@ -19,10 +19,10 @@ use super::job::{Job, JobSpec};
 use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
-use super::topic::cleanup_policy;
-use super::topic::cleanup_policy::{CLEANUP_POLICY, CleanupPolicy};
-use super::topic::config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
+use super::topic::cleanup_policy::CleanupPolicy;
+use super::topic::config::{RESTORING, TopicConfig};
 use super::topic::labels_and_protection::TopicAttributes;
+use super::topic::setting_table::{CLEANUP_POLICY, KEY_INDEX, TIMESTAMP_TYPE, override_value};
 use crate::chunked_map::ChunkedMap;
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::QueueDefinition;
@@ -296,13 +296,12 @@ impl Topic {
 
     /// Returns true if the topic is compacted. This is called for every write.
     pub fn is_compacted(&self) -> bool {
-        cleanup_policy::override_value(&self.overridden, CLEANUP_POLICY)
-            .is_some_and(|policy| policy.contains("compact"))
+        override_value(&self.overridden, CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
     }
 
     /// Returns true if the topic has a key index. This is called for every write.
     pub fn has_key_index(&self) -> bool {
-        cleanup_policy::override_value(&self.overridden, cleanup_policy::KEY_INDEX) == Some("true")
+        override_value(&self.overridden, KEY_INDEX) == Some("true")
     }
 
     fn collect_changed_groups(&self, old: &Self, changed: &mut BTreeSet<RaftGroupId>) {

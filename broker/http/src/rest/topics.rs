@@ -9,6 +9,7 @@ use api::{
     DescribePartitionsRequest, PartitionDescription, ReplicaDescription, TopicDescription,
     UndeleteTopicRequest, UpdateTopicRequest,
 };
+use engine::metadata::topic::setting_table::setting_key_list;
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -217,7 +218,7 @@ struct CreateTopicBody {
     /// Number of replicas per partition. Defaults to the broker's setting.
     #[schemars(range(max = 7))]
     replication_factor: Option<NonZeroU32>,
-    /// Settings that differ from the defaults.
+    #[schemars(description = format!("Settings that differ from the defaults: {}.", setting_key_list()))]
     #[schemars(extend("examples" = [{ "retention": "7d" }]))]
     config: Option<BTreeMap<String, TopicSettingValue>>,
     /// Up to 32 labels for finding the topic.
@@ -237,7 +238,7 @@ struct UpdateTopicBody {
     /// The new number of partitions. It cannot be lower than the current number.
     #[schemars(range(max = 10_000))]
     partitions: Option<NonZeroU32>,
-    /// Settings to change. A null value restores the default.
+    #[schemars(description = format!("Settings to change: {}. A null value restores the default.", setting_key_list()))]
     #[schemars(extend("examples" = [{ "retention": "7d" }]))]
     config: Option<BTreeMap<String, Option<TopicSettingValue>>>,
     /// Labels to set. A null value removes the label. Other labels are unchanged.

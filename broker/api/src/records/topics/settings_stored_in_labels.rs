@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::metadata::command::ChangeTopic;
 use engine::metadata::image::Topic;
 use engine::metadata::state::topics::compute_topic_change;
-use engine::metadata::topic::cleanup_policy;
-use engine::metadata::topic::cleanup_policy::{COMPACTION_LAG_MS, CleanupPolicy, MAX_COMPACTION_LAG_MS};
+use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::kafka_only_settings;
 use engine::metadata::topic::config::kafka_only_settings::{MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
 use engine::metadata::topic::config::parse_setting;
+use engine::metadata::topic::setting_table::{COMPACTION_LAG_MS, MAX_COMPACTION_LAG_MS, override_value};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -76,8 +76,7 @@ fn extract_label_settings(
 fn parse_max_lag_ms(text: &str) -> Result<u64, ApiError> {
     let mut parsed = BTreeSet::new();
     parse_setting(MAX_COMPACTION_LAG_MS, text)?.add_override(&mut parsed);
-    let lag_ms =
-        cleanup_policy::override_value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
+    let lag_ms = override_value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
     Ok(lag_ms.unwrap_or(UNLIMITED_LAG_MS).min(UNLIMITED_LAG_MS))
 }
 

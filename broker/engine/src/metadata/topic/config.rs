@@ -1,35 +1,18 @@
-//! Topic configuration: the settings, their names and aliases, and the parsing of their values.
+//! The stored and replicated forms of the topic settings that [`table`] declares.
 
 pub mod kafka_only_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::auto_partitions::{
-    self, AUTO_PARTITIONS_BYTES_PER_SECOND, AUTO_PARTITIONS_MAX, AUTO_PARTITIONS_WINDOW_MS,
-};
-use super::cleanup_policy::{
-    self, CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO, KEY_INDEX,
-    MAX_COMPACTION_LAG_MS,
-};
-use super::schema_validation::{
-    KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, RecordPart, SchemaValidation, SubjectNameStrategy,
-    VALUE_SCHEMA_VALIDATION, VALUE_SUBJECT_NAME_STRATEGY,
-};
+use super::schema_validation::{RecordPart, SchemaValidation, SubjectNameStrategy};
+use super::setting_table::{self as table, TIMESTAMP_TYPE, TOPIC_SETTINGS};
+use super::setting_type::{NO_LIMIT, SettingType};
 
-/// Minimum segment size of a topic. With smaller segments, the overhead of file headers would dominate.
-pub const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
-/// Maximum segment size. Positions within a segment are 32 bits wide.
-pub const SEGMENT_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024 - 1;
-/// Minimum value of `max_batch_bytes`.
-pub const BATCH_BYTES_MIN: u32 = 1024;
 /// Maximum value of `max_batch_bytes`. A batch and its envelope must fit in one Raft entry and in one 16 MiB
 /// message.
 pub const BATCH_BYTES_MAX: u32 = 8 * 1024 * 1024;
-/// Maximum length of a topic description, in bytes.
-pub const DESCRIPTION_BYTES_MAX: usize = 1000;
 /// Maximum replication factor, which is also the maximum `min_insync_replicas`.
 pub const REPLICATION_FACTOR_MAX: u32 = 7;
 
@@ -63,35 +46,6 @@ impl Default for TopicConfig {
     }
 }
 
-/// Canonical names of the settings, in display order.
-pub const SETTING_KEYS: [&str; 20] = [
-    "retention_ms",
-    "retention_bytes",
-    "segment_bytes",
-    "max_batch_bytes",
-    "min_insync_replicas",
-    TIMESTAMP_TYPE,
-    KEY_SCHEMA_VALIDATION,
-    VALUE_SCHEMA_VALIDATION,
-    KEY_SUBJECT_NAME_STRATEGY,
-    VALUE_SUBJECT_NAME_STRATEGY,
-    CLEANUP_POLICY,
-    DIRTY_RATIO,
-    DELETE_RETENTION_MS,
-    COMPACTION_LAG_MS,
-    MAX_COMPACTION_LAG_MS,
-    KEY_INDEX,
-    AUTO_PARTITIONS_MAX,
-    AUTO_PARTITIONS_BYTES_PER_SECOND,
-    AUTO_PARTITIONS_WINDOW_MS,
-    "description",
-];
-
-/// The setting that selects the source of record timestamps. It is not a field of [`TopicConfig`]: a topic
-/// uses [`APPEND_TIME`] if this key is among its overridden settings.
-pub const TIMESTAMP_TYPE: &str = "timestamp_type";
-/// Records keep the timestamp set by the producer (`CreateTime` in Kafka).
-pub const CREATE_TIME: &str = "create";
 /// Records get the time at which the leader appended them (`LogAppendTime` in Kafka).
 pub const APPEND_TIME: &str = "append";
 
@@ -99,34 +53,6 @@ pub const APPEND_TIME: &str = "append";
 /// read, and only the restore can write to it. It is not a field of [`TopicConfig`], and can only be set when
 /// the topic is created.
 pub const RESTORING: &str = "restoring";
-
-/// Alternative names used by other systems and by the documentation, each with its canonical name.
-const ALIASES: [(&str, &str); 24] = [
-    ("retention", "retention_ms"),
-    ("retention.ms", "retention_ms"),
-    ("retention.bytes", "retention_bytes"),
-    ("segment.bytes", "segment_bytes"),
-    ("max.batch.bytes", "max_batch_bytes"),
-    ("max.message.bytes", "max_batch_bytes"),
-    ("max_message_bytes", "max_batch_bytes"),
-    ("message.max.bytes", "max_batch_bytes"),
-    ("batch.max.bytes", "max_batch_bytes"),
-    ("min.insync.replicas", "min_insync_replicas"),
-    ("min_isr", "min_insync_replicas"),
-    ("min.isr", "min_insync_replicas"),
-    ("message.timestamp.type", TIMESTAMP_TYPE),
-    ("confluent.key.schema.validation", KEY_SCHEMA_VALIDATION),
-    ("confluent.value.schema.validation", VALUE_SCHEMA_VALIDATION),
-    ("confluent.key.subject.name.strategy", KEY_SUBJECT_NAME_STRATEGY),
-    ("confluent.value.subject.name.strategy", VALUE_SUBJECT_NAME_STRATEGY),
-    ("cleanup", CLEANUP_POLICY),
-    ("cleanup.policy", CLEANUP_POLICY),
-    ("min.cleanable.dirty.ratio", DIRTY_RATIO),
-    ("delete.retention.ms", DELETE_RETENTION_MS),
-    ("min.compaction.lag.ms", COMPACTION_LAG_MS),
-    ("desc", "description"),
-    ("comment", "description"),
-];
 
 /// A topic setting with its validated value. The variant order is part of the stored format, so new variants
 /// must be appended.
@@ -148,12 +74,11 @@ pub enum TopicSetting {
     Restoring,
     /// True for [`APPEND_TIME`]. Only used once the cluster's feature level supports it.
     TimestampType(bool),
-    /// The key and value of a [`cleanup_policy`] setting. Only used once the cluster's feature level supports
-    /// it.
-    Cleanup(String, String),
+    /// The key and canonical value of any setting without a variant of its own.
+    KeyValue(String, String),
     /// The validation of record keys or values. Only used once the cluster's feature level supports it.
     SchemaValidation(RecordPart, SchemaValidation),
-    /// The key and value of an [`auto_partitions`] setting. Only used once the cluster's feature level supports
+    /// The key and value of a setting for partition growth. Only used once the cluster's feature level supports
     /// it.
     AutoPartitions(String, u64),
     /// The subjects for the validation of keys or values. Only used once the cluster's feature level supports it.
@@ -179,7 +104,7 @@ pub enum TopicSettingParseError {
         /// The value that was given.
         value: String,
         /// A description of the valid values.
-        expected: &'static str,
+        expected: String,
     },
 }
 
@@ -188,7 +113,7 @@ impl TopicSettingParseError {
     pub fn hint(&self) -> String {
         match self {
             Self::UnknownKey { nearest, .. } => {
-                format!("did you mean {nearest}? valid settings: {}", SETTING_KEYS.join(", "))
+                format!("did you mean {nearest}? valid settings: {}", table::setting_key_list())
             }
             Self::BadValue { key, expected, .. } => format!("{key} accepts {expected}"),
         }
@@ -201,20 +126,23 @@ impl TopicSettingParseError {
 /// [`TopicSettingParseError::UnknownKey`] with the nearest known name.
 pub fn canonical_key(key: &str) -> Result<&'static str, TopicSettingParseError> {
     let normalized = key.trim().to_ascii_lowercase().replace(['-', '.'], "_");
-    if let Some(known) = SETTING_KEYS.iter().chain(&[RESTORING]).find(|known| **known == normalized) {
-        return Ok(known);
+    if normalized == RESTORING {
+        return Ok(RESTORING);
     }
-    if let Some((_, known)) = ALIASES.iter().find(|(alias, _)| alias.replace('.', "_") == normalized) {
-        return Ok(known);
+    let is_match = |name: &&str| !name.is_empty() && name.replace('.', "_") == normalized;
+    for setting in TOPIC_SETTINGS {
+        if [setting.key, setting.kafka_name].iter().chain(setting.aliases).any(is_match) {
+            return Ok(setting.key);
+        }
     }
     // Truncate the name first, because it is untrusted input and the cost of the comparison grows with its
     // length.
     let truncated = truncate_for_error(&normalized);
-    let nearest = SETTING_KEYS
+    let nearest = TOPIC_SETTINGS
         .iter()
-        .copied()
+        .map(|setting| setting.key)
         .max_by(|a, b| strsim::jaro_winkler(&truncated, a).total_cmp(&strsim::jaro_winkler(&truncated, b)))
-        .unwrap_or("retention_ms");
+        .unwrap_or(table::RETENTION_MS);
     Err(TopicSettingParseError::UnknownKey { key: truncate_for_error(key), nearest })
 }
 
@@ -225,92 +153,43 @@ pub fn canonical_key(key: &str) -> Result<&'static str, TopicSettingParseError> 
 /// [`TopicSettingParseError`], which describes the valid values.
 pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettingParseError> {
     let key = canonical_key(key)?;
-    let invalid =
-        |expected| TopicSettingParseError::BadValue { key, value: truncate_for_error(value), expected };
-    let text = value.trim();
-    if let Some(part) = RecordPart::from_setting_key(key) {
-        let mode = SchemaValidation::parse(text).ok_or_else(|| invalid("none, id or full"))?;
-        return Ok(TopicSetting::SchemaValidation(part, mode));
-    }
-    if let Some(part) = RecordPart::from_strategy_key(key) {
-        let strategy =
-            SubjectNameStrategy::parse(text).ok_or_else(|| invalid("topic, record or topic_record"))?;
-        return Ok(TopicSetting::SubjectNameStrategy(part, strategy));
-    }
-    if auto_partitions::is_setting(key) {
-        let value = parse_auto_partitions_value(key, text).map_err(invalid)?;
-        return Ok(TopicSetting::AutoPartitions(key.to_owned(), value));
-    }
-    Ok(match key {
-        "retention_ms" => {
-            let expected = "milliseconds, a duration such as 7d or 12h, or none";
-            TopicSetting::RetentionMs(parse_limit(text, parse_duration_ms).ok_or_else(|| invalid(expected))?)
-        }
-        "retention_bytes" => {
-            let expected = "bytes, a size such as 10GiB, or none";
-            TopicSetting::RetentionBytes(
-                parse_limit(text, parse_size_bytes).ok_or_else(|| invalid(expected))?,
-            )
-        }
-        "segment_bytes" => {
-            let size = parse_size_bytes(text).filter(|n| (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(n));
-            TopicSetting::SegmentBytes(
-                size.ok_or_else(|| invalid("a size of at least 64KiB and less than 2GiB"))?,
-            )
-        }
-        "max_batch_bytes" => {
-            let size = parse_size_bytes(text).and_then(|n| u32::try_from(n).ok());
-            let size = size.filter(|n| (BATCH_BYTES_MIN..=BATCH_BYTES_MAX).contains(n));
-            TopicSetting::MaxBatchBytes(size.ok_or_else(|| invalid("a size from 1KiB to 8MiB"))?)
-        }
-        "min_insync_replicas" => {
-            let count = text.parse().ok().filter(|n| (1..=REPLICATION_FACTOR_MAX).contains(n));
-            TopicSetting::MinInsyncReplicas(count.ok_or_else(|| invalid("a number from 1 to 7"))?)
-        }
-        TIMESTAMP_TYPE => match text.to_ascii_lowercase().as_str() {
-            CREATE_TIME | "createtime" => TopicSetting::TimestampType(false),
-            APPEND_TIME | "logappendtime" => TopicSetting::TimestampType(true),
-            _ => {
-                return Err(invalid("create (producer timestamp) or append (broker timestamp)"));
-            }
-        },
-        CLEANUP_POLICY
-        | DIRTY_RATIO
-        | DELETE_RETENTION_MS
-        | COMPACTION_LAG_MS
-        | MAX_COMPACTION_LAG_MS
-        | KEY_INDEX => {
-            let value = cleanup_policy::parse_setting(key, text, parse_duration_ms).map_err(invalid)?;
-            TopicSetting::Cleanup(key.to_owned(), value)
-        }
-        RESTORING => match text {
-            "true" => TopicSetting::Restoring,
-            _ => return Err(invalid("true (the setting is removed when the restore completes)")),
-        },
-        _ => {
-            let valid = value.len() <= DESCRIPTION_BYTES_MAX && !value.chars().any(char::is_control);
-            let valid = valid.then(|| value.to_owned());
-            TopicSetting::Description(valid.ok_or_else(|| invalid("a single line of at most 1000 bytes"))?)
-        }
+    let definition = table::find_setting(key);
+    // Only the internal marker `RESTORING` has no row.
+    let value_type = definition.map_or(SettingType::Choice(&[("true", "true")]), |row| row.value_type);
+    let ignores_case = definition.is_some_and(|row| row.ignores_case);
+    let text = if ignores_case { value.to_ascii_lowercase() } else { value.to_owned() };
+    let setting = value_type.canonical_value(&text).and_then(|text| TopicSetting::from_canonical(key, &text));
+    setting.ok_or_else(|| TopicSettingParseError::BadValue {
+        key,
+        value: truncate_for_error(value),
+        expected: value_type.expected(),
     })
 }
 
-/// Parses the value of an [`auto_partitions`] setting. The error describes the valid values.
-fn parse_auto_partitions_value(key: &str, text: &str) -> Result<u64, &'static str> {
-    match key {
-        AUTO_PARTITIONS_MAX => {
-            let count = text.parse().ok().filter(|count| *count <= u64::from(wire::limits::PARTITIONS_MAX));
-            count.ok_or("a number of partitions up to 10000, or 0 to disable growth")
-        }
-        AUTO_PARTITIONS_WINDOW_MS => {
-            let window_ms = parse_duration_ms(text).filter(|ms| *ms >= auto_partitions::WINDOW_MS_MIN);
-            window_ms.ok_or("a duration of at least 5s")
-        }
-        _ => parse_size_bytes(text).filter(|bytes| *bytes > 0).ok_or("a size above 0, such as 10MiB"),
-    }
-}
-
 impl TopicSetting {
+    /// Selects the replicated form of a canonical key and value. New settings use the last arm.
+    fn from_canonical(key: &str, value: &str) -> Option<Self> {
+        let (mode, strategy) = (SchemaValidation::parse(value), SubjectNameStrategy::parse(value));
+        Some(match key {
+            table::RETENTION_MS => Self::RetentionMs(value.parse().ok()),
+            table::RETENTION_BYTES => Self::RetentionBytes(value.parse().ok()),
+            table::SEGMENT_BYTES => Self::SegmentBytes(value.parse().ok()?),
+            table::MAX_BATCH_BYTES => Self::MaxBatchBytes(value.parse().ok()?),
+            table::MIN_INSYNC_REPLICAS => Self::MinInsyncReplicas(value.parse().ok()?),
+            table::DESCRIPTION => Self::Description(value.to_owned()),
+            RESTORING => Self::Restoring,
+            TIMESTAMP_TYPE => Self::TimestampType(value == APPEND_TIME),
+            table::KEY_SCHEMA_VALIDATION => Self::SchemaValidation(RecordPart::Key, mode?),
+            table::VALUE_SCHEMA_VALIDATION => Self::SchemaValidation(RecordPart::Value, mode?),
+            table::KEY_SUBJECT_NAME_STRATEGY => Self::SubjectNameStrategy(RecordPart::Key, strategy?),
+            table::VALUE_SUBJECT_NAME_STRATEGY => Self::SubjectNameStrategy(RecordPart::Value, strategy?),
+            table::AUTO_PARTITIONS_MAX
+            | table::AUTO_PARTITIONS_BYTES_PER_SECOND
+            | table::AUTO_PARTITIONS_WINDOW_MS => Self::AutoPartitions(key.to_owned(), value.parse().ok()?),
+            _ => Self::KeyValue(key.to_owned(), value.to_owned()),
+        })
+    }
+
     /// Records this setting in a topic's set of overridden settings.
     pub fn add_override(&self, overridden: &mut BTreeSet<String>) {
         self.remove_override(overridden);
@@ -323,7 +202,7 @@ impl TopicSetting {
             Self::SubjectNameStrategy(_, strategy) => {
                 _ = overridden.insert(format!("{}={}", self.key(), strategy.name()))
             }
-            Self::Cleanup(key, value) => _ = overridden.insert(format!("{key}={value}")),
+            Self::KeyValue(key, value) => _ = overridden.insert(format!("{key}={value}")),
             Self::AutoPartitions(key, value) => _ = overridden.insert(format!("{key}={value}")),
             other => _ = overridden.insert(other.key().to_owned()),
         }
@@ -337,17 +216,17 @@ impl TopicSetting {
     /// Canonical name of the setting.
     pub fn key(&self) -> &str {
         match self {
-            Self::RetentionMs(_) => "retention_ms",
-            Self::RetentionBytes(_) => "retention_bytes",
-            Self::SegmentBytes(_) => "segment_bytes",
-            Self::MaxBatchBytes(_) => "max_batch_bytes",
-            Self::MinInsyncReplicas(_) => "min_insync_replicas",
-            Self::Description(_) => "description",
+            Self::RetentionMs(_) => table::RETENTION_MS,
+            Self::RetentionBytes(_) => table::RETENTION_BYTES,
+            Self::SegmentBytes(_) => table::SEGMENT_BYTES,
+            Self::MaxBatchBytes(_) => table::MAX_BATCH_BYTES,
+            Self::MinInsyncReplicas(_) => table::MIN_INSYNC_REPLICAS,
+            Self::Description(_) => table::DESCRIPTION,
             Self::SchemaValidation(part, _) => part.setting_key(),
             Self::SubjectNameStrategy(part, _) => part.strategy_key(),
             Self::Restoring => RESTORING,
             Self::TimestampType(_) => TIMESTAMP_TYPE,
-            Self::Cleanup(key, _) | Self::AutoPartitions(key, _) => key,
+            Self::KeyValue(key, _) | Self::AutoPartitions(key, _) => key,
         }
     }
 }
@@ -371,36 +250,16 @@ impl TopicConfig {
             TopicSetting::SchemaValidation(..)
             | TopicSetting::SubjectNameStrategy(..)
             | TopicSetting::AutoPartitions(..) => {}
-            TopicSetting::Restoring | TopicSetting::TimestampType(_) | TopicSetting::Cleanup(..) => {}
+            TopicSetting::Restoring | TopicSetting::TimestampType(_) | TopicSetting::KeyValue(..) => {}
         }
     }
 
     /// Returns the setting with this canonical name and its value in this configuration. Used to reset a
     /// setting to its default.
     pub fn get(&self, key: &str) -> Option<TopicSetting> {
-        if let Some(part) = RecordPart::from_setting_key(key) {
-            return Some(TopicSetting::SchemaValidation(part, SchemaValidation::None));
-        }
-        if let Some(part) = RecordPart::from_strategy_key(key) {
-            return Some(TopicSetting::SubjectNameStrategy(part, SubjectNameStrategy::Topic));
-        }
-        if let Some((key, default)) = auto_partitions::DEFAULTS.into_iter().find(|(known, _)| *known == key) {
-            return parse_setting(key, default).ok();
-        }
-        Some(match key {
-            "retention_ms" => TopicSetting::RetentionMs(self.retention_ms),
-            "retention_bytes" => TopicSetting::RetentionBytes(self.retention_bytes),
-            "segment_bytes" => TopicSetting::SegmentBytes(self.segment_bytes),
-            "max_batch_bytes" => TopicSetting::MaxBatchBytes(self.max_batch_bytes),
-            "min_insync_replicas" => TopicSetting::MinInsyncReplicas(self.min_insync_replicas),
-            "description" => TopicSetting::Description(self.description.clone()),
-            RESTORING => TopicSetting::Restoring,
-            TIMESTAMP_TYPE => TopicSetting::TimestampType(false),
-            _ => {
-                let (_, default) = cleanup_policy::DEFAULTS.into_iter().find(|(known, _)| *known == key)?;
-                TopicSetting::Cleanup(key.to_owned(), default.to_owned())
-            }
-        })
+        let field = self.entries().into_iter().find(|(known, _)| *known == key).map(|(_, value)| value);
+        let default = if key == RESTORING { "" } else { table::find_setting(key)?.default };
+        TopicSetting::from_canonical(key, field.as_deref().unwrap_or(default))
     }
 
     /// Returns true if the time or size retention limit is lower than in `other`.
@@ -413,35 +272,27 @@ impl TopicConfig {
 
     /// Returns the names and values for display, in a form that [`parse_setting`] accepts.
     pub fn entries(&self) -> Vec<(&'static str, String)> {
-        let or_none = |limit: Option<u64>| limit.map_or_else(|| "none".to_owned(), |n| n.to_string());
+        let or_none = |limit: Option<u64>| limit.map_or_else(|| NO_LIMIT.to_owned(), |n| n.to_string());
         vec![
-            ("retention_ms", or_none(self.retention_ms)),
-            ("retention_bytes", or_none(self.retention_bytes)),
-            ("segment_bytes", self.segment_bytes.to_string()),
-            ("max_batch_bytes", self.max_batch_bytes.to_string()),
-            ("min_insync_replicas", self.min_insync_replicas.to_string()),
-            ("description", self.description.clone()),
+            (table::RETENTION_MS, or_none(self.retention_ms)),
+            (table::RETENTION_BYTES, or_none(self.retention_bytes)),
+            (table::SEGMENT_BYTES, self.segment_bytes.to_string()),
+            (table::MAX_BATCH_BYTES, self.max_batch_bytes.to_string()),
+            (table::MIN_INSYNC_REPLICAS, self.min_insync_replicas.to_string()),
+            (table::DESCRIPTION, self.description.clone()),
         ]
     }
 
     /// Like [`Self::entries`], but also includes the settings that are stored only in a topic's `overridden`
     /// set.
     pub fn all_entries(&self, overridden: &BTreeSet<String>) -> BTreeMap<String, String> {
-        let timestamp_type = if overridden.contains(TIMESTAMP_TYPE) { APPEND_TIME } else { CREATE_TIME };
-        let extra = cleanup_policy::DEFAULTS
-            .into_iter()
-            .chain(auto_partitions::DEFAULTS)
-            .map(|(key, default)| (key, cleanup_policy::override_value(overridden, key).unwrap_or(default)));
-        let validation = RecordPart::ALL
-            .map(|part| (part.setting_key(), SchemaValidation::from_overrides(overridden, part).name()));
-        let strategies = RecordPart::ALL
-            .map(|part| (part.strategy_key(), SubjectNameStrategy::from_overrides(overridden, part).name()));
-        let extra = extra
-            .chain(validation)
-            .chain(strategies)
-            .chain([(TIMESTAMP_TYPE, timestamp_type)])
-            .map(|(key, value)| (key, value.to_owned()));
-        self.entries().into_iter().chain(extra).map(|(key, value)| (key.to_owned(), value)).collect()
+        let values = TOPIC_SETTINGS.iter().map(|setting| match setting.key {
+            TIMESTAMP_TYPE if overridden.contains(TIMESTAMP_TYPE) => (TIMESTAMP_TYPE, APPEND_TIME),
+            key => (key, table::effective_value(overridden, key)),
+        });
+        let mut all: BTreeMap<_, _> = values.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        all.extend(self.entries().into_iter().map(|(key, value)| (key.to_owned(), value)));
+        all
     }
 
     /// Parses `settings` and applies them on top of `self`. Returns the result and the set of overridden
@@ -463,27 +314,6 @@ impl TopicConfig {
     }
 }
 
-/// Parses an optional limit. Returns `Some(None)` for no limit, `Some(Some(n))` for a limit of `n`, and
-/// `None` for invalid input.
-fn parse_limit(text: &str, parse: fn(&str) -> Option<u64>) -> Option<Option<u64>> {
-    if matches!(text, "-1" | "none" | "unlimited" | "infinite") {
-        return Some(None);
-    }
-    parse(text).filter(|n| *n > 0).map(Some)
-}
-
-fn parse_duration_ms(text: &str) -> Option<u64> {
-    if let Ok(ms) = text.parse::<u64>() {
-        return Some(ms);
-    }
-    let duration: Duration = humantime::parse_duration(text).ok()?;
-    u64::try_from(duration.as_millis()).ok()
-}
-
-fn parse_size_bytes(text: &str) -> Option<u64> {
-    text.parse::<bytesize::ByteSize>().ok().map(|size| size.as_u64())
-}
-
 /// Truncates a long value for use in an error message.
 fn truncate_for_error(value: &str) -> String {
     const MAX_CHARS: usize = 60;
@@ -496,25 +326,10 @@ fn truncate_for_error(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use table::CLEANUP_POLICY;
 
     #[test]
-    fn auto_partitions_setting_has_stable_bytes() {
-        let setting = TopicSetting::AutoPartitions("k".to_owned(), 8);
-        let bytes = raft_store::envelope_codec::encode(0, 1, &setting).unwrap();
-        assert_eq!(bytes[12..], [10, 1, b'k', 8], "the payload follows a header of 12 bytes");
-    }
-
-    #[test]
-    fn subject_name_strategy_has_stable_bytes() {
-        let setting = TopicSetting::SubjectNameStrategy(RecordPart::Value, SubjectNameStrategy::TopicRecord);
-        assert_eq!(raft_store::envelope_codec::encode(0, 1, &setting).unwrap()[12..], [11, 1, 2]);
-    }
-
-    #[test]
-    fn aliases_resolve_and_displayed_values_round_trip() {
-        for (alias, key) in ALIASES {
-            assert_eq!(canonical_key(alias).unwrap(), key);
-        }
+    fn displayed_values_round_trip() {
         let config =
             TopicConfig { retention_bytes: Some(5), description: "a b".into(), ..Default::default() };
         for (key, value) in config.entries() {
@@ -525,7 +340,7 @@ mod tests {
     }
 
     fn cleanup_setting(key: &str, value: &str) -> TopicSetting {
-        TopicSetting::Cleanup(key.to_owned(), value.to_owned())
+        TopicSetting::KeyValue(key.to_owned(), value.to_owned())
     }
 
     #[test]
@@ -539,7 +354,7 @@ mod tests {
         );
         let config = TopicConfig::default();
         assert_eq!(config.all_entries(&overridden)[CLEANUP_POLICY], "delete");
-        assert_eq!(config.all_entries(&overridden).len(), SETTING_KEYS.len());
+        assert_eq!(config.all_entries(&overridden).len(), TOPIC_SETTINGS.len());
         config.get(CLEANUP_POLICY).unwrap().remove_override(&mut overridden);
         assert_eq!(overridden, BTreeSet::from(["retention_ms".to_owned()]));
     }
@@ -561,6 +376,7 @@ mod tests {
             ("max.compaction.lag.ms", "2s", cleanup_setting("max_compaction_lag_ms", "2000")),
             ("timestamp_type", "create", TopicSetting::TimestampType(false)),
             ("cleanup.policy", " Compact, delete", cleanup_setting("cleanup_policy", "compact,delete")),
+            ("delete.retention.ms", "1M", cleanup_setting("delete_retention_ms", "60000")),
             ("delete.retention.ms", "2h", cleanup_setting("delete_retention_ms", "7200000")),
             ("min.cleanable.dirty.ratio", "0.10", cleanup_setting("min_cleanable_dirty_ratio", "0.10")),
         ];
@@ -571,7 +387,7 @@ mod tests {
 
     #[test]
     fn invalid_value_error_names_the_setting() {
-        let long = "x".repeat(DESCRIPTION_BYTES_MAX + 1);
+        let long = "x".repeat(1001);
         let cases = [
             ("retention_ms", "soon"),
             ("retention_ms", "0"),
@@ -587,6 +403,10 @@ mod tests {
             ("description", "two\nlines"),
             ("timestamp_type", "now"),
             ("cleanup_policy", "compress"),
+            ("cleanup_policy", "delete,delete"),
+            ("cleanup_policy", ""),
+            ("auto_partitions_window_ms", "4999"),
+            ("key_subject_name_strategy", "topicnamestrategy"),
             ("key_index", "yes"),
             ("min_cleanable_dirty_ratio", "1.5"),
             ("min_compaction_lag_ms", "-1"),

@@ -6,3 +6,5 @@ pub mod config;
 pub(crate) mod create_topic;
 pub mod labels_and_protection;
 pub mod schema_validation;
+pub mod setting_table;
+pub mod setting_type;

@@ -4,16 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::cleanup_policy::override_value;
-
-/// Key of the setting that validates record keys.
-pub const KEY_SCHEMA_VALIDATION: &str = "key_schema_validation";
-/// Key of the setting that validates record values.
-pub const VALUE_SCHEMA_VALIDATION: &str = "value_schema_validation";
-/// Key of the setting that selects the subjects for record keys.
-pub const KEY_SUBJECT_NAME_STRATEGY: &str = "key_subject_name_strategy";
-/// Key of the setting that selects the subjects for record values.
-pub const VALUE_SUBJECT_NAME_STRATEGY: &str = "value_subject_name_strategy";
+use super::setting_table::{
+    KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, VALUE_SCHEMA_VALIDATION, VALUE_SUBJECT_NAME_STRATEGY,
+    override_value,
+};
 
 /// The key or the value of a record. The variant order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,16 +45,6 @@ impl RecordPart {
             Self::Value => VALUE_SUBJECT_NAME_STRATEGY,
         }
     }
-
-    /// Returns the part whose [`SubjectNameStrategy`] the topic setting `key` has.
-    pub fn from_strategy_key(key: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|part| part.strategy_key() == key)
-    }
-
-    /// Returns the part that the topic setting `key` validates.
-    pub fn from_setting_key(key: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|part| part.setting_key() == key)
-    }
 }
 
 /// How much of a record's key or value is validated. The variant order is part of the stored format.
@@ -81,16 +65,9 @@ impl SchemaValidation {
         override_value(overridden, part.setting_key()).and_then(Self::parse).unwrap_or_default()
     }
 
-    /// Parses a setting's value. Confluent's equivalent setting is a boolean.
+    /// Parses a canonical value.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let names = [
-            ("id", Self::Id),
-            ("full", Self::Full),
-            ("none", Self::None),
-            ("true", Self::Id),
-            ("false", Self::None),
-        ];
-        names.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text)).map(|(_, mode)| mode)
+        [Self::None, Self::Id, Self::Full].into_iter().find(|known| known.name() == text)
     }
 
     /// The name shown to users.
@@ -121,14 +98,9 @@ impl SubjectNameStrategy {
         override_value(overridden, part.strategy_key()).and_then(Self::parse).unwrap_or_default()
     }
 
-    /// Parses a name, or a class name with or without its package.
-    pub fn parse(text: &str) -> Option<Self> {
-        [Self::Topic, Self::Record, Self::TopicRecord].into_iter().find(|strategy| {
-            let class = strategy.class_name();
-            strategy.name().eq_ignore_ascii_case(text)
-                || class == text
-                || class.rsplit('.').next() == Some(text)
-        })
+    /// Parses a canonical value.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        [Self::Topic, Self::Record, Self::TopicRecord].into_iter().find(|known| known.name() == text)
     }
 
     /// The name shown to users.
@@ -137,15 +109,6 @@ impl SubjectNameStrategy {
             Self::Topic => "topic",
             Self::Record => "record",
             Self::TopicRecord => "topic_record",
-        }
-    }
-
-    /// The value of Confluent's equivalent setting.
-    pub const fn class_name(self) -> &'static str {
-        match self {
-            Self::Topic => "io.confluent.kafka.serializers.subject.TopicNameStrategy",
-            Self::Record => "io.confluent.kafka.serializers.subject.RecordNameStrategy",
-            Self::TopicRecord => "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
         }
     }
 }

@@ -11,7 +11,7 @@ use wire::error_code::ErrorCode;
 
 /// Prefix of the labels that store these settings.
 pub const LABEL_PREFIX: &str = "kafka/";
-/// Kafka's name for [`crate::metadata::topic::cleanup_policy::MAX_COMPACTION_LAG_MS`].
+/// Kafka's name for [`crate::metadata::topic::setting_table::MAX_COMPACTION_LAG_MS`].
 pub const MAX_COMPACTION_LAG: &str = "max.compaction.lag.ms";
 /// The value of [`MAX_COMPACTION_LAG`] that means no deadline in Kafka.
 pub const UNLIMITED_LAG_MS: u64 = i64::MAX.unsigned_abs();
