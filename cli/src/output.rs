@@ -1,5 +1,6 @@
 //! Output formats (`-o`). A command builds a [`CommandOutput`], and this module prints it in the selected format.
 
+mod deprecated_fields;
 mod schema_and_row;
 
 use std::borrow::Cow;
@@ -10,6 +11,8 @@ use clap::ValueEnum;
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use serde_json::{Value, json};
 
+pub(crate) use self::deprecated_fields::add_standard_names;
+use self::deprecated_fields::{LIST_KEY, standard_name};
 pub(crate) use self::schema_and_row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
 use crate::exit_codes::CommandFailure;
 use crate::stderr_messages;
@@ -126,7 +129,11 @@ impl OutputPrinter {
         let mut table = plain_table();
         table.set_header(["FIELD", "TYPE", "MEANING"]);
         for (name, field_type, description) in schema.fields {
-            table.add_row([*name, *field_type, *description]);
+            let standard = standard_name(schema.list_key, name);
+            table.add_row([standard.unwrap_or(name), *field_type, *description]);
+            if let Some(standard) = standard {
+                table.add_row([*name, *field_type, format!("deprecated: use {standard}").as_str()]);
+            }
         }
         let mut out = io::stdout().lock();
         writeln!(out, "{}", table_to_string(table))?;
@@ -135,6 +142,9 @@ impl OutputPrinter {
             "\nschema version {SCHEMA_VERSION}; -o json prints a list as {{\"schema_version\": {SCHEMA_VERSION}, {:?}: […]}}",
             schema.list_key
         )?;
+        if let Some(standard) = standard_name(LIST_KEY, schema.list_key) {
+            writeln!(out, "the key {} is deprecated: use {standard}", schema.list_key)?;
+        }
         Ok(true)
     }
 
@@ -144,12 +154,13 @@ impl OutputPrinter {
     }
 
     /// Prints a view.
-    pub(crate) fn show(self, view: CommandOutput) -> Result<(), CommandFailure> {
+    pub(crate) fn show(self, mut view: CommandOutput) -> Result<(), CommandFailure> {
         debug_assert!(
             fields_are_documented(&view),
             "every JSON field of {} must be listed in its schema",
             view.schema.list_key
         );
+        view.rows.iter_mut().for_each(|row| add_standard_names(view.schema.list_key, &mut row.json));
         let mut out = io::stdout().lock();
         match self.format {
             OutputFormat::Table | OutputFormat::Wide => {
@@ -235,6 +246,9 @@ fn to_document(schema: &OutputSchema, rows: Vec<Row>, single: bool) -> Value {
         true => items.next().unwrap_or_default(),
         false => json!({ (schema.list_key): items.collect::<Value>() }),
     };
+    if !single {
+        add_standard_names(LIST_KEY, &mut document);
+    }
     merge_json(&mut document, json!({ "schema_version": SCHEMA_VERSION }));
     document
 }

@@ -295,7 +295,7 @@ test(
         { ...realBroker, state: "fenced" },
       ];
       const outage = {
-        verdict: "unhealthy",
+        health: "unhealthy",
         reasons: ["broker 1 is down"],
         leaderless: ["stopped/0"],
         stale_ms: 65_000,
@@ -552,6 +552,8 @@ test("the topic page is shown even if the records cannot be read", testOptions, 
 
 test("the API page sends requests, and shows responses and event streams as text", testOptions, async () => {
   await page.goto(`${broker.address}/#/api`);
+  await page.getByRole("link", { name: "List ACL rules" }).waitFor();
+  assert.equal(await page.getByText("Deprecated").count(), 0);
   await page.getByRole("link", { name: "Create a topic" }).click();
   await page.getByLabel("name *").fill("explored");
   await page.getByLabel("partitions").fill("2");
@@ -584,7 +586,7 @@ test("every page fits a phone screen and passes the accessibility checks", testO
   await post("/messages", { topic: "phone", key: "k".repeat(300), value: { cakes: 1 }, partition: 0 });
   await post("/queues", { name: "phone", topics: ["phone"], dead_letters: "phone.dlq", filter: "key = customer-7" });
   await post("/groups/phones/offsets", { offsets: [{ topic: "phone", partition: 0, offset: 0 }] });
-  await post("/rules", { principal: "ann", right: "read", resource: "topic", name: "phone" });
+  await post("/acls", { principal: "ann", permission: "read", resource: "topic", name: "phone" });
   const schema = JSON.stringify({ type: "enum", name: "Size", symbols: ["S".repeat(200)] });
   await post("/subjects/phone-value/versions", { schema }, "");
   const axe = await readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");

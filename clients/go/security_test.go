@@ -44,9 +44,9 @@ func TestAuthenticationOverTLS(t *testing.T) {
 	createTopic(t, admin, "orders", 1)
 	createTopic(t, admin, "salaries", 1)
 	must(t, admin.Request(ctx, "POST", "/users", map[string]any{"name": "shop"}, nil))
-	for _, right := range []string{"read", "write"} {
-		rule := map[string]string{"principal": "shop", "right": right, "resource": "topic", "name": "orders"}
-		must(t, admin.Request(ctx, "POST", "/rules", rule, nil))
+	for _, permission := range []string{"read", "write"} {
+		rule := map[string]string{"principal": "shop", "permission": permission, "resource": "topic", "name": "orders"}
+		must(t, admin.Request(ctx, "POST", "/acls", rule, nil))
 	}
 	createToken := exec.Command(testcluster.Binary()+"-cli", "token", "create", "shop", "-o", "value")
 	createToken.Env = []string{"ALTAIR_ADDR=" + cluster.GRPCAddresses[0], "ALTAIR_USER=admin", "ALTAIR_PASSWORD=" + password}

@@ -132,7 +132,10 @@ impl Certainty {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Cause {
-    /// The name of the cause's [`Code`]. A newer broker may return a code that this version does not know.
+    /// The kind of cause, such as `disk-full`. A newer broker may return a kind that this version does not know.
+    #[serde(default)]
+    pub kind: String,
+    /// Deprecated: use `kind`.
     pub code: String,
     /// The affected subject, such as `group billing`, if the diagnosis covers several.
     pub about: Option<String>,
@@ -158,9 +161,22 @@ fn slows() -> CauseImpact {
 }
 
 impl Cause {
+    /// Returns the `kind` that corresponds to a `code`. They differ where the code is not the standard term.
+    #[must_use]
+    pub fn kind_for_code(code: &str) -> &str {
+        match code {
+            "too-few-in-sync" => "under-min-isr",
+            "missing-right" => "missing-permission",
+            "nobody-reads" => "no-consumers",
+            "leader-far-away" => "high-network-latency",
+            _ => code,
+        }
+    }
+
     /// Creates a cause with the certainty `Proven` and the default impact of its code.
     pub(crate) fn new(code: Code, text: impl Into<String>) -> Self {
         Self {
+            kind: Self::kind_for_code(code.name()).to_owned(),
             code: code.name().to_owned(),
             about: None,
             text: text.into(),

@@ -57,8 +57,20 @@ const MAX_RESPONSE_CHARS = 200_000;
  * @param {AbortSignal} signal
  * @returns {Promise<OpenApiDocument>}
  */
-function fetchOpenApi(signal) {
-  return apiRequest("GET", OPENAPI_URL, { signal });
+async function fetchOpenApi(signal) {
+  return withoutDeprecated(await apiRequest("GET", OPENAPI_URL, { signal }));
+}
+
+/**
+ * Removes the deprecated operations, parameters and properties from a part of the OpenAPI document.
+ * @param {any} node
+ * @returns {any}
+ */
+function withoutDeprecated(node) {
+  if (node === null || typeof node !== "object") return node;
+  if (Array.isArray(node)) return node.filter((item) => !item?.deprecated).map(withoutDeprecated);
+  const entries = Object.entries(node).filter(([, value]) => !value?.deprecated);
+  return Object.fromEntries(entries.map(([name, value]) => [name, withoutDeprecated(value)]));
 }
 
 /** @param {OpenApiDocument} openApi */

@@ -51,7 +51,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number} lag_ms
  * @property {number} lost_records
  */
-/** @typedef {{ name: string, topic_id: string, deleted_ms: number, left_ms: number }} DeletedTopic */
+/** @typedef {{ name: string, topic_id: string, deleted_ms: number, remaining_ms: number }} DeletedTopic */
 /** @typedef {import("./record-form.js").Header} Header */
 /**
  * @typedef {object} TopicRecord a record read from a topic, which the REST API calls a message
@@ -86,7 +86,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {string | null} instance_id
  * @property {string} client_id
  * @property {string} host
- * @property {boolean} away true if the member has disconnected and is expected to rejoin
+ * @property {boolean} disconnected true if the member has disconnected and is expected to rejoin
  * @property {number} joined_ms
  * @property {number} partitions number of assigned partitions
  */
@@ -124,7 +124,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @typedef {object} Cluster
  * @property {string} cluster_id
  * @property {string} cluster_name
- * @property {string} verdict overall health: `healthy`, `degraded` or `unhealthy`
+ * @property {string} health overall health: `healthy`, `degraded` or `unhealthy`
  * @property {string[]} reasons why the cluster is not healthy, most severe first
  * @property {number | null} controller_id
  * @property {number} topics
@@ -162,8 +162,8 @@ import { parseJsonExactly } from "./json-fields.js";
  * @typedef {object} QueueSettings
  * @property {number} lease_ms
  * @property {number} max_attempts
- * @property {number} backoff_first_ms
- * @property {number} backoff_most_ms
+ * @property {number} backoff_initial_ms
+ * @property {number} backoff_max_ms
  * @property {number | null} ttl_ms
  * @property {string | null} dead_letter_topic
  * @property {boolean} discard
@@ -176,7 +176,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number | null} status the HTTP status, or null if there was no response
  * @property {number} took_ms
  * @property {string | null} error
- * @property {string} answer the start of the response body
+ * @property {string} response_body the start of the response body
  */
 /**
  * @typedef {object} Endpoint
@@ -191,7 +191,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number | null} old_secret_until_ms
  * @property {string | null} circuit state of the circuit breaker
  * @property {number | null} open_since_ms when the circuit breaker opened
- * @property {number | null} silent_since_ms when connection probes to the idle endpoint started to fail
+ * @property {number | null} unreachable_since_ms when connection probes to the idle endpoint started to fail
  * @property {string | null} last_fault kind of the last failure, such as `refused`
  * @property {number} in_flight
  * @property {number} window the current limit on requests in flight
@@ -230,11 +230,11 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number} time_ms
  */
 /** @typedef {DeadLetterMetadata & RecordContent} DeadLetter */
-/** @typedef {{ topic: string, letters: number, queues: string[] }} DeadLetterTopic */
+/** @typedef {{ topic: string, dead_letters: number, queues: string[] }} DeadLetterTopic */
 /**
  * @typedef {{ id: string, topic: string, deliver_at_ms: number, error: string | null } & RecordContent} DelayedRecord
  */
-/** @typedef {{ time_ms: number | null, group: string | null, what: string }} TraceStep */
+/** @typedef {{ time_ms: number | null, group: string | null, description: string }} TraceStep */
 
 /** @typedef {string | number | null | undefined} QueryValue */
 /** @typedef {Record<string, QueryValue | QueryValue[]>} Query */

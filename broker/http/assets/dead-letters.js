@@ -71,7 +71,7 @@ export function deadLetterTopicListPage(page) {
               { title: "Dead letters", className: "numeric" },
               { title: "Source queues", className: "wrap desktop-only" },
             ],
-            topics.map(({ topic, letters: deadLetterCount, queues }) => ({
+            topics.map(({ topic, dead_letters: deadLetterCount, queues }) => ({
               key: topic,
               cells: [
                 h("a", { href: pageUrl(["dead-letters", topic]) }, topic),
@@ -100,8 +100,8 @@ export function deadLetterTopicPage(page) {
   const refresh = page.poll({
     intervalMs: POLL_INTERVAL_MS,
     container: body,
-    load: (signal) => apiGet(["dlq", topic], { ...filter, after, limit: PAGE_SIZE }, signal),
-    render: (/** @type {{ letters: DeadLetter[], next: string | null }} */ { letters: deadLetters, next }) =>
+    load: (signal) => apiGet(["dlq", topic, "messages"], { ...filter, after, limit: PAGE_SIZE }, signal),
+    render: (/** @type {{ dead_letters: DeadLetter[], next: string | null }} */ { dead_letters: deadLetters, next }) =>
       deadLetters.length === 0
         ? emptyState(
             "No matching dead letters",
@@ -312,7 +312,7 @@ function openRedriveOrDropDialog(topic, filter, action, targetText, refresh) {
       ? `This permanently drops ${pluralize(count, "dead letter")}.`
       : `This writes ${pluralize(count, "record")} back to ${count === 1 ? "its original topic" : "their original topics"}.`;
   apiRequest("POST", url, { body: { ...body, dry_run: true } }).then(
-    ({ letters: count }) => setChildren(preview, describeImpact(count)),
+    ({ dead_letters: count }) => setChildren(preview, describeImpact(count)),
     (error) => setChildren(preview, errorBox(error)),
   );
   /** @type {[string, string | null | undefined][]} */
@@ -329,7 +329,7 @@ function openRedriveOrDropDialog(topic, filter, action, targetText, refresh) {
     content: preview,
     commands: () => [cliCommand(`dlq ${action}`, topic, ...cliOptions), curlCommand("POST", url, body)],
     onSubmit: async () => {
-      const { letters: count } = await apiRequest("POST", url, { body });
+      const { dead_letters: count } = await apiRequest("POST", url, { body });
       showToast(
         action === "drop"
           ? `${pluralize(count, "dead letter")} dropped.`

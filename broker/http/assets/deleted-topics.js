@@ -59,7 +59,7 @@ function deletedTopicTable(topics, refresh) {
       cells: [
         topic.name,
         formatAgo(topic.deleted_ms),
-        topic.left_ms > 0 ? formatDuration(topic.left_ms) : "none",
+        topic.remaining_ms > 0 ? formatDuration(topic.remaining_ms) : "none",
         { content: topic.topic_id, className: "muted" },
         permissionButtons("topic", topic.name)("create", "Restore…", () => openRestoreDialog(topic, refresh)),
       ],

@@ -10,7 +10,7 @@ import { pageUrl } from "./hash-routes.js";
 /** @typedef {"topic" | "partition" | "broker" | "group" | "queue" | "subscription"} ResourceKind */
 /**
  * @typedef {object} Cause
- * @property {string} code
+ * @property {string} kind
  * @property {string | null} [about] the affected resource, such as `group billing`, if it is not the requested one
  * @property {string} text
  * @property {number | null} share percentage of the problem that this cause accounts for
@@ -111,9 +111,9 @@ export function fetchClusterDiagnosis(signal) {
  * @returns {Promise<DiagnosesByName>}
  */
 export async function fetchDiagnoses(kind, signal) {
-  /** @type {{ things: DiagnosisSummary[] } | null} */
+  /** @type {{ resources: DiagnosisSummary[] } | null} */
   const response = await freshOrCached(kind, getOrNull(["explain"], { kind }, signal));
-  return new Map((response?.things ?? []).map((diagnosis) => [diagnosis.name, diagnosis]));
+  return new Map((response?.resources ?? []).map((diagnosis) => [diagnosis.name, diagnosis]));
 }
 
 /** Series whose values are point-in-time readings. The values of all other series are counts per step. */
@@ -127,7 +127,7 @@ const GAUGE_SERIES = ["lag"];
  */
 export async function fetchMetricHistory(scope, signal) {
   /** @type {MetricHistory | null} */
-  const metrics = await getOrNull(["hour"], scope, signal);
+  const metrics = await getOrNull(["metrics", "history"], scope, signal);
   if (!metrics) return null;
   const toRate = (/** @type {number | null} */ count) => (count === null ? null : (count * 1000) / metrics.step_ms);
   const series = Object.entries(metrics.series).map(([name, values]) => [
@@ -199,7 +199,7 @@ export function mergeCauses(causes) {
   const merged = new Map();
   for (const cause of causes) {
     // The text names the endpoint, broker or client, so causes with the same code can still differ.
-    const key = `${cause.code} ${cause.text} ${cause.since_ms === null ? cause.about : ""}`;
+    const key = `${cause.kind} ${cause.text} ${cause.since_ms === null ? cause.about : ""}`;
     const existing = merged.get(key);
     if (existing && cause.about) existing.affected.push(cause.about);
     else if (!existing) merged.set(key, { ...cause, affected: cause.about ? [cause.about] : [] });
@@ -215,7 +215,7 @@ function resourcePageUrl(resource) {
 }
 
 /** @param {Cause & { affected?: string[] }} cause */
-export function causeItem({ code, text, share, certainty, since_ms: sinceMs, next: command, effects, affected = [] }) {
+export function causeItem({ kind, text, share, certainty, since_ms: sinceMs, next: command, effects, affected = [] }) {
   const qualifiers = [
     certainty !== "proven" && certainty,
     share !== null && share < 100 && `${share}% of the problem`,
@@ -227,7 +227,7 @@ export function causeItem({ code, text, share, certainty, since_ms: sinceMs, nex
   ]);
   return h(
     "li",
-    { "data-key": `${code} ${affected[0] ?? ""}` },
+    { "data-key": `${kind} ${affected[0] ?? ""}` },
     h(
       "div",
       null,

@@ -258,7 +258,7 @@ function groupSections(group, refresh) {
               cells: [
                 [
                   member.instance_id ?? member.member_id,
-                  member.away && [" ", statusBadge("warn", "disconnected")],
+                  member.disconnected && [" ", statusBadge("warn", "disconnected")],
                   member.client_id && h("small", null, member.client_id),
                 ],
                 member.host,

@@ -23,7 +23,7 @@ export function startOutageBanner(container) {
     if (cluster) {
       const staleNote =
         typeof cluster.stale_ms === "number" && ` Cluster metadata is ${formatDuration(cluster.stale_ms)} old.`;
-      const isUnhealthy = cluster.verdict !== "healthy" && cluster.verdict !== "degraded";
+      const isUnhealthy = cluster.health !== "healthy" && cluster.health !== "degraded";
       setChildren(
         container,
         isUnhealthy &&

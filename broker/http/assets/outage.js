@@ -46,7 +46,7 @@ export async function fetchDownSince({ brokers }, signal) {
  * @returns {{ title: string, detail: string, issues: Issue[] }}
  */
 export function summarizeCluster(cluster, downSince, otherIssueCount) {
-  const { verdict, reasons, brokers } = cluster;
+  const { health, reasons, brokers } = cluster;
   const downIds = brokers.filter((broker) => !isBrokerUp(broker)).map(({ id }) => id);
   const { offline, underReplicated } = unhealthyPartitions(cluster);
   if (downIds.length > 0) {
@@ -61,7 +61,7 @@ export function summarizeCluster(cluster, downSince, otherIssueCount) {
     }));
     return { title, detail: describeImpact(cluster), issues: brokerIssues };
   }
-  if (verdict === "healthy") {
+  if (health === "healthy") {
     const issueCount = pluralize(otherIssueCount, "issue");
     return {
       title: otherIssueCount === 0 ? "Cluster healthy." : `Brokers healthy. ${issueCount}.`,
@@ -69,7 +69,7 @@ export function summarizeCluster(cluster, downSince, otherIssueCount) {
       issues: [],
     };
   }
-  const [topReason = `the cluster is ${verdict}`, ...otherReasons] = reasons;
+  const [topReason = `the cluster is ${health}`, ...otherReasons] = reasons;
   const otherIssues = otherReasons
     .filter((reason) => !PARTITION_REASON.test(reason))
     .map((reason) => ({ text: capitalize(reason) }));

@@ -116,7 +116,7 @@ function longerHistory(lastHour, lastMinutes) {
  * @param {Issue[]} lagIssues shown only if there is no diagnosis
  */
 function healthSection(cluster, diagnosis, downSince, lagIssues) {
-  const isHealthy = cluster.verdict === "healthy";
+  const isHealthy = cluster.health === "healthy";
   const causes = mergeCauses(diagnosis?.causes ?? []);
   const issueCount = diagnosis ? causes.length : lagIssues.length;
   const { title, detail, issues: clusterIssues } = summarizeCluster(cluster, downSince, issueCount);
@@ -124,7 +124,7 @@ function healthSection(cluster, diagnosis, downSince, lagIssues) {
   const [headline = title, ...details] = diagnosis && !isHealthy ? diagnosis.lines : [title, detail];
   const issues = diagnosis ? [] : [...clusterIssues, ...lagIssues];
   const severityClass =
-    isHealthy && issueCount === 0 ? "" : isHealthy || cluster.verdict === "degraded" ? "degraded" : "unhealthy";
+    isHealthy && issueCount === 0 ? "" : isHealthy || cluster.health === "degraded" ? "degraded" : "unhealthy";
   return h(
     "section",
     { class: "cluster-health" },

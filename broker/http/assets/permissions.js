@@ -27,8 +27,8 @@ function fetchPermissions(resource, name) {
   const key = `${resource} ${name}`;
   const request =
     pendingRequests.get(key) ??
-    apiGet(["session", "rights"], { resource, name })
-      .then(({ rights: permissions }) => {
+    apiGet(["session", "permissions"], { resource, name })
+      .then(({ permissions }) => {
         cache.set(key, { fetchedAt: Date.now(), permissions });
         return permissions;
       })

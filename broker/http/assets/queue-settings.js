@@ -54,7 +54,7 @@ const DELIVERY_SETTINGS = [
     placeholder: "1s..10m",
     cliResetValue: "1s..10m",
     currentValue: ({ settings }) =>
-      `${formatExactDuration(settings.backoff_first_ms)}..${formatExactDuration(settings.backoff_most_ms)}`,
+      `${formatExactDuration(settings.backoff_initial_ms)}..${formatExactDuration(settings.backoff_max_ms)}`,
   },
   {
     name: "ttl",

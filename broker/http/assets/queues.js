@@ -226,7 +226,7 @@ function queueSections(queue, refresh) {
  * @param {Queue} queue
  */
 export function queueSettingsList({ mode, topics, endpoint, settings }) {
-  const { max_attempts: maxAttempts, backoff_first_ms: initialBackoffMs, backoff_most_ms: maxBackoffMs } = settings;
+  const { max_attempts: maxAttempts, backoff_initial_ms: initialBackoffMs, backoff_max_ms: maxBackoffMs } = settings;
   const properties = /** @type {[string, import("./dom.js").Child][]} */ ([
     ["Topics", topics.join(", ")],
     ["Ordering", mode === "keyed-queue" ? "FIFO per key" : "none"],
@@ -339,8 +339,8 @@ function pollRecentDeadLetters(page, { name }, deadLetterTopic, container) {
   const refresh = page.poll({
     intervalMs: DEAD_LETTER_POLL_INTERVAL_MS,
     container,
-    load: (signal) => apiGet(["dlq", deadLetterTopic], { from: "@-1h", limit: 1000 }, signal),
-    render: (/** @type {{ letters: DeadLetter[] }} */ { letters: deadLetters }) => {
+    load: (signal) => apiGet(["dlq", deadLetterTopic, "messages"], { from: "@-1h", limit: 1000 }, signal),
+    render: (/** @type {{ dead_letters: DeadLetter[] }} */ { dead_letters: deadLetters }) => {
       const fromThisQueue = deadLetters.filter((deadLetter) => deadLetter.queue === name).reverse();
       return h(
         "section",

@@ -19,9 +19,9 @@ import { cliCommand, curlCommand } from "./shell-commands.js";
  * @property {TopicRecord[]} messages
  * @property {string | null} next cursor for the next request, or null if there are no more records
  * @property {number} [searched] number of records that this request scanned
- * @property {number} [left] number of records that remain to be scanned
- * @property {number | null} [back_to_ms] the timestamp that the scan has reached
- * @property {SkippedPartition[]} [unread] partitions that could not be read
+ * @property {number} [remaining] number of records that remain to be scanned
+ * @property {number | null} [searched_since_ms] the timestamp that the scan has reached
+ * @property {SkippedPartition[]} [unavailable] partitions that could not be read
  */
 /**
  * @typedef {object} Search
@@ -111,7 +111,10 @@ export function startRecordSearch(page, search, container) {
    * @param {ResultPage} lastResult
    * @param {boolean} isLoading
    */
-  const render = ({ left: remainingCount = 0, back_to_ms: reachedMs, unread: skipped = [] }, isLoading) => {
+  const render = (
+    { remaining: remainingCount = 0, searched_since_ms: reachedMs, unavailable: skipped = [] },
+    isLoading,
+  ) => {
     const records = [...recordsById.values()].sort(
       oldestFirst ? compareOldestFirst : (a, b) => compareOldestFirst(b, a),
     );
@@ -206,7 +209,7 @@ async function fetchOldestFirst(topic, query, signal) {
   if (query.partition || leaderless.length === 0 || leaderless.length === partitions.length) return read({});
   const available = partitions.map(({ partition }) => partition).filter((partition) => !leaderless.includes(partition));
   const skipped = leaderless.map((partition) => ({ partition, reason: "no leader is available" }));
-  return { ...(await read({ partition: available })), unread: skipped };
+  return { ...(await read({ partition: available })), unavailable: skipped };
 }
 
 /**

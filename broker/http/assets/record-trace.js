@@ -60,7 +60,7 @@ export function pollRecordTrace(page, position, container) {
  * @param {TraceStep} step
  * @param {number} index
  */
-function traceStepItem({ time_ms: timeMs, group, what: description }, index) {
+function traceStepItem({ time_ms: timeMs, group, description }, index) {
   return h(
     "li",
     { class: stepSeverity(description), "data-key": String(index) },

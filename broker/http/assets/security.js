@@ -23,7 +23,7 @@ import { cliCommand, curlCommand } from "./shell-commands.js";
  * @property {string} id
  * @property {string} principal
  * @property {boolean} allow
- * @property {string} right the permission
+ * @property {string} permission
  * @property {string} resource
  * @property {string} name
  * @property {boolean} prefix true if the ACL applies to all resources whose name starts with `name`
@@ -68,7 +68,7 @@ export function securityPage(page) {
       const session = await apiGet(["session"], {}, signal);
       try {
         const [{ users }, { rules: acls }, { quotas }] = await Promise.all(
-          ["users", "rules", "quotas"].map((collection) => apiGet([collection], {}, signal)),
+          ["users", "acls", "quotas"].map((collection) => apiGet([collection], {}, signal)),
         );
         return { session, users, acls, quotas };
       } catch (error) {
@@ -103,7 +103,7 @@ function permissionCheckSection() {
     "form",
     { class: "search", novalidate: true },
     formField("User", h("input", { name: "user", placeholder: "alice", required: true, ...NO_AUTOCORRECT })),
-    formField("Permission", selectInput("right", PERMISSION_OPTIONS)),
+    formField("Permission", selectInput("permission", PERMISSION_OPTIONS)),
     formField("Resource type", selectInput("resource", RESOURCE_TYPE_OPTIONS)),
     formField("Resource name", h("input", { name: "name", placeholder: "orders", ...NO_AUTOCORRECT })),
     h("div", { class: "actions" }, h("button", { type: "submit", class: "primary" }, "Check")),
@@ -112,7 +112,7 @@ function permissionCheckSection() {
     event.preventDefault();
     const values = formValues(form);
     /** @type {{ allowed: boolean, rule: Acl | null, unknown_user: boolean } | { error: unknown }} */
-    const result = await apiGet(["rights"], values).catch((error) => ({ error }));
+    const result = await apiGet(["permissions"], values).catch((error) => ({ error }));
     if ("error" in result) {
       setChildren(resultView, errorBox(result.error));
       return;
@@ -129,7 +129,7 @@ function permissionCheckSection() {
           " The cluster has no user with this name, but a client certificate or a token can still authenticate with this name.",
       ),
       commandBlock(
-        cliCommand("acl check", values.user ?? "", values.right ?? "", values.name ?? "", [
+        cliCommand("acl check", values.user ?? "", values.permission ?? "", values.name ?? "", [
           "--resource",
           values.resource === "topic" ? "" : values.resource,
         ]),
@@ -143,7 +143,7 @@ function permissionCheckSection() {
  * Formats an ACL for display, for example "ann: allow read on topic shop.*".
  * @param {Acl} acl
  */
-function describeAcl({ principal, allow, right: permission, resource, name, prefix, host }) {
+function describeAcl({ principal, allow, permission, resource, name, prefix, host }) {
   const principalText = principal === "*" ? "all users" : principal;
   const resourceText =
     resource === "cluster"
@@ -310,7 +310,7 @@ function aclsSection(acls, refresh) {
                   title: "Delete ACL?",
                   description: `The ACL “${describeAcl(acl)}” will no longer apply.`,
                   command: cliCommand("acl remove", acl.id),
-                  url: apiUrl(["rules", acl.id]),
+                  url: apiUrl(["acls", acl.id]),
                   successText: "ACL deleted.",
                 },
                 refresh,
@@ -324,15 +324,15 @@ function aclsSection(acls, refresh) {
 
 /** @param {() => void} refresh */
 function openAddAclDialog(refresh) {
-  const url = apiUrl(["rules"]);
+  const url = apiUrl(["acls"]);
   const buildBody = (
-    /** @type {Record<string, string>} */ { principal = "", allow, right, resource, name = "", host = "" },
+    /** @type {Record<string, string>} */ { principal = "", allow, permission, resource, name = "", host = "" },
   ) => {
     const isPrefix = name.length > 1 && /[*…]$/.test(name.trim());
     return {
       principal: principal.trim(),
       allow: allow === "yes",
-      right,
+      permission,
       resource,
       ...(resource === "cluster" ? {} : { name: isPrefix ? name.trim().slice(0, -1) : name.trim() }),
       ...(isPrefix ? { prefix: true } : {}),
@@ -355,7 +355,7 @@ function openAddAclDialog(refresh) {
           ["no", "Deny"],
         ]),
       ),
-      formField("Permission", selectInput("right", [...PERMISSION_OPTIONS, ["all", "all"]])),
+      formField("Permission", selectInput("permission", [...PERMISSION_OPTIONS, ["all", "all"]])),
       formField("Resource type", selectInput("resource", RESOURCE_TYPE_OPTIONS)),
       formField(
         "Resource name",
@@ -369,7 +369,7 @@ function openAddAclDialog(refresh) {
       ),
     ],
     commands: (values) => {
-      const { principal, allow, right: permission, resource = "topic", name, prefix, host } = buildBody(values);
+      const { principal, allow, permission, resource = "topic", name, prefix, host } = buildBody(values);
       const resourceOption = resource === "cluster" ? ["--cluster", true] : [`--${resource}`, name];
       return [
         cliCommand(

@@ -54,7 +54,7 @@ export function routeTargetTopic({ url }) {
 export function queueStatus({ paused, endpoint, lag_ms: lagMs, lag_records: backlog }) {
   if (paused) return ["warn", "Paused"];
   if (endpoint?.circuit === "open") return ["bad", routeTargetTopic(endpoint) ? "Writes failing" : "Endpoint failing"];
-  if (endpoint?.silent_since_ms) return ["bad", "Endpoint unreachable"];
+  if (endpoint?.unreachable_since_ms) return ["bad", "Endpoint unreachable"];
   if (isLagging(lagMs)) return ["warn", "Lagging"];
   if (backlog === null) return ["muted", "Unknown"];
   return ["good", "Active"];

@@ -292,7 +292,7 @@ export function topicPage(page) {
       }
       return newestResult;
     },
-    render: ({ messages: records, unread: skipped = [] }) => {
+    render: ({ messages: records, unavailable: skipped = [] }) => {
       list.render(records);
       return [
         skippedPartitionWarnings(skipped),

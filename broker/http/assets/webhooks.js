@@ -127,7 +127,7 @@ export function subscriptionPage(page) {
  */
 function describeDelivery({ paused, paused_reason: pauseReason }, endpoint) {
   const { circuit, open_since_ms: failingSince, last_fault: lastFault } = endpoint;
-  const { delivered, failed, pause_ms: requestedPauseMs, silent_since_ms: unreachableSince } = endpoint;
+  const { delivered, failed, pause_ms: requestedPauseMs, unreachable_since_ms: unreachableSince } = endpoint;
   if (paused) return toSentence(`paused: ${pauseReason ?? "no reason given"}`);
   const targetTopic = routeTargetTopic(endpoint);
   if (targetTopic) {
@@ -309,7 +309,7 @@ function attemptStatus({ status, error }) {
  * Shows the error of a delivery attempt and the start of the response body.
  * @param {DeliveryAttempt} attempt
  */
-function attemptDetails({ error, answer: responseBody }) {
+function attemptDetails({ error, response_body: responseBody }) {
   const text = [error, responseBody].filter(Boolean).join(": ");
   return text && h("small", null, text.slice(0, 200));
 }

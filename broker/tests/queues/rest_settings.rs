@@ -12,7 +12,8 @@ async fn returned_settings_are_accepted_in_requests() {
     let address = http(&broker);
     run_ok(&broker, "topic create dead copy --partitions 1").await;
     let settings = json!({
-        "lease_ms": 7_000, "max_attempts": 3, "backoff_first_ms": 20, "backoff_most_ms": 90, "ttl_ms": 60_000,
+        "lease_ms": 7_000, "max_attempts": 3, "backoff_first_ms": 20, "backoff_most_ms": 90,
+        "backoff_initial_ms": 20, "backoff_max_ms": 90, "ttl_ms": 60_000,
         "dead_letter_topic": "dead", "discard": false, "filter": null,
     });
     for kind in ["queues", "subscriptions"] {
@@ -27,6 +28,12 @@ async fn returned_settings_are_accepted_in_requests() {
         assert_eq!(send(address, &patch, settings.clone()).await.1["settings"], settings);
         assert_eq!(send(address, &patch, json!({"ttl_ms": 5, "dry_run": true})).await.1["dry_run"], true);
         assert_eq!(send(address, &patch, json!({"ttl": "1s", "ttl_ms": 5})).await.0, 400);
+        for (name, ms) in [("backoff_max_ms", 70), ("backoff_most_ms", 80)] {
+            let (_, changed) = send(address, &patch, json!({name: ms})).await;
+            assert_eq!(changed["settings"]["backoff_max_ms"], ms);
+            assert_eq!(changed["settings"]["backoff_most_ms"], ms);
+        }
+        assert_eq!(send(address, &patch, json!({"backoff_max_ms": 70, "backoff_most_ms": 80})).await.0, 400);
     }
     for (timeout_ms, expected) in [(json!(900), 900), (json!(null), 15_000)] {
         let body = json!({"timeout_ms": timeout_ms});

@@ -260,6 +260,12 @@ async fn permission_check_returns_the_id_of_the_deciding_acl() {
     let acl = allow_acl("anna", AclOperation::Write, ResourceKind::Topic, "t");
     let added = broker.node.api().access.alter_acls(&broker_context(), vec![acl], true).await.unwrap();
     let (_, decision) = get(http(&broker), "/api/v1/rights?user=anna&right=write&name=t").await;
+    assert_eq!(get(http(&broker), "/api/v1/permissions?user=anna&permission=write&name=t").await.1, decision);
+    for (route, field) in [("acls", "permission"), ("rules", "right")] {
+        let acl = serde_json::json!({"principal": "bob", field: "read", "resource": "topic", "name": route});
+        let (_, added) = crate::support::rest::send(http(&broker), &format!("POST /api/v1/{route}"), acl).await;
+        assert_eq!([&added["rules"][0]["permission"], &added["rules"][0]["right"]], ["read"; 2], "{added}");
+    }
     assert_eq!(decision["rule"]["id"], added[0].0.as_str());
     let [user, right, resource, name] = ["anna", "write", "topic", "t"].map(str::to_owned);
     let mut client = wire::pb::security_client::SecurityClient::new(broker.channel().await);

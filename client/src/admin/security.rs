@@ -23,6 +23,8 @@ calls! {
     /// Lists all ACLs.
     list_rules(ListRulesRequest) -> ListRulesResponse, Always;
     /// Checks whether the ACLs grant a user a permission on a resource.
+    check_permission(CheckRightRequest) -> CheckRightResponse, Always, as security.check_right;
+    /// The same as [`Self::check_permission`], under the name of the gRPC method.
     check_right(CheckRightRequest) -> CheckRightResponse, Always;
     /// Creates an API token with which an application can act as a user. The token is returned only in this
     /// response.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::framework::deprecation::merge_alias;
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{ParameterSpec, quote_input};
 use crate::problem_json::HttpProblem;
@@ -15,16 +16,21 @@ use crate::response_struct_macro::document;
 const WILDCARD: &str = "*";
 
 operations! {
-    "GET /api/v1/rules" "List ACL rules" => new(list);
-    "POST /api/v1/rules" "Add an ACL rule; anything that no rule allows is denied" => with_json_body(add);
-    "DELETE /api/v1/rules/{rule}" "Remove an ACL rule" => new(remove);
-    "GET /api/v1/rights" "Check whether a user has a permission, and which ACL rule allows or denies it"
+    "GET /api/v1/acls" "List ACL rules" => new(list);
+    "GET /api/v1/rules" "Deprecated: use `/api/v1/acls`." => new(list);
+    "POST /api/v1/acls" "Add an ACL rule; anything that no rule allows is denied" => with_json_body(add);
+    "POST /api/v1/rules" "Deprecated: use `/api/v1/acls`." => with_json_body(add);
+    "DELETE /api/v1/acls/{rule}" "Remove an ACL rule" => new(remove);
+    "DELETE /api/v1/rules/{rule}" "Deprecated: use `/api/v1/acls/{rule}`." => new(remove);
+    "GET /api/v1/permissions" "Check whether a user has a permission, and which ACL rule allows or denies it"
         => new(check), parameters(CHECK_PARAMETERS);
+    "GET /api/v1/rights" "Deprecated: use `/api/v1/permissions`." => new(check), parameters(CHECK_PARAMETERS);
 }
 
 const CHECK_PARAMETERS: &[ParameterSpec] = &[
     ParameterSpec::text("user", "The user name"),
-    ParameterSpec::text("right", "The permission: read, write, create, delete, alter or describe"),
+    ParameterSpec::text("permission", "The permission: read, write, create, delete, alter or describe"),
+    ParameterSpec::text("right", "Deprecated: use `permission`."),
     ParameterSpec::text(
         "resource",
         "The resource type: cluster, topic (default), group, subscription, transactional-id or subject",
@@ -52,7 +58,7 @@ document! {
         allow: bool = rule.allow,
         /// The permission: `all`, `read`, `write`, `create`, `delete`, `alter`, `describe`, or the name of a
         /// Kafka ACL operation.
-        right: &'static str = rule.permission.name(),
+        permission | right: &'static str = rule.permission.name(),
         /// The resource type: `cluster`, `topic`, `group`, `subscription`, `transactional-id` or `subject`.
         resource: &'static str = rule.kind.name(),
         /// The resource name, or `*` for all resources of the type.
@@ -75,8 +81,10 @@ struct AddAclRuleBody {
     #[serde(default = "default_true")]
     allow: bool,
     /// The permission: `all`, `read`, `write`, `create`, `delete`, `alter`, `describe`, or the name of a
-    /// Kafka ACL operation.
-    right: String,
+    /// Kafka ACL operation. Required.
+    permission: Option<String>,
+    /// Deprecated: use `permission`.
+    right: Option<String>,
     /// The resource type: `cluster`, `topic`, `group`, `subscription`, `transactional-id` or `subject`.
     resource: String,
     /// The resource name, or `*` for all resources of the type. Not needed for `cluster`.
@@ -136,7 +144,8 @@ async fn list(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProblem
 }
 
 async fn add(req: RestRequest, body: AddAclRuleBody) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
-    let AddAclRuleBody { principal: who, allow, right: permission, resource, name, prefix, host } = body;
+    let AddAclRuleBody { principal: who, allow, permission, right, resource, name, prefix, host } = body;
+    let permission = merge_alias(("permission", permission), ("right", right))?.unwrap_or_default();
     let or_wildcard =
         |text: Option<String>| text.filter(|text| !text.is_empty()).unwrap_or_else(|| WILDCARD.to_owned());
     let kind = parse_resource_kind(&resource)?;
@@ -171,9 +180,11 @@ async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProbl
 async fn check(req: RestRequest) -> Result<JsonResponse<AclDecision>, HttpProblem> {
     let text = |name| req.query.text(name).unwrap_or_default().to_owned();
     let kind = req.query.text("resource").map_or(Ok(ResourceKind::Topic), parse_resource_kind)?;
+    let parameter = |name| (name, req.query.text(name));
+    let permission = merge_alias(parameter("permission"), parameter("right"))?.unwrap_or_default();
     let request = CheckPermissionRequest {
         user: text("user"),
-        permission: parse_permission(&text("right"))?,
+        permission: parse_permission(permission)?,
         kind,
         name: text("name"),
     };

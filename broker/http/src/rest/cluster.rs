@@ -78,7 +78,7 @@ document! {
         /// The name of the cluster.
         cluster_name: String = status.cluster_name,
         /// The overall health: `healthy`, `degraded` or `unhealthy`.
-        verdict: &'static str = status.health.name(),
+        health | verdict: &'static str = status.health.name(),
         /// The reasons why the cluster is not healthy.
         reasons: Vec<String> = status.reasons,
         /// The leader of the metadata Raft group, or null if it is unknown.
@@ -103,7 +103,7 @@ document! {
         /// The active feature level, which determines the features that brokers may use with each other.
         feature_level: u32 = status.feature_level,
         /// The highest feature level that can be activated now.
-        feature_level_known: u32 = status.max_feature_level,
+        feature_level_max | feature_level_known: u32 = status.max_feature_level,
         /// The current cluster time, as Unix time in milliseconds.
         time_ms: i64 = status.time_ms,
         /// Null if this information is current. Otherwise the broker cannot reach the metadata quorum, and
@@ -112,13 +112,14 @@ document! {
     }
 }
 
-/// The overall health of the cluster.
-#[derive(Serialize, JsonSchema)]
-struct ClusterHealth {
-    /// The overall health: `healthy`, `degraded` or `unhealthy`.
-    verdict: &'static str,
-    /// The reasons why the cluster is not healthy.
-    reasons: Vec<String>,
+document! {
+    /// The overall health of the cluster.
+    struct ClusterHealth from status: ClusterStatus {
+        /// The overall health: `healthy`, `degraded` or `unhealthy`.
+        health | verdict: &'static str = status.health.name(),
+        /// The reasons why the cluster is not healthy.
+        reasons: Vec<String> = status.reasons,
+    }
 }
 
 /// Recent throughput of the cluster.
@@ -205,7 +206,7 @@ async fn describe_cluster(req: RestRequest) -> Result<JsonResponse<ClusterStatus
 
 async fn cluster_health(req: RestRequest) -> Result<JsonResponse<ClusterHealth>, HttpProblem> {
     let status = req.api.cluster_status(&req.context).await?;
-    Ok(ClusterHealth { verdict: status.health.name(), reasons: status.reasons }.into())
+    Ok(ClusterHealth::from(status).into())
 }
 
 async fn stats(req: RestRequest) -> Result<JsonResponse<ClusterThroughputDocument>, HttpProblem> {

@@ -33,7 +33,8 @@ const LIST_PARAMETERS: &[ParameterSpec] = &[
 
 operations! {
     "GET /api/v1/dlq" "List dead-letter topics" => new(list_topics), long_timeout();
-    "GET /api/v1/dlq/{topic}" "List dead letters" => new(list_dead_letters), parameters(LIST_PARAMETERS), long_timeout();
+    "GET /api/v1/dlq/{topic}/messages" "List dead letters" => new(list_dead_letters), parameters(LIST_PARAMETERS), long_timeout();
+    "GET /api/v1/dlq/{topic}" "Deprecated: use `/api/v1/dlq/{topic}/messages`." => new(list_deprecated), parameters(LIST_PARAMETERS), long_timeout();
     "POST /api/v1/dlq/{topic}/redrive" "Redrive dead letters to their source topics"
         => with_json_body(|req, selection| redrive_or_drop(req, selection, true)), long_timeout();
     "POST /api/v1/dlq/{topic}/drop" "Drop dead letters"
@@ -55,7 +56,7 @@ document! {
         /// The topic name.
         topic: String = found.topic,
         /// Number of dead letters that have not been redriven or dropped.
-        letters: u64 = found.letters,
+        dead_letters | letters: u64 = found.letters,
         /// The queues that use this dead-letter topic.
         queues: Vec<String> = found.queues,
     }
@@ -63,10 +64,10 @@ document! {
 
 /// A page of dead letters.
 #[derive(Serialize, JsonSchema)]
-#[schemars(rename = "DeadLetters")]
+#[schemars(rename = "DeadLetterPage")]
 struct DeadLetterPageDocument {
     /// The dead letters by partition, oldest first within each partition.
-    letters: Vec<DeadLetterDocument>,
+    dead_letters: Vec<DeadLetterDocument>,
     /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
@@ -119,14 +120,15 @@ struct DeadLetterSelection {
     dry_run: Option<bool>,
 }
 
-/// The result of redriving or dropping dead letters.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "SettledLetters")]
-struct RedriveOrDropResult {
-    /// Number of dead letters that were redriven or dropped, or that would be in a dry run.
-    letters: u64,
-    /// True if this was a dry run and nothing was changed.
-    dry_run: bool,
+document! {
+    /// The result of redriving or dropping dead letters.
+    #[schemars(rename = "SettledLetters")]
+    struct RedriveOrDropResult from (count, dry_run): (u64, bool) {
+        /// Number of dead letters that were redriven or dropped, or that would be in a dry run.
+        dead_letters | letters: u64 = count,
+        /// True if this was a dry run and nothing was changed.
+        dry_run: bool = dry_run,
+    }
 }
 
 fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
@@ -161,7 +163,23 @@ async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetterPa
     let decoded = RecordDecoder::from_request(&req).decode(parts).await;
     let mut letters: Vec<_> = result.letters.into_iter().map(DeadLetterDocument::from).collect();
     letters.iter_mut().zip(decoded).for_each(|(letter, decoded)| letter.content.decoded = decoded);
-    Ok(DeadLetterPageDocument { letters, next }.into())
+    Ok(DeadLetterPageDocument { dead_letters: letters, next }.into())
+}
+
+document! {
+    /// A page of dead letters from the deprecated route.
+    // A field alias would send every record twice.
+    #[schemars(rename = "DeadLetters")]
+    struct DeprecatedDeadLetterPage from page: DeadLetterPageDocument {
+        /// The dead letters by partition, oldest first within each partition.
+        letters: Vec<DeadLetterDocument> = page.dead_letters,
+        /// The cursor of the next page, or null on the last page.
+        next: Option<String> = page.next,
+    }
+}
+
+async fn list_deprecated(req: RestRequest) -> Result<JsonResponse<DeprecatedDeadLetterPage>, HttpProblem> {
+    Ok(DeprecatedDeadLetterPage::from(list_dead_letters(req).await?.body).into())
 }
 
 /// Builds the query for the selected dead letters in the `{topic}` of the path.
@@ -193,5 +211,5 @@ async fn redrive_or_drop(
     let (ids, dry_run) = (std::mem::take(&mut selection.ids), selection.dry_run.unwrap_or(false));
     let request = RedriveOrDropRequest { query: build_query(&req, selection)?, ids, redrive, dry_run };
     let count = req.api.queues.settle_dead_letters(&req.context, request).await?;
-    Ok(RedriveOrDropResult { letters: count, dry_run }.into())
+    Ok(RedriveOrDropResult::from((count, dry_run)).into())
 }

@@ -5,8 +5,6 @@ use api::{
     Diagnosis, DiagnosisSubject, LastHourTimeSeries, SubjectKind, SubjectSummary, TimeSeries,
     TimeSeriesScope, TimelineEvent,
 };
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
@@ -28,17 +26,19 @@ operations! {
     "GET /api/v1/explain" "List the resources of one kind that have problems" => new(explain_all), parameters(EXPLAIN_ALL_PARAMETERS);
     "GET /api/v1/explain/cluster" "Diagnose problems with the cluster" => new(explain_cluster);
     "GET /api/v1/explain/{kind}/{name}" "Diagnose problems with a resource" => new(explain_resource);
-    "GET /api/v1/hour" "Get the metrics and events of the last hour" => new(last_hour), parameters(LAST_HOUR_PARAMETERS);
+    "GET /api/v1/metrics/history" "Get the metrics and events of the last hour" => new(last_hour), parameters(LAST_HOUR_PARAMETERS);
+    "GET /api/v1/hour" "Deprecated: use `/api/v1/metrics/history`." => new(last_hour), parameters(LAST_HOUR_PARAMETERS);
 }
 
-/// The resources that have problems.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Things")]
-struct UnhealthyResources {
-    /// When the diagnostic data was collected, as Unix time in milliseconds.
-    time_ms: i64,
-    /// Each resource with its most severe cause. Resources that are not listed are healthy.
-    things: Vec<SubjectSummary>,
+document! {
+    /// The resources that have problems.
+    #[schemars(rename = "Things")]
+    struct UnhealthyResources from (time_ms, resources): (i64, Vec<SubjectSummary>) {
+        /// When the diagnostic data was collected, as Unix time in milliseconds.
+        time_ms: i64 = time_ms,
+        /// Each resource with its most severe cause. Resources that are not listed are healthy.
+        resources | things: Vec<SubjectSummary> = resources,
+    }
 }
 
 document! {
@@ -76,8 +76,7 @@ fn parse_kind(text: &str) -> Result<SubjectKind, HttpProblem> {
 
 async fn explain_all(req: RestRequest) -> Result<JsonResponse<UnhealthyResources>, HttpProblem> {
     let kind = parse_kind(req.query.text("kind").unwrap_or("topic"))?;
-    let (time_ms, things) = req.api.explain_all(&req.context, kind).await?;
-    Ok(UnhealthyResources { time_ms, things }.into())
+    Ok(UnhealthyResources::from(req.api.explain_all(&req.context, kind).await?).into())
 }
 
 async fn explain_cluster(req: RestRequest) -> Result<JsonResponse<Diagnosis>, HttpProblem> {

@@ -145,7 +145,7 @@ document! {
         /// When the member joined, as Unix time in milliseconds.
         joined_ms: i64 = member.joined_ms,
         /// True for a static member that has disconnected and is expected to rejoin.
-        away: bool = member.is_away,
+        disconnected | away: bool = member.is_away,
         /// Number of partitions that the member owns.
         partitions: u32 = one.partitions,
     } where {

@@ -11,10 +11,12 @@ use super::framework::operation_definition::{JsonResponse, RestRequest, operatio
 use super::framework::query_params::ParameterSpec;
 use crate::problem_json::HttpProblem;
 use crate::request::{HttpRequest, SESSION_COOKIE};
+use crate::response_struct_macro::document;
 
 operations! {
     "GET /api/v1/session" "Get the current user and whether authentication is required" => new(get_session);
-    "GET /api/v1/session/rights" "Get the current user's permissions" => new(get_permissions), parameters(RESOURCE_PARAMETERS);
+    "GET /api/v1/session/permissions" "Get the current user's permissions" => new(get_permissions), parameters(RESOURCE_PARAMETERS);
+    "GET /api/v1/session/rights" "Deprecated: use `/api/v1/session/permissions`." => new(get_permissions), parameters(RESOURCE_PARAMETERS);
     "POST /api/v1/session" "Log in and receive a session cookie" => with_json_body(log_in);
     "DELETE /api/v1/session" "Log out and clear the session cookie" => new(log_out);
 }
@@ -30,12 +32,13 @@ const RESOURCE_PARAMETERS: &[ParameterSpec] = &[
     ),
 ];
 
-/// The current user's permissions on a resource.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Rights")]
-struct CallerPermissionList {
-    /// A subset of read, write, create, delete, alter and describe.
-    rights: Vec<&'static str>,
+document! {
+    /// The current user's permissions on a resource.
+    #[schemars(rename = "Rights")]
+    struct CallerPermissionList from permissions: Vec<AclOperation> {
+        /// A subset of read, write, create, delete, alter and describe.
+        permissions | rights: Vec<&'static str> = permissions.into_iter().map(AclOperation::name).collect(),
+    }
 }
 
 async fn get_permissions(req: RestRequest) -> Result<JsonResponse<CallerPermissionList>, HttpProblem> {
@@ -46,7 +49,7 @@ async fn get_permissions(req: RestRequest) -> Result<JsonResponse<CallerPermissi
         kind,
         req.query.text("name").unwrap_or_default(),
     )?;
-    Ok(CallerPermissionList { rights: permissions.into_iter().map(AclOperation::name).collect() }.into())
+    Ok(CallerPermissionList::from(permissions).into())
 }
 
 /// Login credentials.

@@ -58,7 +58,7 @@ fn operations() -> Vec<RestOperation> {
         ("Mirrors", mirrors::operations()),
         ("Cluster", cluster::operations()),
         ("Cluster", broker_health::operations()),
-        ("Why", explain_and_last_hour::operations()),
+        ("Diagnostics", explain_and_last_hour::operations()),
         ("Cluster", reassignment_jobs::operations()),
         ("Cluster", upgrade::operations()),
         ("Cluster", error_code_catalog::operations()),

@@ -89,7 +89,7 @@ document! {
         /// Number of bytes to copy.
         bytes: u64 = estimate.bytes,
         /// The estimated duration, in milliseconds.
-        takes_ms: u64 = millis(estimate.duration),
+        estimated_duration_ms | takes_ms: u64 = millis(estimate.duration),
         /// Warnings to review before running the job.
         warnings: Vec<String> = estimate.warnings,
     } where {
@@ -127,7 +127,7 @@ document! {
         /// The job number, or 0 for work that the cluster started automatically.
         job: Option<u64> = Some(job.number),
         /// A human-readable description of the job.
-        what: String = job.summary,
+        description | what: String = job.summary,
         /// The job's state: `running`, `done`, `cancelled` or `failed`.
         state: &'static str = job.state.name(),
         /// What the job is waiting for, or why it failed.
@@ -143,9 +143,9 @@ document! {
         /// When the job ended, as Unix time in milliseconds.
         ended_ms: Option<i64> = job.ended_ms,
         /// Number of partitions that remain to be reassigned.
-        left: u64 = job.remaining_replicas,
+        remaining | left: u64 = job.remaining_replicas,
         /// Size of the remaining partitions, in bytes.
-        left_bytes: u64 = job.remaining_bytes,
+        remaining_bytes | left_bytes: u64 = job.remaining_bytes,
         /// True if this was a dry run and nothing was changed.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         dry_run: bool = false,

@@ -38,7 +38,7 @@ document! {
         /// The group involved, or null for an event of the topic itself.
         group: Option<String> = Some(step.group).filter(|group| !group.is_empty()),
         /// A one-sentence description of the event.
-        what: String = step.description,
+        description | what: String = step.description,
     } where {
         let time_ms = (step.time_ms != 0).then_some(step.time_ms);
     }

@@ -357,7 +357,7 @@ document! {
         /// low on space.
         removed_ms: i64 = deleted.purge_at_ms,
         /// Time remaining until the data is removed, in milliseconds.
-        left_ms: u64 = deleted.remaining_ms,
+        remaining_ms | left_ms: u64 = deleted.remaining_ms,
         /// User-defined labels.
         labels: BTreeMap<String, String> = deleted.topic.labels,
     }

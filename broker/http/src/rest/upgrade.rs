@@ -30,9 +30,9 @@ document! {
         /// All brokers.
         brokers: Vec<BrokerVersion> = status.brokers.into_iter().map(BrokerVersion::from).collect(),
         /// The features that finalizing enables.
-        gains: Vec<NewFeatureDocument> = status.new_features.into_iter().map(NewFeatureDocument::from).collect(),
+        new_features | gains: Vec<NewFeatureDocument> = status.new_features.into_iter().map(NewFeatureDocument::from).collect(),
         /// The oldest release that brokers can be rolled back to, or null if rollback is not possible.
-        back_to: Option<&'static str> = status.oldest_downgrade,
+        oldest_rollback_version | back_to: Option<&'static str> = status.oldest_downgrade,
         /// The age of this information in milliseconds if no metadata quorum confirms it; otherwise null.
         stale_ms: Option<u64> = status.stale.map(millis),
     }
@@ -52,6 +52,7 @@ document! {
 
 document! {
     /// The features that a feature level enables.
+    #[derive(Clone)]
     #[schemars(rename = "Gain")]
     struct NewFeatureDocument from (feature_level, description): (u32, &'static str) {
         /// The feature level.

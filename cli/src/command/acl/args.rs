@@ -38,7 +38,7 @@ pub(crate) enum AclCommand {
         user: String,
         /// Permission to check
         #[arg(value_enum)]
-        right: AclOperationArg,
+        permission: AclOperationArg,
         /// Topic name, or the name of another resource with --resource
         #[arg(default_value = "*", hide_default_value = true)]
         name: String,

@@ -58,16 +58,16 @@ pub(crate) async fn run(context: &CommandContext, command: AclCommand) -> Result
                 CommandOutput::list(&RULES, rules.iter().map(row).collect()).note_if_empty(empty_message),
             )
         }
-        AclCommand::Check { user, right, name, resource } => {
+        AclCommand::Check { user, permission, name, resource } => {
             let request = pb::CheckRightRequest {
                 user,
-                right: value_name(right),
+                right: value_name(permission),
                 resource: value_name(resource),
                 name,
             };
             let security = context.client()?.security();
             let response =
-                security.check_right(context.log_request("Security/CheckRight", request.clone())).await?;
+                security.check_permission(context.log_request("Security/CheckRight", request.clone())).await?;
             let reason = response.rule.as_ref().map_or_else(|| "no matching ACL".to_owned(), describe_acl);
             let json = json!({
                 "allowed": response.allowed, "rule": response.rule.as_ref().map(|rule| row(rule).json), "unknown_user": response.unknown_user,

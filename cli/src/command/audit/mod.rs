@@ -18,7 +18,7 @@ use self::args::{AuditCommand, AuditFilter};
 use super::format_helpers::non_empty;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
-use crate::output::{CommandOutput, OutputFormat, Row, display_limit, join_truncated, kind};
+use crate::output::{add_standard_names, CommandOutput, OutputFormat, Row, display_limit, join_truncated, kind};
 use crate::relative_time_resolution;
 use crate::stderr_messages;
 use crate::terminal_escaping;
@@ -220,7 +220,7 @@ fn show(context: &CommandContext, entries: VecDeque<Value>) -> Result<(), Comman
 }
 
 /// Prints one entry on a single line, for `--follow`.
-fn print(context: &CommandContext, entry: Value) -> Result<(), CommandFailure> {
+fn print(context: &CommandContext, mut entry: Value) -> Result<(), CommandFailure> {
     let mut out = io::stdout().lock();
     if context.chosen_format().is_none_or(|format| matches!(format, OutputFormat::Table | OutputFormat::Wide))
     {
@@ -228,6 +228,7 @@ fn print(context: &CommandContext, entry: Value) -> Result<(), CommandFailure> {
         let visible_cells = cells.get(..6).unwrap_or(&cells);
         writeln!(out, "{}", terminal_escaping::escape_line(&visible_cells.join("  ")))?;
     } else {
+        add_standard_names(ENTRIES.list_key, &mut entry);
         writeln!(out, "{entry}")?;
     }
     Ok(out.flush()?)

@@ -5,7 +5,7 @@ pub(crate) mod args;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use diagnostics::{Diagnosis, DiagnosisSubject, Facts, SubjectKind};
+use diagnostics::{Cause, Diagnosis, DiagnosisSubject, Facts, SubjectKind};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
@@ -25,7 +25,7 @@ kind! {
     time_ms: "number", "time when the diagnostic data was collected, in milliseconds since the Unix epoch" = answer.time_ms;
     lines: "array of string", "summary of the current state" = answer.lines;
     causes: "array of object",
-        "causes, most important first: code, about, text, share (percent), certainty, since_ms, next \
+        "causes, most important first: kind, about, text, share (percent), certainty, since_ms, next \
              (a command), effects" = answer.causes;
     ruled_out: "array of string", "causes that were ruled out, with supporting numbers" = answer.ruled_out;
     unknown: "array of string", "data that could not be collected" = answer.unknown;
@@ -65,7 +65,16 @@ pub(crate) async fn request_diagnosis(
     let parse_failure = |error: serde_json::Error| {
         CommandFailure::new(ErrorCode::Internal, format!("failed to parse the broker's response: {error}"))
     };
-    Ok((serde_json::from_str(&response.answer).map_err(parse_failure)?, response.facts))
+    Ok((parse_diagnosis(&response.answer).map_err(parse_failure)?, response.facts))
+}
+
+/// Parses a broker's diagnosis. Older brokers identify a cause only by its `code`.
+fn parse_diagnosis(json: &str) -> serde_json::Result<Diagnosis> {
+    let mut diagnosis: Diagnosis = serde_json::from_str(json)?;
+    for cause in diagnosis.causes.iter_mut().filter(|cause| cause.kind.is_empty()) {
+        Cause::kind_for_code(&cause.code).clone_into(&mut cause.kind);
+    }
+    Ok(diagnosis)
 }
 
 /// Reads facts from a `facts.json` file, or from a debug bundle that contains one.
@@ -127,7 +136,7 @@ fn format_diagnosis(subject: &DiagnosisSubject, diagnosis: &Diagnosis, from_file
         let _ = write!(
             text,
             "\n{number:2}. {}, {}{share}\n    {about}{}",
-            cause.code,
+            cause.kind,
             cause.certainty.name(),
             cause.text
         );
@@ -164,10 +173,14 @@ mod tests {
         let text = format_diagnosis(&subject, &diagnosis, false);
         assert!(text.starts_with("cluster: stopped\nBroker 3 is down (since 01:52 UTC).\n"), "{text}");
         assert!(
-            text.contains("\n 1. too-few-in-sync, proven\n    broker 3 is down: 2 partitions have fewer"),
+            text.contains("\n 1. under-min-isr, proven\n    broker 3 is down: 2 partitions have fewer"),
             "{text}"
         );
         assert!(text.contains("\n    effect: 2 partitions reject writes"), "{text}");
+        let mut from_older_broker = serde_json::json!(diagnosis);
+        from_older_broker["causes"][0].as_object_mut().unwrap().remove("kind").unwrap();
+        let cause = parse_diagnosis(&from_older_broker.to_string()).unwrap().causes.remove(0);
+        assert_eq!((cause.kind.as_str(), cause.code.as_str()), ("under-min-isr", "too-few-in-sync"));
         let serde_json::Value::Object(json) = row(&diagnosis).json else { panic!("expected a JSON object") };
         assert!(json.keys().all(|key| DIAGNOSES.fields.iter().any(|(name, ..)| name == key)), "{json:?}");
     }

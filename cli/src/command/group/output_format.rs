@@ -33,7 +33,7 @@ kind! {
         "describe: records that were deleted before the group consumed them; omitted for queues";
     last_rebalance: "object or null", "describe: reason, time_ms (or null), moved";
     members: "array of object",
-        "describe: member_id, instance_id, client_id, host, topics, patterns, assignor, session_timeout_ms, joined_ms, away, partitions; \
+        "describe: member_id, instance_id, client_id, host, topics, patterns, assignor, session_timeout_ms, joined_ms, disconnected, partitions; \
              for a queue, its Kafka share consumers: member_id, client_id, host, topics";
     partitions: "array of object",
         "describe: topic, partition, member_id, next_member_id, committed_offset, metadata, \
@@ -46,7 +46,7 @@ kind! {
     waiting_records: "number", "queue: failed or released records awaiting redelivery";
     dead_letters: "number or null", "queue: dead letters that have not been redriven or dropped";
     settings: "object",
-        "queue: start, lease_ms, max_attempts, backoff_first_ms, backoff_most_ms, ttl_ms, \
+        "queue: start, lease_ms, max_attempts, backoff_initial_ms, backoff_max_ms, ttl_ms, \
              dead_letter_topic, discard, filter";
     endpoint: "object or null", "queue: the webhook endpoint, as in sub describe";
     deleted: "boolean", "delete: true if the group was deleted";

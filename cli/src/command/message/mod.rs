@@ -23,7 +23,7 @@ kind! {
     partition: "number", "partition of the record";
     offset: "number", "offset of the record in the partition";
     record: "object", "key, value, headers, timestamp_ms";
-    steps: "array of object", "events: time_ms (null if unknown), group_id (null for events of the topic itself), what";
+    steps: "array of object", "events: time_ms (null if unknown), group_id (null for events of the topic itself), description";
 }
 
 pub(crate) async fn run(context: &CommandContext, command: MessageCommand) -> Result<(), CommandFailure> {

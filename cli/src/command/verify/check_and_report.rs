@@ -28,7 +28,7 @@ pub(super) const VERDICTS: OutputSchema = OutputSchema {
         ("lost", "number", "records that were acknowledged or read but are now missing"),
         ("duplicated", "number", "records of idempotent producers that are stored twice"),
         ("findings", "object", "number of violations of each kind"),
-        ("evidence", "array of object", "the first violations of each kind: anomaly, place, evidence"),
+        ("evidence", "array of object", "the first violations of each kind: anomaly, location, evidence"),
         ("notes", "array of string", "checks that were skipped, and why"),
         ("files", "number", "number of history files"),
         ("lines", "number", "number of lines in the history files"),

@@ -72,18 +72,24 @@ struct RecordSearchPage {
     /// Number of records scanned.
     searched: u64,
     /// Number of records that remain to be scanned.
+    remaining: u64,
+    /// Deprecated: use `remaining`.
     left: u64,
     /// All records since this time (Unix time in milliseconds) have been scanned. Null if the search is
     /// complete or scanned no records.
+    searched_since_ms: Option<i64>,
+    /// Deprecated: use `searched_since_ms`.
     back_to_ms: Option<i64>,
     /// The `to` value for the next page, or null if the search is complete.
     next: Option<String>,
     /// Partitions that were skipped because they are currently unavailable.
+    unavailable: Vec<UnavailablePartition>,
+    /// Deprecated: use `unavailable`.
     unread: Vec<UnavailablePartition>,
 }
 
 /// A partition that is currently unavailable.
-#[derive(Serialize, JsonSchema)]
+#[derive(Clone, Serialize, JsonSchema)]
 #[schemars(rename = "Unread")]
 struct UnavailablePartition {
     /// The partition index.
@@ -138,7 +144,7 @@ async fn search(req: RestRequest) -> Result<JsonResponse<RecordSearchPage>, Http
     let back_to_ms = unfinished.filter_map(|(tp, _)| remaining.oldest_timestamps.get(tp).copied()).max();
     let (searched, remaining) = (total - remaining.size(), remaining.size());
     let next = (remaining > 0).then(|| cursor.to_string());
-    Ok(RecordSearchPage { messages, searched, left: remaining, back_to_ms, next, unread: unavailable }.into())
+    Ok(RecordSearchPage { messages, searched, remaining, left: remaining, searched_since_ms: back_to_ms, back_to_ms, next, unread: unavailable.clone(), unavailable }.into())
 }
 
 /// Returns the ranges that remain to be searched, the client's cursor, the topic's ID prefix and the

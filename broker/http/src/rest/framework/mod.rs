@@ -1,6 +1,7 @@
 //! Request parsing, the operation table and OpenAPI generation, shared by all REST handlers.
 
 pub(crate) mod csrf;
+pub(crate) mod deprecation;
 pub(crate) mod json_body_parser;
 pub(crate) mod openapi;
 pub(crate) mod operation_definition;

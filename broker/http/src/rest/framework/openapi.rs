@@ -9,6 +9,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{SchemaGenerator, generate::Contract};
 use serde_json::{Map, Value, json};
 
+use super::deprecation::mark_deprecated;
 use super::operation_definition::{BodySchema, JSON, OperationSpec, REQUEST_TIMEOUT};
 use super::query_params::{ParameterSpec, ParameterValueType};
 use crate::problem_json::{PROBLEM_JSON, ProblemDocument};
@@ -59,7 +60,7 @@ fn build_document(operations: &[OperationSpec]) -> Value {
     }
     let mut components = schemas.response.take_definitions(true);
     components.extend(schemas.request.take_definitions(true));
-    json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "Altair",
@@ -79,7 +80,9 @@ fn build_document(operations: &[OperationSpec]) -> Value {
                 "session": { "type": "apiKey", "in": "cookie", "name": SESSION_COOKIE },
             },
         },
-    })
+    });
+    mark_deprecated(&mut document);
+    document
 }
 
 fn operation_object(spec: &OperationSpec, schemas: &mut BodySchemaGenerators) -> Value {
@@ -156,7 +159,10 @@ fn operation_id(spec: &OperationSpec) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::rest::framework::deprecation::replacement;
 
     /// Every `$ref` in the document resolves, and every operation has a unique ID.
     #[test]
@@ -186,6 +192,38 @@ mod tests {
                 assert!(document["components"]["securitySchemes"][name]["type"].is_string(), "{name}");
             }
         }
+    }
+
+    #[test]
+    fn manual_lists_exactly_the_deprecated_names() {
+        let specs: Vec<_> = crate::rest::operations().iter().map(|operation| operation.spec().clone()).collect();
+        let document = build_document(&specs);
+        let mut deprecated = BTreeSet::new();
+        let mut visit = |name: &str, node: &Value, exists: &dyn Fn(&str) -> bool| {
+            if node["deprecated"] == true {
+                let standard = replacement(node).unwrap();
+                assert!(exists(standard), "{name} refers to {standard}");
+                deprecated.insert(format!("| `{name}` | `{standard}`"));
+            }
+        };
+        for (path, methods) in document["paths"].as_object().unwrap() {
+            for (method, operation) in methods.as_object().unwrap() {
+                visit(path, operation, &|standard| document["paths"][standard][method].is_object());
+                let parameters = operation["parameters"].as_array().unwrap();
+                for parameter in parameters {
+                    let exists = |standard: &str| parameters.iter().any(|other| other["name"] == standard);
+                    visit(parameter["name"].as_str().unwrap(), parameter, &exists);
+                }
+            }
+        }
+        for schema in document["components"]["schemas"].as_object().unwrap().values() {
+            for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+                visit(name, field, &|standard| schema["properties"][standard].is_object());
+            }
+        }
+        let page = std::fs::read_to_string("../../docs/deprecated-names.md").unwrap();
+        let listed = page.lines().filter_map(|line| Some(line.split_once(" | REST")?.0.to_owned()));
+        assert_eq!(deprecated, listed.collect());
     }
 
     fn collect_refs(value: &Value, references: &mut Vec<String>) {

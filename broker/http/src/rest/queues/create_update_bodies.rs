@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
 use crate::problem_json::HttpProblem;
+use crate::rest::framework::deprecation::merge_alias;
 use crate::rest::framework::time_format::{BackoffRange, HumanDuration, RepeatInterval};
 
 /// Returns an error if a body has two fields for the same setting.
@@ -70,8 +71,16 @@ macro_rules! settings {
             /// The initial value of `backoff`, in milliseconds.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<u64>")]
+            backoff_initial_ms: Option<Option<u64>>,
+            /// Deprecated: use `backoff_initial_ms`.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<u64>")]
             backoff_first_ms: Option<Option<u64>>,
             /// The maximum of `backoff`, in milliseconds.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<u64>")]
+            backoff_max_ms: Option<Option<u64>>,
+            /// Deprecated: use `backoff_max_ms`.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<u64>")]
             backoff_most_ms: Option<Option<u64>>,
@@ -98,8 +107,12 @@ macro_rules! settings {
                         body.$duration_field = ms.map(|ms| $unit(Duration::from_millis(ms.into()))).into();
                     }
                 )*
-                check_exclusive!(body, backoff, backoff_first_ms);
-                check_exclusive!(body, backoff, backoff_most_ms);
+                body.backoff_initial_ms =
+                    merge_alias(("backoff_initial_ms", body.backoff_initial_ms), ("backoff_first_ms", body.backoff_first_ms))?;
+                check_exclusive!(body, backoff, backoff_initial_ms);
+                body.backoff_max_ms =
+                    merge_alias(("backoff_max_ms", body.backoff_max_ms), ("backoff_most_ms", body.backoff_most_ms))?;
+                check_exclusive!(body, backoff, backoff_max_ms);
                 check_exclusive!(body, ttl, ttl_ms);
                 check_exclusive!(body, dead_letters, dead_letter_topic);
                 let dry_run = body.dry_run.unwrap_or(false);
@@ -117,8 +130,8 @@ macro_rules! settings {
                 let or_default = |field: Option<Option<u64>>, default| field.map(|value| ms(value.unwrap_or(default)));
                 QueueSettingsUpdate {
                     max_attempts: self.max_attempts.take().map(|max| max.unwrap_or(defaults.max_attempts)),
-                    initial_backoff: backoff.and_then(|range| range.first).or(or_default(self.backoff_first_ms, defaults.backoff.first_ms)),
-                    max_backoff: backoff.and_then(|range| range.max).or(or_default(self.backoff_most_ms, defaults.backoff.max_ms)),
+                    initial_backoff: backoff.and_then(|range| range.first).or(or_default(self.backoff_initial_ms, defaults.backoff.first_ms)),
+                    max_backoff: backoff.and_then(|range| range.max).or(or_default(self.backoff_max_ms, defaults.backoff.max_ms)),
                     ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0).or(or_default(self.ttl_ms, 0)),
                     dead_letters: self.dead_letters.take().or(self.dead_letter_topic.take()).map(Option::unwrap_or_default),
                     discard: self.discard.take().map(Option::unwrap_or_default),

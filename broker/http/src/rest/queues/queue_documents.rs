@@ -82,9 +82,9 @@ document! {
         /// A record is dead-lettered after this many failed attempts; 0 means unlimited.
         max_attempts: u32 = settings.max_attempts,
         /// The retry backoff after the first failure, in milliseconds. It doubles with each further failure.
-        backoff_first_ms: u64 = settings.backoff.first_ms,
+        backoff_initial_ms | backoff_first_ms: u64 = settings.backoff.first_ms,
         /// The maximum retry backoff, in milliseconds.
-        backoff_most_ms: u64 = settings.backoff.max_ms,
+        backoff_max_ms | backoff_most_ms: u64 = settings.backoff.max_ms,
         /// Records older than this many milliseconds are dead-lettered; null means no limit.
         ttl_ms: Option<u64> = settings.ttl_ms,
         /// The dead-letter topic.

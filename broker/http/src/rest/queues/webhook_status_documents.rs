@@ -36,7 +36,7 @@ document! {
         open_since_ms: Option<i64> = report.open_since_ms,
         /// Since when connection probes to the idle endpoint have been failing, as Unix time in milliseconds.
         /// Null if they succeed or none was made.
-        silent_since_ms: Option<i64> = report.unreachable_since_ms,
+        unreachable_since_ms | silent_since_ms: Option<i64> = report.unreachable_since_ms,
         /// The failure category (`fault`) of the connection probe if it is failing, or else of the most
         /// recent failed request since the last success. Null if there is neither.
         last_fault: Option<String> = Some(report.last_fault).filter(|fault| !fault.is_empty()),
@@ -79,6 +79,6 @@ document! {
         /// on success.
         fault: Option<String> = Some(attempt.fault).filter(|fault| !fault.is_empty()),
         /// The start of the response body, as text.
-        answer: String = attempt.response_body,
+        response_body | answer: String = attempt.response_body,
     }
 }
