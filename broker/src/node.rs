@@ -466,7 +466,7 @@ fn lock_data_dir(
     let keys = key_source.as_ref().map(KeySource::load).transpose()?;
     disk::create_dir_durably(disk.as_ref(), root, 1)?;
     if let Some(peculiarity) = disk.filesystem_warning(root) {
-        tracing::warn!(data_dir = %root.display(), peculiarity, "data directory is not on a recommended file system; use ext4 or xfs");
+        tracing::warn!(data_dir = %root.display(), reason = peculiarity, "data directory is not on a recommended file system; use ext4 or xfs");
     }
     let lock = match disk.lock(&data_dir_layout::lock_file(root)) {
         Err(DiskError::Locked { .. }) => {
@@ -601,14 +601,14 @@ fn log_recovery(recovery: &WalRecoveryResult) {
         frames = report.frames,
         bytes = report.bytes,
         torn_tail = report.torn_tail,
-        mended_frames = report.repaired_frames,
+        repaired_frames = report.repaired_frames,
         "recovered the write-ahead log"
     );
     if !report.lost_ranges.is_empty() || report.corrupt_checkpoints > 0 {
         tracing::error!(
             lost = ?report.lost_ranges,
-            damaged_groups = ?report.corrupt_groups,
-            damaged_checkpoints = report.corrupt_checkpoints,
+            corrupt_groups = ?report.corrupt_groups,
+            corrupt_checkpoints = report.corrupt_checkpoints,
             "synced parts of the write-ahead log are corrupt; the affected replicas will be rebuilt \
                  from other brokers"
         );

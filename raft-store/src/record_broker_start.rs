@@ -28,7 +28,7 @@ impl NodeIdentity {
             Some(old) if old.outdated => {
                 let quarantine_path = quarantine_data_dir(disk, root, &old)?;
                 tracing::warn!(
-                    aside = %quarantine_path.display(),
+                    quarantine_dir = %quarantine_path.display(),
                     "quarantined an outdated copy of the data directory; remove it once this broker \
                          has recovered its replicas"
                 );

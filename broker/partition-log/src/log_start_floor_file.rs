@@ -20,7 +20,7 @@ pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
         Err(FramedFileError::Missing { .. }) => Ok(0),
         // Without a floor, a missing segment is treated as lost, which is the safe choice.
         Err(FramedFileError::Corrupt { path, reason }) => {
-            tracing::warn!(path = %path.display(), what = reason, "ignoring a corrupt file that stores the partition's minimum log start offset");
+            tracing::warn!(path = %path.display(), reason, "ignoring a corrupt file that stores the partition's minimum log start offset");
             Ok(0)
         }
         Err(FramedFileError::Disk(error)) => Err(error.into()),

@@ -98,7 +98,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<AppendTimesBySegment, 
         Ok((_, payload)) => Ok(decode_times(&payload)),
         Err(FramedFileError::Missing { .. }) => Ok(AppendTimesBySegment::new()),
         Err(FramedFileError::Corrupt { path, reason }) => {
-            tracing::warn!(path = %path.display(), what = reason, "segment append times file is corrupt; the times will be estimated");
+            tracing::warn!(path = %path.display(), reason, "segment append times file is corrupt; the times will be estimated");
             Ok(AppendTimesBySegment::new())
         }
         Err(FramedFileError::Disk(error)) => Err(error.into()),

@@ -162,7 +162,7 @@ fn to_span_message(span: &CompletedSpan) -> OtlpSpan {
     let (operation_name, operation_type, kind) = match facts.operation {
         SpanOperation::Write => ("write", "send", SpanKind::Server),
         SpanOperation::Push => ("push", "process", SpanKind::Client),
-        SpanOperation::Deliver => ("hand out", "receive", SpanKind::Server),
+        SpanOperation::Deliver => ("deliver", "receive", SpanKind::Server),
     };
     let status =
         (!facts.error_type.is_empty()).then(|| Status { message: facts.error_type.clone(), code: 2 });

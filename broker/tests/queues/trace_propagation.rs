@@ -174,7 +174,7 @@ async fn trace_follows_record_from_producer_to_endpoint() {
         spans.insert(span.name.clone(), span);
     }
     let names: Vec<&str> = spans.keys().map(String::as_str).collect();
-    assert_eq!(names, ["hand out orders", "push orders", "write orders"]);
+    assert_eq!(names, ["deliver orders", "push orders", "write orders"]);
     let [_, _, push] = spans["push orders"].ids();
     assert_eq!(
         sampled.header("traceparent"),

@@ -37,7 +37,7 @@ impl AccessLayer {
             ..
         } = context;
         let trace = trace.map(tracing::field::display);
-        tracing::trace!(?operation, ?principal, %client_id, ?host, %listener, trace, ?reach, node_id = %self.broker_id, "request");
+        tracing::trace!(?operation, ?principal, %client_id, ?host, %listener, trace, routing_scope = ?reach, node_id = %self.broker_id, "request");
         if Instant::now() >= *deadline {
             return Err(ApiError::new(
                 ErrorCode::Timeout,

@@ -462,7 +462,7 @@ impl ElectionScheduler {
         election.due = now
             + Duration::from_millis((RETRY_BACKOFF_MS << election.attempts.min(4)) + rank_delay_ms + jitter);
         election.attempts += 1;
-        tracing::debug!(group = %RaftGroupId(group), attempt = election.attempts, pre = pre_vote, "starting election");
+        tracing::debug!(group = %RaftGroupId(group), attempt = election.attempts, pre_vote, "starting election");
         Some((running, pre_vote))
     }
 

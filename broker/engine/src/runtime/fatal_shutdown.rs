@@ -62,7 +62,7 @@ impl FatalShutdown {
             if slot.is_some() {
                 return false;
             }
-            tracing::error!(reason = %request.reason, starts_again = request.restart, "stopping the broker");
+            tracing::error!(reason = %request.reason, restart = request.restart, "stopping the broker");
             *slot = Some(request);
             true
         });

@@ -18,7 +18,7 @@ pub fn check_open_files(replicas: usize) {
     if limit < wanted {
         tracing::warn!(
             limit,
-            wanted,
+            recommended = wanted,
             replicas,
             "open file limit is low, so replicas or connections may be rejected; raise it with ulimit \
                  -n or systemd's LimitNOFILE="

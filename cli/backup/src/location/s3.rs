@@ -146,7 +146,7 @@ impl S3Store {
                 let message = format!("cannot {operation} at {}", self.location());
                 return Err(StoreError::Failed { what: message, reason: error.reason });
             }
-            tracing::debug!(what = operation, reason = error.reason, "retrying S3 request");
+            tracing::debug!(operation, reason = error.reason, "retrying S3 request");
             sleep(backoff.min(self.http.timeout)).await;
             backoff = next_backoff(backoff);
         }

@@ -82,7 +82,7 @@ impl AccessLayer {
     fn warn_about_ineffective_acls(&self) {
         for rule in self.security().acls.values() {
             if let Err(error) = validate_acl(rule) {
-                tracing::warn!(%rule, why = %format_args!("{error:#}"), "ACL has no effect");
+                tracing::warn!(%rule, reason = %format_args!("{error:#}"), "ACL has no effect");
             }
         }
     }

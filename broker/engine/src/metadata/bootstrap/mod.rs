@@ -398,7 +398,7 @@ impl BootstrapOrJoinProgress {
     /// Records what this broker is waiting for, and logs it if it has changed.
     fn set_wait_reason(&mut self, reason: String) {
         if self.wait_reason != reason {
-            tracing::info!(waits_for = reason, "waiting to join the cluster");
+            tracing::info!(reason, "waiting to join the cluster");
             locked(&self.core.wait_reason).clone_from(&reason);
             self.wait_reason = reason;
         }
@@ -427,7 +427,7 @@ impl BootstrapOrJoinProgress {
                 Err(format!("the cluster rejected this broker: {reason}"))
             }
             other => {
-                tracing::debug!(answer = ?other, "failed to join the cluster, will retry");
+                tracing::debug!(response = ?other, "failed to join the cluster, will retry");
                 Ok(())
             }
         }

@@ -54,7 +54,7 @@ pub(crate) async fn try_bootstrap(
         .iter()
         .map(|f| (f.metadata_replica.0, ReplicaHostBroker { broker: f.id.0 }))
         .collect();
-    tracing::info!(cluster_id = %record.cluster_id, founders = members.len(), "bootstrapping a new cluster");
+    tracing::info!(cluster_id = %record.cluster_id, initial_voters = members.len(), "bootstrapping a new cluster");
     // A broker that completes another broker's attempt passes the same members and so initializes the same
     // group, which openraft allows.
     if let Err(error) = core.group.initialize(members).await {

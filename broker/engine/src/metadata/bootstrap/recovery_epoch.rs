@@ -108,7 +108,7 @@ pub(crate) async fn quarantine_old_metadata(
     // Move the state before deleting the log. After a crash in between, the next start finds the log and
     // repeats both steps.
     let quarantine_dir = env.io.run(move || quarantine_metadata(disk.as_ref(), &from, old_replica)).await?;
-    tracing::warn!(aside = %quarantine_dir.display(), "quarantined the metadata from before the cluster recovery");
+    tracing::warn!(quarantine_dir = %quarantine_dir.display(), "quarantined the metadata from before the cluster recovery");
     let deleted = wal.delete_group(group.0, old_replica).await;
     Ok(deleted.map_err(|source| RaftGroupError::Wal { group, source })?)
 }
@@ -133,7 +133,7 @@ pub(crate) async fn complete_recovery(
         .force_single_voter(replica, ReplicaHostBroker { broker: node.broker_id }, applied, skip_ids)
         .await;
     let position = result.map_err(|source| RaftGroupError::Wal { group, source })?;
-    tracing::warn!(at = %position, era = %node.recovery_epoch, "recovered the metadata group with this broker as the only voter");
+    tracing::warn!(at = %position, recovery_epoch = %node.recovery_epoch, "recovered the metadata group with this broker as the only voter");
     node.recovery_pending = false;
     let (disk, root, saved) = (env.disk.clone(), root.to_path_buf(), node.clone());
     Ok(env.io.run(move || saved.save(disk.as_ref(), &root)).await?)

@@ -186,7 +186,7 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         match propose_local(core, actions.commands, PROPOSE_TIMEOUT).await {
             ProposeOutcome::Applied(replies) => {
                 for error in replies.results.into_iter().filter_map(Result::err) {
-                    tracing::debug!(refusal = %error, "a change planned by the controller was rejected because the metadata has changed \
+                    tracing::debug!(%error, "a change planned by the controller was rejected because the metadata has changed \
                          since it was planned");
                 }
             }

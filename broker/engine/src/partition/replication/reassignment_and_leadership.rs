@@ -495,12 +495,12 @@ async fn advance_removal(
         }
     };
     match timeout(CHANGE_TIMEOUT, change).await {
-        Ok(Ok(())) => tracing::info!(partition = %replica.name(), %leaver, "completed replica removal step"),
+        Ok(Ok(())) => tracing::info!(partition = %replica.name(), leaving_replica = %leaver, "completed replica removal step"),
         Ok(Err(error)) => {
-            tracing::warn!(partition = %replica.name(), %leaver, error, "failed to remove replica, will retry")
+            tracing::warn!(partition = %replica.name(), leaving_replica = %leaver, error, "failed to remove replica, will retry")
         }
         Err(_) => {
-            tracing::warn!(partition = %replica.name(), %leaver, "replica removal timed out waiting for a majority")
+            tracing::warn!(partition = %replica.name(), leaving_replica = %leaver, "replica removal timed out waiting for a majority")
         }
     }
 }

@@ -278,7 +278,7 @@ async fn run_round(
                 log.update_needs_compaction(&inner);
                 drop(inner);
                 tracing::info!(
-                    partition = %replica.name(), upto = %target.end, removed, freed,
+                    partition = %replica.name(), end_offset = %target.end, removed, freed,
                     took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX), "completed compaction round"
                 );
                 return Ok(());

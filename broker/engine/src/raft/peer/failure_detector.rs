@@ -325,7 +325,7 @@ impl FailureDetector {
             }
         }
         for (broker, silence) in &died {
-            tracing::warn!(broker = %broker, silent_ms = silence.as_millis(), "peer marked dead: heartbeat timeout");
+            tracing::warn!(%broker, heartbeat_age_ms = silence.as_millis(), "peer marked dead: heartbeat timeout");
         }
         if changed || !died.is_empty() {
             self.notify_changed();
