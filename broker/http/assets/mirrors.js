@@ -149,17 +149,20 @@ function topicTable({ name, topics }) {
       { title: "State", className: "wrap" },
       { title: "Lag", className: "numeric" },
       { title: "Lag time", className: "numeric desktop-only" },
-      { title: "Lost", className: "numeric" },
     ],
     topics.map((topic) => ({
       key: topic.topic,
       cells: [
         h("a", { href: pageUrl(["topics", topic.topic]) }, topic.topic),
         formatNumber(topic.partitions),
-        [stateBadge(topic.state), topic.reason && h("small", null, topic.reason)],
+        [
+          stateBadge(topic.state),
+          topic.reason && h("small", null, topic.reason),
+          topic.lost_records > 0 &&
+            h("div", { class: "wrap" }, statusBadge("bad", `${pluralize(topic.lost_records, "record")} lost`)),
+        ],
         formatLag(topic),
         formatTimeLag(topic.lag_ms),
-        topic.lost_records > 0 ? statusBadge("bad", formatNumber(topic.lost_records)) : "0",
       ],
     })),
   );
