@@ -138,7 +138,7 @@ test("only identical causes are merged, and identifiers are not capitalized", te
     const [explain, components] = await Promise.all(
       ["explain", "components"].map((name) => import(`/console/${name}.js`)),
     );
-    const common = { code: "dead-endpoint", share: null, certainty: "proven", since_ms: 1, next: null, effects: [] };
+    const common = { kind: "dead-endpoint", share: null, certainty: "proven", since_ms: 1, next: null, effects: [] };
     const causes = ["x", "y", "x"].map((host, index) => ({
       ...common,
       about: `subscription s${index}`,
@@ -370,11 +370,22 @@ test(
     await page.getByLabel("Topics", { exact: true }).fill("pushed");
     await page.getByLabel("Endpoint URL", { exact: true }).fill(url);
     await page.getByText(`altair-cli sub create teapot --topic pushed --url ${url}`).waitFor();
+    await page.getByRole("dialog").locator("summary").first().click();
+    await page.getByLabel("Decode records").selectOption("Yes");
+    await page.getByText(`--url ${url} --decode`).waitFor();
     await page.getByRole("button", { name: "Create", exact: true }).click();
     const secret = await page.getByText(/^whsec_/).innerText();
     await page.getByRole("button", { name: "I have saved it" }).click();
     await page.getByText("No requests have been sent yet.").waitFor();
     assert.ok(!(await page.content()).includes(secret));
+
+    await page.getByRole("button", { name: "Edit settings…" }).click();
+    await page.getByLabel("Decode records").selectOption("No");
+    await page.getByText("altair-cli sub update teapot --no-decode").waitFor();
+    await page.getByRole("button", { name: "Save" }).click();
+    await page.getByRole("dialog").waitFor({ state: "detached" });
+    const saved = await (await fetch(`${broker.address}/api/v1/subscriptions/teapot`)).json();
+    assert.equal(saved.endpoint.decode, false);
 
     await page.getByRole("button", { name: "Send test request…" }).click();
     await page.getByRole("button", { name: "Send", exact: true }).click();

@@ -7,7 +7,8 @@ fn manual_lists_exactly_the_deprecated_codes() {
     let page = include_str!("../../../docs/deprecated-names.md");
     let listed: Vec<&str> = page.lines().filter_map(|line| Some(line.split_once(" | Cause |")?.0)).collect();
     let names = Code::ALL.iter().map(|code| (code.name(), Cause::kind_for_code(code.name())));
-    let renamed = names.filter(|(code, kind)| code != kind).map(|(code, kind)| format!("| `{code}` | `{kind}`"));
+    let renamed =
+        names.filter(|(code, kind)| code != kind).map(|(code, kind)| format!("| `{code}` | `{kind}`"));
     assert_eq!(renamed.collect::<Vec<_>>(), listed);
 }
 
@@ -16,8 +17,10 @@ fn manual_lists_every_cause_code_in_order() {
     let page = include_str!("../../../docs/explain.md");
     let rows: Vec<&str> =
         page.lines().filter(|line| line.starts_with("| `") && line.matches(" | ").count() == 2).collect();
-    let expected: Vec<String> =
-        Code::ALL.iter().map(|code| format!("| `{}` | {} | ", Cause::kind_for_code(code.name()), code.meaning())).collect();
+    let expected: Vec<String> = Code::ALL
+        .iter()
+        .map(|code| format!("| `{}` | {} | ", Cause::kind_for_code(code.name()), code.meaning()))
+        .collect();
     let mismatched: Vec<&String> = expected
         .iter()
         .enumerate()

@@ -188,6 +188,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number} max_in_flight
  * @property {number} connect_timeout_ms
  * @property {number} probe_every_ms 0 disables connection probes
+ * @property {boolean} decode
  * @property {number | null} old_secret_until_ms
  * @property {string | null} circuit state of the circuit breaker
  * @property {number | null} open_since_ms when the circuit breaker opened

@@ -1,6 +1,6 @@
 // The settings of queues and subscriptions, and their conversion to form fields, request bodies and CLI options.
 
-import { formField } from "./components.js";
+import { formField, selectInput } from "./components.js";
 import { h } from "./dom.js";
 import { formatExactDuration, requireDurationUnit } from "./format.js";
 
@@ -11,9 +11,10 @@ import { formatExactDuration, requireDurationUnit } from "./format.js";
  * @property {string} cliOption
  * @property {string} label
  * @property {string} [hint]
+ * @property {boolean} [isFlag] true for a boolean setting, whose CLI option has a `--no-` form
  * @property {string} [placeholder] describes the default value
  * @property {string} [cliResetValue] the option value that restores the default; absent if there is no such value
- * @property {(queue: Queue) => string | number | null | undefined} currentValue
+ * @property {(queue: Queue) => string | number | true | null | undefined} currentValue
  */
 
 /** @type {QueueSetting} */
@@ -127,6 +128,14 @@ const HTTP_SETTINGS = [
     currentValue: ({ endpoint }) =>
       endpoint && (endpoint.probe_every_ms ? formatExactDuration(endpoint.probe_every_ms) : "none"),
   },
+  {
+    name: "decode",
+    cliOption: "--decode",
+    label: "Decode records",
+    hint: "Send records that have a registered schema as JSON.",
+    isFlag: true,
+    currentValue: ({ endpoint }) => endpoint?.decode || null,
+  },
 ];
 
 const DURATION_SETTING_NAMES = ["lease", "backoff", "ttl", "timeout", "connect_timeout", "probe_every"];
@@ -150,10 +159,19 @@ export function settingsForm(settings, queue) {
       .map((setting) => ({ ...setting, text: (values[setting.name] ?? "").trim() }))
       .filter(({ name, text }) => text !== initialValues.get(name));
   return {
-    fields: settings.map(({ name, label, hint, placeholder }) =>
+    fields: settings.map(({ name, label, hint, placeholder, isFlag }) =>
       formField(
         label,
-        h("input", { name, value: initialValues.get(name), placeholder, spellcheck: "false", autocomplete: "off" }),
+        isFlag
+          ? selectInput(
+              name,
+              [
+                ["", "No"],
+                ["true", "Yes"],
+              ],
+              initialValues.get(name),
+            )
+          : h("input", { name, value: initialValues.get(name), placeholder, spellcheck: "false", autocomplete: "off" }),
         hint,
       ),
     ),
@@ -171,9 +189,9 @@ export function settingsForm(settings, queue) {
      */
     buildBody: (values) =>
       Object.fromEntries(
-        changedSettings(values).map(({ name, text }) => [
+        changedSettings(values).map(({ name, text, isFlag }) => [
           name,
-          text === "" ? null : /^\d+$/.test(text) ? Number(text) : text,
+          isFlag ? text !== "" : text === "" ? null : /^\d+$/.test(text) ? Number(text) : text,
         ]),
       ),
     /**
@@ -181,11 +199,12 @@ export function settingsForm(settings, queue) {
      * @param {Record<string, string>} values
      */
     cliOptions: (values) => {
-      const options = changedSettings(values).map(({ cliOption, text, cliResetValue }) => [
-        cliOption,
-        text || cliResetValue,
-      ]);
-      return options.some(([, value]) => value === undefined) ? undefined : /** @type {[string, string][]} */ (options);
+      const options = changedSettings(values).map(({ cliOption, text, cliResetValue, isFlag }) =>
+        isFlag ? [text ? cliOption : cliOption.replace("--", "--no-"), true] : [cliOption, text || cliResetValue],
+      );
+      return options.some(([, value]) => value === undefined)
+        ? undefined
+        : /** @type {[string, string | true][]} */ (options);
     },
   };
 }

@@ -107,7 +107,10 @@ async fn check_dead_letters(broker: &TestBroker) {
     reasons.sort_by_key(|(reason, _)| reason.to_string());
     assert_eq!(reasons, [(&json!("attempts"), &json!("down")), (&json!("rejected"), &json!("unknown"))]);
     let topics = run_json(broker, "dlq list").await;
-    assert_eq!(topics["topics"], json!([{ "topic": "orders.dlq", "dead_letters": 2, "letters": 2, "groups": ["billing"] }]));
+    assert_eq!(
+        topics["topics"],
+        json!([{ "topic": "orders.dlq", "dead_letters": 2, "letters": 2, "groups": ["billing"] }])
+    );
     let page = run_ok(broker, "dlq inspect orders.dlq --reason rejected").await;
     assert!(page.contains("error: unknown") && page.contains("dead-lettered by billing"), "{page}");
 

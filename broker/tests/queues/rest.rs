@@ -116,7 +116,10 @@ async fn worker_settles_messages_with_each_outcome() {
     let (_, summary) = get(address, "/api/v1/dlq").await;
     assert_eq!(summary["topics"][0]["queues"], json!(["q"]), "{summary}");
     let selection = json!({"ids": [letter["id"]], "dry_run": true});
-    assert_eq!(post(address, "dlq/t.dlq/redrive", selection).await, json!({"dead_letters": 1, "letters": 1, "dry_run": true}));
+    assert_eq!(
+        post(address, "dlq/t.dlq/redrive", selection).await,
+        json!({"dead_letters": 1, "letters": 1, "dry_run": true})
+    );
     assert_eq!(post(address, "dlq/t.dlq/redrive", json!({})).await["letters"], 1);
     assert_eq!(receive(address, "q", 1).await[0]["value"], "rejected", "the message should be redriven");
     let (_, remaining) = get(address, "/api/v1/dlq/t.dlq").await;

@@ -263,7 +263,8 @@ async fn permission_check_returns_the_id_of_the_deciding_acl() {
     assert_eq!(get(http(&broker), "/api/v1/permissions?user=anna&permission=write&name=t").await.1, decision);
     for (route, field) in [("acls", "permission"), ("rules", "right")] {
         let acl = serde_json::json!({"principal": "bob", field: "read", "resource": "topic", "name": route});
-        let (_, added) = crate::support::rest::send(http(&broker), &format!("POST /api/v1/{route}"), acl).await;
+        let (_, added) =
+            crate::support::rest::send(http(&broker), &format!("POST /api/v1/{route}"), acl).await;
         assert_eq!([&added["rules"][0]["permission"], &added["rules"][0]["right"]], ["read"; 2], "{added}");
     }
     assert_eq!(decision["rule"]["id"], added[0].0.as_str());

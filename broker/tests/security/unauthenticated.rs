@@ -20,8 +20,14 @@ use crate::support::rest::{call, http};
 /// individually.
 const PUBLIC_GRPC_METHODS: &[&str] =
     &["/altair.v1.Security/Login", "/altair.v1.Security/WhoAmI", "/altair.v1.Broker/ProduceStream"];
-const PUBLIC_HTTP_ROUTES: &[&str] =
-    &["/api/v1/errors", "/api/v1/session", "/api/v1/session/permissions", "/api/v1/session/rights", "/api/openapi.json", "/health"];
+const PUBLIC_HTTP_ROUTES: &[&str] = &[
+    "/api/v1/errors",
+    "/api/v1/session",
+    "/api/v1/session/permissions",
+    "/api/v1/session/rights",
+    "/api/openapi.json",
+    "/health",
+];
 
 /// Returns bearer tokens that must be rejected everywhere, each with a description.
 async fn invalid_tokens(broker: &TestBroker) -> Vec<(&'static str, String)> {

@@ -40,14 +40,17 @@ const DEPRECATED_FIELDS: &[(&str, &str, &[&str])] = &[
 
 /// Returns the standard name of `field` if the field is deprecated at `location`.
 pub(super) fn standard_name(location: &str, field: &str) -> Option<&'static str> {
-    let row = DEPRECATED_FIELDS.iter().find(|(old, _, locations)| *old == field && locations.contains(&location));
+    let row =
+        DEPRECATED_FIELDS.iter().find(|(old, _, locations)| *old == field && locations.contains(&location));
     row.map(|(_, standard, _)| *standard)
 }
 
 /// Adds the standard names to an item of the output schema that has `list_key`.
 pub(crate) fn add_standard_names(list_key: &str, item: &mut Value) {
     for (old, standard, locations) in DEPRECATED_FIELDS {
-        for (_, path) in locations.iter().map(|location| split_path(location)).filter(|(key, _)| *key == list_key) {
+        for (_, path) in
+            locations.iter().map(|location| split_path(location)).filter(|(key, _)| *key == list_key)
+        {
             copy_field(item, path, old, standard);
         }
     }
@@ -93,8 +96,10 @@ mod tests {
     fn manual_lists_exactly_the_deprecated_fields() {
         let page = std::fs::read_to_string("../docs/deprecated-names.md").unwrap();
         let rows = page.lines().filter(|line| line.contains(" CLI |"));
-        let listed: Vec<Vec<&str>> = rows.map(|row| row.split('`').skip(1).step_by(2).take(2).collect()).collect();
-        let deprecated: Vec<_> = DEPRECATED_FIELDS.iter().map(|(old, standard, _)| [*old, *standard]).collect();
+        let listed: Vec<Vec<&str>> =
+            rows.map(|row| row.split('`').skip(1).step_by(2).take(2).collect()).collect();
+        let deprecated: Vec<_> =
+            DEPRECATED_FIELDS.iter().map(|(old, standard, _)| [*old, *standard]).collect();
         assert_eq!(listed, deprecated);
     }
 }

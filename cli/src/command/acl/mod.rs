@@ -66,8 +66,9 @@ pub(crate) async fn run(context: &CommandContext, command: AclCommand) -> Result
                 name,
             };
             let security = context.client()?.security();
-            let response =
-                security.check_permission(context.log_request("Security/CheckRight", request.clone())).await?;
+            let response = security
+                .check_permission(context.log_request("Security/CheckRight", request.clone()))
+                .await?;
             let reason = response.rule.as_ref().map_or_else(|| "no matching ACL".to_owned(), describe_acl);
             let json = json!({
                 "allowed": response.allowed, "rule": response.rule.as_ref().map(|rule| row(rule).json), "unknown_user": response.unknown_user,

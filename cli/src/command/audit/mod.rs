@@ -18,7 +18,9 @@ use self::args::{AuditCommand, AuditFilter};
 use super::format_helpers::non_empty;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
-use crate::output::{add_standard_names, CommandOutput, OutputFormat, Row, display_limit, join_truncated, kind};
+use crate::output::{
+    CommandOutput, OutputFormat, Row, add_standard_names, display_limit, join_truncated, kind,
+};
 use crate::relative_time_resolution;
 use crate::stderr_messages;
 use crate::terminal_escaping;

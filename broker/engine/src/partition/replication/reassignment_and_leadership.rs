@@ -495,7 +495,9 @@ async fn advance_removal(
         }
     };
     match timeout(CHANGE_TIMEOUT, change).await {
-        Ok(Ok(())) => tracing::info!(partition = %replica.name(), leaving_replica = %leaver, "completed replica removal step"),
+        Ok(Ok(())) => {
+            tracing::info!(partition = %replica.name(), leaving_replica = %leaver, "completed replica removal step")
+        }
         Ok(Err(error)) => {
             tracing::warn!(partition = %replica.name(), leaving_replica = %leaver, error, "failed to remove replica, will retry")
         }

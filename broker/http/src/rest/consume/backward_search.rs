@@ -144,7 +144,18 @@ async fn search(req: RestRequest) -> Result<JsonResponse<RecordSearchPage>, Http
     let back_to_ms = unfinished.filter_map(|(tp, _)| remaining.oldest_timestamps.get(tp).copied()).max();
     let (searched, remaining) = (total - remaining.size(), remaining.size());
     let next = (remaining > 0).then(|| cursor.to_string());
-    Ok(RecordSearchPage { messages, searched, remaining, left: remaining, searched_since_ms: back_to_ms, back_to_ms, next, unread: unavailable.clone(), unavailable }.into())
+    Ok(RecordSearchPage {
+        messages,
+        searched,
+        remaining,
+        left: remaining,
+        searched_since_ms: back_to_ms,
+        back_to_ms,
+        next,
+        unread: unavailable.clone(),
+        unavailable,
+    }
+    .into())
 }
 
 /// Returns the ranges that remain to be searched, the client's cursor, the topic's ID prefix and the

@@ -22,7 +22,9 @@ pub(crate) fn merge_alias<T: PartialEq>(
 pub(super) fn mark_deprecated(node: &mut Value) {
     let is_deprecated = replacement(node).is_some();
     match node {
-        Value::Object(fields) if is_deprecated => fields.extend([("deprecated".to_owned(), Value::Bool(true))]),
+        Value::Object(fields) if is_deprecated => {
+            fields.extend([("deprecated".to_owned(), Value::Bool(true))])
+        }
         Value::Object(fields) => fields.values_mut().for_each(mark_deprecated),
         Value::Array(items) => items.iter_mut().for_each(mark_deprecated),
         _ => {}

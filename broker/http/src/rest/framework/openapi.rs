@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn manual_lists_exactly_the_deprecated_names() {
-        let specs: Vec<_> = crate::rest::operations().iter().map(|operation| operation.spec().clone()).collect();
+        let specs: Vec<_> =
+            crate::rest::operations().iter().map(|operation| operation.spec().clone()).collect();
         let document = build_document(&specs);
         let mut deprecated = BTreeSet::new();
         let mut visit = |name: &str, node: &Value, exists: &dyn Fn(&str) -> bool| {
