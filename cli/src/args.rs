@@ -23,7 +23,7 @@ use crate::command::group::args::GroupSubcommand;
 use crate::command::job::args::{CommonJobFlags, JobCommand};
 use crate::command::message::args::MessageCommand;
 use crate::command::mirror::args::MirrorCommand;
-use crate::command::produce::format_and_delay_args::{DelayAndTtlArgs, InputFormatArgs};
+use crate::command::produce::record_args::{DelayAndTtlArgs, InputFormatArgs};
 use crate::command::queue::args::QueueSubcommand;
 use crate::command::quota::args::QuotaCommand;
 use crate::command::schedule::args::DelayedRecordsCommand;
@@ -37,7 +37,7 @@ use crate::command::verify::args::VerifyCommand;
 use crate::completion_candidates;
 use crate::completion_candidates::TOPIC_SETTING_KEYS;
 use crate::output::OutputFormat;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 use crate::watch_flag::WatchArgs;
 
 /// Command-line client for the Altair message broker
@@ -111,7 +111,7 @@ pub(crate) struct GlobalArgs {
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
     /// Request timeout; `consume` also uses it as the maximum wait for the next record
-    #[arg(long, global = true, value_parser = value_parse_and_format::parse_duration, value_name = "DURATION", default_value = "10s")]
+    #[arg(long, global = true, value_parser = value_syntax::parse_duration, value_name = "DURATION", default_value = "10s")]
     pub(crate) timeout: Duration,
 }
 
@@ -317,7 +317,7 @@ pub(crate) struct TopicConfigArgs {
     pub(crate) description: Option<String>,
     #[arg(help = format!("Set a topic setting: {}; can be repeated", TOPIC_SETTING_KEYS.trim().replace('\n', ", ")))]
     #[arg(add = ArgValueCompleter::new(completion_candidates::topic_settings))]
-    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_topic_setting)]
+    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = value_syntax::parse_topic_setting)]
     pub(crate) config: Vec<(String, String)>,
 }
 
@@ -336,7 +336,7 @@ pub(crate) enum TopicCommand {
         /// List only topics whose name contains this text
         filter: Option<String>,
         /// List only topics that have this label, or this label value; if repeated, all must match
-        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = value_parse_and_format::parse_label_selector)]
+        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = value_syntax::parse_label_selector)]
         labels: Vec<Selector>,
         /// List deleted topics that can still be undeleted
         #[arg(long)]
@@ -404,7 +404,7 @@ pub(crate) struct TopicCreateArgs {
     #[command(flatten)]
     pub(crate) settings: TopicConfigArgs,
     /// Add a label, which `topic list` can filter by; can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_label)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = value_syntax::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// Reject attempts to delete the topic or to reduce its retention, until `topic update --unprotect`
     #[arg(long)]
@@ -459,7 +459,7 @@ pub(crate) struct TopicUpdateArgs {
     #[arg(add = ArgValueCompleter::new(completion_candidates::topic_settings))]
     pub(crate) reset: Vec<String>,
     /// Set a label with KEY=VALUE, or remove one by appending a dash to its key (KEY-); can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = value_parse_and_format::parse_label_change)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = value_syntax::parse_label_change)]
     pub(crate) labels: Vec<(String, Option<String>)>,
     /// Reject attempts to delete the topic or to reduce its retention
     #[arg(long)]
@@ -590,7 +590,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) key_field: Option<String>,
     /// Header for all records; can be repeated
-    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_header)]
+    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = value_syntax::parse_header)]
     pub(crate) headers: Vec<(String, String)>,
     /// Write to this partition, instead of choosing one by key
     #[arg(long, short, value_name = "N")]
@@ -606,7 +606,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) rate: u32,
     /// Fail a record that is not delivered within this time, including retries
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = value_syntax::parse_duration)]
     pub(crate) delivery_timeout: Duration,
     /// Write the records in one transaction, so that consumers see all of them or none. The input is limited
     /// to 12 MiB, counting 32 bytes of overhead per record

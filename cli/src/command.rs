@@ -19,6 +19,7 @@ pub(crate) mod group;
 pub(crate) mod job;
 pub(crate) mod message;
 pub(crate) mod mirror;
+mod offline_commands;
 mod partition;
 pub(crate) mod produce;
 pub(crate) mod queue;
@@ -34,7 +35,6 @@ pub(crate) mod transaction;
 mod upgrade;
 pub(crate) mod user;
 pub(crate) mod verify;
-mod version_and_completion;
 
 use crate::args::{Cli, Command};
 use crate::context::CommandContext;
@@ -76,7 +76,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Log(command) => data_dir_dump::run(&context, command),
         Command::Explain(command) => explain::run(&context, command).await,
         Command::Error { code } => explain_error_code::run(&context, code.as_deref()),
-        Command::Completion { shell } => version_and_completion::completion(&shell),
-        Command::Version => version_and_completion::run(&context),
+        Command::Completion { shell } => offline_commands::completion(&shell),
+        Command::Version => offline_commands::run(&context),
     }
 }

@@ -9,7 +9,7 @@ use crate::args::{Cli, Command, PartitionCommand, TopicCommand, TopicUndeleteArg
 use crate::command::group::args::GroupSubcommand;
 use crate::command::queue::args::QueueSubcommand;
 use crate::command::sub::args::SubscriptionCommand;
-use crate::value_parse_and_format::parse_partition_name;
+use crate::value_syntax::parse_partition_name;
 
 /// The parts of the user's command line that are needed to suggest a follow-up command.
 #[derive(Debug, Clone, Default)]

@@ -1,15 +1,15 @@
-//! Reads records from a file or a pipe, in one of several formats: [`delimiter_splitter`], [`charset_and_line_parser`], [`csv`], [`json`].
+//! Reads records from a file or a pipe, in one of several formats: [`delimiter_splitter`], [`text_lines`], [`csv`], [`json`].
 //!
 //! Each format is a parser function that reads an [`ParserInputAndSink`] to its end and emits records to it. The
 //! parser runs on a dedicated thread, so it may block on input.
 
-pub(crate) mod charset_and_line_parser;
 pub(crate) mod csv;
 pub(crate) mod csv_column_mapping;
 pub(crate) mod delimiter_splitter;
 pub(crate) mod input_record;
 pub(crate) mod json;
 pub(crate) mod key_extractor;
+pub(crate) mod text_lines;
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -251,9 +251,9 @@ impl ParserInputAndSink {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::charset_and_line_parser::CharsetDecodingReader;
     use super::csv::CsvParser;
     use super::delimiter_splitter::DelimiterSplitter;
+    use super::text_lines::CharsetDecodingReader;
     use super::*;
 
     /// A reader that returns at most the given number of bytes per read.

@@ -23,7 +23,7 @@ pub mod terminal_escaping;
 mod termination_signals;
 #[cfg(test)]
 mod tests;
-mod value_parse_and_format;
+mod value_syntax;
 mod watch_flag;
 mod wrong_port_diagnosis;
 mod yaml_output;

@@ -1,7 +1,7 @@
 //! Output formats (`-o`). A command builds a [`CommandOutput`], and this module prints it in the selected format.
 
 mod deprecated_fields;
-mod schema_and_row;
+mod row_schema;
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::deprecated_fields::add_standard_names;
 use self::deprecated_fields::{LIST_KEY, standard_name};
-pub(crate) use self::schema_and_row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
+pub(crate) use self::row_schema::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
 use crate::exit_codes::CommandFailure;
 use crate::stderr_messages;
 use crate::terminal_escaping;

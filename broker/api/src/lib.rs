@@ -42,7 +42,7 @@ pub use access::auth::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
 pub use access::auth::authenticate::{
     PasswordLoginRequest, PresentedCredentials, ScramRequest, ScramResponse,
 };
-pub use access::auth::user_and_acl_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
+pub use access::auth::security_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::connection_auth::ConnectionAuth;
 pub use access::connection_limits::{
     ConnectionLimiter, ConnectionPermit, InFlightLimiter, InFlightRequestPermit,
@@ -122,7 +122,7 @@ pub use records::fetch::{FetchRequest, PartitionFetchRequest, PartitionFetchResu
 pub use records::fetch_filter::parse_filter;
 pub use records::key_types::{GetKeyRequest, KeyRecord, PutKeyRequest, PutKeyResult};
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
-pub use records::log_queries_and_admin::EpochEndOffsetQuery;
+pub use records::log_requests::EpochEndOffsetQuery;
 pub use records::metadata_request::ClusterMetadata;
 pub use records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord,

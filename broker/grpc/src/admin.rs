@@ -8,7 +8,7 @@ use wire::pb;
 use wire::pb::admin_server::Admin;
 
 use super::convert::{
-    brokers_and_cluster, invalid, jobs, non_empty, partition_recovery, stale_ms, topic_partition, topics,
+    cluster_status, invalid, jobs, non_empty, partition_recovery, stale_ms, topic_partition, topics,
 };
 use super::request_context::request_context;
 use super::shared_service_impl::calls;
@@ -71,19 +71,19 @@ calls! {
         -> pb::RecoverClusterResponse within QUERY_TIMEOUT {
         let gone = gone.into_iter().map(BrokerId).collect();
         let request = RecoverClusterRequest { gone, accepts_loss, dry_run };
-        brokers_and_cluster::recovery_response(api.recover_cluster(&context, request).await?)
+        cluster_status::recovery_response(api.recover_cluster(&context, request).await?)
     }
     list_brokers(pb::ListBrokersRequest) -> pb::ListBrokersResponse within QUERY_TIMEOUT {
-        pb::ListBrokersResponse { brokers: brokers_and_cluster::brokers_to_proto(api.routing.list_brokers(&context)?), stale_ms: stale_ms(api) }
+        pb::ListBrokersResponse { brokers: cluster_status::brokers_to_proto(api.routing.list_brokers(&context)?), stale_ms: stale_ms(api) }
     }
     describe_broker(pb::DescribeBrokerRequest { id }) -> pb::DescribeBrokerResponse within QUERY_TIMEOUT {
-        brokers_and_cluster::describe_response(api.routing.describe_broker(&context, BrokerId(id))?)
+        cluster_status::describe_response(api.routing.describe_broker(&context, BrokerId(id))?)
     }
     inspect_broker(pb::InspectBrokerRequest { id }) -> pb::InspectBrokerResponse within QUERY_TIMEOUT {
-        brokers_and_cluster::inspect_response(api.inspect_broker(&context, BrokerId(id)).await?)
+        cluster_status::inspect_response(api.inspect_broker(&context, BrokerId(id)).await?)
     }
     cluster_status(pb::ClusterStatusRequest) -> pb::ClusterStatusResponse within QUERY_TIMEOUT {
-        brokers_and_cluster::cluster_status(api.cluster_status(&context).await?, api.access.is_security_enabled())
+        cluster_status::cluster_status(api.cluster_status(&context).await?, api.access.is_security_enabled())
     }
     explain(pb::ExplainRequest { kind, name, with_facts }) -> pb::ExplainResponse within QUERY_TIMEOUT {
         let kind = kind.parse().map_err(invalid)?;
@@ -92,7 +92,7 @@ calls! {
         pb::ExplainResponse { answer, facts: if with_facts { explanation.facts.to_json() } else { String::new() } }
     }
     upgrade_status(pb::UpgradeStatusRequest) -> pb::UpgradeStatusResponse within QUERY_TIMEOUT {
-        brokers_and_cluster::upgrade_status_response(api.access.upgrade_status(&context)?)
+        cluster_status::upgrade_status_response(api.access.upgrade_status(&context)?)
     }
     finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run })
         -> pb::FinalizeUpgradeResponse within DEFAULT_METADATA_TIMEOUT {

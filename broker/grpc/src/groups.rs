@@ -6,8 +6,8 @@ use tonic::{Request, Response, Status};
 use wire::pb;
 use wire::pb::groups_server::Groups;
 
-use super::auth_and_limits::BusyConnectionMarker;
-use super::convert::{group_admin, membership_and_commits, partitions_from_proto, stale_ms};
+use super::convert::{group_admin, group_members, partitions_from_proto, stale_ms};
+use super::middleware::BusyConnectionMarker;
 use super::request_context::request_context;
 use super::shared_service_impl::calls;
 use api::{
@@ -27,13 +27,13 @@ calls! {
         pb::LeaveGroupResponse {}
     }
     commit_offsets(pb::CommitOffsetsRequest as request) -> pb::CommitOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
-        membership_and_commits::rejected_commits(api.groups.commit_offsets(&context, membership_and_commits::commit_request(request)).await?)
+        group_members::rejected_commits(api.groups.commit_offsets(&context, group_members::commit_request(request)).await?)
     }
     fetch_offsets(pb::FetchOffsetsRequest { group_id: group, partitions, linearizable })
         -> pb::FetchOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
         let partitions = partitions_from_proto(partitions);
         let request = FetchOffsetsRequest { group, partitions, linearizable, ..Default::default() };
-        membership_and_commits::fetch_offsets_response(api.groups.fetch_offsets(&context, request).await?)
+        group_members::fetch_offsets_response(api.groups.fetch_offsets(&context, request).await?)
     }
     delete_offsets(pb::DeleteOffsetsRequest { group_id: group, partitions })
         -> pb::DeleteOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
@@ -69,8 +69,8 @@ calls! {
     ) -> Result<Response<pb::JoinGroupResponse>, Status> {
         let client_id = request.get_ref().client_id.as_str().into();
         let context = RequestContext { client_id, ..request_context(&request, DEFAULT_METADATA_TIMEOUT) };
-        let response = self.api.groups.join_group(&context, membership_and_commits::join_request(request.into_inner())).await?;
-        Ok(Response::new(membership_and_commits::join_result(response)))
+        let response = self.api.groups.join_group(&context, group_members::join_request(request.into_inner())).await?;
+        Ok(Response::new(group_members::join_result(response)))
     }
 
     async fn heartbeat(
@@ -84,7 +84,7 @@ calls! {
         }
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(MAX_HEARTBEAT_WAIT);
         let context = request_context(&request, DEFAULT_METADATA_TIMEOUT + wait);
-        let response = self.api.groups.heartbeat(&context, membership_and_commits::heartbeat_request(request.into_inner())).await?;
-        Ok(Response::new(membership_and_commits::heartbeat_reply(response)))
+        let response = self.api.groups.heartbeat(&context, group_members::heartbeat_request(request.into_inner())).await?;
+        Ok(Response::new(group_members::heartbeat_reply(response)))
     }
 }

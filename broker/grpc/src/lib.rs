@@ -2,13 +2,13 @@
 //! all requests are handled by `api`.
 
 mod admin;
-mod auth_and_limits;
 mod backup;
 mod broker_service;
 mod config;
 mod convert;
 mod deadline;
 mod groups;
+mod middleware;
 mod mirror_replication;
 mod mirrors;
 mod produce_stream;

@@ -11,7 +11,7 @@ use wire::pb;
 use wire::pb::mirror_replication_server::MirrorReplication;
 
 use super::convert::fetch::{FetchResponseByteBudget, items_from_proto, partition_to_proto};
-use super::convert::{brokers_and_cluster, invalid, topics};
+use super::convert::{cluster_status, invalid, topics};
 use super::shared_service_impl::calls;
 
 /// Maximum size of the records in a response, well below the message size limit.
@@ -26,7 +26,7 @@ calls! {
         let names: Vec<String> = source.topics.iter().map(|listed| listed.topic.name.clone()).collect();
         pb::DescribeSourceResponse {
             cluster_id: source.cluster_id.to_string(),
-            brokers: brokers_and_cluster::brokers_to_proto(api.records.metadata(&context, &names)?.brokers),
+            brokers: cluster_status::brokers_to_proto(api.records.metadata(&context, &names)?.brokers),
             topics: source.topics.into_iter().map(topic_to_proto).collect(),
             restricted_patterns: source.restricted_patterns,
         }

@@ -12,8 +12,8 @@ use wire::ids::Offset;
 use wire::pb;
 use wire::pb::queues_server::Queues;
 
-use super::auth_and_limits::BusyConnectionMarker;
 use super::convert::{queues, topic_partition};
+use super::middleware::BusyConnectionMarker;
 use super::receive_flow_control::StreamUnsettledRecords;
 use super::request_context::request_context;
 use super::shared_service_impl::calls;

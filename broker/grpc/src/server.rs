@@ -28,8 +28,8 @@ use wire::pb::schemas_server::SchemasServer;
 use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
-use super::auth_and_limits::{AuthAndLimitsMiddleware, ConnectionAuthContext};
 use super::config::GrpcConfig;
+use super::middleware::{AuthAndLimitsMiddleware, ConnectionAuthContext};
 use super::receive_flow_control::UnsettledLeaseRegistry;
 use super::shared_service_impl::GrpcService;
 use api::{AdmittedClientConnection, Api, ConnectionHandler, FrontendStartError, UnboundFrontend};

@@ -41,7 +41,7 @@ calls! {
             }
         };
         let produce = ProduceRequest { acks: Acks::All, items, idempotency_key };
-        let commit = commit.map(convert::membership_and_commits::commit_request);
+        let commit = commit.map(convert::group_members::commit_request);
         let outcomes = self.api.writes.produce_atomically(&context, produce, commit).await?;
         let results = outcomes.into_iter().map(convert::produce::outcome).collect();
         Ok(tonic::Response::new(pb::ProduceAtomicallyResponse { results }))

@@ -8,9 +8,9 @@
 mod allowed_hosts;
 mod config;
 mod connection_timeouts;
-mod health_and_metrics_routes;
 mod metrics_format_negotiation;
 mod monitored_stream;
+mod monitoring_routes;
 mod problem_json;
 mod registry_errors;
 mod request;

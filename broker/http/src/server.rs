@@ -25,7 +25,7 @@ use super::monitored_stream::MonitoredClientStream;
 use super::request::HttpConnection;
 use super::response::{ResponseBody, with_connection_close};
 use super::router::{Route, Router};
-use super::{health_and_metrics_routes, problem_json, rest, schema_registry, web_console};
+use super::{monitoring_routes, problem_json, rest, schema_registry, web_console};
 
 /// Size limit for a request head, and for the response data that is buffered for one client.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
@@ -43,7 +43,7 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
         api.spawn_traffic_sampler(tasks);
         api.spawn_health_monitor(tasks);
         let routes = [
-            health_and_metrics_routes::routes(api),
+            monitoring_routes::routes(api),
             rest::routes(api, max_body_bytes),
             schema_registry::routes(api, max_body_bytes),
             web_console::routes(),

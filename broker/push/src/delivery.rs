@@ -17,7 +17,7 @@ use wire::ids::BrokerId;
 use super::classify_response::DeliveryResult;
 use super::destination::Destination;
 use super::egress_connector::EgressConnector;
-use super::endpoint_health_and_limits::{CompletedWebhookRequest, EndpointHealthAndLimits};
+use super::endpoint_health::{CompletedWebhookRequest, EndpointHealthAndLimits};
 use super::metrics::PushMetrics;
 use super::rate_limiter::RateLimiter;
 

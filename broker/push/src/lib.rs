@@ -28,16 +28,16 @@ mod delivery;
 mod destination;
 mod early_response_stream;
 mod egress_connector;
-mod endpoint_health_and_limits;
+mod endpoint_health;
 mod fault_code;
 mod metrics;
 mod proxy;
 mod rate_limiter;
-mod registry_and_supervisor;
 mod request_builder;
 mod retry_after;
 mod sender;
 mod sign;
+mod supervisor;
 mod tls;
 mod url;
 mod worker;
@@ -62,7 +62,7 @@ use allow_list::AllowList;
 use delivery::{InFlightBytes, SharedPushWorkerState};
 use egress_connector::EgressConnector;
 use rate_limiter::RateLimiter;
-use registry_and_supervisor::{EndpointRegistry, supervise};
+use supervisor::{EndpointRegistry, supervise};
 use tls::TlsClient;
 
 /// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.

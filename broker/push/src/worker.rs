@@ -27,7 +27,7 @@ use wire::api_error::ApiError;
 use super::broker_limit_share::BrokerShareOfPushLimits;
 use super::delivery::{PushDeliverer, SharedPushWorkerState, estimated_size};
 use super::destination::Destination;
-use super::endpoint_health_and_limits::{EndpointHealthAndLimits, SendDecision};
+use super::endpoint_health::{EndpointHealthAndLimits, SendDecision};
 
 /// Long-poll time of a receive request. An idle worker does nothing but wait for it.
 const RECEIVE_WAIT: Duration = Duration::from_secs(50);

@@ -6,7 +6,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
-use crate::batch_slice_and_rewrite::fillers;
+use crate::batch_editing::fillers;
 use crate::encrypted_store::{current_key, name_checksum};
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;

@@ -21,7 +21,7 @@
 //! Backup and restore use only the public protocol and need no access to the brokers' disks.
 
 mod backup_partition;
-mod batch_slice_and_rewrite;
+mod batch_editing;
 mod cluster_clients;
 mod create;
 mod encrypted_store;

@@ -15,7 +15,7 @@ use wire::api_error::ApiError;
 use wire::place::time_text;
 use wire::record::{BatchHeader, Marker, read_marker, split_batches};
 
-use crate::batch_slice_and_rewrite::first_offset_at_timestamp;
+use crate::batch_editing::first_offset_at_timestamp;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::{OffsetBackup, PartitionBackup, RunManifest, TopicBackup, is_compacted};

@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 use wire::record::{BatchHeader, settled, split_batches};
 
-use crate::batch_slice_and_rewrite::{self, fillers, reassign_producer, slice_batch};
+use crate::batch_editing::{self, fillers, reassign_producer, slice_batch};
 use crate::encrypted_store::checksum_matches;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
@@ -107,7 +107,7 @@ fn batches_to_restore(
     header: &BatchHeader,
     offsets: Range<u64>,
     exclusions: &ExcludedBatches,
-) -> Result<batch_slice_and_rewrite::ContiguousBatches, ApiError> {
+) -> Result<batch_editing::ContiguousBatches, ApiError> {
     let (start, end) = (offsets.start.max(header.base_offset), offsets.end.min(header.next_offset().0));
     let (batch, kept_end) = if header.is_control() || exclusions.contains(header) {
         (batch, start)

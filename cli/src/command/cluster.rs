@@ -21,7 +21,7 @@ use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parse_and_format::pluralize;
+use crate::value_syntax::pluralize;
 use fetch_status::HEALTH_POLL_INTERVAL;
 pub(super) use fetch_status::fetch_cluster_status;
 

@@ -3,9 +3,9 @@
 //!
 //! This is the only module in the crate that opens a broker's files.
 
+mod raft_storage;
 mod records;
 mod segment_scanner;
-mod wal_and_checkpoints;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::args::DataDirDumpCommand;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
-use crate::value_parse_and_format::time_text;
+use crate::value_syntax::time_text;
 
 kind! {
     FILES = "files" [

@@ -7,7 +7,7 @@ use wire::pb;
 use crate::exit_codes::CommandFailure;
 use crate::output::{display_limit, join_truncated};
 use crate::stderr_messages;
-use crate::value_parse_and_format::{format_count, format_duration_ms};
+use crate::value_syntax::{format_count, format_duration_ms};
 
 /// Formats a number, or `-` if there is none.
 pub(crate) fn or_dash(number: Option<impl ToString>) -> String {

@@ -15,7 +15,7 @@ use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parse_and_format::{format_duration_ms, parse_partition_name, pluralize};
+use crate::value_syntax::{format_duration_ms, parse_partition_name, pluralize};
 
 kind! {
     PARTITIONS = "partitions" [

@@ -3,8 +3,8 @@
 mod atomic;
 mod conditional;
 mod delivery_report;
-pub(crate) mod format_and_delay_args;
 mod parser_selection;
+pub(crate) mod record_args;
 mod record_factory;
 mod record_size_check;
 mod send_input_records;
@@ -20,7 +20,7 @@ use wire::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
 use wire::pb;
 
 use self::delivery_report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
-use self::format_and_delay_args::DelayAndTtlArgs;
+use self::record_args::DelayAndTtlArgs;
 use self::record_factory::{ProducerRecordFactory, key_rule};
 use super::schema_conversion::RecordEncoder;
 use crate::args::ProduceArgs;
@@ -87,7 +87,7 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, Command
             let message = format!(
                 "topic {:?} has {}, numbered from 0",
                 args.topic,
-                crate::value_parse_and_format::pluralize(partitions.into(), "partition")
+                crate::value_syntax::pluralize(partitions.into(), "partition")
             );
             Err(CommandFailure::new(ErrorCode::UnknownPartition, message))
         }

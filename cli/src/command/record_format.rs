@@ -9,7 +9,7 @@ use wire::pb;
 use wire::record::is_null;
 
 use crate::terminal_escaping;
-use crate::value_parse_and_format::time_text;
+use crate::value_syntax::time_text;
 
 /// Converts a stored record from a broker response into a `ConsumedRecord` of the given partition.
 pub(crate) fn to_consumed_record(

@@ -25,7 +25,7 @@ use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 use output_format::{
     TOPICS, current_rows, labels_text, mark_read_only, matches_filter, partition_json, topic_row,
 };
@@ -62,7 +62,7 @@ fn collect_settings(args: &TopicConfigArgs) -> Result<BTreeMap<String, String>, 
     for (key, value) in flags {
         let Some(value) = value else { continue };
         let (key, value) =
-            value_parse_and_format::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
+            value_syntax::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
                 CommandFailure::usage(message, "for example --retention 7d or --retention-bytes 10GiB")
             })?;
         all.insert(key, value);
@@ -219,7 +219,7 @@ fn format_topic(
         topic.name,
         topic_status(topic),
         topic.topic_id,
-        value_parse_and_format::pluralize(topic.partitions.len() as u64, "partition"),
+        value_syntax::pluralize(topic.partitions.len() as u64, "partition"),
         topic.replication_factor
     );
     // Writing to a String cannot fail.
@@ -239,7 +239,7 @@ fn format_topic(
     for (key, value) in &topic.config {
         let origin = if topic.overridden.contains(key) { "" } else { " (default)" };
         let display_value =
-            if human_readable { value_parse_and_format::format_setting(key, value) } else { value.clone() };
+            if human_readable { value_syntax::format_setting(key, value) } else { value.clone() };
         let _ = write!(text, "\n  {key}: {display_value}{origin}");
     }
     let rows: Vec<Row> =
@@ -251,8 +251,7 @@ fn format_topic(
 async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), CommandFailure> {
     let set = collect_settings(&args.settings)?;
     warn_unitless_retention(&args.settings);
-    let reset: Vec<String> =
-        args.reset.iter().map(|key| value_parse_and_format::normalize_setting_key(key)).collect();
+    let reset: Vec<String> = args.reset.iter().map(|key| value_syntax::normalize_setting_key(key)).collect();
     let replicas = args
         .replicas
         .map(|replication_factor| pb::SetReplicas { topic: args.name.clone(), replication_factor });
@@ -317,7 +316,7 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
 }
 
 fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
-    Some(format!("{key} is now {}", value_parse_and_format::format_setting(key, topic.config.get(key)?)))
+    Some(format!("{key} is now {}", value_syntax::format_setting(key, topic.config.get(key)?)))
 }
 
 /// Starts a job that changes the topic's replication factor.

@@ -13,8 +13,8 @@ use wire::limits::BATCH_BYTES_MAX;
 use wire::record::null;
 
 use super::ParseStopReason;
-use super::charset_and_line_parser::CharsetDecodingReader;
 use super::input_record::{InputError, RecordContent, StructuredRecordFields};
+use super::text_lines::CharsetDecodingReader;
 
 /// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
 const MAX_OBJECT_BYTES: usize = 6 * BATCH_BYTES_MAX + (1 << 20);
@@ -205,7 +205,7 @@ fn unit_warning(field: &Value) -> Option<String> {
         format!(
             "timestamp {number} was read as milliseconds ({}); if that time is wrong, convert the timestamp \
              to milliseconds or RFC 3339; if that time is correct, name the field timestamp_ms",
-            crate::value_parse_and_format::time_text(number)
+            crate::value_syntax::time_text(number)
         )
     })
 }

@@ -26,14 +26,14 @@ mod findings;
 mod groups;
 mod indexed_history;
 mod max_offset_tracker;
+mod metadata_consistency;
 mod offset_uniqueness;
 mod phantom_values;
 mod poll_continuity;
 mod queues;
-mod replica_equality_and_gaps;
+mod replica_logs;
 mod send_order;
 mod stale_or_regressed_offsets;
-mod topic_and_leader_consistency;
 
 use self::indexed_history::IndexedHistoryAndFindings;
 use crate::history::History;
@@ -49,11 +49,11 @@ const CHECKS: &[HistoryCheckFn] = &[
     phantom_values::check,
     offset_uniqueness::check,
     data_loss::check,
-    replica_equality_and_gaps::check,
+    replica_logs::check,
     send_order::check,
     poll_continuity::check,
     stale_or_regressed_offsets::check,
-    topic_and_leader_consistency::check,
+    metadata_consistency::check,
     groups::check,
     queues::check,
     delayed_records::check,

@@ -42,7 +42,7 @@
 mod event;
 mod find_files;
 mod group_events;
-mod load_and_merge;
+mod loader;
 mod parse_line;
 mod queue_events;
 mod recorder;
@@ -57,9 +57,7 @@ pub use self::find_files::find_history_files;
 pub use self::group_events::{
     Assign, Commit, Committed, CommittedOffsetResponse, Drain, PartitionCommit, Release,
 };
-pub use self::load_and_merge::{
-    CallOutcome, CallWithOutcome, FaultEvent, History, HistoryError, HistoryPosition,
-};
+pub use self::loader::{CallOutcome, CallWithOutcome, FaultEvent, History, HistoryError, HistoryPosition};
 pub use self::queue_events::{
     Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse,
     ReceivedPartition, ReceivedRecord, Settle, SettleAction,

@@ -14,7 +14,7 @@
 //! evidence for a few findings of each anomaly and only counts the rest.
 
 mod availability_gaps;
-mod operation_and_fault_counts;
+mod event_counts;
 mod text_format;
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use crate::history::{History, RunAssumptions};
 pub use self::availability_gaps::{
     WINDOW_MIN_MS, WriteAvailabilityGap, WriteAvailabilityGapStats, percentile,
 };
-pub use self::operation_and_fault_counts::{
+pub use self::event_counts::{
     CallCounts, FaultCounts, GroupOperationCounts, HistoryCounts, QueueOperationCounts, ReadOperationCounts,
     SendCountsByAcks, SendOutcomeCounts,
 };

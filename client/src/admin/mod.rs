@@ -25,6 +25,7 @@
 //! field. Those methods take and return the message types of the `altair-wire` crate.
 
 mod broker_descriptions;
+mod cluster_operations;
 mod groups;
 mod mirrors;
 mod queues;
@@ -32,12 +33,12 @@ mod response_conversion;
 mod rpc_macro;
 mod schemas;
 mod security;
-mod topic_and_broker_operations;
 mod topic_request_trait;
 mod topic_types;
 mod transactions;
 
 pub use self::broker_descriptions::{BrokerDescription, BrokerState, ReplicaDescription, ReplicaRole};
+pub use self::cluster_operations::Admin;
 pub use self::groups::{
     GroupAdmin, GroupDescription, GroupListing, GroupMember, GroupPartition, GroupReset, GroupState,
     MovedOffset,
@@ -46,7 +47,6 @@ pub use self::mirrors::MirrorAdmin;
 pub use self::queues::{NewQueue, QueueAdmin};
 pub use self::schemas::{SchemaRegistry, references_first};
 pub use self::security::SecurityAdmin;
-pub use self::topic_and_broker_operations::Admin;
 pub use self::topic_request_trait::Request;
 pub use self::topic_types::{
     DeletedTopic, NewTopic, PartitionDescription, TopicChange, TopicDescription, Undelete,

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::ids::Offset;
 use wire::record::{OwnedRecord, decode_batch, split_batches};
 
-use super::record_and_position::ConsumedRecord;
+use super::consumer_types::ConsumedRecord;
 use super::shared_state::{FetchedPartitionBatches, SharedConsumerState};
 use crate::config::ConsumerConfig;
 use crate::error::ClientError;

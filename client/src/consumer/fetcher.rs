@@ -17,12 +17,12 @@ use wire::ids::{Offset, TopicPartition};
 use wire::pb;
 
 use super::chunk_decoder::split_fetched_batches;
+use super::consumer_types::{Position, topic_partition};
 use super::in_flight_fetches::InFlightFetches;
 use super::offset_lookup::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
 use super::partition_state::{
     InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIncarnationMatch,
 };
-use super::record_and_position::{Position, topic_partition};
 use super::shared_state::{FetchedPartitionBatches, PositionsAndPrefetchState, SharedConsumerState};
 use crate::config::{ConsumerConfig, OffsetReset};
 use crate::error::{CallFailure, ClientError};

@@ -13,12 +13,12 @@
 //! topic, that topic is read from the start, or an error reports the change; see `TopicIdTracker`.
 
 mod chunk_decoder;
+mod consumer_types;
 mod fetcher;
-mod gap_and_recreation_notices;
 mod in_flight_fetches;
+mod notices;
 mod offset_lookup;
 mod partition_state;
-mod record_and_position;
 mod shared_state;
 mod topic_changes;
 
@@ -34,7 +34,7 @@ use wire::ids::TopicPartition;
 
 use self::chunk_decoder::FetchedChunkDecoder;
 use self::fetcher::Fetcher;
-use self::gap_and_recreation_notices::NoticeListener;
+use self::notices::NoticeListener;
 use self::offset_lookup::OffsetResults;
 use self::shared_state::{PollQueueEntry, WholeTopicAssignment};
 use crate::background_task_set::BackgroundTaskSet;
@@ -45,9 +45,9 @@ use crate::metrics::ConsumerMetrics;
 use crate::shared_client_state::ClientCore;
 use crate::time::{deadline_after, ms};
 
-pub use self::gap_and_recreation_notices::Notice;
-pub(crate) use self::record_and_position::topic_partition;
-pub use self::record_and_position::{ConsumedRecord, Position};
+pub(crate) use self::consumer_types::topic_partition;
+pub use self::consumer_types::{ConsumedRecord, Position};
+pub use self::notices::Notice;
 pub(crate) use self::shared_state::SharedConsumerState;
 
 /// A consumer that reads manually assigned partitions. Dropping it stops all background tasks.

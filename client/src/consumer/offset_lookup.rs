@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use super::record_and_position::{Position, topic_partition};
+use super::consumer_types::{Position, topic_partition};
 use crate::error::ClientError;
 use crate::metadata::LeaderLookupResult;
 use crate::retry::{Backoff, read_only_error};

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::TopicPartition;
 
-use super::record_and_position::Position;
+use super::consumer_types::Position;
 use crate::metadata::MISSING_TOPIC_GRACE;
 use crate::retry::Backoff;
 

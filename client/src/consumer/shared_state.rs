@@ -8,9 +8,9 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use wire::ids::TopicPartition;
 
-use super::gap_and_recreation_notices::Notice;
+use super::consumer_types::{Position, topic_partition};
+use super::notices::Notice;
 use super::partition_state::{AssignmentSource, NextFetchAction, PartitionFetchState, PositionResetCause};
-use super::record_and_position::{Position, topic_partition};
 use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
 use crate::non_poisoning_locks::Mutex;

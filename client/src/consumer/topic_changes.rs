@@ -8,9 +8,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
+use super::consumer_types::Position;
 use super::fetcher::{Fetcher, FetcherRpcResult, TopicLookupResult};
 use super::partition_state::{AssignmentSource, NextFetchAction, PositionResetCause};
-use super::record_and_position::Position;
 use super::shared_state::PositionsAndPrefetchState;
 use crate::config::OffsetReset;
 use crate::error::ClientError;

@@ -11,21 +11,21 @@
 //! ```
 
 mod accumulator;
-mod delay_and_ttl_queue;
-mod delay_and_ttl_sender;
+mod batch_rebuild;
 pub(crate) mod delivery_future;
 mod flush_tracker;
 mod partition_pipeline;
 mod partition_queue;
 pub(crate) mod partitioner;
+mod produce_request;
 mod produce_stream;
 mod producer_id;
 mod rate_limiter;
 mod record;
-mod request_and_response;
 mod send_wait_queues;
 mod sender;
-mod split_and_repartition;
+mod timed_record_queue;
+mod timed_record_sender;
 mod topic_changes;
 pub(crate) mod transaction;
 mod unreported_failures;
@@ -40,13 +40,13 @@ use wire::error_code::ErrorCode;
 use wire::record::{BATCH_HEADER_LEN, Compression};
 
 use self::accumulator::{Accumulator, AppendError, max_encoded_bytes};
-use self::delay_and_ttl_queue::DelayAndTtlSendQueue;
 use self::delivery_future::Delivery;
 use self::partition_pipeline::SharedPipelineContext;
 use self::rate_limiter::RateLimiter;
 use self::record::RecordDelayAndTtl;
 use self::send_wait_queues::SendWaitQueues;
 use self::sender::Sender;
+use self::timed_record_queue::DelayAndTtlSendQueue;
 use crate::background_task_set::BackgroundTaskSet;
 use crate::config::ProducerConfig;
 use crate::error::{ClientError, SendError};

@@ -27,10 +27,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::accumulator::{Accumulator, delivery_timeout_error};
+use super::batch_rebuild::UnwrittenBatch;
 use super::delivery_future::BatchReceipt;
 use super::partition_queue::{PartitionQueue, SealedBatch};
 use super::producer_id::{ProducerIdentity, stamp_batch};
-use super::split_and_repartition::UnwrittenBatch;
 use crate::config::{ProducerConfig, RetryConfig};
 use crate::error::{CallFailure, DeliveryError};
 use crate::random::Random;

@@ -14,14 +14,14 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::partition_pipeline::{AttemptDestinationAndTime, PartitionPipeline, SharedPipelineContext};
+use super::produce_request::{
+    BatchForNextRequest, batch_receipt, is_result_for, is_routing_error, push_request, stream_closed_error,
+    write_timeout_ms,
+};
 use super::produce_stream::{
     self, MAX_IN_FLIGHT_REQUESTS, ProduceStream, ProduceStreamEvent, ProduceStreamEventKind,
 };
 use super::producer_id::{ProducerIdentity, init_producer};
-use super::request_and_response::{
-    BatchForNextRequest, batch_receipt, is_result_for, is_routing_error, push_request, stream_closed_error,
-    write_timeout_ms,
-};
 use crate::error::CallFailure;
 use crate::metadata::{LeaderLookupResult, MetadataUpdateReceiver};
 use crate::retry::read_only_error;

@@ -25,7 +25,7 @@
 //! be given an empty disk, but it must never serve corrupted data.
 //!
 //! **To add a fault**, add a variant to `FaultAction` and declare the capability that it requires, add a row
-//! to `FAMILIES` in `plan.rs`, and add a match arm in `nemesis/inject_and_revert.rs` that injects the fault and records
+//! to `FAMILIES` in `plan.rs`, and add a match arm in `nemesis/fault_actions.rs` that injects the fault and records
 //! how to undo it. A fault that only breaks links is a variant of `NetworkPartitionShape` instead.
 
 pub mod fabric;

@@ -4,13 +4,13 @@
 mod background_group_member;
 mod cluster;
 mod mirror_source;
+mod numbered_records;
 mod resource_usage;
 mod util;
-mod write_and_verify_records;
 
 pub use background_group_member::{BackgroundMember, MemberHistory};
 pub use cluster::TestCluster;
 pub use mirror_source::MirrorSourceBroker;
+pub use numbered_records::{BackgroundWriter, WriteHistory};
 pub use resource_usage::{ResourceUsage, cpu_seconds, rss_bytes};
 pub use util::{altair, altair_cli, eventually, find_executable, git_commit, print, print_err, run};
-pub use write_and_verify_records::{BackgroundWriter, WriteHistory};

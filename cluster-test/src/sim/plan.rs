@@ -10,10 +10,10 @@ use std::time::Duration;
 use broker::config::BrokerConfig;
 use engine::runtime::Random;
 
-use super::config_and_report::SimConfig;
 use super::encrypted_brokers;
 use super::fault_kinds::FaultKind;
 use super::random::pick;
+use super::run_types::SimConfig;
 use super::workload_kind::WorkloadKind;
 use super::workload_plan::WorkloadPlan;
 use crate::invariant::MAX_REPLICA_LAG;

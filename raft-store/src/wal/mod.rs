@@ -16,7 +16,7 @@
 //! - A file is released only when the older of the two retained checkpoints no longer needs it.
 
 mod active_file;
-mod checkpoint_and_release;
+mod checkpoint_writer;
 mod config;
 mod entry_reader;
 mod entry_relocation;
@@ -53,7 +53,7 @@ use crate::log_store::RaftGroupLogStore;
 use crate::metrics::WalMetrics;
 use crate::types::SupportedRaftTypeConfig;
 
-pub use checkpoint_and_release::CheckpointReport;
+pub use checkpoint_writer::CheckpointReport;
 pub use config::{DirectIoMode, WalConfig};
 pub use error::WalError;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};

@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_resource_name;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::access::auth::user_and_acl_admin::{put_entry, remove_entry};
+use crate::access::auth::security_admin::{put_entry, remove_entry};
 use crate::access::quota_usage::QuotaBucketKey;
 use crate::access::quota_usage::quota_exceeded;
 use crate::invalid;

@@ -1,16 +1,16 @@
 //! Cluster administration and monitoring, and the top-level [`Api`] that combines all layers.
 
-mod api_setup_and_rpc_dispatch;
+mod api_setup;
 mod broker_status;
 mod compaction_driver;
 mod debug_bundle;
 mod encryption;
 mod explain;
 mod health;
+mod host_process;
 mod partition_growth;
-mod process_settings_and_log;
 mod reassignment_jobs;
-mod replica_status_and_transfer;
+mod replica_admin;
 mod rpc;
 mod status;
 mod throughput_history;
@@ -44,11 +44,11 @@ pub use encryption::{
 };
 pub use explain::DiagnosisWithFacts;
 pub use health::{ComponentHealth, HealthChange, HealthLevel, HealthReport, check_certificate_expiry};
-pub use process_settings_and_log::{BrokerSetting, ProcessSettingsAndLog};
+pub use host_process::{BrokerSetting, ProcessSettingsAndLog};
 pub use reassignment_jobs::{
     JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep, StartJobRequest, StartedJob,
 };
-pub use replica_status_and_transfer::{
+pub use replica_admin::{
     DescribePartitionsRequest, PartitionLeader, RaftTermAndIndexes, ReplicaDescription, ReplicaRole,
     TransferLeaderRequest, leader_transfer_timeout,
 };

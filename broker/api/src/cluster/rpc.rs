@@ -14,7 +14,7 @@ use wire::{internal, pb};
 
 use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
 use crate::cluster::explain::FactsPartitionSelection;
-use crate::cluster::replica_status_and_transfer::leader_transfer_timeout;
+use crate::cluster::replica_admin::leader_transfer_timeout;
 use crate::cluster::timeseries::{TimeSeries, TimeSeriesScope};
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
 use crate::{

@@ -15,8 +15,8 @@ use wire::ids::BrokerId;
 
 use crate::access::AccessLayer;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::access::auth::initial_admin_and_expiry_tasks::LEVEL_RAISE_TIMEOUT;
-use crate::access::auth::user_and_acl_admin::put_entry;
+use crate::access::auth::background_tasks::LEVEL_RAISE_TIMEOUT;
+use crate::access::auth::security_admin::put_entry;
 use crate::{Operation, RequestContext};
 
 /// Timeout for refreshing the metadata to find out whether the feature level was raised.

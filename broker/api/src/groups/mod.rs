@@ -6,17 +6,17 @@
 
 mod backup_reads;
 mod committed_offsets;
-mod delete_and_pause;
 mod describe;
 mod describe_classic_members;
 mod describe_transactions;
 mod description_types;
+mod group_admin;
+mod group_changes;
 mod join_heartbeat_leave;
 pub(crate) mod kafka;
 mod lag;
 mod lag_metrics;
 pub(crate) mod leader_offset_ranges;
-mod member_and_commit_diff;
 mod member_assignment_view;
 pub(crate) mod offset_range_rpc;
 mod offset_reset;
@@ -48,18 +48,18 @@ pub use committed_offsets::{
     RejectedCommit,
 };
 pub(crate) use committed_offsets::{OffsetCommitProtocol, native_committer, resolve_commit};
-pub use delete_and_pause::{DeleteGroupRequest, PauseGroupRequest};
 pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
 pub use describe_transactions::TransactionDescription;
 pub(crate) use describe_transactions::stuck_transaction_findings;
 pub use description_types::{
     ConsumerLag, GroupDescription, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
 };
+pub use group_admin::{DeleteGroupRequest, PauseGroupRequest};
+pub(crate) use group_changes::{commit_progress, member_changes};
 pub use join_heartbeat_leave::{
     HeartbeatReply, HeartbeatRequest, JoinGroupReply, JoinGroupRequest, LeaveGroupRequest, MemberIdentity,
 };
 pub(crate) use leader_offset_ranges::{OffsetRangeQuery, oldest_unread_age_ms};
-pub(crate) use member_and_commit_diff::{commit_progress, member_changes};
 pub use member_assignment_view::{AssignedPartition, MemberAssignment};
 pub(crate) use offset_reset::compute_reset;
 pub use offset_reset::{PartitionResetResult, ResetOffsetsRequest, ResetPartitionSelection, ResetTarget};

@@ -18,12 +18,12 @@ pub(crate) mod delayed_record_delivery;
 mod describe;
 mod lease_token;
 mod metrics;
+mod position_admin;
 mod receive_settle;
 mod record_history;
 mod rejected_parts;
 mod request_response_types;
 pub(crate) mod rpc;
-mod seek_and_force_ack;
 mod share;
 mod task_registry;
 mod topic_routes;
@@ -47,14 +47,14 @@ pub use dead_letters::{
 };
 pub use delayed_admin::{ListScheduledRecordsQuery, ScheduledRecord, ScheduledRecordPage};
 pub(crate) use describe::{LeaderQueueReport, QueueReportOptions};
+pub(crate) use position_admin::AdminAckStateChange;
+pub use position_admin::{PartitionSeekResult, SeekQueueRequest};
 pub use record_history::{RecordHistoryEvent, RecordWithHistory};
 pub use request_response_types::{
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushSettingsUpdate,
     PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,
     ReceiveRequest, RequestedSettlement, RotateSecretRequest, SettleRequest, Settlement,
 };
-pub(crate) use seek_and_force_ack::AdminAckStateChange;
-pub use seek_and_force_ack::{PartitionSeekResult, SeekQueueRequest};
 pub use share::{
     AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,
     ShareGroupMember, ShareHeartbeatRequest, ShareResponse, ShareSessionLeases,

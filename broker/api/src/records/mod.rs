@@ -13,7 +13,7 @@ pub(crate) mod idempotency;
 pub(crate) mod key_lookup;
 pub(crate) mod key_types;
 pub(crate) mod list_offsets;
-pub(crate) mod log_queries_and_admin;
+pub(crate) mod log_requests;
 pub(crate) mod metadata_request;
 pub(crate) mod produce_types;
 pub(crate) mod producer_id_allocation;

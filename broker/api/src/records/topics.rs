@@ -1,10 +1,10 @@
 //! Topic management: create, delete, update and describe.
 
+mod attributes;
 pub(crate) mod data_loss_estimate;
 mod describe;
 pub(crate) mod key_order;
 pub(crate) mod key_placement;
-mod labels_and_protection;
 mod plan_copy;
 mod settings_stored_in_labels;
 mod undelete;
@@ -22,11 +22,11 @@ use engine::metadata::replica_limit::ReplicaCountsByBroker;
 use engine::metadata::state::topics::{
     check_cleanup_policy, check_config, check_partition_growth, compute_topic_change,
 };
+use engine::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::{
     RESTORING, TopicConfig, TopicSetting, canonical_key, override_key, parse_setting,
 };
-use engine::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::schema_validation::{SchemaValidation, SubjectNameStrategy};
 use engine::metadata::topic::setting_table::{TIMESTAMP_TYPE, find_setting};
 use engine::queue::QueueDefinition;
@@ -182,16 +182,13 @@ impl RecordsLayer {
                     create.overridden.retain(|entry| !entry.contains('='));
                 }
                 self.check_topic_name_supported(&request.name, deadline).await?;
-                let attrs = labels_and_protection::for_new_topic(
-                    &request.name,
-                    request.labels.clone(),
-                    request.protected,
-                )?;
+                let attrs =
+                    attributes::for_new_topic(&request.name, request.labels.clone(), request.protected)?;
                 if !attrs.is_empty() {
                     self.access
                         .require_feature_level(
                             feature_level::REPLICA_MOVES,
-                            labels_and_protection::UNSUPPORTED_MESSAGE,
+                            attributes::UNSUPPORTED_MESSAGE,
                             deadline,
                         )
                         .await?;
@@ -204,7 +201,7 @@ impl RecordsLayer {
                 let (partitions, rf, min_isr) =
                     (create.partitions, create.replication_factor, create.config.min_insync_replicas);
                 let offline_warning = offline_brokers_warning(&image, rf);
-                let command = labels_and_protection::create_command(create, &attrs)?;
+                let command = attributes::create_command(create, &attrs)?;
                 self.access.propose_metadata(command, deadline).await?;
                 warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
                 warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
@@ -555,7 +552,7 @@ impl RecordsLayer {
                 let attributes =
                     TopicAttributesChange { labels: request.labels, protected: request.protected };
                 let change = ChangeTopic { id, set, reset, attributes };
-                labels_and_protection::validate_change(&change)?;
+                attributes::validate_change(&change)?;
                 let image = self.access.deps().metadata.image();
                 if !is_broker {
                     check_update_allowed(&image, &before, &change, request.partitions)?;
@@ -566,7 +563,7 @@ impl RecordsLayer {
                     self.access
                         .require_feature_level(
                             feature_level::REPLICA_MOVES,
-                            labels_and_protection::UNSUPPORTED_MESSAGE,
+                            attributes::UNSUPPORTED_MESSAGE,
                             deadline,
                         )
                         .await?;
@@ -581,7 +578,7 @@ impl RecordsLayer {
                 warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
                 warnings.extend(self.key_placement_warnings(&before, &after, deadline).await);
                 if !request.dry_run {
-                    if let Some(command) = labels_and_protection::update_command(change) {
+                    if let Some(command) = attributes::update_command(change) {
                         self.access.propose_metadata(command, deadline).await?;
                     }
                     if request.partitions > count {

@@ -12,16 +12,16 @@
 //! operators.
 
 mod consumer_protocol;
-mod outputs_and_member_state;
 mod state_machine;
+mod state_machine_types;
 mod stored_group;
 #[cfg(test)]
 mod tests;
 
 pub use consumer_protocol::{assigned_partitions, member_topics};
-pub use outputs_and_member_state::{
+pub use state_machine::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
+pub use state_machine_types::{
     ClassicMachineOutput, ClassicPhase, ClassicResponse, GroupPersistRequest, JoinResult, JoinResultMember,
     PendingRequestId, StoredGroupChange,
 };
-pub use state_machine::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
 pub use stored_group::{ClassicGroup, ClassicMember, SupportedProtocol};

@@ -21,9 +21,9 @@ use super::secret_text::SecretText;
 use super::storage::codec;
 use super::storage::codec::MetadataDecodeError;
 use super::storage::tagged_fields::TaggedFields;
+use super::topic::attributes::TopicAttributesChange;
 use super::topic::config::TopicSetting;
 pub use super::topic::create_topic::CreateTopic;
-use super::topic::labels_and_protection::TopicAttributesChange;
 use crate::group::{GroupCommand, GroupReply};
 use crate::queue::{QueueDefinition, QueueId};
 use crate::schema::{SchemaCommand, SchemaReply};
@@ -344,7 +344,7 @@ pub enum Command {
     CreateTopicWithAttributes {
         /// The topic.
         topic: CreateTopic,
-        /// The topic attributes as tagged fields; see [`super::topic::labels_and_protection`].
+        /// The topic attributes as tagged fields; see [`super::topic::attributes`].
         tagged_fields: TaggedFields,
     },
     /// Like [`Command::AlterTopic`], but can also change topic attributes.

@@ -39,7 +39,7 @@ use super::replication::proposer::ProposalLimits;
 use super::replication::rpc_service::MetadataRpcService;
 use super::replication::state_machine::{MetadataRaftStateMachine, MetadataSnapshotTransfer};
 use super::shared_context::{METADATA_SERVICE, MetadataConfig, SharedMetadataContext};
-use super::storage::snapshot_and_purge;
+use super::storage::log_compaction;
 use super::storage::snapshot_store::{SnapshotLoadError, SnapshotStore};
 use super::{bootstrap, controller, coordinator};
 use crate::raft::{
@@ -484,7 +484,7 @@ fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers)
     tasks.spawn("metadata-group-changes", 0, group_change_watchers::run(watched, images, token.clone()));
     tasks.spawn("metadata-bootstrap", 0, bootstrap::run(core.clone(), token.clone()));
     tasks.spawn("metadata-controller", 0, controller::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-flush", 0, snapshot_and_purge::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-flush", 0, log_compaction::run(core.clone(), token.clone()));
     tasks.spawn("metadata-starts", 0, stale_data_dir_check::run(core.clone(), token.clone()));
     tasks.spawn("metadata-later-era", 0, recovery_epoch::follow_later_epoch(core.clone(), token.clone()));
     let core = core.clone();

@@ -20,7 +20,7 @@ use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
 use super::replica::Replica;
 use super::replica_status::ReplicaStatus;
-use super::replication::{isr_report, leader_report, reassignment_and_leadership};
+use super::replication::{group_reconfiguration, isr_report, leader_report};
 use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
 use super::storage::{compaction_scheduler, flush, retention};
@@ -45,7 +45,7 @@ impl PartitionManager {
         tasks.spawn("partition-flush", 0, flush::run(shared.clone(), stop.clone()));
         tasks.spawn("leader-report", 0, leader_report::run(shared.clone(), stop.clone()));
         tasks.spawn("isr-report", 0, isr_report::run(shared.clone(), stop.clone()));
-        tasks.spawn("partition-moves", 0, reassignment_and_leadership::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-moves", 0, group_reconfiguration::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-compaction", 0, compaction_scheduler::run(shared.clone(), stop.clone()));
         tasks.spawn("key-indexer", 0, indexer::run(shared.clone(), stop.clone()));
         tasks.spawn("transaction-ends", 0, marker_writer::run(shared.clone(), stop.clone()));
@@ -158,7 +158,7 @@ impl PartitionManager {
         let work = async {
             futures::stream::iter(self.active_leaders())
                 .for_each_concurrent(MAX_CONCURRENT_TRANSFERS, |replica| async move {
-                    reassignment_and_leadership::step_down(shared, &replica).await
+                    group_reconfiguration::step_down(shared, &replica).await
                 })
                 .await;
         };

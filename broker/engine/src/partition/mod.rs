@@ -40,7 +40,7 @@ pub use apply::command::{Command, CommandDecodeError, IdleProducerAction};
 pub use apply::state_machine::{LastFlushedSnapshotProvider, PartitionStateMachine};
 pub use fetch::client_fetch_stats::{CompletedFetchSample, FetchClientStats, FetchClientTracker};
 pub use fetch::high_watermark::HighWatermark;
-pub use fetch::log_queries_and_admin::ProducerDescription;
+pub use fetch::log_requests::ProducerDescription;
 pub use fetch::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 pub use keys::index_state::KeyIndexStats;
 pub use keys::key_search::EXPIRES_AT_HEADER;
@@ -51,9 +51,7 @@ pub use mirror::append_copy::WriteModeStatus;
 pub use mirror::write_mode::{WriteMode, WriteModeState};
 pub use partition_log::{BufferBackedBatches, CompactionBounds};
 pub use produce::batch_result::{BatchOutcome, EntryApplyReply};
-pub use produce::request_and_receipt::{
-    Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt,
-};
+pub use produce::produce_types::{Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt};
 pub use replica::{Replica, WriteLatencyTotals};
 pub use replica_status::ReplicaStatus;
 pub use replication_health::PartitionHealth;

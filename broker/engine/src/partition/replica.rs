@@ -13,7 +13,7 @@ use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
 use super::fetch::client_fetch_stats::FetchClientTracker;
 use super::produce::batch_result::BatchOutcome;
-use super::produce::request_and_receipt::{Acks, PartitionProduceRequest, ProduceReceipt};
+use super::produce::produce_types::{Acks, PartitionProduceRequest, ProduceReceipt};
 use super::produce::request_queue::{
     KeyGuard, ProduceChunkHandle, ProduceQueue, WrittenBatchPosition, outcome_unknown, timeout_error,
 };

@@ -12,7 +12,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use wire::ids::RaftGroupId;
 
-use super::peer::links_and_services::PeerTransportState;
+use super::peer::peer_registry::PeerTransportState;
 use super::running_group::ActivatedGroups;
 
 /// Interval at which every group becomes active, which limits the harm of a missed activation.

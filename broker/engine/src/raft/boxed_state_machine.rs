@@ -9,7 +9,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, StoredMembership};
 
-use super::type_config_and_timing::{SnapshotMeta, TypeConfig};
+use super::openraft_config::{SnapshotMeta, TypeConfig};
 use super::type_erased_value::TypeErasedValue;
 
 type Snapshot<T = TypeErasedValue> =

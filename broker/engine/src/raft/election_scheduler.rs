@@ -17,8 +17,8 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::active_groups::ActiveGroups;
 use super::peer::failure_detector::PeerLiveness;
-use super::peer::links_and_services::{ElectionTrigger, PeerTransportState};
 use super::peer::partner_table::{PartnerTable, group_partners};
+use super::peer::peer_registry::{ElectionTrigger, PeerTransportState};
 use super::running_group::{GroupElectionView, RunningGroup};
 
 /// Interval between sweeps over the active groups.

@@ -20,17 +20,17 @@ use super::election_scheduler::ElectionScheduler;
 use super::error::RaftGroupError;
 use super::fenced_replicas::FencedReplicas;
 use super::group_status::RaftGroupStatus;
+use super::openraft_config::{RaftTimingProfile, TypeConfig};
 use super::peer::Peers;
 use super::peer::acceptor;
 use super::peer::handshake::LocalIdentity;
-use super::peer::links_and_services::{ElectionTrigger, PeerTransportState, WalReservation};
+use super::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReservation};
 use super::peer::state::PeerHeartbeatConfig;
 use super::running_group::RunningGroup;
 use super::snapshot_transfer::SnapshotExchange;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
 use super::transport::openraft_network::GroupNetworkFactory;
-use super::type_config_and_timing::{RaftTimingProfile, TypeConfig};
 use crate::runtime::{Env, InternalBrokerEvent, Listener, ReplicaEventReporter};
 
 /// Capacity of the queue of election triggers.

@@ -10,12 +10,12 @@ mod group_manager;
 mod group_status;
 mod leader_claim;
 mod leadership_confirmation;
+mod openraft_config;
 mod peer;
 mod running_group;
 mod safety_violation_check;
 mod snapshot_transfer;
 mod transport;
-mod type_config_and_timing;
 mod type_erased_value;
 
 pub(crate) use active_groups::ActiveGroups;
@@ -26,16 +26,16 @@ pub use error::{PeerRpcError, RaftGroupError};
 pub use fenced_replicas::FencedReplicas;
 pub use group_manager::{OpenGroupSpec, RaftGroups};
 pub use group_status::{RaftGroupStatus, RaftMember, RaftRole};
+pub use openraft_config::{Payload, RaftTimingProfile, SnapshotMeta, TypeConfig};
 pub use peer::Peers;
 pub use peer::advertised_listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
 pub use peer::failure_detector::{PeerHealth, PeerLiveness};
 pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSION};
 pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeerAddresses};
-pub use peer::links_and_services::{MAX_RPC_BYTES, PeerService};
+pub use peer::peer_registry::{MAX_RPC_BYTES, PeerService};
 pub(crate) use peer::state::{BrokerRemovedError, SLOW_HEARTBEATS_LEVEL, UnsupportedFeatureLevel};
 pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
 pub use snapshot_transfer::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
-pub use type_config_and_timing::{Payload, RaftTimingProfile, SnapshotMeta, TypeConfig};
 pub use type_erased_value::TypeErasedValue;
 
 #[cfg(test)]

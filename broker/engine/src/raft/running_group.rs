@@ -27,13 +27,13 @@ use super::boxed_state_machine::RaftHandle;
 use super::fenced_replicas::FencedReplicas;
 use super::group_status::{RaftGroupStatus, RaftMember, RaftRole};
 use super::leader_claim::LeaderClaim;
+use super::openraft_config::TypeConfig;
 use super::safety_violation_check::{self, CommittedLogIdAndVote};
 use super::snapshot_transfer::{SnapshotExchange, SnapshotRangeFetcher};
 use super::transport::raft_message_codec::{
     AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
     VoteResponseBody,
 };
-use super::type_config_and_timing::TypeConfig;
 use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter, TaskScope};
 
 /// Timeout for stopping a group.

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use wire::ids::{BrokerId, RaftGroupId};
 
+use super::openraft_config::SnapshotMeta;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
 use super::transport::outbound_link::OutboundPeerLink;
-use super::type_config_and_timing::SnapshotMeta;
 use super::type_erased_value::TypeErasedValue;
 
 /// Maximum size of a snapshot range, in bytes.

@@ -1,12 +1,12 @@
 //! Conversions between `altair.v1` protobuf messages and `api` types, with one module per resource.
 
-pub(crate) mod brokers_and_cluster;
+pub(crate) mod cluster_status;
 pub(crate) mod fetch;
 pub(crate) mod group_admin;
+pub(crate) mod group_members;
 pub(crate) mod jobs;
 pub(crate) mod keys;
 pub(crate) mod list_offsets;
-pub(crate) mod membership_and_commits;
 pub(crate) mod partition_recovery;
 pub(crate) mod produce;
 pub(crate) mod queues;

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use wire::ids::{BrokerId, TopicPartition};
 
+use super::framework::argument_lookup::millis;
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
-use super::framework::topic_and_position_lookup::millis;
 use crate::problem_json::HttpProblem;
 use crate::response_struct_macro::document;
 

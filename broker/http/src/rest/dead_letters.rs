@@ -7,7 +7,7 @@ use wire::place::time_text;
 
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{ParameterSpec, quote_input};
-use super::framework::{json_body_parser, topic_and_position_lookup};
+use super::framework::{argument_lookup, json_body_parser};
 use super::record_json::RecordContentDocument;
 use super::schema_conversion::{DECODE, RecordDecoder};
 use crate::problem_json::HttpProblem;
@@ -184,9 +184,8 @@ async fn list_deprecated(req: RestRequest) -> Result<JsonResponse<DeprecatedDead
 
 /// Builds the query for the selected dead letters in the `{topic}` of the path.
 fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<DeadLetterQuery, HttpProblem> {
-    let time = |text: Option<String>| {
-        text.map_or(Ok(0), |text| topic_and_position_lookup::parse_timestamp(&req.api, &text))
-    };
+    let time =
+        |text: Option<String>| text.map_or(Ok(0), |text| argument_lookup::parse_timestamp(&req.api, &text));
     let reason = selection.reason.unwrap_or_default();
     // Reject unknown reasons, because a typo would silently match nothing.
     if !reason.is_empty() && !REASONS.contains(&reason.as_str()) {

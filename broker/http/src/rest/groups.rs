@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, MemberId, Offset, PartitionIndex, TopicPartition};
 
+use super::framework::argument_lookup;
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
-use super::framework::topic_and_position_lookup;
 use crate::problem_json::{HttpProblem, ProblemDocument};
 use crate::response_struct_macro::document;
 
@@ -361,7 +361,7 @@ async fn load_group(req: &RestRequest, with_lag: bool) -> Result<GroupDocument, 
 async fn try_load_group(req: &RestRequest, group: &str, with_lag: bool) -> Result<GroupDocument, ApiError> {
     let request = DescribeGroupsRequest { groups: vec![group.to_owned()], include_lag: with_lag };
     let described = req.api.groups.describe_groups(&req.context, request).await?;
-    let entry = described.groups.into_iter().next().ok_or_else(topic_and_position_lookup::missing_result)?;
+    let entry = described.groups.into_iter().next().ok_or_else(argument_lookup::missing_result)?;
     Ok((entry.result?, described.coordinator).into())
 }
 
@@ -429,7 +429,7 @@ async fn reset_offsets(
     req: RestRequest,
     reset: OffsetResetBody,
 ) -> Result<JsonResponse<OffsetResetResult>, HttpProblem> {
-    let to = topic_and_position_lookup::parse_reset_target(&req.api, &reset.to)?;
+    let to = argument_lookup::parse_reset_target(&req.api, &reset.to)?;
     let partitions = reset.partitions.unwrap_or_default().into_iter().map(PartitionIndex).collect::<Vec<_>>();
     if reset.topic.is_none() && !partitions.is_empty() {
         return Err(HttpProblem::invalid(

@@ -11,13 +11,13 @@ pub(crate) mod consume;
 mod dead_letters;
 mod encryption;
 mod error_code_catalog;
-mod explain_and_last_hour;
 pub(crate) mod framework;
 mod groups;
 mod keys;
 mod last_n_records;
 mod login_session;
 mod mirrors;
+mod monitoring;
 mod produce;
 mod queue_receive_settle;
 mod queues;
@@ -58,7 +58,7 @@ fn operations() -> Vec<RestOperation> {
         ("Mirrors", mirrors::operations()),
         ("Cluster", cluster::operations()),
         ("Cluster", broker_health::operations()),
-        ("Diagnostics", explain_and_last_hour::operations()),
+        ("Diagnostics", monitoring::operations()),
         ("Cluster", reassignment_jobs::operations()),
         ("Cluster", upgrade::operations()),
         ("Cluster", error_code_catalog::operations()),

@@ -20,7 +20,7 @@ use wire::record::BatchHeader;
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
 use super::framework::time_format::{HumanDuration, UtcTimestamp};
-use super::framework::{json_body_parser, topic_and_position_lookup};
+use super::framework::{argument_lookup, json_body_parser};
 use super::record_headers_input::{RecordHeaderPairs, from_base64};
 use super::schema_conversion::{RecordSchemas, SchemaChoice, encode_records};
 use crate::problem_json::{BodyErrorLocation, HttpProblem, ProblemDocument};
@@ -472,10 +472,10 @@ async fn write_one(
     let ValidatedProduceRecord { topic, partition, acks, record, schemas } = message;
     let (api, context) = (&req.api, &req.context);
     let record = encode_records(api, context, vec![(record, schemas)]).await.pop();
-    let record = record.ok_or_else(topic_and_position_lookup::missing_result)??;
+    let record = record.ok_or_else(argument_lookup::missing_result)??;
     let written =
         write_records(api, context, (&topic, acks, key), vec![(partition, record)], false).await?.pop();
-    let mut written = written.ok_or_else(topic_and_position_lookup::missing_result)??;
+    let mut written = written.ok_or_else(argument_lookup::missing_result)??;
     if let (true, Some(partition), Some(offset)) = (written.duplicate, written.partition, written.offset) {
         let time = stored_timestamp(api, context, &topic, partition, Offset(offset)).await;
         written.timestamp_ms = time.unwrap_or(written.timestamp_ms);
@@ -509,15 +509,14 @@ pub(crate) async fn write_records(
         });
         (request.items, item_indexes) = split_into_items(topic, by_partition, header_overhead, Some(limit));
     }
-    let mut results: Vec<_> =
-        timestamps.iter().map(|_| Err(topic_and_position_lookup::missing_result())).collect();
+    let mut results: Vec<_> = timestamps.iter().map(|_| Err(argument_lookup::missing_result())).collect();
     let outcomes = match atomic {
         true => api.writes.produce_atomically(context, request, None).await?,
         false => api.writes.produce(context, request).await?,
     };
     for mut outcome in outcomes {
         let record_indexes =
-            item_indexes.get(outcome.item_index).ok_or_else(topic_and_position_lookup::missing_result)?;
+            item_indexes.get(outcome.item_index).ok_or_else(argument_lookup::missing_result)?;
         if let Err(error) = &mut outcome.result {
             api::renumber_violation(error, record_indexes);
         }

@@ -10,10 +10,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
-use super::consume::read_options_and_session::WAIT_MAX;
+use super::consume::read_session::WAIT_MAX;
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::time_format::HumanDuration;
-use super::framework::{json_body_parser, topic_and_position_lookup};
+use super::framework::{argument_lookup, json_body_parser};
 use super::record_json::RecordDocument;
 use super::schema_conversion::{DECODE, RecordDecoder};
 use crate::problem_json::{BodyErrorLocation, HttpProblem, ProblemDocument};
@@ -221,7 +221,7 @@ async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<Settl
     let request = SettleRequest { queue: req.path_param("queue"), settlements };
     let results = req.api.queues.settle(&req.context, request).await?;
     if results.len() != leases.len() {
-        return Err(topic_and_position_lookup::missing_result().into());
+        return Err(argument_lookup::missing_result().into());
     }
     if let [Err(error)] = &results[..] {
         return Err(error.clone().into());

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
 use super::cluster::broker_id;
+use super::framework::argument_lookup::millis;
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::DRY_RUN;
-use super::framework::topic_and_position_lookup::millis;
 use crate::problem_json::HttpProblem;
 use crate::response_struct_macro::document;
 

@@ -17,10 +17,10 @@ use wire::ids::TopicId;
 use wire::topic_label::Selector;
 use wire::topic_pattern::TopicPattern;
 
+use super::framework::argument_lookup;
+use super::framework::argument_lookup::millis;
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec, quote_input};
-use super::framework::topic_and_position_lookup;
-use super::framework::topic_and_position_lookup::millis;
 use crate::problem_json::HttpProblem;
 use crate::response_struct_macro::document;
 
@@ -301,8 +301,7 @@ async fn create(req: RestRequest, body: CreateTopicBody) -> Result<JsonResponse<
 
 async fn describe(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpProblem> {
     let name = req.path_param("topic");
-    let mut topic =
-        TopicDocument::from(topic_and_position_lookup::find_topic(&req.api, &req.context, &name).await?);
+    let mut topic = TopicDocument::from(argument_lookup::find_topic(&req.api, &req.context, &name).await?);
     let request = DescribePartitionsRequest { topic: Some(name), ..Default::default() };
     topic.add_leader_stats(&req.api.describe_partitions(&req.context, request).await?);
     Ok(topic.into())
@@ -321,7 +320,7 @@ async fn update(
         }
     }
     let name = req.path_param("topic");
-    topic_and_position_lookup::find_topic(&req.api, &req.context, &name).await?;
+    argument_lookup::find_topic(&req.api, &req.context, &name).await?;
     let request = UpdateTopicRequest {
         name,
         partitions: change.partitions.map_or(0, NonZeroU32::get),
@@ -386,7 +385,7 @@ fn parse_topic_id(text: &str) -> Result<TopicId, HttpProblem> {
 
 async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteTopicResultDocument>, HttpProblem> {
     let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
-    topic_and_position_lookup::find_topic(&req.api, &req.context, &name).await?;
+    argument_lookup::find_topic(&req.api, &req.context, &name).await?;
     let request = DeleteTopicRequest { name: name.clone(), dry_run };
     let deleted = req.api.records.delete_topic(&req.context, request).await?;
     Ok(DeleteTopicResultDocument { name, deleted: !dry_run, removed_after_ms: deleted.removed_after_ms }

@@ -7,7 +7,7 @@ mod control_socket;
 mod discovery_file;
 mod running_cluster;
 mod sample_traffic;
-mod tls_and_admin_setup;
+mod security_setup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, IsTerminal, Read};
@@ -28,8 +28,8 @@ use crate::print::{print_stderr, print_stdout};
 use control_socket::CommandRequest;
 use discovery_file::DiscoveryFile;
 use running_cluster::{LoopControl, RunningDevCluster};
-use tls_and_admin_setup::DevCertsAndCredentials;
-pub use tls_and_admin_setup::{CreateCertificatesFn, write_secret};
+use security_setup::DevCertsAndCredentials;
+pub use security_setup::{CreateCertificatesFn, write_secret};
 
 /// Maximum number of commands that can wait while another one runs. A user normally types one at a time.
 const COMMAND_QUEUE_CAPACITY: usize = 16;

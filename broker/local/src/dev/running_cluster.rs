@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::command_parser::{DevCommand, HELP, LifecycleAction};
 use super::sample_traffic::{SampleTrafficTask, TrafficCounters};
-use super::tls_and_admin_setup::DevCertsAndCredentials;
+use super::security_setup::DevCertsAndCredentials;
 
 /// Timeout for a broker to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);

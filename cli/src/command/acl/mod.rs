@@ -13,7 +13,7 @@ use crate::context::CommandContext;
 use crate::error_hints;
 use crate::exit_codes::{CommandFailure, DENIED};
 use crate::output::{CommandOutput, Row, kind};
-use crate::value_parse_and_format::value_name;
+use crate::value_syntax::value_name;
 
 kind! {
     RULES = "rules" [

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use wire::place::LogPosition;
 
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 /// Subcommands of `audit`.
 #[derive(Debug, Subcommand)]
@@ -24,7 +24,7 @@ pub(crate) enum AuditCommand {
         altair-cli audit search --operation delete_topic --name orders -o json")]
     Search {
         /// Only entries at or after this time, such as -1d or 2026-12-01T08:00Z
-        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parse_and_format::parse_time)]
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_syntax::parse_time)]
         since: Option<LogPosition>,
         #[command(flatten)]
         wanted: AuditFilter,

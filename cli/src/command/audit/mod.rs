@@ -25,7 +25,7 @@ use crate::relative_time_resolution;
 use crate::stderr_messages;
 use crate::terminal_escaping;
 use crate::termination_signals::TerminationSignals;
-use crate::value_parse_and_format::value_name;
+use crate::value_syntax::value_name;
 
 /// Maximum time that one poll waits for records.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
 use crate::completion_candidates;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
@@ -90,7 +90,7 @@ pub(crate) struct BackupCreateArgs {
     pub(crate) topics: Vec<String>,
     /// After the backup, delete restore points older than this, such as 30d, and the files that no remaining
     /// restore point needs [default: keep all]
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration_ms)]
     pub(crate) keep: Option<u64>,
     /// Show what would be backed up without writing anything
     #[arg(long)]
@@ -119,7 +119,7 @@ pub(crate) struct BackupRestoreArgs {
     #[arg(long, requires = "rename")]
     pub(crate) groups: bool,
     /// Restore the topic as it was at this time (2026-11-20T10:00Z, or -2h for two hours ago) [default: the newest backup]
-    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = value_parse_and_format::parse_time)]
+    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = value_syntax::parse_time)]
     pub(crate) until: Option<LogPosition>,
     /// Replication factor [default: that of the original topic]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]

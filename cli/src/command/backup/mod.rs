@@ -23,7 +23,7 @@ use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::CommandOutput;
 use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parse_and_format::{format_size, pluralize};
+use crate::value_syntax::{format_size, pluralize};
 
 /// The environment variable that may hold the keys of encrypted backups.
 const KEYS_VARIABLE: &str = "ALTAIR_BACKUP_KEYS";

@@ -12,7 +12,7 @@ use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, ERROR};
 use crate::stderr_messages;
 use crate::termination_signals::TerminationSignals;
-use crate::value_parse_and_format::format_size;
+use crate::value_syntax::format_size;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 /// Subcommands of `bench`.
 #[derive(Debug, Subcommand)]
@@ -65,13 +65,13 @@ pub(crate) struct BenchTopicArgs {
 #[command(next_help_heading = "Records")]
 pub(crate) struct ProducerTuningArgs {
     /// Size of the value of each record
-    #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = value_parse_and_format::parse_size)]
+    #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = value_syntax::parse_size)]
     pub(crate) record_size: u64,
     /// Size of a full batch
-    #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = value_parse_and_format::parse_size)]
+    #[arg(long, value_name = "SIZE", default_value = "64KiB", value_parser = value_syntax::parse_size)]
     pub(crate) batch_size: u64,
     /// How long a batch waits for more records
-    #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = value_syntax::parse_duration)]
     pub(crate) linger: Duration,
     /// Maximum number of batches per partition that a producer sends without an acknowledgement
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=16))]
@@ -93,10 +93,10 @@ pub(crate) struct ProducerTuningArgs {
 #[command(next_help_heading = "Measurement")]
 pub(crate) struct MeasurementPeriodArgs {
     /// How long to measure
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value_syntax::parse_duration)]
     pub(crate) duration: Duration,
     /// How long to run before measuring
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = value_syntax::parse_duration)]
     pub(crate) warmup: Duration,
     /// Do not show progress
     #[arg(long)]
@@ -129,10 +129,10 @@ pub(crate) struct BenchConsumeCommandArgs {
     #[command(flatten)]
     pub(crate) writing: ProducerTuningArgs,
     /// How much data to write to the new topic before reading it
-    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = value_parse_and_format::parse_size)]
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = value_syntax::parse_size)]
     pub(crate) preload: u64,
     /// Stop after this time, even if unread records remain
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = value_syntax::parse_duration)]
     pub(crate) duration: Duration,
     /// Do not show progress
     #[arg(long)]

@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use super::args::BenchConsumeCommandArgs;
 use super::report::BenchCommandResult as BenchResult;
 use super::resource_usage::CpuSnapshot;
-use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::statistics::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::topic_setup::BenchTopic;
 use super::workload::{ProducerWorkload, StopCondition, WorkloadRunParams, producer_config, send};
 use crate::command::consume::retain_unread;

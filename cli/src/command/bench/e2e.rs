@@ -11,9 +11,7 @@ use wire::error_code::ErrorCode;
 use super::args::BenchE2eCommandArgs;
 use super::produce::measure_usage;
 use super::report::BenchCommandResult as BenchResult;
-use super::stats_and_progress::{
-    BenchRecordStats, ConsumedRecordStats, LiveThroughputDisplay, MeasurementWindow,
-};
+use super::statistics::{BenchRecordStats, ConsumedRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::topic_setup::BenchTopic;
 use super::workload::{
     ProducerWorkload, SendTimeStampCodec, StopCondition, WorkloadRunParams, producer_config, send,

@@ -11,7 +11,7 @@ mod e2e;
 mod produce;
 mod report;
 mod resource_usage;
-mod stats_and_progress;
+mod statistics;
 mod topic_setup;
 mod workload;
 

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use super::args::BenchProduceCommandArgs;
 use super::report::BenchCommandResult as BenchResult;
 use super::resource_usage::{CpuSnapshot, ResourceUsage};
-use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::statistics::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::topic_setup::BenchTopic;
 use super::workload::{ProducerWorkload, StopCondition, WorkloadRunParams, producer_config, send};
 use crate::context::CommandContext;

@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 
 use super::args::ProducerTuningArgs;
 use super::resource_usage::ResourceUsage;
-use super::stats_and_progress::{BenchRecordStats, ConsumedRecordStats, LatencyHistogram, truncate_to_u64};
+use super::statistics::{BenchRecordStats, ConsumedRecordStats, LatencyHistogram, truncate_to_u64};
 use super::topic_setup::BenchTopic;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, ERROR};
 use crate::output::{Column, CommandOutput, OutputSchema, Row};
-use crate::value_parse_and_format::{format_count, format_size};
+use crate::value_syntax::{format_count, format_size};
 
 pub(super) const RESULT: OutputSchema = OutputSchema {
     list_key: "results",

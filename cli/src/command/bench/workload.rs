@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::args::{ProducerTuningArgs, WorkloadPreset};
-use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::statistics::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use crate::context::millis;
 use crate::exit_codes::CommandFailure;
 

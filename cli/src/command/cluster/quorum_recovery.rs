@@ -10,7 +10,7 @@ use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, kind};
 use crate::stderr_messages;
-use crate::value_parse_and_format::pluralize;
+use crate::value_syntax::pluralize;
 
 kind! {
     RECOVERIES = "recoveries" [survivor "SURVIVOR" Number] row(recovery: &pb::RecoverClusterResponse, dry_run: bool)

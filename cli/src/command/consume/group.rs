@@ -22,7 +22,7 @@ use crate::error_hints::shell_quote;
 use crate::exit_codes::{CommandFailure, ERROR};
 use crate::stderr_messages;
 use crate::termination_signals::TerminationSignals;
-use crate::value_parse_and_format::pluralize;
+use crate::value_syntax::pluralize;
 
 /// Time allowed for the group to reassign a dead member's partitions after its session expires.
 const REBALANCE_GRACE_PERIOD: Duration = Duration::from_secs(5);

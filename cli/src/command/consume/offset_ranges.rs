@@ -15,7 +15,7 @@ use super::args::ConsumeArgs;
 use crate::exit_codes::{CommandFailure, UNAVAILABLE, exit_code};
 use crate::output::join_truncated;
 use crate::relative_time_resolution;
-use crate::value_parse_and_format::pluralize;
+use crate::value_syntax::pluralize;
 
 /// Maximum time that one poll waits for records.
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_millis(500);

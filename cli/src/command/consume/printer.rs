@@ -20,7 +20,7 @@ use crate::context::CommandContext;
 use crate::output::OutputFormat;
 use crate::stderr_messages;
 use crate::terminal_escaping;
-use crate::value_parse_and_format::{pluralize, time_text};
+use crate::value_syntax::{pluralize, time_text};
 use crate::yaml_output::to_yaml;
 
 /// Maximum time to wait for the final flush when the command ends.

@@ -18,7 +18,7 @@ use super::{DataDirDumper, local_io_failure};
 use crate::command::record_format::{format_bytes, record_json};
 use crate::exit_codes::CommandFailure;
 use crate::output::{OutputFormat, sanitize_for_stdout};
-use crate::value_parse_and_format::time_text;
+use crate::value_syntax::time_text;
 use crate::{stderr_messages, terminal_escaping};
 
 impl DataDirDumper<'_> {

@@ -22,7 +22,7 @@ use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parse_and_format::{format_size, pluralize};
+use crate::value_syntax::{format_size, pluralize};
 
 kind! {
     BUNDLES = "bundles" [file "FILE", "SIZE", "FILES" Number, "MISSING"]

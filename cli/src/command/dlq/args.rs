@@ -6,7 +6,7 @@ use wire::place::LogPosition;
 
 use crate::command::schema_conversion::DecodeArgs;
 use crate::completion_candidates;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 use crate::watch_flag::WatchArgs;
 
 /// Subcommands of `dlq`.
@@ -74,10 +74,10 @@ pub(crate) struct DeadLetterFilter {
     #[arg(long, value_name = "KEY")]
     pub(crate) key: Option<String>,
     /// Only records dead-lettered at or after this time (@2026-11-20T10:00Z, @-15m)
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parse_and_format::parse_time)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_syntax::parse_time)]
     pub(crate) from: Option<LogPosition>,
     /// Only records dead-lettered before this time
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_parse_and_format::parse_time)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = value_syntax::parse_time)]
     pub(crate) until: Option<LogPosition>,
     /// Only these dead letter IDs, separated by commas, for example orders.dlq/0@12
     #[arg(long = "id", value_name = "ID", value_delimiter = ',')]

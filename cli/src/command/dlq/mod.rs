@@ -17,7 +17,7 @@ use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parse_and_format::{self, format_count, pluralize};
+use crate::value_syntax::{self, format_count, pluralize};
 
 /// Maximum number of dead letters per response. Each one contains its full record.
 const PAGE_SIZE: usize = 100;
@@ -121,7 +121,7 @@ async fn fetch_dead_letters(
         let limit = if filter.ids.is_empty() { (count - found.len()).saturating_add(1) } else { PAGE_SIZE };
         let request = pb::ListDeadLettersRequest {
             topic: topic.to_owned(),
-            reason: filter.reason.map(value_parse_and_format::value_name).unwrap_or_default(),
+            reason: filter.reason.map(value_syntax::value_name).unwrap_or_default(),
             key: filter.key.clone().map(Into::into),
             from_ms,
             until_ms,
@@ -154,7 +154,7 @@ async fn redrive_or_drop(
     let (from_ms, until_ms) = resolve_time_range(context, &args.which).await?;
     let preview = pb::SettleDeadLettersRequest {
         topic: args.topic.clone(),
-        reason: args.which.reason.map(value_parse_and_format::value_name).unwrap_or_default(),
+        reason: args.which.reason.map(value_syntax::value_name).unwrap_or_default(),
         key: args.which.key.clone().map(Into::into),
         from_ms,
         until_ms,

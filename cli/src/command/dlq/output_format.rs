@@ -6,7 +6,7 @@ use super::super::format_helpers::{non_empty, nonzero_time};
 use super::super::record_format::{contents_json, contents_text, format_preview};
 use crate::output::kind;
 use crate::terminal_escaping;
-use crate::value_parse_and_format::{pluralize, time_text};
+use crate::value_syntax::{pluralize, time_text};
 
 kind! {
     pub(super) TOPICS = "topics" [topic "TOPIC", letters "DEAD LETTERS" Count, "GROUPS" = topic.queues.join(",")]

@@ -15,7 +15,7 @@ use crate::command::debug::tar_gz_archive::extract_file;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, kind};
-use crate::value_parse_and_format::time_text;
+use crate::value_syntax::time_text;
 
 kind! {
     DIAGNOSES = "answers" [name "NAME", state "STATE"] row(answer: &Diagnosis)

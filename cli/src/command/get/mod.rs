@@ -18,7 +18,7 @@ use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row};
 use crate::terminal_escaping;
-use crate::value_parse_and_format::time_text;
+use crate::value_syntax::time_text;
 
 pub(crate) async fn run(context: &CommandContext, args: &GetArgs) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&RECORDS)?;

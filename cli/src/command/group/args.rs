@@ -9,7 +9,7 @@ use wire::place::LogPosition;
 use super::super::queue::args::NewGroupStartPosition;
 use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 use crate::watch_flag::WatchArgs;
 
 /// Subcommands of `group`.
@@ -118,7 +118,7 @@ pub(crate) struct GroupCreateArgs {
     pub(crate) from: Option<NewGroupStartPosition>,
     /// Default lease (visibility timeout): how long a worker has to process a record; 1s to 12h [default:
     /// 30s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,
@@ -136,7 +136,7 @@ pub(crate) struct QueueUpdateArgs {
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// Default lease (visibility timeout): how long a worker has to process a record
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,

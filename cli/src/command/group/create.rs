@@ -19,7 +19,7 @@ use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 use crate::stderr_messages;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Result<(), CommandFailure> {
     let mut row = match args.mode {
@@ -44,8 +44,8 @@ pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Res
 async fn create_queue(context: &CommandContext, args: &GroupCreateArgs) -> Result<Row, CommandFailure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
-        mode: Some(value_parse_and_format::value_name(args.mode)),
-        start: args.from.map(value_parse_and_format::value_name),
+        mode: Some(value_syntax::value_name(args.mode)),
+        start: args.from.map(value_syntax::value_name),
         lease_ms: args.lease.map(millis),
         ..args.rules.settings()
     };

@@ -15,7 +15,7 @@ use super::queue_members::list_queue_members;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, merge_json, render};
-use crate::value_parse_and_format::{pluralize, time_text};
+use crate::value_syntax::{pluralize, time_text};
 
 pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let by_mode = GroupNamesByMode::lookup(context, names).await?;

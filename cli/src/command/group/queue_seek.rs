@@ -14,7 +14,7 @@ use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parse_and_format::pluralize;
+use crate::value_syntax::pluralize;
 
 pub(crate) async fn run(
     context: &CommandContext,

@@ -17,7 +17,7 @@ use crate::exit_codes::CommandFailure;
 use crate::output::CommandOutput;
 use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parse_and_format::parse_partition_name;
+use crate::value_syntax::parse_partition_name;
 
 pub(super) async fn run(context: &CommandContext, args: &GroupSeekArgs) -> Result<(), CommandFailure> {
     if GroupNamesByMode::lookup(context, std::slice::from_ref(&args.name)).await?.is_queue(&args.name) {

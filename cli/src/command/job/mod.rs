@@ -20,7 +20,7 @@ use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, display_limit, kind};
 use crate::stderr_messages;
 use crate::termination_signals::TerminationSignals;
-use crate::value_parse_and_format::{format_duration_ms, format_size, pluralize};
+use crate::value_syntax::{format_duration_ms, format_size, pluralize};
 
 kind! {
     JOBS = "jobs" [

@@ -15,7 +15,7 @@ use crate::exit_codes::{CommandFailure, NOT_FOUND};
 use crate::output::{CommandOutput, Row, kind, render};
 use crate::stderr_messages;
 use crate::terminal_escaping;
-use crate::value_parse_and_format::{parse_record_position, time_text};
+use crate::value_syntax::{parse_record_position, time_text};
 
 kind! {
     TRACES = "traces" [time_ms "TIME" Time, group_id "GROUP", "EVENT"]

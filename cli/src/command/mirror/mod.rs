@@ -20,7 +20,7 @@ use crate::exit_codes::{CommandFailure, TIMEOUT};
 use crate::output::{CommandOutput, Row};
 use crate::stderr_messages::{self, confirm};
 use crate::termination_signals::TerminationSignals;
-use crate::value_parse_and_format::pluralize;
+use crate::value_syntax::pluralize;
 
 /// Interval between status requests during a switchover. Writes are blocked until the command returns.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

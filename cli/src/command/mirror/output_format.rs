@@ -5,7 +5,7 @@ use wire::pb;
 
 use crate::command::format_helpers::non_empty;
 use crate::output::{CommandOutput, Row, kind, render};
-use crate::value_parse_and_format::{format_count, format_duration_ms, pluralize};
+use crate::value_syntax::{format_count, format_duration_ms, pluralize};
 
 kind! {
     pub(super) MIRRORS = "mirrors" [

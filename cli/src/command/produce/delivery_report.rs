@@ -12,7 +12,7 @@ use super::super::format_helpers::or_dash;
 use crate::exit_codes::{CommandFailure, ERROR};
 use crate::output::{Row, display_limit, kind};
 use crate::stderr_messages;
-use crate::value_parse_and_format::{format_count, pluralize};
+use crate::value_syntax::{format_count, pluralize};
 
 /// Maximum number of partitions whose offset ranges are listed in the summary table.
 const MAX_PARTITIONS_SHOWN: usize = 4;

@@ -5,16 +5,16 @@ use std::path::Path;
 
 use text_encoding::CharsetDecoder;
 
-use super::format_and_delay_args::{InputFormat, InputFormatArgs};
+use super::record_args::{InputFormat, InputFormatArgs};
 use crate::args::ProduceArgs;
 use crate::exit_codes::CommandFailure;
-use crate::input::charset_and_line_parser::{CharsetDecodingReader, LineParser, parse_default_format};
 use crate::input::csv::CsvParser;
 use crate::input::csv_column_mapping::CsvColumnArgs;
 use crate::input::delimiter_splitter::DelimiterSplitter;
 use crate::input::input_record::InputError;
+use crate::input::text_lines::{CharsetDecodingReader, LineParser, parse_default_format};
 use crate::input::{InputParser, json};
-use crate::value_parse_and_format::value_name;
+use crate::value_syntax::value_name;
 
 /// Returns the effective input format. An empty delimiter makes the whole input one record.
 pub(super) fn effective_format(args: &ProduceArgs) -> InputFormat {

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 
 use super::delivery_report::{InputPosition, ProduceReport, SUMMARY};
-use super::format_and_delay_args::InputFormat;
 use super::parser_selection::{self, InputLocationFormatter};
+use super::record_args::InputFormat;
 use super::record_factory::{ProducerRecordFactory, payload_bytes};
 use super::stall_notice;
 use crate::args::ProduceArgs;
@@ -260,10 +260,8 @@ impl StreamingProduceRun {
         if self.last_drawn.elapsed() >= PROGRESS_INTERVAL {
             self.last_drawn = Instant::now();
             self.bar.set_position(bytes_read);
-            self.bar.set_message(format!(
-                "{} records",
-                crate::value_parse_and_format::format_count(self.report.written())
-            ));
+            self.bar
+                .set_message(format!("{} records", crate::value_syntax::format_count(self.report.written())));
         }
     }
 }

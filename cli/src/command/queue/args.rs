@@ -7,7 +7,7 @@ use clap_complete::ArgValueCompleter;
 
 use crate::command::schema_conversion::DecodeArgs;
 use crate::completion_candidates;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 /// The initial position of a new group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -54,7 +54,7 @@ pub(crate) enum QueueSubcommand {
         #[command(flatten)]
         leases: SettleLeasesArgs,
         /// Delay the redelivery by this duration
-        #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = value_parse_and_format::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = value_syntax::parse_duration)]
         after: Duration,
     },
     /// Negatively acknowledge (nack) records: retry after the backoff, or dead-letter them after
@@ -88,7 +88,7 @@ pub(crate) enum QueueSubcommand {
         #[command(flatten)]
         leases: SettleLeasesArgs,
         /// New lease duration, measured from now
-        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = value_parse_and_format::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = value_syntax::parse_duration)]
         lease: Duration,
     },
 }
@@ -102,10 +102,10 @@ pub(crate) struct ReceiveArgs {
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: u64,
     /// Lease duration (visibility timeout) [default: the queue's setting]
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) lease: Option<Duration>,
     /// How long to wait if no record is available
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value_syntax::parse_duration)]
     pub(crate) wait: Duration,
     #[command(flatten)]
     pub(crate) decode: DecodeArgs,

@@ -8,7 +8,7 @@ use wire::pb;
 use wire::topic_name::DISCARD_DEAD_LETTERS;
 
 use crate::completion_candidates;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 /// Flags for retries, dead-lettering, expiry and filtering.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -29,7 +29,7 @@ pub(crate) struct DeliveryPolicyArgs {
     pub(crate) backoff: Option<BackoffRange>,
     /// Time to live (TTL), for example 1d, or none: older records are dead-lettered, or dropped if there is
     /// no dead-letter topic
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_or_none)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration_or_none)]
     pub(crate) ttl: Option<Duration>,
     /// Deliver only records that match this key or header filter, for example 'key = 7 and header.type ~
     /// "order-*"'; '' means all
@@ -65,11 +65,11 @@ impl std::str::FromStr for BackoffRange {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let Some((first, longest)) = text.split_once("..") else {
-            let fixed = Some(value_parse_and_format::parse_duration_ms(text)?);
+            let fixed = Some(value_syntax::parse_duration_ms(text)?);
             return Ok(Self { first_ms: fixed, max_ms: fixed });
         };
         let parse_bound = |text: &str| {
-            if text.is_empty() { Ok(None) } else { value_parse_and_format::parse_duration_ms(text).map(Some) }
+            if text.is_empty() { Ok(None) } else { value_syntax::parse_duration_ms(text).map(Some) }
         };
         let (first_ms, max_ms) = (parse_bound(first)?, parse_bound(longest)?);
         match (first_ms, max_ms) {

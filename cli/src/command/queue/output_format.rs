@@ -10,7 +10,7 @@ use wire::topic_name::DISCARD_DEAD_LETTERS;
 use super::super::format_helpers::{format_record_count, format_time_lag, non_empty, nonzero_time};
 use crate::output::{Row, display_limit, kind, merge_json, render};
 use crate::terminal_escaping;
-use crate::value_parse_and_format::{format_duration_ms, pluralize, time_text};
+use crate::value_syntax::{format_duration_ms, pluralize, time_text};
 
 /// Maximum number of characters of an endpoint's response that are shown in a table.
 const MAX_RESPONSE_CHARS: usize = 60;

@@ -14,7 +14,7 @@ use crate::input::BackgroundInputReader;
 use crate::input::delimiter_splitter::DelimiterSplitter;
 use crate::input::input_record::{InputRecord, RecordContent};
 use crate::output::{CommandOutput, Row, kind};
-use crate::value_parse_and_format::{format_count, pluralize};
+use crate::value_syntax::{format_count, pluralize};
 
 /// Maximum number of leases per `Settle` request.
 const MAX_LEASES_PER_REQUEST: usize = 10_000;

@@ -52,7 +52,7 @@ fn parse_byte_limit(text: &str) -> Result<QuotaFlagValue, String> {
     if text == "none" {
         Ok(QuotaFlagValue(None))
     } else {
-        crate::value_parse_and_format::parse_size(text).map(|bytes| QuotaFlagValue(Some(bytes)))
+        crate::value_syntax::parse_size(text).map(|bytes| QuotaFlagValue(Some(bytes)))
     }
 }
 

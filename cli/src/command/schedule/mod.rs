@@ -10,7 +10,7 @@ use super::record_format::{contents_json, format_preview};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
-use crate::value_parse_and_format::pluralize;
+use crate::value_syntax::pluralize;
 
 /// Maximum number of records per response. Each one is returned in full.
 const PAGE_SIZE: usize = 100;

@@ -8,7 +8,7 @@ use wire::pb;
 
 use super::args::{SchemaFileArgs, SchemaTypeArg};
 use crate::exit_codes::CommandFailure;
-use crate::value_parse_and_format::value_name;
+use crate::value_syntax::value_name;
 
 /// Larger files are not read. It leaves room for a schema of the maximum size in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -9,7 +9,7 @@ use wire::place::LogPosition;
 use super::super::queue::args::NewGroupStartPosition;
 use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 use crate::watch_flag::WatchArgs;
 
 /// Subcommands of `sub`.
@@ -98,7 +98,7 @@ pub(crate) enum SubscriptionCommand {
         #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         name: String,
         /// How long the old secret stays valid
-        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = value_parse_and_format::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = value_syntax::parse_duration)]
         overlap: Duration,
     },
 }
@@ -133,18 +133,18 @@ pub(crate) struct WebhookHttpSettingsArgs {
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<u32>,
     /// Timeout for the endpoint's response [default: 15s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) request_timeout: Option<Duration>,
     /// Maximum number of concurrent requests across all brokers; 0 lets the brokers adapt to the endpoint's
     /// backpressure [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_in_flight: Option<u32>,
     /// Timeout for connecting to the endpoint, including DNS lookup and TLS handshake [default: 3s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) connect_timeout: Option<Duration>,
     /// How often to check that the endpoint is reachable while there is nothing to send; none disables the
     /// check [default: 15s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_or_none)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration_or_none)]
     pub(crate) probe_every: Option<Duration>,
     /// Send records that were written with a registered schema as JSON
     #[arg(long, overrides_with = "no_decode")]
@@ -158,7 +158,7 @@ pub(crate) struct WebhookHttpSettingsArgs {
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
     pub(crate) headers: Vec<String>,
     /// Header to add to every request, with its value read from an environment variable; can be repeated
-    #[arg(long, value_name = "NAME=VARIABLE", value_parser = value_parse_and_format::parse_header)]
+    #[arg(long, value_name = "NAME=VARIABLE", value_parser = value_syntax::parse_header)]
     pub(crate) header_env: Vec<(String, String)>,
 }
 

@@ -17,7 +17,7 @@ use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row};
 use crate::stderr_messages;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 /// A one-line explanation of how an endpoint verifies the signature of a request.
 const SIGNATURE_HELP: &str = "the webhook-signature header is \"v1,\" followed by the base64-encoded HMAC-SHA256 of \
@@ -31,7 +31,7 @@ pub(super) async fn create(
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
         mode: args.order_by.map(DeliveryOrderArg::mode),
-        start: args.from.map(value_parse_and_format::value_name),
+        start: args.from.map(value_syntax::value_name),
         push: Some(push_settings(destination_url(&args.url, &args.to), &args.requests)?),
         ..args.rules.settings()
     };

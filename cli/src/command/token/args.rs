@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 /// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
@@ -17,7 +17,7 @@ pub(crate) enum TokenCommand {
         /// User that the token authenticates as
         user: String,
         /// Lifetime of the token [default: no expiry]
-        #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
         expires: Option<Duration>,
         /// Note that describes the token's purpose
         #[arg(long, default_value = "", hide_default_value = true)]

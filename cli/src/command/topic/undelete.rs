@@ -9,7 +9,7 @@ use crate::args::TopicUndeleteArgs;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputSchema, Row, columns};
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 const DELETED_TOPICS: OutputSchema = OutputSchema {
     columns: columns![
@@ -47,7 +47,7 @@ pub(super) async fn list(
 
 fn row(deleted: &pb::DeletedTopicInfo) -> Row {
     let topic = deleted.topic.clone().unwrap_or_default();
-    let until = value_parse_and_format::time_text(deleted.removed_ms);
+    let until = value_syntax::time_text(deleted.removed_ms);
     let mut json = topic_row(&topic).json;
     json["status"] = json!(format!("deleted, data until {until}"));
     json["deleted_ms"] = json!(deleted.deleted_ms);
@@ -63,8 +63,8 @@ fn format_time_left(ms: u64) -> String {
     const MINUTE_MS: u64 = 60_000;
     match ms {
         0 => "none".to_owned(),
-        ms if ms >= MINUTE_MS => value_parse_and_format::format_duration_ms(ms - ms % MINUTE_MS),
-        ms => value_parse_and_format::format_duration_ms((ms - ms % 1000).max(1000)),
+        ms if ms >= MINUTE_MS => value_syntax::format_duration_ms(ms - ms % MINUTE_MS),
+        ms => value_syntax::format_duration_ms((ms - ms % 1000).max(1000)),
     }
 }
 

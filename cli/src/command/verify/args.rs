@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VerifyCommand {
@@ -45,7 +45,7 @@ pub(crate) struct VerifyRunArgs {
     #[arg(long, value_name = "M", value_parser = clap::value_parser!(u32).range(1..=10_080), conflicts_with = "duration")]
     pub(crate) minutes: Option<u32>,
     /// How long to run, for example 90s or 1h
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) duration: Option<Duration>,
     /// Prefix of the topic name; a timestamp and the process ID are appended
     #[arg(long, value_name = "NAME", default_value = "altair-verify")]

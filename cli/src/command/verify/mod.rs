@@ -2,7 +2,7 @@
 //! anomalies, or checks a saved history again.
 
 pub(crate) mod args;
-mod check_and_report;
+mod history_check;
 mod history_files;
 mod leader_transfers;
 mod progress_display;
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use serde_json::Map;
 
 use self::args::VerifyCommand;
-use self::check_and_report::{VERDICTS, check_history, exit_status, show};
+use self::history_check::{VERDICTS, check_history, exit_status, show};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 

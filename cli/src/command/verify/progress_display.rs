@@ -11,7 +11,7 @@ use verify::workload::{ProgressCountersHandle, WorkloadProgressSnapshot};
 
 use crate::context::CommandContext;
 use crate::stderr_messages;
-use crate::value_parse_and_format::{format_count, format_duration_ms, pluralize};
+use crate::value_syntax::{format_count, format_duration_ms, pluralize};
 
 /// Interval between progress samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);

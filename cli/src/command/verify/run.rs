@@ -17,7 +17,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::args::{InjectableFaultArg, VerifyRunArgs};
-use super::check_and_report::{check_history, exit_status, invalid_history, show};
+use super::history_check::{check_history, exit_status, invalid_history, show};
 use super::history_files::HistoryFiles;
 use super::temporary_topic::{self, delete_command};
 use super::{leader_transfers, progress_display};
@@ -25,7 +25,7 @@ use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, ERROR};
 use crate::stderr_messages;
 use crate::termination_signals::TerminationSignals;
-use crate::value_parse_and_format::{format_duration_ms, pluralize};
+use crate::value_syntax::{format_duration_ms, pluralize};
 
 /// Duration of the workload if neither `--minutes` nor `--duration` is given.
 const DEFAULT_DURATION: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ use super::args::VerifyRunArgs;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::stderr_messages;
-use crate::value_parse_and_format::{pluralize, time_text};
+use crate::value_syntax::{pluralize, time_text};
 
 /// Replication factor if `--rf` is not given and the cluster has enough brokers.
 const DEFAULT_RF: u32 = 3;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::load_and_merge::HistoryError;
+use super::loader::HistoryError;
 
 /// File extension that identifies history files in a directory.
 const HISTORY_EXTENSION: &str = "jsonl";

@@ -10,7 +10,7 @@ use super::event::{
     CallId, FaultDescription, FaultOutcome, HistoryEvent, HistoryEventPayload, Op, Response, RunAssumptions,
     VERSION,
 };
-use super::load_and_merge::{History, HistoryError};
+use super::loader::{History, HistoryError};
 
 /// Returns the time in nanoseconds since the harness started. All recorders of a run share one clock.
 pub type RecorderClockFn = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::operation_and_fault_counts::{CallCounts, FaultCounts, QueueOperationCounts, SendOutcomeCounts};
+use super::event_counts::{CallCounts, FaultCounts, QueueOperationCounts, SendOutcomeCounts};
 use super::{Report, WINDOW_MIN_MS, WriteAvailabilityGap};
 use crate::check::{Anomaly, Finding};
 

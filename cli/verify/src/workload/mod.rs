@@ -28,9 +28,9 @@
 mod common_worker_state;
 mod final_read;
 mod group_member;
-mod offset_and_leader_observer;
+mod partition_observer;
 mod progress_counters;
-mod queue_create_and_drain;
+mod queue_lifecycle;
 mod queue_worker;
 mod raw_writer;
 mod reader;
@@ -47,7 +47,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::common_worker_state::{CommonWorkerState, WorkloadPartition};
 use self::group_member::GroupMember;
-use self::offset_and_leader_observer::OffsetAndLeaderObserver;
+use self::partition_observer::OffsetAndLeaderObserver;
 use self::queue_worker::QueueWorker;
 use self::raw_writer::RawProduceRpcWriter;
 use self::reader::PollingReaderWorker;
@@ -60,7 +60,7 @@ pub use self::group_member::{GroupOrQueueDrainError, drain_group};
 pub use self::progress_counters::{
     PartitionProgress, ProgressCountersHandle, WorkerProgress, WorkerRole, WorkloadProgressSnapshot,
 };
-pub use self::queue_create_and_drain::{create_queue, drain_queue};
+pub use self::queue_lifecycle::{create_queue, drain_queue};
 pub use self::spec::{
     ClientConfigFactory, GroupDrainSpec, GroupMemberSpec, ObserverSpec, PartitioningStrategy, QueueDrainSpec,
     QueueSpec, QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, WorkloadSpec, WorkloadTopic,

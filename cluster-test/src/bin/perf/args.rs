@@ -6,8 +6,8 @@ use clap::{Parser, ValueEnum};
 
 use super::benchmark_framework::{Benchmark, RunOptions};
 use super::{
-    core_suite, cpu_cost_breakdown, encryption_overhead, groups, keys, partition_scale_suite, queues,
-    schema_suite, startup_and_failover,
+    brokers_suite, core_suite, cpu_cost_breakdown, encryption_overhead, groups, keys, partition_scale_suite,
+    queues, schema_suite,
 };
 
 /// A benchmark suite.
@@ -41,7 +41,7 @@ impl Suite {
             Self::Core => core_suite::benchmarks(plan),
             Self::Costs => cpu_cost_breakdown::benchmarks(),
             Self::Scale => partition_scale_suite::benchmarks(plan),
-            Self::Brokers => startup_and_failover::benchmarks(plan, args.brokers),
+            Self::Brokers => brokers_suite::benchmarks(plan, args.brokers),
             Self::Encryption => encryption_overhead::benchmarks(plan),
             Self::Schemas => schema_suite::benchmarks(plan, args.schemas),
             Self::Groups => groups::benchmarks(),

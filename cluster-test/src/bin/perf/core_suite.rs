@@ -6,9 +6,9 @@ use super::altair_bench_runner::bench_new_cluster;
 use super::benchmark_framework::{
     ALTAIR, Benchmark, FSYNC_ALL, ResultTableRowSpec, RunOptions, SystemUnderTest,
 };
+use super::brokers_suite::failover_benchmark;
 use super::nats_cluster::NatsFsyncPolicy;
 use super::nats_load::{NatsPublishParams, consume, publish};
-use super::startup_and_failover::failover_benchmark;
 use super::unbatched_clients::{self, Protocol};
 use super::{
     find_executable, hardware_limits, kafka_comparison, kafka_perf_tools, keep_alive_cpu_cost,

@@ -44,7 +44,7 @@ const COMPONENT_PREFIXES: [(&str, &[&str]); 10] = [
     ("links", &["engine::raft::transport::"]),
     ("log", &["raft_store::wal::"]),
     ("apply", &["engine::partition::apply::state_machine::", "partition_log::log::"]),
-    ("read", &["engine::partition::fetch::fetch_and_list_offsets::", "partition_log::"]),
+    ("read", &["engine::partition::fetch::log_reads::", "partition_log::"]),
     ("raft", &["openraft", "raft_store::", "engine::raft::", "engine::partition::", "engine::metadata::"]),
 ];
 const COMPONENT_LABELS: [(&str, &str); 13] = [

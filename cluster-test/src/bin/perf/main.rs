@@ -8,6 +8,7 @@
 mod altair_bench_runner;
 mod args;
 mod benchmark_framework;
+mod brokers_suite;
 mod cluster_size;
 mod core_suite;
 mod cpu_cost_breakdown;
@@ -18,7 +19,7 @@ mod kafka_comparison;
 mod kafka_perf_tools;
 mod keep_alive_cpu_cost;
 mod keys;
-mod mirror_lag_and_switchover;
+mod mirror_timing;
 mod nats_cluster;
 mod nats_load;
 mod partition_scale_plot;
@@ -29,7 +30,6 @@ mod result_formatting;
 mod schema_suite;
 mod security_overhead;
 mod slow_links;
-mod startup_and_failover;
 mod unbatched_clients;
 mod wait_for_idle_disks;
 

@@ -5,7 +5,7 @@
 //! opposite one intact, so A cannot connect to B, while B can still connect to A and receive responses. This
 //! is the kind of asymmetry that applications can observe over TCP.
 
-mod links_and_backend_trait;
+mod link_backend;
 mod netns;
 mod netns_addresses;
 mod packet_shaper;
@@ -24,8 +24,8 @@ use local_cluster::supervise::{
     LocalBrokerOverrides, LocalCluster, LocalClusterSpec, PortAllocationMode, ProcessState,
 };
 
-pub use self::links_and_backend_trait::{FaultInjectionCapability, LinkEndpoint, LinkShaping, LinkState};
-use self::links_and_backend_trait::{LinkControlBackend, LinkStates};
+pub use self::link_backend::{FaultInjectionCapability, LinkEndpoint, LinkShaping, LinkState};
+use self::link_backend::{LinkControlBackend, LinkStates};
 use super::namespace_sandbox;
 use super::power_cut::{self, LoopMountedDisk};
 use super::system_command;

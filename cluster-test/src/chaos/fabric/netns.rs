@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result};
 use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides};
 
-use super::links_and_backend_trait::{
+use super::link_backend::{
     FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates,
 };
 use super::netns_addresses::{GRPC_PORT, HTTP_PORT, KAFKA_PORT, PEER_PORT, endpoint_ip};

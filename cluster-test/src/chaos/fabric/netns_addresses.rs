@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::links_and_backend_trait::LinkEndpoint;
+use super::link_backend::LinkEndpoint;
 
 /// Port on which brokers accept gRPC clients.
 pub(super) const GRPC_PORT: u16 = 7400;

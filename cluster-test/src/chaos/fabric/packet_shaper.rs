@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
-use super::links_and_backend_trait::{LinkEndpoint, LinkState, LinkStates};
+use super::link_backend::{LinkEndpoint, LinkState, LinkStates};
 use super::netns_addresses::{GRPC_PORT, PEER_PORT, endpoint_for_ip};
 
 /// Number of the netfilter queue that the packet shaper reads.

@@ -4,7 +4,7 @@
 use anyhow::Result;
 
 use super::disk_snapshot::{DiskSnapshot, copy_dir};
-use super::{Nemesis, disk_full_and_bit_flips};
+use super::{Nemesis, storage_faults};
 use crate::chaos::fabric::ClusterWithFaultNetwork;
 
 impl Nemesis {
@@ -18,7 +18,7 @@ impl Nemesis {
         self.kill_brokers(fabric, &ids).await?;
         for id in &ids {
             let data = fabric.data_dir(*id)?;
-            disk_full_and_bit_flips::clear_dir(&data)?;
+            storage_faults::clear_dir(&data)?;
             copy_dir(&snapshot.broker_dir(*id), &data)?;
         }
         self.start_brokers(fabric, &ids).await

@@ -37,7 +37,7 @@ pub(super) fn copy_dir(from: &Path, to: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::disk_full_and_bit_flips;
+    use super::super::storage_faults;
     use super::*;
 
     #[test]
@@ -49,7 +49,7 @@ mod tests {
         copy_dir(data.path(), &snapshot.broker_dir(2)).unwrap();
         std::fs::write(data.path().join("wal/1"), "late").unwrap();
         std::fs::write(data.path().join("wal/2"), "late").unwrap();
-        disk_full_and_bit_flips::clear_dir(data.path()).unwrap();
+        storage_faults::clear_dir(data.path()).unwrap();
         copy_dir(&snapshot.broker_dir(2), data.path()).unwrap();
         assert_eq!(std::fs::read(data.path().join("wal/1")).unwrap(), b"early");
         assert!(!data.path().join("wal/2").exists());

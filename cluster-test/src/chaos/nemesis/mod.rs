@@ -4,12 +4,12 @@
 //! Every fault is reported as installed, skipped (with the reason) or indeterminate (with the error). A
 //! broker that exits unexpectedly is a finding, just like an anomaly in the history.
 
-mod disk_full_and_bit_flips;
+mod broker_supervision;
 mod disk_rollback;
 mod disk_snapshot;
-mod exit_detection_and_restart;
-mod inject_and_revert;
+mod fault_actions;
 mod network_partition_links;
+mod storage_faults;
 mod strace_fsync_faults;
 
 use std::collections::BTreeSet;

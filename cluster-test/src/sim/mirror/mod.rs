@@ -20,10 +20,10 @@
 
 mod final_logs;
 mod log_checker;
+mod mirrored_resources;
 mod nemesis;
 mod operator;
 mod plan;
-mod queue_and_schemas;
 mod run;
 mod run_context;
 mod step_observer;

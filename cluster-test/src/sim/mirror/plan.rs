@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use engine::runtime::Random;
 
-use crate::sim::config_and_report::SimConfig;
 use crate::sim::random::pick;
+use crate::sim::run_types::SimConfig;
 
 /// Number of brokers in each cluster. Every broker has a replica of every partition.
 pub(super) const BROKERS: u32 = 3;

@@ -13,9 +13,9 @@ use super::plan::{BROKERS, HISTORY_TOPIC, MirrorPlan, MirrorScenario};
 use super::run_context::MirrorRunContext;
 use super::workload::cluster_of_worker;
 use crate::sim::broker_logs_to_trace;
-use crate::sim::config_and_report::{SeedReport, SimConfig};
 use crate::sim::plan::SimPlan;
 use crate::sim::run_one_seed::{SeedReportWithTrace, complete_report, format_findings};
+use crate::sim::run_types::{SeedReport, SimConfig};
 use crate::sim::world::World;
 
 /// Like [`run_seed`](crate::sim::run_seed), but with two clusters of three brokers and a mirror between them.

@@ -5,10 +5,10 @@
 //! broker, the plan's victim; other faults may affect any number of brokers. [`Nemesis::heal`] reverts
 //! everything, including added latency and scheduled disk errors, and starts every broker.
 
-mod crash_and_clock_faults;
+mod disk_copy_faults;
 mod disk_faults;
 mod disk_helpers;
-mod disk_rollback_and_clone;
+mod machine_faults;
 mod network;
 mod trigger_point_faults;
 

@@ -13,7 +13,7 @@ use wire::api_error::ApiError;
 
 use crate::access::AccessLayer;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::access::auth::user_and_acl_admin::{put_entry, remove_entry, unknown_user};
+use crate::access::auth::security_admin::{put_entry, remove_entry, unknown_user};
 use crate::invalid;
 use crate::{AuthMethod, Operation, Principal, RequestContext};
 

@@ -26,7 +26,7 @@ use crate::access::AccessLayer;
 use crate::access::audit::pending_entries::AuditActor;
 use crate::access::auth::authorize::may_administer;
 use crate::access::auth::broker_auth_caches::login_failed;
-use crate::access::auth::user_and_acl_admin::{put_entry, remove_entry};
+use crate::access::auth::security_admin::{put_entry, remove_entry};
 use crate::access::connection_auth::ConnectionAuth;
 use crate::access::request_context::{AuthMethod, AuthenticatedUser};
 use crate::{Principal, RequestContext};

@@ -12,7 +12,7 @@ use wire::scram::{Hash, Verifier};
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_principal_name;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::access::auth::user_and_acl_admin::{remove_entry, unknown_user};
+use crate::access::auth::security_admin::{remove_entry, unknown_user};
 use crate::{Operation, RequestContext};
 
 impl AccessLayer {

@@ -5,7 +5,7 @@
 //! their effect and reports their progress.
 
 mod broker_loads;
-mod dry_run_and_progress;
+mod job_estimates;
 mod job_types;
 
 use std::collections::BTreeSet;
@@ -110,7 +110,7 @@ impl Api {
                 let busy = moving || image.running_jobs().next().is_some();
                 let loads = if busy { self.collect_loads(deadline).await } else { ClusterLoad::default() };
                 let full_brokers = self.access.deps().metadata.full_brokers();
-                let automatic = dry_run_and_progress::describe_automatic_moves(
+                let automatic = job_estimates::describe_automatic_moves(
                     &image,
                     &loads,
                     &full_brokers,
@@ -120,7 +120,7 @@ impl Api {
                     .jobs
                     .values()
                     .rev()
-                    .map(|job| dry_run_and_progress::describe(&image, &loads, &full_brokers, job));
+                    .map(|job| job_estimates::describe(&image, &loads, &full_brokers, job));
                 Ok(automatic.into_iter().chain(jobs).collect())
             },
         )
@@ -152,7 +152,7 @@ impl Api {
                 let job = image.jobs.get(&number).ok_or_else(unknown)?;
                 if job.end.as_ref().is_some_and(|end| end.outcome == JobOutcome::Cancelled) {
                     // The job is already cancelled. Succeed, so that retries are idempotent.
-                    return Ok(dry_run_and_progress::describe(
+                    return Ok(job_estimates::describe(
                         &image,
                         &ClusterLoad::default(),
                         &BTreeSet::new(),
@@ -167,7 +167,7 @@ impl Api {
                         .await?;
                 }
                 let ended = Job { end: Some(end), ..Job::clone(job) };
-                Ok(dry_run_and_progress::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
+                Ok(job_estimates::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
             },
         )
     }
@@ -267,7 +267,7 @@ fn resolve_job_spec(image: &MetadataImage, action: &JobAction) -> Result<JobSpec
 fn check_cancellable(image: &MetadataImage, job: &Job) -> Result<(), ApiError> {
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
     if let Some(end) = &job.end {
-        let state = dry_run_and_progress::job_state(&end.outcome);
+        let state = job_estimates::job_state(&end.outcome);
         return Err(conflict(format!("job {} has already ended with state {}", job.number, state.name())));
     }
     if let JobSpec::SetReplication { topic, .. } = &job.start.spec {

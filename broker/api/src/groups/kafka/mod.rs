@@ -9,7 +9,7 @@ mod classic_protocol;
 mod classic_protocol_types;
 mod commit;
 mod consumer_protocol;
-mod find_coordinator_and_describe;
+mod group_discovery;
 pub(crate) mod regex_subscriptions;
 mod validate;
 
@@ -22,4 +22,4 @@ pub use consumer_protocol::{ConsumerHeartbeatRequest, ConsumerHeartbeatResponse,
 pub use engine::group::classic::{
     ClassicGroup, ClassicMember, ClassicPhase, JoinResult, JoinResultMember, SupportedProtocol,
 };
-pub use find_coordinator_and_describe::{KafkaGroupDescription, KafkaGroupListing};
+pub use group_discovery::{KafkaGroupDescription, KafkaGroupListing};

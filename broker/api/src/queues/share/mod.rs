@@ -5,15 +5,15 @@
 //! lease, so each partition leader remembers the leases of a consumer's share session.
 
 mod admin;
-mod fetch_and_acknowledge;
 mod group_config;
 mod heartbeat;
 mod held_leases;
 mod member_table;
+mod session_requests;
 
-pub use fetch_and_acknowledge::{
-    AcknowledgeType, AcknowledgedRange, AcquiredBatch, ShareFetchRequest, ShareResponse, ShareSessionLeases,
-};
 pub use heartbeat::{ShareGroupMember, ShareHeartbeatRequest};
 pub use member_table::{AssignedTopic, QueueMember};
 pub(crate) use member_table::{KnownMembers, ShareMemberTable};
+pub use session_requests::{
+    AcknowledgeType, AcknowledgedRange, AcquiredBatch, ShareFetchRequest, ShareResponse, ShareSessionLeases,
+};

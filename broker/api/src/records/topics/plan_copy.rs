@@ -6,7 +6,7 @@ use engine::metadata::storage::tagged_fields::TaggedFields;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::labels_and_protection::for_new_topic;
+use super::attributes::for_new_topic;
 use super::{CreateTopicRequest, settings_stored_in_labels};
 use crate::records::RecordsLayer;
 

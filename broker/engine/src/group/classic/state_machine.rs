@@ -6,7 +6,7 @@ use std::time::Duration;
 use wire::api_error::ApiError;
 use wire::ids::MemberId;
 
-use super::outputs_and_member_state::{
+use super::state_machine_types::{
     ClassicMachineOutput, ClassicPhase, ClassicResponse, GroupPersistRequest, JoinResult, JoinResultMember,
     MemberRuntimeState, PendingRequestId, REJOIN_GRACE_PERIOD, StoredGroupChange,
 };

@@ -20,7 +20,7 @@ use crate::metadata::mirror::{
     MirrorId, MirrorSpec, MirrorState, MirrorTopic, MirrorTopicState, NewCopy, SourceCredentials,
     TopicOrigin, TopicRole,
 };
-use crate::metadata::topic::labels_and_protection::TopicAttributes;
+use crate::metadata::topic::attributes::TopicAttributes;
 use crate::schema::SchemaCommand;
 
 /// Number of schema ids that a failover skips, because the source may have assigned them.

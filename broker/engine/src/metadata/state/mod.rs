@@ -5,13 +5,13 @@
 //! Invariants are asserted where the state is modified, so that a replica that diverges from the others stops
 //! before it spreads the error.
 
-mod cluster_and_brokers;
+mod cluster_membership;
 mod groups;
 mod jobs;
 mod mirrors;
 mod queues;
 mod reassignments;
-mod replica_reports_and_repair;
+mod replica_state;
 mod security;
 mod topic_roles;
 pub mod topics;
@@ -29,7 +29,7 @@ use super::feature_level;
 use super::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
 use super::placement::hosted_counts::HostedCountsCache;
 use super::storage::tagged_fields::TaggedFields;
-use super::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
+use super::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::group::{PendingRebalance, TopicCatalog as _};
 use crate::schema::{SchemaCommand, VersionOrigin};
 

@@ -18,8 +18,8 @@ use crate::metadata::command::{ChangeTopic, Command, CommandReply, IsrReport, Le
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerState, MetadataImage, Partition, Replica};
+use crate::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::metadata::topic::config::{TopicConfig, TopicSetting};
-use crate::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 
 pub(crate) use super::test_fixture::{MetadataFixture, new_topic, registration};
 

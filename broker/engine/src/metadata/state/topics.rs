@@ -18,10 +18,10 @@ use crate::metadata::placement::even::PlacementCounts;
 use crate::metadata::placement::hash_ring;
 use crate::metadata::placement::hash_ring::PlacementCandidate;
 use crate::metadata::replica_limit::ReplicaCountsByBroker;
+use crate::metadata::topic::attributes::TopicAttributes;
 use crate::metadata::topic::auto_partitions::AutoPartitionPolicy;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
 use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig};
-use crate::metadata::topic::labels_and_protection::TopicAttributes;
 use crate::metadata::topic::setting_table::{AUTO_PARTITIONS_MAX, KEY_INDEX};
 
 /// Maximum number of partitions in a topic.

@@ -18,7 +18,7 @@ use crate::metadata::image::{
 use crate::metadata::job::Job;
 use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::{IdCounters, MetadataState};
-use crate::metadata::topic::labels_and_protection::TopicAttributes;
+use crate::metadata::topic::attributes::TopicAttributes;
 use crate::queue::QueueDefinition;
 use crate::transaction::{TransactionMetadata, TransactionRegistry};
 

@@ -1,10 +1,10 @@
 //! Topic configuration and attributes.
 
+pub mod attributes;
 pub mod auto_partitions;
 pub mod cleanup_policy;
 pub mod config;
 pub(crate) mod create_topic;
-pub mod labels_and_protection;
 pub mod schema_validation;
 pub mod setting_table;
 pub mod setting_type;

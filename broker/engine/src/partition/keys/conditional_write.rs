@@ -15,10 +15,10 @@ use wire::ids::{Offset, RaftIndex};
 use wire::record::ProducerStamp;
 
 use crate::partition::produce::batch_result::request_outcome;
-use crate::partition::produce::producer_expiry::HARD_LIMIT_EXPIRY_MS;
-use crate::partition::produce::request_and_receipt::{
+use crate::partition::produce::produce_types::{
     Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt,
 };
+use crate::partition::produce::producer_expiry::HARD_LIMIT_EXPIRY_MS;
 use crate::partition::produce::request_queue::{KeyGuard, outcome_unknown, timeout_error};
 use crate::partition::replica::Replica;
 

@@ -10,8 +10,8 @@ use wire::record::BatchHeader;
 use super::write_mode::{WriteMode, WriteModeState};
 use crate::partition::apply::command::Command;
 use crate::partition::produce::batch_result::BatchOutcome;
+use crate::partition::produce::produce_types::Acks;
 use crate::partition::produce::raft_entry_packing::split_into_chunks;
-use crate::partition::produce::request_and_receipt::Acks;
 use crate::partition::replica::Replica;
 
 /// The offsets and the write mode of a replica, as of one applied entry.

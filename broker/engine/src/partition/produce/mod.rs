@@ -1,8 +1,8 @@
 //! The write path of a replica: request queue, batching, Raft proposals and receipts.
 
 pub(crate) mod batch_result;
+pub(crate) mod produce_types;
 pub(crate) mod producer_expiry;
 pub(crate) mod proposer;
 pub(crate) mod raft_entry_packing;
-pub(crate) mod request_and_receipt;
 pub(crate) mod request_queue;

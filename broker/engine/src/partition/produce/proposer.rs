@@ -34,8 +34,8 @@ use wire::ids::RaftIndex;
 use wire::limits::ENTRY_BYTES_MAX;
 
 use super::batch_result::{BatchOutcome, EntryApplyReply, request_outcome};
+use super::produce_types::Acks;
 use super::raft_entry_packing::fits_in_entry;
-use super::request_and_receipt::Acks;
 use super::request_queue::{
     QueuedProduceChunk, REPLICA_ITEMS_MAX, WrittenBatchPosition, outcome_unknown, timeout_error,
 };

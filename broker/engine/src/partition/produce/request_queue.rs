@@ -17,8 +17,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftIndex};
 
+use super::produce_types::Acks;
 use super::raft_entry_packing::split_into_chunks;
-use super::request_and_receipt::Acks;
 
 /// Maximum total size of one replica's queued and in-flight requests. This is four times the size of eight
 /// full in-flight entries and more than a fast disk writes in a second, so it is reached only when the log

@@ -1,11 +1,11 @@
 //! Replica membership and catch-up: the ISR, reassignments, leadership transfers and snapshots.
 
+pub(crate) mod group_reconfiguration;
 pub(crate) mod isr_lag_calculation;
 pub(crate) mod isr_report;
 pub(crate) mod leader_report;
 pub(crate) mod leader_transfer_backoff;
 pub(crate) mod learner_disk_full;
-pub(crate) mod reassignment_and_leadership;
 pub(crate) mod segment_copy_throttle;
 pub(crate) mod snapshot_install;
 pub(crate) mod snapshot_transfer;

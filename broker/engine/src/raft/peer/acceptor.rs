@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 
 use super::handshake::Hello;
-use super::links_and_services::PeerTransportState;
+use super::peer_registry::PeerTransportState;
 use crate::raft::transport::connection;
 use crate::raft::transport::connection::{FrameReader, HandshakeRejection, PeerAcceptor, TrafficClass};
 use crate::raft::transport::inbound_session;

@@ -5,8 +5,8 @@ pub(crate) mod advertised_listeners;
 pub(crate) mod failure_detector;
 pub(crate) mod handshake;
 pub(crate) mod incarnation_check;
-pub(crate) mod links_and_services;
 pub(crate) mod partner_table;
+pub(crate) mod peer_registry;
 pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ use super::transport::frame::{Frame, FrameKind};
 use failure_detector::{PeerHealth, PeerLiveness};
 use handshake::Hello;
 use incarnation_check::KnownIncarnations;
-use links_and_services::{MAX_RPC_BYTES, PeerService, PeerTransportState};
+use peer_registry::{MAX_RPC_BYTES, PeerService, PeerTransportState};
 use state::PeerAddressAndDirectoryId;
 
 /// Backoff between attempts to reach a seed.

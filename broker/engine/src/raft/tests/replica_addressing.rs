@@ -11,12 +11,12 @@ use super::harness::{
     TestBroker, connect_brokers, create_group, leader, members, replica, start_three_brokers, wait_until,
     write_with_retry,
 };
+use crate::raft::openraft_config::SnapshotMeta;
 use crate::raft::transport::connection::TrafficClass;
 use crate::raft::transport::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
 use crate::raft::transport::raft_message_codec::{
     AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
 };
-use crate::raft::type_config_and_timing::SnapshotMeta;
 use crate::raft::{PeerRpcError, RaftTimingProfile};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -31,7 +31,7 @@ use super::raft_message_codec::{
     TransferLeaderRequestBody, VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
 use crate::raft::peer::handshake::Hello;
-use crate::raft::peer::links_and_services::{ElectionTrigger, PeerTransportState, WalReservation};
+use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReservation};
 
 /// Maximum number of queued appends per peer. This is several times the append window in its smallest units,
 /// because the peer may have abandoned and restarted streams.

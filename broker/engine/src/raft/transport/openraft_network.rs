@@ -27,8 +27,8 @@ use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::super::error::PeerRpcError;
+use super::super::openraft_config::TypeConfig;
 use super::super::snapshot_transfer::SnapshotExchange;
-use super::super::type_config_and_timing::TypeConfig;
 use super::super::type_erased_value::TypeErasedValue;
 use super::connection::TrafficClass;
 use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
@@ -38,7 +38,7 @@ use super::raft_message_codec::{
     AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody, VoteResponseBody,
     decode_append_reply, decode_vote,
 };
-use crate::raft::peer::links_and_services::{ElectionTrigger, PeerTransportState};
+use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState};
 
 /// Maximum number of in-flight appends from one group to one follower. A higher limit would not increase
 /// throughput, but would cause many more, smaller requests.

@@ -28,9 +28,9 @@ use raft_store::raft_type_codec::{self, RaftTypeDecodeError};
 
 use raft_store::{Entry, LogId, StoredMembership, Vote};
 
-pub(crate) use super::super::type_config_and_timing::Payload;
+pub(crate) use super::super::openraft_config::Payload;
 
-use super::super::type_config_and_timing::{SnapshotMeta, TypeConfig};
+use super::super::openraft_config::{SnapshotMeta, TypeConfig};
 
 /// A frame body is malformed for its frame kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

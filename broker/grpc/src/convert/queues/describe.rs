@@ -3,7 +3,7 @@
 use api::{PartitionSeekResult, QueueDescription, QueuePartitionDescription, QueuePartitionStatus};
 use wire::pb;
 
-use super::settings_and_seek::settings_to_proto;
+use super::queue_admin::settings_to_proto;
 
 /// Converts a queue description. Signing secrets are included only in the response to the request that
 /// created them.

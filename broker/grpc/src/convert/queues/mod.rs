@@ -1,13 +1,13 @@
 //! Protobuf conversions for queues: settings, descriptions, leased records and dead letters.
 
-mod dead_delayed_and_traced;
 mod describe;
-mod receive_and_settle;
-mod settings_and_seek;
+mod leases;
+mod queue_admin;
+mod record_inspection;
 
-pub(crate) use dead_delayed_and_traced::{
+pub(crate) use describe::{description_to_proto, seek_response};
+pub(crate) use leases::{max_response_bytes, receive_request, receive_response, settle_request};
+pub(crate) use queue_admin::{put_request, seek_request};
+pub(crate) use record_inspection::{
     dead_letter_query, dead_letters_response, scheduled_response, settle_dead_letters_request, trace_response,
 };
-pub(crate) use describe::{description_to_proto, seek_response};
-pub(crate) use receive_and_settle::{max_response_bytes, receive_request, receive_response, settle_request};
-pub(crate) use settings_and_seek::{put_request, seek_request};

@@ -17,14 +17,14 @@ use wire::place::LogPosition;
 
 use super::cursor::ResumeCursor;
 use super::multi_partition_reader::{MultiPartitionReader, ReadEvent, StartPosition, unavailable_partitions};
-use super::read_options_and_session::{
+use super::read_or_stream::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
+use super::read_session::{
     CONTAINS, FILTER, HEADER, KEY, PARTITION, RecordFilter, TEXT, partitions_of, retain_requested_partitions,
 };
-use super::read_or_stream::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
 use crate::problem_json::HttpProblem;
+use crate::rest::framework::argument_lookup;
 use crate::rest::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use crate::rest::framework::query_params::ParameterSpec;
-use crate::rest::framework::topic_and_position_lookup;
 use crate::rest::record_json::{RecordDocument, RecordWithTopicPartition, TopicIdPrefix};
 use crate::rest::schema_conversion::{DECODE, DECODE_CHUNK_RECORDS, RecordDecoder};
 
@@ -168,17 +168,16 @@ async fn plan_search(
     HttpProblem,
 > {
     let (api, query) = (&req.api, &req.query);
-    let mut topic = topic_and_position_lookup::find_topic(api, context, &req.path_param("topic")).await?;
+    let mut topic = argument_lookup::find_topic(api, context, &req.path_param("topic")).await?;
     api.records.authorize_fetch(context, &topic.name)?;
     retain_requested_partitions(&mut topic, query)?;
     let id_prefix = topic.id.map(TopicIdPrefix::from);
     let (cursor, to): (ResumeCursor, LogPosition) = match query.text("to") {
         Some(text) if ResumeCursor::is_cursor(text) => (text.parse()?, LogPosition::Latest),
-        Some(text) => (ResumeCursor::default(), topic_and_position_lookup::parse_position(text)?),
+        Some(text) => (ResumeCursor::default(), argument_lookup::parse_position(text)?),
         None => (ResumeCursor::default(), LogPosition::Latest),
     };
-    let from =
-        query.text("from").map_or(Ok(LogPosition::Earliest), topic_and_position_lookup::parse_position)?;
+    let from = query.text("from").map_or(Ok(LogPosition::Earliest), argument_lookup::parse_position)?;
     // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
     // elected.
     let fenced: Vec<BrokerId> = api.routing.list_brokers(context).map_or_else(

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::problem_json::HttpProblem;
-use crate::rest::framework::topic_and_position_lookup;
+use crate::rest::framework::argument_lookup;
 use crate::rest::record_json::{RecordWithTopicPartition, TopicIdPrefix};
 
 /// A cursor of up to this many bytes is sent with every record. A longer one, which covers many partitions,
@@ -90,7 +90,7 @@ impl ResumeCursor {
     pub(crate) fn is_cursor(text: &str) -> bool {
         !text.starts_with('@')
             && text.contains(':')
-            && topic_and_position_lookup::add_missing_time_prefix(text).is_none()
+            && argument_lookup::add_missing_time_prefix(text).is_none()
     }
 }
 

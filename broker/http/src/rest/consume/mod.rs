@@ -6,6 +6,6 @@ pub(crate) mod filtered_record_commits;
 pub(crate) mod multi_partition_reader;
 pub(crate) mod partition_read_state;
 pub(crate) mod pending_timestamp_lookups;
-pub(crate) mod read_options_and_session;
 pub(crate) mod read_or_stream;
+pub(crate) mod read_session;
 pub(crate) mod sse;

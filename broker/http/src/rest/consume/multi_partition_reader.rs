@@ -29,7 +29,7 @@ use wire::place::LogPosition;
 use super::cursor::ResumeCursor;
 use super::partition_read_state::{FetchFailure, PartitionReadState};
 use super::pending_timestamp_lookups::{PendingTimestampLookups, TimestampLookupOutcome, offsets_for_times};
-use crate::rest::framework::topic_and_position_lookup;
+use crate::rest::framework::argument_lookup;
 use crate::rest::last_n_records::{RecordChunkStream, find_newest};
 use crate::rest::record_json::{RecordWithTopicPartition, TopicIdPrefix};
 
@@ -281,9 +281,7 @@ impl MultiPartitionReader {
                 return;
             }
             StartPosition::At(LogPosition::Time(ms)) => *ms,
-            StartPosition::At(LogPosition::Ago(ms)) => {
-                topic_and_position_lookup::timestamp_ago(&self.api, *ms)
-            }
+            StartPosition::At(LogPosition::Ago(ms)) => argument_lookup::timestamp_ago(&self.api, *ms),
             StartPosition::At(LogPosition::Latest | LogPosition::Before(_)) => now_ms,
         };
         self.pending_seeks.insert(tp.clone(), from_ms);
@@ -710,7 +708,7 @@ impl MultiPartitionReader {
     fn timestamps(&self, positions: &[LogPosition]) -> Vec<i64> {
         let time = |position: &LogPosition| match position {
             LogPosition::Time(ms) => Some(*ms),
-            LogPosition::Ago(ms) => Some(topic_and_position_lookup::timestamp_ago(&self.api, *ms)),
+            LogPosition::Ago(ms) => Some(argument_lookup::timestamp_ago(&self.api, *ms)),
             _ => None,
         };
         positions.iter().filter_map(time).collect()
@@ -757,7 +755,7 @@ async fn query_bounds(
                 end: *end,
                 timestamp_offsets: timestamp_offsets.to_vec(),
             }),
-            _ => Err(topic_and_position_lookup::missing_result()),
+            _ => Err(argument_lookup::missing_result()),
         }
     });
     Ok(bounds.collect())

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::multi_partition_reader::{DeletedUnreadRange, ReadEvent};
-use super::read_options_and_session::{
+use super::read_session::{
     CONTAINS, FILTER, HEADER, KEEP_ALIVE_INTERVAL, KEY, PARTITION, ReadOptions, ReadSession, TEXT,
     count_toward_limit,
 };

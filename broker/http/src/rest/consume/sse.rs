@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 
 use super::multi_partition_reader::ReadEvent;
-use super::read_options_and_session::{KEEP_ALIVE_INTERVAL, ReadOptions, ReadSession, count_toward_limit};
+use super::read_session::{KEEP_ALIVE_INTERVAL, ReadOptions, ReadSession, count_toward_limit};
 use crate::problem_json::HttpProblem;
 use crate::response::{HttpResponse, streaming_response};
 use crate::rest::record_json::{RecordDocument, RecordWithTopicPartition, append_json_line};

@@ -7,7 +7,7 @@ use serde::de::{DeserializeOwned, Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_path_to_error::{Path, Segment};
 
-use super::topic_and_position_lookup::closest_match;
+use super::argument_lookup::closest_match;
 use crate::problem_json::{BodyErrorLocation, HttpProblem};
 
 /// Limit on how much of the body an error can echo: bytes of the JSON pointer, and characters of the parser's

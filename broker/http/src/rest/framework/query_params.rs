@@ -1,7 +1,7 @@
 //! Parses query parameters. Each operation declares the parameters that it accepts, and all others are
 //! rejected.
 
-use super::topic_and_position_lookup::closest_match;
+use super::argument_lookup::closest_match;
 use crate::problem_json::HttpProblem;
 use crate::router::percent_decode;
 

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::framework::argument_lookup;
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
-use super::framework::topic_and_position_lookup;
 use crate::problem_json::{HttpProblem, ProblemDocument};
 use crate::response_struct_macro::document;
 
@@ -221,8 +221,7 @@ pub(crate) async fn seek(
     topic: Option<String>,
     dry_run: Option<bool>,
 ) -> Result<JsonResponse<QueueSeekResponse>, HttpProblem> {
-    let (to, dry_run) =
-        (topic_and_position_lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
+    let (to, dry_run) = (argument_lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
     let (name, topic) = (resolve_name(&req).await?, topic.unwrap_or_default());
     let request = SeekQueueRequest { name, topic, to, dry_run };
     let results = req.api.queues.seek_queue(&req.context, request).await?;

@@ -1,10 +1,10 @@
 //! The WebSocket endpoint: delivers records to the client and accepts its acknowledgements and produced
-//! records. `messages_and_socket` defines the messages.
+//! records. `message_socket` defines the messages.
 //!
 //! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
 
 pub(crate) mod group_member;
-pub(crate) mod messages_and_socket;
+pub(crate) mod message_socket;
 pub(crate) mod producer;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,16 +29,16 @@ use wire::topic_pattern::TopicPattern;
 use super::consume::cursor::{CursorTracker, ResumeCursor};
 use super::consume::filtered_record_commits::FilteredRecordCommitTracker;
 use super::consume::multi_partition_reader::{MultiPartitionReader, ReadEvent, StartPosition};
-use super::consume::read_options_and_session;
+use super::consume::read_session;
 use super::framework::operation_definition::{BodySchema, REQUEST_TIMEOUT, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
-use super::framework::{json_body_parser, topic_and_position_lookup};
+use super::framework::{argument_lookup, json_body_parser};
 use super::record_json::RecordWithTopicPartition;
 use super::schema_conversion::{DECODE, DECODE_CHUNK_RECORDS, RecordDecoder};
 use crate::problem_json::HttpProblem;
 use crate::response::HttpResponse;
 use group_member::{UncommittedAckedOffsets, WebSocketGroupMember};
-use messages_and_socket::{ClientMessage, ClientMessageId, ServerMessage, ServerWebSocket, parse_ack};
+use message_socket::{ClientMessage, ClientMessageId, ServerMessage, ServerWebSocket, parse_ack};
 use producer::WebSocketProducer;
 
 const PROTOCOL: &str = "altair.v1";
@@ -210,8 +210,7 @@ impl WebSocketSession {
         });
         let default_position = if membership.is_some() { LogPosition::Earliest } else { LogPosition::Latest };
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
-        let start =
-            read_options_and_session::parse_start(last_event_id, query.text("from"), default_position)?;
+        let start = read_session::parse_start(last_event_id, query.text("from"), default_position)?;
         let (mut reader, changes) =
             (MultiPartitionReader::new(api.clone(), context.clone()), api.records.watch_topics());
         reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
@@ -234,7 +233,7 @@ impl WebSocketSession {
             decoder: RecordDecoder::from_request(req),
         };
         for topic in &session.topics {
-            topic_and_position_lookup::find_topic(&session.api, &session.context, topic).await?;
+            argument_lookup::find_topic(&session.api, &session.context, topic).await?;
         }
         if session.membership.is_none() {
             let start = session.start.clone();
@@ -269,9 +268,7 @@ impl WebSocketSession {
         let mut new_partitions = Vec::new();
         for topic in &topics {
             new_partitions.extend(
-                read_options_and_session::partitions_of(topic)?
-                    .into_iter()
-                    .filter(|tp| !self.reader.contains(tp)),
+                read_session::partitions_of(topic)?.into_iter().filter(|tp| !self.reader.contains(tp)),
             );
         }
         if !new_partitions.is_empty() {

@@ -13,7 +13,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
-use super::super::links_and_backend_trait::{LinkEndpoint, LinkState, LinkStates};
+use super::super::link_backend::{LinkEndpoint, LinkState, LinkStates};
 
 /// Size of the buffer that is reserved for each read.
 const CHUNK_BYTES: usize = 16 << 10;

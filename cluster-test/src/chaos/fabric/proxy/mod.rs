@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::links_and_backend_trait::{
+use super::link_backend::{
     FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates,
 };
 

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::super::links_and_backend_trait::{LinkEndpoint, LinkShaping, LinkState, LinkStates};
+use super::super::link_backend::{LinkEndpoint, LinkShaping, LinkState, LinkStates};
 use super::{BrokerPids, TcpProxy};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);

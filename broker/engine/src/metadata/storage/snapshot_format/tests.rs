@@ -13,8 +13,8 @@ use crate::metadata::image::{LEVEL_TAG, LISTENERS_TAG};
 use crate::metadata::job::{JobEndRecord, JobOutcome, JobSpec, StartJob};
 use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
+use crate::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::metadata::topic::config::TopicSetting;
-use crate::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use crate::queue::QueueId;
 use crate::raft::{AdvertisedListeners, FencedReplicas, GRPC_LISTENER, HTTP_LISTENER};
 

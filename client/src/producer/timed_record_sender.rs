@@ -17,11 +17,11 @@ use wire::murmur2::partition_for_key;
 use wire::pb;
 
 use super::accumulator::{Accumulator, max_encoded_bytes};
-use super::delay_and_ttl_queue::{DelayAndTtlSendQueue, DelayedRecordDestination, UnsentDelayOrTtlRecord};
 use super::delivery_future::{BatchReceipt, Delivery};
+use super::produce_request::{proto_acks, receipt_from_result, write_timeout_ms};
 use super::record::RecordDelayAndTtl;
-use super::request_and_response::{proto_acks, receipt_from_result, write_timeout_ms};
 use super::sender::halted_error;
+use super::timed_record_queue::{DelayAndTtlSendQueue, DelayedRecordDestination, UnsentDelayOrTtlRecord};
 use super::{ProducerInner, ProducerRecord};
 use crate::any_broker_rpc::{CallTimeouts, FirstBrokerPreference};
 use crate::connection_pool::CheckedOutConnection;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
 use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
-use super::{cluster_size, mirror_lag_and_switchover, partition_scale_suite};
+use super::{cluster_size, mirror_timing, partition_scale_suite};
 
 /// Maximum time to wait for brokers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,7 +45,7 @@ pub(super) fn benchmarks(plan: RunOptions, large_cluster: u32) -> Vec<Benchmark>
         partition_scale_suite::idle_benchmark(plan),
         failover_benchmark(),
         cluster_size::benchmark(plan, large_cluster),
-        mirror_lag_and_switchover::benchmark(),
+        mirror_timing::benchmark(),
         Benchmark::altair_only(
             "size",
             "the release binary of altair, debug info stripped",

@@ -18,7 +18,7 @@ use crate::SecretText;
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_acl;
 use crate::access::auth::authorize::{check_not_revoked, has_administrator};
-use crate::access::auth::user_and_acl_admin::{put_entry, unknown_user};
+use crate::access::auth::security_admin::{put_entry, unknown_user};
 
 /// Interval between scans for connections whose credentials are no longer valid.
 const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);

@@ -6,11 +6,11 @@ use anyhow::{Context, Result, bail};
 use local_cluster::supervise::{ProcessState, http_get};
 use tokio::time::Instant;
 
-use super::disk_full_and_bit_flips::BitFlipFileScope;
 use super::disk_snapshot::DiskSnapshot;
 use super::network_partition_links::broken_links;
+use super::storage_faults::BitFlipFileScope;
 use super::strace_fsync_faults::{FsyncFault, StraceProcess};
-use super::{FaultSkippedError, Nemesis, UndoAction, disk_full_and_bit_flips};
+use super::{FaultSkippedError, Nemesis, UndoAction, storage_faults};
 use crate::chaos::fabric::{ClusterWithFaultNetwork, LinkState};
 use crate::chaos::fault::FaultAction;
 use crate::chaos::topic_layout::LeaderAndReplicaLayout;
@@ -67,7 +67,7 @@ impl Nemesis {
                 return Ok(format!("{ms} ms per sync"));
             }
             FaultAction::DiskFull(free_bytes) => {
-                let ballast = disk_full_and_bit_flips::fill_disk(&fabric.data_dir(id)?, free_bytes)
+                let ballast = storage_faults::fill_disk(&fabric.data_dir(id)?, free_bytes)
                     .map_err(|error| FaultSkippedError(format!("{error:#}")))?;
                 if free_bytes < MIN_FREE_BYTES {
                     self.allowed_to_exit.insert(id);
@@ -159,7 +159,7 @@ impl Nemesis {
             BitFlipFileScope::Cached
         };
         let count = self.random.range(1..4);
-        let flips = disk_full_and_bit_flips::flip_bits(&fabric.data_dir(id)?, files, count, &self.random)?;
+        let flips = storage_faults::flip_bits(&fabric.data_dir(id)?, files, count, &self.random)?;
         let descriptions: Vec<String> = flips.iter().map(ToString::to_string).collect();
         Ok(format!("broker {id}: {}", descriptions.join(", ")))
     }

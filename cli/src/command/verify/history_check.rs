@@ -11,7 +11,7 @@ use wire::error_code::ErrorCode;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{Column, CommandOutput, OutputSchema, Row};
-use crate::value_parse_and_format::format_count;
+use crate::value_syntax::format_count;
 
 pub(super) const VERDICTS: OutputSchema = OutputSchema {
     list_key: "verdicts",

@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 
 use super::{DataDirDumper, local_io_failure};
 use crate::exit_codes::CommandFailure;
-use crate::value_parse_and_format::format_size;
+use crate::value_syntax::format_size;
 
 /// Frame statistics of one WAL file.
 #[derive(Default)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use local_cluster::supervise::LocalClusterError;
 
-use super::{Nemesis, disk_full_and_bit_flips};
+use super::{Nemesis, storage_faults};
 use crate::chaos::fabric::ClusterWithFaultNetwork;
 
 /// Maximum time for a restarted broker to become ready. After a power cut, a whole cluster should need at
@@ -66,8 +66,7 @@ impl Nemesis {
     ) -> Result<String> {
         let message = format!("{start_error:#}");
         let reason = message.lines().last().unwrap_or_default().trim().to_owned();
-        disk_full_and_bit_flips::clear_dir(&fabric.data_dir(id)?)
-            .context("failed to wipe the corrupted disk")?;
+        storage_faults::clear_dir(&fabric.data_dir(id)?).context("failed to wipe the corrupted disk")?;
         fabric.start(id)?;
         match fabric.cluster.wait_ready(id, READY_TIMEOUT).await {
             Ok(()) => {

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::context::CommandContext;
-use crate::value_parse_and_format::{format_count, format_size};
+use crate::value_syntax::{format_count, format_size};
 
 /// Largest latency that the histogram records, in microseconds. Larger values are clamped.
 const MAX_LATENCY_US: u64 = 600_000_000;

@@ -16,7 +16,7 @@ use wire::error_code::ErrorCode;
 
 use super::delivery::SharedPushWorkerState;
 use super::egress_connector::{ConnectError, EgressConnector};
-use super::endpoint_health_and_limits::EndpointHealthAndLimits;
+use super::endpoint_health::EndpointHealthAndLimits;
 use super::metrics::PushMetrics;
 use super::sender::{WebhookSender, test_record};
 use super::url::EndpointUrl;

@@ -17,9 +17,9 @@ use wire::record::is_null;
 use super::cursor::{CursorTracker, ResumeCursor};
 use super::multi_partition_reader::{MultiPartitionReader, ReadEvent, StartPosition};
 use crate::problem_json::HttpProblem;
+use crate::rest::framework::argument_lookup;
 use crate::rest::framework::operation_definition::{REQUEST_TIMEOUT, RestRequest};
 use crate::rest::framework::query_params::{ParameterSpec, ValidatedQueryParams, quote_input};
-use crate::rest::framework::topic_and_position_lookup;
 use crate::rest::record_json::RecordWithTopicPartition;
 use crate::rest::schema_conversion::RecordDecoder;
 
@@ -196,7 +196,7 @@ pub(crate) fn parse_start(
         Some(text) if last_event_id.is_some() || ResumeCursor::is_cursor(text) => {
             Ok(StartPosition::After(text.parse()?))
         }
-        Some(text) => Ok(StartPosition::At(topic_and_position_lookup::parse_position(text)?)),
+        Some(text) => Ok(StartPosition::At(argument_lookup::parse_position(text)?)),
     }
 }
 
@@ -248,7 +248,7 @@ impl ReadOptions {
             })?,
         };
         let to = match query.text("to") {
-            Some(text) => Some(topic_and_position_lookup::parse_position(text)?),
+            Some(text) => Some(argument_lookup::parse_position(text)?),
             // Without `wait`, read only up to the current end of the log.
             None if !is_live && wait.is_zero() => Some(LogPosition::Latest),
             None => None,
@@ -273,7 +273,7 @@ impl ReadOptions {
     pub(crate) async fn open_session(&self) -> Result<ReadSession, HttpProblem> {
         let Self { api, query, .. } = self;
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
-        let mut topic = topic_and_position_lookup::find_topic(api, &context, &self.topic).await?;
+        let mut topic = argument_lookup::find_topic(api, &context, &self.topic).await?;
         api.records.authorize_fetch(&context, &topic.name)?;
         retain_requested_partitions(&mut topic, query)?;
         let mut reader = MultiPartitionReader::new(api.clone(), context);

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::value_parse_and_format::{format_count, format_duration_ms, format_size, time_text};
+use crate::value_syntax::{format_count, format_duration_ms, format_size, time_text};
 
 /// How a table column formats a JSON field.
 #[derive(Debug, Clone, Copy)]

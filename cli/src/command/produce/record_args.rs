@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use wire::place::LogPosition;
 
 use crate::input::csv_column_mapping::CsvColumnArgs;
-use crate::value_parse_and_format;
+use crate::value_syntax;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InputFormatArgs {
@@ -30,20 +30,20 @@ pub(crate) struct InputFormatArgs {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct DelayAndTtlArgs {
     /// Delay delivery: the records appear in the topic after this duration, for example 10m
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration, conflicts_with = "at")]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,
     /// Schedule delivery: the records appear in the topic at this time (UTC), for example 2026-12-24T18:00Z
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_absolute_time)]
     pub(crate) at: Option<i64>,
     /// Time to live (TTL): after this duration, queues and subscriptions dead-letter the records, or drop
     /// them if they have no dead-letter topic
-    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) ttl: Option<Duration>,
 }
 
 /// Parses an absolute time, which may be in the future, into Unix time in milliseconds.
 fn parse_absolute_time(text: &str) -> Result<i64, String> {
-    match value_parse_and_format::parse_time(text)? {
+    match value_syntax::parse_time(text)? {
         LogPosition::Time(ms) => Ok(ms),
         _ => {
             Err("a relative time in the past is not allowed; use --delay for a time relative to now"

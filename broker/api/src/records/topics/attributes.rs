@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
 use engine::metadata::state::topics::check_labels;
-use engine::metadata::topic::labels_and_protection::TopicAttributes;
+use engine::metadata::topic::attributes::TopicAttributes;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_label;
