@@ -27,14 +27,14 @@ const MAX_MAIN_LINES: usize = 80;
 /// any other frontend.
 const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("wire", "wire", &[]),
-    ("disk", "raft-store/disk", &[]),
-    ("encryption", "raft-store/encryption", &["disk", "raft-store", "text-encoding"]),
+    ("disk", "storage/disk", &[]),
+    ("encryption", "storage/encryption", &["disk", "raft-store", "text-encoding"]),
     ("raft-store", "raft-store", &["disk"]),
-    ("partition-log", "broker/partition-log", &["disk", "wire"]),
-    ("text-encoding", "broker/text-encoding", &[]),
-    ("diagnostics", "broker/diagnostics", &[]),
-    ("key-index", "broker/key-index", &["disk"]),
-    ("schema-formats", "broker/schema-formats", &[]),
+    ("partition-log", "storage/partition-log", &["disk", "wire"]),
+    ("text-encoding", "common/text-encoding", &[]),
+    ("diagnostics", "common/diagnostics", &[]),
+    ("key-index", "storage/key-index", &["disk"]),
+    ("schema-formats", "common/schema-formats", &[]),
     ("client", "client", &["wire"]),
     ("backup", "cli/backup", &["client", "encryption", "schema-formats", "wire"]),
     ("verify", "cli/verify", &["client", "wire"]),
@@ -184,11 +184,11 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
 /// Path prefixes that may use `std::fs` directly: the `disk` crate, and code that handles the operator's
 /// files rather than broker data.
 const STD_FS_ALLOWED_PATHS: &[&str] = &[
-    "raft-store/disk/",
+    "storage/disk/",
     // Corrupts the files of sled, which does not use `Disk`.
-    "broker/key-index/src/index/tests.rs",
+    "storage/key-index/src/index/tests.rs",
     // A key file is the operator's file, and may be a pipe.
-    "raft-store/encryption/src/key_source.rs",
+    "storage/encryption/src/key_source.rs",
     // Real processes with real files: never part of a simulated broker.
     "broker/local/src/",
     "broker/src/commands/",
