@@ -9,12 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
 use disk::{Disk, DiskError, DiskLock, FreeSpaceReserve};
 use encryption::{EncryptionError, KeySource, unlock_data_dir};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use mirror::{MirrorMetrics, MirrorService};
+use mutant::Mutant;
 use prometheus_client::registry::Registry;
 use push::{PushDependencies, PushMetrics, PushService};
 use raft_store::{

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use api::{CopiedChunk, CopyCheckpoint, MirrorChange, MirrorState, PartitionCopyState};
 use bytes::Bytes;
-use disk::mutant::{self, Mutant};
 use engine::metadata::topic::setting_table::DELETE_RETENTION_MS;
 use futures::future::{AbortHandle, abortable, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use mutant::Mutant;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use wire::api_error::ApiError;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::{DeleteOffsetsRequest, KafkaCommitRequest, PartitionCommit};
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, TopicPartition};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use api::{MirrorChange, MirrorTopicState};
 use client::ClientError;
-use disk::mutant::{self, Mutant};
 use futures::future::{try_join_all, try_join4};
 use futures::{FutureExt as _, TryFutureExt as _};
+use mutant::Mutant;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;

@@ -7,9 +7,9 @@ use api::{
     CreateTopicRequest, Mirror, MirrorChange, MirrorTopic, MirrorTopicState, TopicDescription, TopicOrigin,
     UpdateTopicRequest,
 };
-use disk::mutant::{self, Mutant};
 use engine::metadata::topic::config::{RESTORING, TopicConfig, parse_setting};
 use futures::FutureExt as _;
+use mutant::Mutant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicId;

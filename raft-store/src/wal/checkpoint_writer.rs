@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use disk::DiskError;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use tokio::sync::oneshot;
 
 use super::Wal;

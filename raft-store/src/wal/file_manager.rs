@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
 use disk::{Disk, DiskError, DiskFile, FreeSpaceReserve, OpenOptions, locked};
+use mutant::Mutant;
 use tokio::time::Instant;
 
 use super::config::{DirectIoMode, WalConfig};

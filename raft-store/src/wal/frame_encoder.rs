@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::memory_len;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 
 use super::file_format::{self, BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
 use super::group_state::WalGroup;

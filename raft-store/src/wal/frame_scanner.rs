@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
 use disk::{DiskError, DiskFile, memory_len};
+use mutant::Mutant;
 
 use super::file_format::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 
 use super::file_format::{FrameHeader, FrameKind};
 use super::group_state::{EntrySlot, WalGroup, WalGroupState};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use disk::DiskError;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use uuid::Uuid;
 
 use super::config::WalConfig;

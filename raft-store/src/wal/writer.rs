@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
 use disk::{DiskError, DiskFile};
+use mutant::Mutant;
 use tokio::time::Instant;
 
 use super::active_file::{ActiveFile, start_file};

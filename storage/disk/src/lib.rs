@@ -18,7 +18,6 @@ mod free_space_reserve;
 mod kernel_clock;
 mod locked;
 mod memory_len;
-pub mod mutant;
 mod os_disk;
 mod writeback;
 

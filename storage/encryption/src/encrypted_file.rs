@@ -24,8 +24,8 @@ use std::path::Path;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 
-use disk::mutant::{self, Mutant};
 use disk::{AlignedBuf, DiskError, DiskFile, Result, locked, memory_len};
+use mutant::Mutant;
 
 use crate::file_header::FileHeader;
 use crate::file_keys::{FileKeys, SharedFileState};

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use disk::framed_file::{self, FramedFileError, read_framed, write_framed};
-use disk::mutant::{self, Mutant};
 use disk::{Disk, OpenOptions};
+use mutant::Mutant;
 use raft_store::data_dir_layout::keyring_files;
 use zeroize::Zeroizing;
 

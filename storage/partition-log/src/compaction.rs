@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use disk::locked;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::{BatchHeader, filler, keys, retain_records};
 

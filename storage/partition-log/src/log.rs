@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use disk::locked;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, RecordError};
 

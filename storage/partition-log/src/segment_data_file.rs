@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use disk::mutant::{self, Mutant};
 use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
+use mutant::Mutant;
 use wire::ids::Offset;
 
 use crate::batch_scanner::BlockingIoMode;

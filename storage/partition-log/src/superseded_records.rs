@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
 use disk::{Disk, DiskError, OpenOptions, memory_len};
+use mutant::Mutant;
 use twox_hash::XxHash3_128;
 
 use crate::LogError;

@@ -1,7 +1,7 @@
 //! Builds the partition assignment that is sent to a group member.
 
-use disk::mutant::{self, Mutant};
 use engine::metadata::image::MetadataImage;
+use mutant::Mutant;
 use wire::ids::{LeaderEpoch, MemberEpoch, Offset, TopicId, TopicIdPartition, TopicPartition};
 
 use crate::groups::BorrowedGroupMember;

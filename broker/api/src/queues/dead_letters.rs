@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::mutant::{self, Mutant};
 use engine::group::Subscription;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::partition::Replica;
 use engine::queue::{DispatcherInputRecord, OffsetRanges, PendingDeadLetter};
 use engine::queue::{QueueDefinition, QueueId, QueueSettings};
 use futures::future::{BoxFuture, join_all};
+use mutant::Mutant;
 use tokio::time::Instant;
 use uuid::Uuid;
 use wire::api_error::ApiError;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::mutant::{self, Mutant};
 use engine::metadata::image::MetadataImage;
 use engine::queue::{QueueDefinition, QueueId, QueueMode};
 use engine::security::{QuotaMetric, ResourceKind};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
+use mutant::Mutant;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;

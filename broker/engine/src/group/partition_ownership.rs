@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use serde::{Deserialize, Serialize};
 use wire::ids::{MemberEpoch, MemberId, PartitionIndex, TopicId, TopicIdPartition};
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use raft_store::BrokerStart;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

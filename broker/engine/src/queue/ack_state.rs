@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 

@@ -18,7 +18,7 @@ mod parked_records;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use wire::ids::TopicId;
 use wire::record::OwnedRecord;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::{Config, ConfigError, RaftTypeConfig, SnapshotPolicy};
 use raft_store::{CommittedLeaderId, Entry, EntryData, LeaderId, ReplicaHostBroker, Vote};

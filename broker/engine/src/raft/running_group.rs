@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::locked;
-use disk::mutant::{self, Mutant};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use mutant::Mutant;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal as RaftFatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};

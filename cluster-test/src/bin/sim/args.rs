@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use cluster_test::sim::{FaultKind, WorkloadKind};
-use disk::mutant::MutantInfo;
+use mutant::MutantInfo;
 
 use super::mutation_testing;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster_test::harness::{print, print_err};
 use cluster_test::sim::{FaultKind, SeedReport};
-use disk::mutant::{ALL, Mutant, MutantInfo};
+use mutant::{ALL, Mutant, MutantInfo};
 use tokio::time::Instant;
 
 use super::args::{Args, format_fault_kinds};

@@ -57,7 +57,7 @@ pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
 /// Enables the named mutant (deliberate bug) in this process.
 #[cfg(feature = "mutants")]
 fn enable_mutant(name: &str) -> Result<()> {
-    disk::mutant::activate(name)?;
+    mutant::activate(name)?;
     Ok(())
 }
 

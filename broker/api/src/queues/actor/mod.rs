@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
 use engine::metadata::group_config::SHARE_MAX_RECORD_LOCKS;
 use engine::queue::{
     AckState, DeliveryPolicy, Dispatcher, Filter, LeaseRequestOptions, OffsetRanges, PendingDeadLetter,
@@ -26,6 +25,7 @@ use engine::queue::{
 };
 use engine::raft::ClusterTimeSample;
 use futures::StreamExt as _;
+use mutant::Mutant;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
 use engine::partition::Replica;
 use engine::queue::{
     AckChange, Dispatcher, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
     QueueId, QueueStartPosition, key_hash,
 };
 use engine::raft::ClusterTimeSample;
+use mutant::Mutant;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;

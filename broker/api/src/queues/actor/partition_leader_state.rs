@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
 use engine::partition::Replica;
 use engine::queue::{
     AckChange, AckState, Dispatcher, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueId,
     RecordRetryState,
 };
+use mutant::Mutant;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use tokio::time::Instant;
 use wire::ids::{GroupId, MemberId};
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
 use futures::FutureExt;
 use futures::future::join_all;
+use mutant::Mutant;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wire::api_error::ApiError;

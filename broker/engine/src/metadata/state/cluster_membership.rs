@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use raft_store::StartHistory;
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};

@@ -20,7 +20,7 @@ mod transactions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::command::{ChangeTopic, Command, CommandReply};

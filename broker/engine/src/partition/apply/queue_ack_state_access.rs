@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;

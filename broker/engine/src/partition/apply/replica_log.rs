@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
-use disk::mutant::{self, Mutant};
 use disk::{Disk, locked};
+use mutant::Mutant;
 use partition_log::{CompactionBounds, LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheckResult};
 use raft_store::{LogId, LogPosition, StoredMembership};
 use tokio::sync::Notify;

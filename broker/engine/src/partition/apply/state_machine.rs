@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::BlockingIoRunner;
-use disk::mutant::{self, Mutant};
 use futures::{Stream, StreamExt};
+use mutant::Mutant;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use partition_log::{LogError, WalBatchLocation};

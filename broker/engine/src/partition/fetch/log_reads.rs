@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 use partition_log::{BufferBackedBatches, LogError, LogReader, ReadOutcome};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use partition_log::ProducerStateTable;
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;

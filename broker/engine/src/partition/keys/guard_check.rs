@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use partition_log::LogReader;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;

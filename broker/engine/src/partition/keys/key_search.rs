@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::mutant::{self, Mutant};
 use key_index::KeyIndexError;
+use mutant::Mutant;
 use partition_log::{CompactionBounds, LogReader};
 use wire::ids::{Offset, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;

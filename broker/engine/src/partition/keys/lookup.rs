@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use partition_log::LogError;
 use tokio::time::{Instant, timeout, timeout_at};
 use wire::api_error::ApiError;

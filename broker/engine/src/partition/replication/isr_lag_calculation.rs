@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use disk::mutant::{self, Mutant};
+use mutant::Mutant;
 use wire::ids::ReplicaId;
 
 use crate::config::ReplicationConfig;

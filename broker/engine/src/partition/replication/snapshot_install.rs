@@ -10,8 +10,8 @@
 use std::io;
 use std::sync::Arc;
 
-use disk::mutant::{self, Mutant};
 use disk::{BlockingIoRunner, Disk};
+use mutant::Mutant;
 use partition_log::{LogConfig, LogError, PeerSegmentInstaller, discard_incoming};
 use raft_store::{LogId, LogPosition, ReplicaFlushPosition, Wal, WalError};
 use wire::ids::Offset;

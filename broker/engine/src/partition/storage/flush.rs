@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use disk::locked;
-use disk::mutant::{self, Mutant};
 use futures::{StreamExt, stream};
+use mutant::Mutant;
 use openraft::async_runtime::WatchReceiver;
 use partition_log::WRITEBACK_BYTES_MIN;
 use raft_store::{ReplicaFlushPosition, Wal};
