@@ -19,7 +19,7 @@ operations! {
     "GET /api/v1/acls" "List ACL rules" => new(list);
     "GET /api/v1/rules" "Deprecated: use `/api/v1/acls`." => new(list);
     "POST /api/v1/acls" "Add an ACL rule; anything that no rule allows is denied" => with_json_body(add);
-    "POST /api/v1/rules" "Deprecated: use `/api/v1/acls`." => with_json_body(add);
+    "POST /api/v1/rules" "Deprecated: use `/api/v1/acls`." => with_json_body(add_rule);
     "DELETE /api/v1/acls/{rule}" "Remove an ACL rule" => new(remove);
     "DELETE /api/v1/rules/{rule}" "Deprecated: use `/api/v1/acls/{rule}`." => new(remove);
     "GET /api/v1/permissions" "Check whether a user has a permission, and which ACL rule allows or denies it"
@@ -141,6 +141,12 @@ fn parse_permission(text: &str) -> Result<AclOperation, ApiError> {
 async fn list(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
     let rules = req.api.access.list_acls(&req.context)?;
     Ok(AclRuleList { rules: rules.into_iter().map(AclRuleDocument::from).collect() }.into())
+}
+
+/// Serves the deprecated route. Its clients may copy a listed ACL and change only `right`.
+async fn add_rule(req: RestRequest, mut body: AddAclRuleBody) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
+    body.permission = body.right.take().or(body.permission);
+    add(req, body).await
 }
 
 async fn add(req: RestRequest, body: AddAclRuleBody) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
