@@ -269,7 +269,8 @@ async fn permission_check_returns_the_id_of_the_deciding_acl() {
         let mut copy = added["rules"][0].clone();
         copy.as_object_mut().unwrap().remove("id");
         copy["right"] = "write".into();
-        let (status, added) = crate::support::rest::send(http(&broker), &format!("POST /api/v1/{route}"), copy).await;
+        let (status, added) =
+            crate::support::rest::send(http(&broker), &format!("POST /api/v1/{route}"), copy).await;
         let expected = if route == "rules" { (200, Some("write")) } else { (400, None) };
         assert_eq!((status, added["rules"][0]["permission"].as_str()), expected, "{added}");
     }

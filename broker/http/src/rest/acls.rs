@@ -144,7 +144,10 @@ async fn list(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProblem
 }
 
 /// Serves the deprecated route. Its clients may copy a listed ACL and change only `right`.
-async fn add_rule(req: RestRequest, mut body: AddAclRuleBody) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
+async fn add_rule(
+    req: RestRequest,
+    mut body: AddAclRuleBody,
+) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
     body.permission = body.right.take().or(body.permission);
     add(req, body).await
 }
