@@ -18,12 +18,12 @@ use crate::produce::ProduceHandler;
 use crate::queues::QueueLayer;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
-use crate::routing::peer_rpc::{PEER_SERVICE_ID, UNKNOWN_METHOD_ERROR};
+use crate::routing::peer_rpc::{PEER_SERVICE_ID, PeerHandlers};
 use crate::{groups, mirrors, queues, records};
 
 /// Handles RPCs from other brokers. Holds a weak reference, because the `Api` owns the peer service that owns
 /// this handler.
-struct PeerRpcHandler(Weak<ApiState>);
+struct PeerRpcHandler(Weak<ApiState>, Arc<PeerHandlers<Api>>);
 
 impl Api {
     /// Builds all API layers and registers the handler for RPCs from other brokers. `encryption` is `None` if
@@ -52,7 +52,7 @@ impl Api {
             process: OnceLock::new(),
             encryption,
         }));
-        let handler = Arc::new(PeerRpcHandler(Arc::downgrade(&api.0)));
+        let handler = Arc::new(PeerRpcHandler(Arc::downgrade(&api.0), Arc::new(PeerHandlers::new(register))));
         api.access.deps().groups.peers().register_service(PEER_SERVICE_ID, handler);
         api
     }
@@ -60,35 +60,67 @@ impl Api {
 
 impl PeerService for PeerRpcHandler {
     fn handle(&self, _from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let api = self.0.upgrade().map(Api);
+        let (api, handlers) = (self.0.upgrade().map(Api), self.1.clone());
         Box::pin(async move {
             let Some(api) = api else { return Err("the broker is stopping".to_owned()) };
-            dispatch_rpc(&api, body).await
+            handlers.dispatch(api, body).await
         })
     }
 }
 
-/// Dispatches an RPC to the layer that handles it. The first byte of `body` is the RPC kind.
-async fn dispatch_rpc(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
-    if body.is_empty() {
-        return Err("the request is empty".to_owned());
+fn register(handlers: &mut PeerHandlers<Api>) {
+    rpc::register(handlers);
+    encryption::rpc::register(handlers);
+    handlers.nest(records::topics::data_loss_estimate::register, |api| api.records.clone());
+    handlers.nest(records::topics::key_placement::register, |api| api.records.clone());
+    handlers.nest(records::rpc::register, |api| api.records.clone());
+    handlers.nest(groups::offset_range_rpc::register, |api| api.groups.clone());
+    handlers.nest(queues::rpc::register, |api| api.queues.clone());
+    handlers.nest(mirrors::rpc::register, |api| api.mirrors.clone());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Released brokers depend on these rows. Add a row for a new method, and never reuse a number.
+    #[test]
+    fn peer_methods_match_golden_table() {
+        let golden = [
+            "1 Control DescribePartitionsRequest",
+            "2 Control TransferLeaderRequest",
+            "3 Control BoundsRequest",
+            "4 Control WordRequest",
+            "5 Bulk ProduceRequest",
+            "6 Bulk ForwardedFetch",
+            "7 Bulk ListOffsetsRequest",
+            "8 Bulk TrafficRequest",
+            "9 Control HealthRequest",
+            "10 Bulk ReceiveRequest",
+            "11 Bulk ReceiveRequest",
+            "12 Bulk SettleRequest",
+            "13 Control QueueStandingRequest",
+            "14 Control QueueSoonRequest",
+            "15 Control QueueMarkRequest",
+            "16 Bulk LoadRequest",
+            "17 Bulk InspectionRequest",
+            "18 Control CompactTopicRequest",
+            "19 Bulk FactsRequest",
+            "20 Control PingRequest",
+            "21 Bulk HourRequest",
+            "22 Control CountExpiredRequest",
+            "30 Bulk ForwardedGetKey",
+            "31 Bulk ForwardedPutKey",
+            "32 Bulk CountMisplacedRequest",
+            "40 Control EncryptionStatusRequest",
+            "41 Control EncryptionStatusRequest",
+            "50 Bulk Vec<u8>",
+            "76 Control ListQueueMembersRequest",
+        ];
+        let handlers = PeerHandlers::new(register);
+        let rows = handlers.methods().map(|(number, connection, request)| {
+            format!("{number} {connection:?} {}", request.rsplit("::").next().unwrap())
+        });
+        assert_eq!(rows.collect::<Vec<_>>(), golden);
     }
-    let kind = body.split_to(1)[0];
-    match kind {
-        groups::offset_range_rpc::OFFSET_RANGES_RPC => {
-            return groups::offset_range_rpc::handle_rpc(&api.groups, body).await;
-        }
-        queues::rpc::RECEIVE..=queues::rpc::UPDATE_ACKS | queues::rpc::LIST_MEMBERS => {
-            return queues::rpc::handle_rpc(&api.queues, kind, body).await;
-        }
-        mirrors::rpc::REPORT => return mirrors::rpc::handle_rpc(&api.mirrors, body),
-        encryption::rpc::STATUS | encryption::rpc::ROTATE => {
-            return Ok(encryption::rpc::handle_rpc(api, kind).await);
-        }
-        _ => {}
-    }
-    if let Some(response) = records::rpc::handle_rpc(&api.records, kind, body.clone()).await {
-        return response;
-    }
-    rpc::handle_request(api, kind, body).await.unwrap_or_else(|| Err(UNKNOWN_METHOD_ERROR.to_owned()))
 }

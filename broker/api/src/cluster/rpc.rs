@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use engine::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
 use engine::partition::PartitionHealth;
 use engine::raft::PeerRpcError;
-use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, ReplicaId, TopicPartition};
@@ -16,84 +14,61 @@ use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
 use crate::cluster::explain::FactsPartitionSelection;
 use crate::cluster::replica_admin::leader_transfer_timeout;
 use crate::cluster::timeseries::{TimeSeries, TimeSeriesScope};
-use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
+use crate::routing::peer_rpc::{
+    PEER_RPC_TIMEOUT, PeerHandlers, PeerMethod, malformed_response, map_read_error,
+};
 use crate::{
     Api, BrokerDebugInfo, BrokerSetting, DescribePartitionsRequest, PartitionLeader, RaftTermAndIndexes,
     RecentThroughput, ReplicaDescription, ReplicaRole, TopicTraffic, TrafficSample, TransferLeaderRequest,
 };
 
-const DESCRIBE_PARTITIONS: u8 = 1;
-const TRANSFER_LEADER: u8 = 2;
-const STATUS: u8 = 4;
-const TRAFFIC: u8 = 8;
-const HEALTH: u8 = 9;
-const LOAD: u8 = 16;
-const INSPECT: u8 = 17;
-const COMPACT: u8 = 18;
-const FACTS: u8 = 19;
-pub(super) const PING: u8 = 20;
-const TIME_SERIES: u8 = 21;
+const DESCRIBE_PARTITIONS: PeerMethod<pb::DescribePartitionsRequest, pb::DescribePartitionsResponse> =
+    PeerMethod::control(1);
+const TRANSFER_LEADER: PeerMethod<pb::TransferLeaderRequest, pb::TransferLeaderResponse> =
+    PeerMethod::control(2);
+const STATUS: PeerMethod<internal::WordRequest, internal::WordResponse> = PeerMethod::control(4);
+const TRAFFIC: PeerMethod<internal::TrafficRequest, internal::TrafficResponse> = PeerMethod::bulk(8);
+const HEALTH: PeerMethod<internal::HealthRequest, internal::HealthResponse> = PeerMethod::control(9);
+const LOAD: PeerMethod<internal::LoadRequest, internal::LoadResponse> = PeerMethod::bulk(16);
+const INSPECT: PeerMethod<internal::InspectionRequest, internal::InspectionResponse> = PeerMethod::bulk(17);
+const COMPACT: PeerMethod<pb::CompactTopicRequest, pb::CompactTopicResponse> = PeerMethod::control(18);
+const FACTS: PeerMethod<internal::FactsRequest, internal::FactsResponse> = PeerMethod::bulk(19);
+pub(super) const PING: PeerMethod<internal::PingRequest, internal::PingResponse> = PeerMethod::control(20);
+const TIME_SERIES: PeerMethod<internal::HourRequest, internal::HourResponse> = PeerMethod::bulk(21);
 
-/// Handles an RPC from another broker. Returns `None` if the RPC kind is unknown.
-pub(crate) async fn handle_request(api: &Api, kind: u8, body: Bytes) -> Option<Result<Bytes, String>> {
-    Some(match kind {
-        DESCRIBE_PARTITIONS => {
-            pb::DescribePartitionsRequest::decode(body).map_err(|error| error.to_string()).map(|request| {
-                let replicas = api
-                    .describe_local(&describe_request_from_proto(request))
-                    .into_iter()
-                    .map(replica_to_proto)
-                    .collect();
-                encode(Ok(pb::DescribePartitionsResponse { replicas }))
-            })
-        }
-        TRANSFER_LEADER => handle_transfer_leader(api, body).await,
-        STATUS => match internal::WordRequest::decode(body) {
-            Ok(request) => Ok(encode(Ok(status_to_proto(api.local_broker_status(request.version).await)))),
-            Err(error) => Err(error.to_string()),
-        },
-        TRAFFIC => Ok(encode(Ok(traffic_to_proto(api.local_traffic())))),
-        HEALTH => {
-            let document = api.health().await.to_json().to_string();
-            Ok(encode(Ok(internal::HealthResponse { document })))
-        }
-        LOAD => Ok(encode(Ok(load_to_proto(api.local_load(), api.access.broker_id)))),
-        COMPACT => match pb::CompactTopicRequest::decode(body) {
-            Ok(request) => {
-                let partitions: Vec<_> = request.partitions.into_iter().map(PartitionIndex).collect();
-                let started = api.compact_local(&request.name, &partitions).await;
-                Ok(encode(started.map(|partitions| pb::CompactTopicResponse { partitions })))
-            }
-            Err(error) => Err(error.to_string()),
-        },
-        INSPECT => Ok(encode(Ok(inspection_to_proto(api.inspect_local().await)))),
-        FACTS => match internal::FactsRequest::decode(body) {
-            Ok(request) => {
-                let facts = api.local_facts(&facts_query_from_proto(request)).await.to_json();
-                Ok(encode(Ok(internal::FactsResponse { facts })))
-            }
-            Err(error) => Err(error.to_string()),
-        },
-        PING => Ok(encode(Ok(internal::PingResponse {}))),
-        TIME_SERIES => match internal::HourRequest::decode(body) {
-            Ok(request) => {
-                let scope = TimeSeriesScope::from_kind_and_name(&request.of, request.name);
-                let series = scope.map(|scope| api.local_time_series(&scope)).unwrap_or_default();
-                Ok(encode(Ok(internal::HourResponse {
-                    series: series.into_iter().map(series_to_proto).collect(),
-                })))
-            }
-            Err(error) => Err(error.to_string()),
-        },
-        _ => return None,
-    })
-}
-
-async fn handle_transfer_leader(api: &Api, body: Bytes) -> Result<Bytes, String> {
-    let request = pb::TransferLeaderRequest::decode(body).map_err(|error| error.to_string())?;
-    let (request, timeout) = transfer_request_from_proto(request);
-    let result = api.transfer_leader_local(&request, Instant::now() + timeout).await;
-    Ok(encode(result.map(leader_to_proto)))
+pub(super) fn register(handlers: &mut PeerHandlers<Api>) {
+    handlers.add(DESCRIBE_PARTITIONS, |api, request| async move {
+        let replicas = api.describe_local(&describe_request_from_proto(request));
+        Ok(pb::DescribePartitionsResponse { replicas: replicas.into_iter().map(replica_to_proto).collect() })
+    });
+    handlers.add(TRANSFER_LEADER, |api, request| async move {
+        let (request, timeout) = transfer_request_from_proto(request);
+        Ok(leader_to_proto(api.transfer_leader_local(&request, Instant::now() + timeout).await?))
+    });
+    handlers.add(STATUS, |api, request| async move {
+        Ok(status_to_proto(api.local_broker_status(request.version).await))
+    });
+    handlers.add(TRAFFIC, |api, _| async move { Ok(traffic_to_proto(api.local_traffic())) });
+    handlers.add(HEALTH, |api, _| async move {
+        Ok(internal::HealthResponse { document: api.health().await.to_json().to_string() })
+    });
+    handlers.add(LOAD, |api, _| async move { Ok(load_to_proto(api.local_load(), api.access.broker_id)) });
+    handlers.add(INSPECT, |api, _| async move { Ok(inspection_to_proto(api.inspect_local().await)) });
+    handlers.add(COMPACT, |api, request| async move {
+        let partitions: Vec<_> = request.partitions.into_iter().map(PartitionIndex).collect();
+        Ok(pb::CompactTopicResponse { partitions: api.compact_local(&request.name, &partitions).await? })
+    });
+    handlers.add(FACTS, |api, request| async move {
+        Ok(internal::FactsResponse {
+            facts: api.local_facts(&facts_query_from_proto(request)).await.to_json(),
+        })
+    });
+    handlers.add(PING, |_, _| async { Ok(internal::PingResponse {}) });
+    handlers.add(TIME_SERIES, |api, request| async move {
+        let scope = TimeSeriesScope::from_kind_and_name(&request.of, request.name);
+        let series = scope.map(|scope| api.local_time_series(&scope)).unwrap_or_default();
+        Ok(internal::HourResponse { series: series.into_iter().map(series_to_proto).collect() })
+    });
 }
 
 impl Api {
@@ -104,9 +79,8 @@ impl Api {
         request: &DescribePartitionsRequest,
         deadline: Instant,
     ) -> Result<Vec<ReplicaDescription>, ApiError> {
-        let rpc_request = describe_request_to_proto(request);
-        let response: pb::DescribePartitionsResponse =
-            self.routing.call_peer(broker, DESCRIBE_PARTITIONS, &rpc_request, deadline).await?;
+        let message = describe_request_to_proto(request);
+        let response = self.routing.call_peer(broker, DESCRIBE_PARTITIONS, &message, deadline).await?;
         Ok(response.replicas.into_iter().map(replica_from_proto).collect())
     }
 
@@ -118,9 +92,9 @@ impl Api {
         deadline: Instant,
     ) -> Result<PartitionLeader, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let rpc_request = transfer_request_to_proto(request, timeout);
+        let message = transfer_request_to_proto(request, timeout);
         self.routing
-            .call_peer_with_timeout(broker, TRANSFER_LEADER, &rpc_request, timeout)
+            .call_peer_with_timeout(broker, TRANSFER_LEADER, &message, timeout)
             .await
             .map(leader_from_proto)
     }
@@ -134,9 +108,8 @@ impl Api {
         deadline: Instant,
     ) -> Result<u32, ApiError> {
         let partitions = partitions.into_iter().map(|index| index.0).collect();
-        let rpc_request = pb::CompactTopicRequest { name: name.to_owned(), partitions };
-        let response: pb::CompactTopicResponse =
-            self.routing.call_peer(broker, COMPACT, &rpc_request, deadline).await?;
+        let message = pb::CompactTopicRequest { name: name.to_owned(), partitions };
+        let response = self.routing.call_peer(broker, COMPACT, &message, deadline).await?;
         Ok(response.partitions)
     }
 
@@ -148,13 +121,9 @@ impl Api {
         version: u64,
         deadline: Instant,
     ) -> BrokerStatusOutcome {
-        let rpc_request = internal::WordRequest { version };
+        let message = internal::WordRequest { version };
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        match self
-            .routing
-            .try_call_peer::<internal::WordResponse>(broker, STATUS, &rpc_request, timeout)
-            .await
-        {
+        match self.routing.try_call_peer(broker, STATUS, &message, timeout).await {
             Ok(Ok(status)) => BrokerStatusOutcome::Reported(status_from_proto(status)),
             // Earlier releases reject this RPC, which still shows that the broker is running.
             Ok(Err(_)) | Err(PeerRpcError::Rejected(_)) => BrokerStatusOutcome::Unsupported,
@@ -168,8 +137,7 @@ impl Api {
         broker: BrokerId,
         deadline: Instant,
     ) -> Result<serde_json::Value, ApiError> {
-        let response: internal::HealthResponse =
-            self.routing.call_peer(broker, HEALTH, &internal::HealthRequest {}, deadline).await?;
+        let response = self.routing.call_peer(broker, HEALTH, &internal::HealthRequest {}, deadline).await?;
         serde_json::from_str(&response.document).map_err(|_| malformed_response())
     }
 
@@ -181,18 +149,17 @@ impl Api {
         deadline: Instant,
     ) -> Result<diagnostics::Facts, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let response: internal::FactsResponse =
-            self.routing.call_peer_bulk(broker, FACTS, &facts_query_to_proto(selection), timeout).await?;
+        let response = self
+            .routing
+            .call_peer_with_timeout(broker, FACTS, &facts_query_to_proto(selection), timeout)
+            .await?;
         diagnostics::Facts::from_json(&response.facts).map_err(|_| malformed_response())
     }
 
     /// Returns true if another broker responds. An older broker rejects this RPC, which takes the same round
     /// trip and counts as a response.
     pub(crate) async fn ping(&self, broker: BrokerId, timeout: Duration) -> bool {
-        let response = self
-            .routing
-            .try_call_peer::<internal::PingResponse>(broker, PING, &internal::PingRequest {}, timeout)
-            .await;
+        let response = self.routing.try_call_peer(broker, PING, &internal::PingRequest {}, timeout).await;
         !matches!(response, Err(PeerRpcError::Unreachable(_) | PeerRpcError::Timeout(_)))
     }
 
@@ -204,10 +171,8 @@ impl Api {
         deadline: Instant,
     ) -> Result<Vec<TimeSeries>, ApiError> {
         let (kind, name) = scope.kind_and_name();
-        let rpc_request = internal::HourRequest { of: kind.to_owned(), name: name.to_owned() };
-        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        let response: internal::HourResponse =
-            self.routing.call_peer_bulk(broker, TIME_SERIES, &rpc_request, timeout).await?;
+        let message = internal::HourRequest { of: kind.to_owned(), name: name.to_owned() };
+        let response = self.routing.call_peer(broker, TIME_SERIES, &message, deadline).await?;
         Ok(response.series.into_iter().map(series_from_proto).collect())
     }
 
@@ -217,11 +182,8 @@ impl Api {
         broker: BrokerId,
         deadline: Instant,
     ) -> Result<BrokerDebugInfo, ApiError> {
-        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        // The response grows with the number of topics, so keep it off the connection that carries votes and
-        // heartbeats.
         let response =
-            self.routing.call_peer_bulk(broker, INSPECT, &internal::InspectionRequest {}, timeout).await;
+            self.routing.call_peer(broker, INSPECT, &internal::InspectionRequest {}, deadline).await;
         response.map(inspection_from_proto)
     }
 
@@ -231,21 +193,18 @@ impl Api {
         broker: BrokerId,
         deadline: Instant,
     ) -> Result<RecentThroughput, ApiError> {
-        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        let result =
-            self.routing.call_peer_bulk(broker, TRAFFIC, &internal::TrafficRequest {}, timeout).await;
+        let result = self.routing.call_peer(broker, TRAFFIC, &internal::TrafficRequest {}, deadline).await;
         result.map(traffic_from_proto).map_err(map_read_error)
     }
 
     /// Requests another broker's disk and partition load. Returns `None` if the request fails.
     pub(crate) async fn request_load(&self, broker: BrokerId, deadline: Instant) -> Option<ClusterLoad> {
-        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        let result = self.routing.call_peer_bulk(broker, LOAD, &internal::LoadRequest {}, timeout).await;
+        let result = self.routing.call_peer(broker, LOAD, &internal::LoadRequest {}, deadline).await;
         result.ok().map(|response| load_from_proto(response, broker))
     }
 }
 
-pub(crate) fn status_to_proto(status: BrokerSelfReport) -> internal::WordResponse {
+fn status_to_proto(status: BrokerSelfReport) -> internal::WordResponse {
     let partition = |(group, health): (RaftGroupId, PartitionHealth)| internal::PartitionWord {
         group: group.0,
         standing: health.code(),
@@ -258,7 +217,7 @@ pub(crate) fn status_to_proto(status: BrokerSelfReport) -> internal::WordRespons
     }
 }
 
-pub(crate) fn status_from_proto(status: internal::WordResponse) -> BrokerSelfReport {
+fn status_from_proto(status: internal::WordResponse) -> BrokerSelfReport {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let partition = |entry: internal::PartitionWord| {
         (RaftGroupId(entry.group), PartitionHealth::from_code(entry.standing))
@@ -308,7 +267,7 @@ fn series_from_proto(internal::HourSeries { name, last_step, counts }: internal:
     TimeSeries { name, last_step, counts }
 }
 
-pub(crate) fn load_to_proto(loads: ClusterLoad, me: BrokerId) -> internal::LoadResponse {
+fn load_to_proto(loads: ClusterLoad, me: BrokerId) -> internal::LoadResponse {
     let mut response = internal::LoadResponse {
         disk_bytes: loads.disk_sizes.get(&me).copied().unwrap_or(0),
         room_bytes: loads.free_bytes.get(&me).copied(),
@@ -322,7 +281,7 @@ pub(crate) fn load_to_proto(loads: ClusterLoad, me: BrokerId) -> internal::LoadR
     response
 }
 
-pub(crate) fn load_from_proto(response: internal::LoadResponse, broker: BrokerId) -> ClusterLoad {
+fn load_from_proto(response: internal::LoadResponse, broker: BrokerId) -> ClusterLoad {
     let loads =
         response.bytes.into_iter().zip(response.rates).map(|(bytes, rate)| PartitionLoad { bytes, rate });
     let disk = Some(response.disk_bytes).filter(|bytes| *bytes > 0);
@@ -332,7 +291,7 @@ pub(crate) fn load_from_proto(response: internal::LoadResponse, broker: BrokerId
         partitions: response.groups.into_iter().map(RaftGroupId).zip(loads).collect(),
     }
 }
-pub(crate) fn inspection_to_proto(inspection: BrokerDebugInfo) -> internal::InspectionResponse {
+fn inspection_to_proto(inspection: BrokerDebugInfo) -> internal::InspectionResponse {
     let setting = |BrokerSetting { key, value, origin }| internal::KnownSetting { key, value, origin };
     internal::InspectionResponse {
         health: inspection.health,
@@ -342,7 +301,7 @@ pub(crate) fn inspection_to_proto(inspection: BrokerDebugInfo) -> internal::Insp
     }
 }
 
-pub(crate) fn inspection_from_proto(response: internal::InspectionResponse) -> BrokerDebugInfo {
+fn inspection_from_proto(response: internal::InspectionResponse) -> BrokerDebugInfo {
     let setting = |internal::KnownSetting { key, value, origin }| BrokerSetting { key, value, origin };
     BrokerDebugInfo {
         health: response.health,
@@ -352,9 +311,7 @@ pub(crate) fn inspection_from_proto(response: internal::InspectionResponse) -> B
     }
 }
 
-pub(crate) fn describe_request_to_proto(
-    request: &DescribePartitionsRequest,
-) -> pb::DescribePartitionsRequest {
+fn describe_request_to_proto(request: &DescribePartitionsRequest) -> pb::DescribePartitionsRequest {
     pb::DescribePartitionsRequest {
         topic: request.topic.clone().unwrap_or_default(),
         partitions: request.partitions.iter().map(|index| index.0).collect(),
@@ -362,9 +319,7 @@ pub(crate) fn describe_request_to_proto(
     }
 }
 
-pub(crate) fn describe_request_from_proto(
-    message: pb::DescribePartitionsRequest,
-) -> DescribePartitionsRequest {
+fn describe_request_from_proto(message: pb::DescribePartitionsRequest) -> DescribePartitionsRequest {
     DescribePartitionsRequest {
         topic: Some(message.topic).filter(|topic| !topic.is_empty()),
         partitions: message.partitions.into_iter().map(PartitionIndex).collect(),
@@ -400,7 +355,7 @@ pub fn replica_to_proto(replica: ReplicaDescription) -> pb::ReplicaStatus {
     }
 }
 
-pub(crate) fn replica_from_proto(replica: pb::ReplicaStatus) -> ReplicaDescription {
+fn replica_from_proto(replica: pb::ReplicaStatus) -> ReplicaDescription {
     ReplicaDescription {
         topic_partition: TopicPartition {
             topic: replica.topic,
@@ -432,7 +387,7 @@ pub(crate) fn replica_from_proto(replica: pb::ReplicaStatus) -> ReplicaDescripti
     }
 }
 
-pub(crate) fn transfer_request_to_proto(
+fn transfer_request_to_proto(
     request: &TransferLeaderRequest,
     timeout: Duration,
 ) -> pb::TransferLeaderRequest {
@@ -445,9 +400,7 @@ pub(crate) fn transfer_request_to_proto(
     }
 }
 
-pub(crate) fn transfer_request_from_proto(
-    message: pb::TransferLeaderRequest,
-) -> (TransferLeaderRequest, Duration) {
+fn transfer_request_from_proto(message: pb::TransferLeaderRequest) -> (TransferLeaderRequest, Duration) {
     let requested = (message.timeout_ms > 0).then(|| Duration::from_millis(u64::from(message.timeout_ms)));
     let topic_partition =
         TopicPartition { topic: message.topic, partition: PartitionIndex(message.partition) };
@@ -457,15 +410,15 @@ pub(crate) fn transfer_request_from_proto(
     )
 }
 
-pub(crate) fn leader_to_proto(leader: PartitionLeader) -> pb::TransferLeaderResponse {
+fn leader_to_proto(leader: PartitionLeader) -> pb::TransferLeaderResponse {
     pb::TransferLeaderResponse { leader: leader.broker.0, leader_epoch: leader.epoch.0 }
 }
 
-pub(crate) fn leader_from_proto(response: pb::TransferLeaderResponse) -> PartitionLeader {
+fn leader_from_proto(response: pb::TransferLeaderResponse) -> PartitionLeader {
     PartitionLeader { broker: BrokerId(response.leader), epoch: LeaderEpoch(response.leader_epoch) }
 }
 
-pub(crate) fn traffic_to_proto(traffic: RecentThroughput) -> internal::TrafficResponse {
+fn traffic_to_proto(traffic: RecentThroughput) -> internal::TrafficResponse {
     let sample = |sample: TrafficSample| internal::TrafficSample {
         time_ms: sample.time_ms,
         records_in: sample.records_in,
@@ -486,7 +439,7 @@ pub(crate) fn traffic_to_proto(traffic: RecentThroughput) -> internal::TrafficRe
     }
 }
 
-pub(crate) fn traffic_from_proto(response: internal::TrafficResponse) -> RecentThroughput {
+fn traffic_from_proto(response: internal::TrafficResponse) -> RecentThroughput {
     let sample = |sample: internal::TrafficSample| TrafficSample {
         time_ms: sample.time_ms,
         records_in: sample.records_in,

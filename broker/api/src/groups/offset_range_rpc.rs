@@ -1,6 +1,7 @@
 //! The inter-broker RPC that queries a leader for the offset ranges of its partitions.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
 use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -9,17 +10,17 @@ use wire::{internal, pb};
 
 use crate::groups::ConsumerGroupLayer;
 use crate::groups::leader_offset_ranges::{OffsetRangeQuery, PartitionOffsetRange, offset_ranges_local};
-use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
+use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, PeerHandlers, PeerMethod, malformed_response};
 
-pub(crate) const OFFSET_RANGES_RPC: u8 = 3;
+const OFFSET_RANGES: PeerMethod<internal::BoundsRequest, internal::BoundsResponse> = PeerMethod::control(3);
 
-/// Handles an [`OFFSET_RANGES_RPC`] request from another broker.
-pub(crate) async fn handle_rpc(api: &ConsumerGroupLayer, body: Bytes) -> Result<Bytes, String> {
-    let request = internal::BoundsRequest::decode(body).map_err(|error| error.to_string())?;
-    let queries: Vec<OffsetRangeQuery> = request.partitions.into_iter().map(query_from_proto).collect();
-    let ranges = offset_ranges_local(api, &queries, request.linearizable, Instant::now() + PEER_RPC_TIMEOUT);
-    let partitions = ranges.await.into_iter().map(range_to_proto).collect();
-    Ok(encode(Ok(internal::BoundsResponse { partitions })))
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<ConsumerGroupLayer>>) {
+    handlers.add(OFFSET_RANGES, |api, request| async move {
+        let queries: Vec<OffsetRangeQuery> = request.partitions.into_iter().map(query_from_proto).collect();
+        let deadline = Instant::now() + PEER_RPC_TIMEOUT;
+        let ranges = offset_ranges_local(&api, &queries, request.linearizable, deadline).await;
+        Ok(internal::BoundsResponse { partitions: ranges.into_iter().map(range_to_proto).collect() })
+    });
 }
 
 impl ConsumerGroupLayer {
@@ -34,8 +35,7 @@ impl ConsumerGroupLayer {
     ) -> Result<Vec<Result<PartitionOffsetRange, ApiError>>, ApiError> {
         let partitions = queries.iter().map(query_to_proto).collect();
         let request = internal::BoundsRequest { partitions, linearizable };
-        let response: internal::BoundsResponse =
-            self.routing.call_peer(broker, OFFSET_RANGES_RPC, &request, deadline).await?;
+        let response = self.routing.call_peer(broker, OFFSET_RANGES, &request, deadline).await?;
         Ok(response.partitions.into_iter().map(range_from_proto).collect())
     }
 }

@@ -1,20 +1,19 @@
 //! The inter-broker RPC that reports the partitions of mirrored topics. Both messages are JSON in a protobuf
 //! `BytesValue`, and are sent only from feature level 12 on.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use engine::metadata::mirror::MirrorId;
-use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use wire::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
 use super::MirrorLayer;
 use super::runner_interface::MirrorProgress;
 use crate::routing::RoutingLayer;
-use crate::routing::peer_rpc::encode;
+use crate::routing::peer_rpc::{PeerHandlers, PeerMethod, malformed_request};
 
-pub(crate) const REPORT: u8 = 50;
+const REPORT: PeerMethod<Vec<u8>, Vec<u8>> = PeerMethod::bulk(50);
 
 /// A request for a [`BrokerReport`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,11 +44,11 @@ pub(super) struct LeaderPartitionReport {
     pub(super) lost_records: u64,
 }
 
-pub(crate) fn handle_rpc(mirrors: &MirrorLayer, body: Bytes) -> Result<Bytes, String> {
-    let json = Vec::<u8>::decode(body).map_err(|error| error.to_string())?;
-    let request: ReportRequest = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
-    let report = serde_json::to_vec(&mirrors.report_local(&request)).map_err(|error| error.to_string())?;
-    Ok(encode(Ok(report)))
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<MirrorLayer>>) {
+    handlers.add(REPORT, |mirrors, json| async move {
+        let request: ReportRequest = serde_json::from_slice(&json).map_err(malformed_request)?;
+        serde_json::to_vec(&mirrors.report_local(&request)).map_err(malformed_request)
+    });
 }
 
 /// Returns `None` if the broker does not respond.
@@ -60,7 +59,7 @@ pub(super) async fn call(
     timeout: Duration,
 ) -> Option<BrokerReport> {
     let request = serde_json::to_vec(request).ok()?;
-    let report: Vec<u8> = routing.call_peer_bulk(broker, REPORT, &request, timeout).await.ok()?;
+    let report = routing.call_peer_with_timeout(broker, REPORT, &request, timeout).await.ok()?;
     serde_json::from_slice(&report).ok()
 }
 

@@ -20,19 +20,25 @@ use crate::queues::{
     AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueMember,
     QueueReportOptions, UnfinishedRecords,
 };
-use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
+use crate::routing::peer_rpc::{
+    PEER_RPC_TIMEOUT, PeerHandlers, PeerMethod, malformed_request, malformed_response,
+};
 use crate::{
     LeasedRecord, QueueDefinition, QueuePartitionStatus, ReceiveRequest, RequestedSettlement, Settlement,
     WebhookAttempt, WebhookHealthReport,
 };
 
-pub(crate) const RECEIVE: u8 = 10;
-pub(crate) const WAIT_READY: u8 = 11;
-pub(crate) const SETTLE: u8 = 12;
-pub(crate) const STATUS: u8 = 13;
-pub(crate) const LIST_DELAYED: u8 = 14;
-pub(crate) const UPDATE_ACKS: u8 = 15;
-pub(crate) const LIST_MEMBERS: u8 = 76;
+const RECEIVE: PeerMethod<pb::ReceiveRequest, pb::ReceiveResponse> = PeerMethod::bulk(10);
+/// Responds without records once records are available.
+const WAIT_READY: PeerMethod<pb::ReceiveRequest, pb::ReceiveResponse> = PeerMethod::bulk(11);
+const SETTLE: PeerMethod<pb::SettleRequest, pb::SettleResponse> = PeerMethod::bulk(12);
+const STATUS: PeerMethod<internal::QueueStandingRequest, internal::QueueStandingResponse> =
+    PeerMethod::control(13);
+const LIST_DELAYED: PeerMethod<internal::QueueSoonRequest, internal::QueueSoonResponse> =
+    PeerMethod::control(14);
+const UPDATE_ACKS: PeerMethod<internal::QueueMarkRequest, internal::QueueMarkResponse> =
+    PeerMethod::control(15);
+const LIST_MEMBERS: PeerMethod<pb::ListQueueMembersRequest, KnownMembersResponse> = PeerMethod::control(76);
 
 /// The response to `LIST_MEMBERS`. Older brokers send and read it as a [`pb::ListQueueMembersResponse`].
 #[derive(Clone, prost::Message)]
@@ -43,100 +49,62 @@ struct KnownMembersResponse {
     may_be_incomplete: bool,
 }
 
-/// Handles a queue RPC from another broker.
-pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Result<Bytes, String> {
-    let decode_error = |error: prost::DecodeError| error.to_string();
-    Ok(match method {
-        RECEIVE => {
-            let request = pb::ReceiveRequest::decode(body).map_err(decode_error)?;
-            let received = match find_queue(api, &request.queue) {
-                Ok(queue) => api.receive_local(queue.id, &receive_from_proto(request)).await,
-                Err(error) => Err(error),
-            };
-            encode(received.map(|records| pb::ReceiveResponse {
-                records: records.into_iter().map(pb::LeasedRecord::from).collect(),
-            }))
-        }
-        WAIT_READY => {
-            let request = pb::ReceiveRequest::decode(body).map_err(decode_error)?;
-            let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
-            match find_queue(api, &request.queue) {
-                Ok(queue) => {
-                    api.wait_ready_local(queue.id, until).await;
-                    encode(Ok(pb::ReceiveResponse::default()))
-                }
-                Err(error) => encode::<pb::ReceiveResponse>(Err(error)),
-            }
-        }
-        SETTLE => {
-            let request = pb::SettleRequest::decode(body).map_err(decode_error)?;
-            encode(match find_queue(api, &request.queue) {
-                Ok(queue) => {
-                    let settlements = request.settlements.into_iter().map(Settlement::try_from);
-                    let settlements =
-                        settlements.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-                    Ok(pb::SettleResponse::from(api.settle_local(queue.id, settlements).await))
-                }
-                Err(error) => Err(error),
-            })
-        }
-        STATUS => {
-            let request = internal::QueueStandingRequest::decode(body).map_err(decode_error)?;
-            let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
-            let record = request.offset.map(|offset| (tp, Offset(offset)));
-            let query = QueueReportOptions {
-                record,
-                with_acked: request.with_done,
-                with_unfinished: request.with_unfinished,
-            };
-            encode(match find_queue(api, &request.queue) {
-                Ok(queue) => Ok(report_to_proto(api.local_queue_report(&queue, &query).await)),
-                Err(error) => Err(error),
-            })
-        }
-        LIST_MEMBERS => {
-            let request = pb::ListQueueMembersRequest::decode(body).map_err(decode_error)?;
-            let KnownMembers { members, may_be_incomplete } = api.queue_members_local(&request.name);
-            let members = members.into_iter().map(pb::QueueMember::from).collect();
-            encode(Ok(KnownMembersResponse { members, may_be_incomplete }))
-        }
-        LIST_DELAYED => {
-            let request = internal::QueueSoonRequest::decode(body).map_err(decode_error)?;
-            encode(list_delayed(api, request).await)
-        }
-        _ => {
-            let request = internal::QueueMarkRequest::decode(body).map_err(decode_error)?;
-            let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
-            let unfinished = pb::UnfinishedRecords::decode(request.unfinished).map_err(decode_error)?;
-            let update = match request.seek {
-                Some(offset) => AdminAckStateChange::Seek(offset, unfinished.into()),
-                None => AdminAckStateChange::Ack(request.done),
-            };
-            encode(
-                api.update_acks_local(&request.queue, &tp, update)
-                    .await
-                    .map(|()| internal::QueueMarkResponse {}),
-            )
-        }
-    })
-}
-
-async fn list_delayed(
-    api: &QueueLayer,
-    request: internal::QueueSoonRequest,
-) -> Result<internal::QueueSoonResponse, ApiError> {
-    let queue = find_queue(api, &request.queue)?;
-    let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
-    let entries = match request.failed_only {
-        true => api.failed_scheduled_local(limit),
-        false => api.list_delayed_local(queue.id, (request.from_ms, request.offset), limit).await,
-    };
-    let record = |(due_ms, partition, offset): DelayedRecordDueEntry| internal::SoonRecord {
-        due_ms,
-        partition: partition.0,
-        offset,
-    };
-    Ok(internal::QueueSoonResponse { records: entries.into_iter().map(record).collect() })
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
+    handlers.add(RECEIVE, |api, request| async move {
+        let queue = find_queue(&api, &request.queue)?;
+        let records = api.receive_local(queue.id, &receive_from_proto(request)).await?;
+        Ok(pb::ReceiveResponse { records: records.into_iter().map(pb::LeasedRecord::from).collect() })
+    });
+    handlers.add(WAIT_READY, |api, request| async move {
+        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
+        api.wait_ready_local(find_queue(&api, &request.queue)?.id, until).await;
+        Ok(pb::ReceiveResponse::default())
+    });
+    handlers.add(SETTLE, |api, request| async move {
+        let queue = find_queue(&api, &request.queue)?;
+        let settlements = request.settlements.into_iter().map(Settlement::try_from);
+        let settlements = settlements.collect::<Result<Vec<_>, _>>().map_err(malformed_request)?;
+        Ok(pb::SettleResponse::from(api.settle_local(queue.id, settlements).await))
+    });
+    handlers.add(STATUS, |api, request| async move {
+        let queue = find_queue(&api, &request.queue)?;
+        let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
+        let query = QueueReportOptions {
+            record: request.offset.map(|offset| (tp, Offset(offset))),
+            with_acked: request.with_done,
+            with_unfinished: request.with_unfinished,
+        };
+        Ok(report_to_proto(api.local_queue_report(&queue, &query).await))
+    });
+    handlers.add(LIST_DELAYED, |api, request| async move {
+        let queue = find_queue(&api, &request.queue)?;
+        let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
+        let entries = match request.failed_only {
+            true => api.failed_scheduled_local(limit),
+            false => api.list_delayed_local(queue.id, (request.from_ms, request.offset), limit).await,
+        };
+        let record = |(due_ms, partition, offset): DelayedRecordDueEntry| internal::SoonRecord {
+            due_ms,
+            partition: partition.0,
+            offset,
+        };
+        Ok(internal::QueueSoonResponse { records: entries.into_iter().map(record).collect() })
+    });
+    handlers.add(UPDATE_ACKS, |api, request| async move {
+        let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
+        let unfinished = pb::UnfinishedRecords::decode(request.unfinished).map_err(malformed_request)?;
+        let update = match request.seek {
+            Some(offset) => AdminAckStateChange::Seek(offset, unfinished.into()),
+            None => AdminAckStateChange::Ack(request.done),
+        };
+        api.update_acks_local(&request.queue, &tp, update).await?;
+        Ok(internal::QueueMarkResponse {})
+    });
+    handlers.add(LIST_MEMBERS, |api, request| async move {
+        let KnownMembers { members, may_be_incomplete } = api.queue_members_local(&request.name);
+        let members = members.into_iter().map(pb::QueueMember::from).collect();
+        Ok(KnownMembersResponse { members, may_be_incomplete })
+    });
 }
 
 /// Looks up a queue by name. This broker's metadata may lag behind the caller's, so a miss is retriable.
@@ -156,9 +124,8 @@ impl QueueLayer {
         deadline: Instant,
     ) -> Result<Vec<LeasedRecord>, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let rpc_request = receive_to_proto(request);
-        let response: pb::ReceiveResponse =
-            self.routing.call_peer_bulk(broker, RECEIVE, &rpc_request, timeout).await?;
+        let message = receive_to_proto(request);
+        let response = self.routing.call_peer_with_timeout(broker, RECEIVE, &message, timeout).await?;
         response
             .records
             .into_iter()
@@ -174,14 +141,10 @@ impl QueueLayer {
     ) -> Result<(), ApiError> {
         let wait = until.saturating_duration_since(Instant::now());
         let wait_ms = millis_u32(wait);
-        let rpc_request =
+        let message =
             pb::ReceiveRequest { queue: queue.to_owned(), wait_ms, ..pb::ReceiveRequest::default() };
-        let response = self.routing.call_peer_bulk::<pb::ReceiveResponse>(
-            broker,
-            WAIT_READY,
-            &rpc_request,
-            wait + PEER_RPC_TIMEOUT,
-        );
+        let response =
+            self.routing.call_peer_with_timeout(broker, WAIT_READY, &message, wait + PEER_RPC_TIMEOUT);
         response.await.map(drop)
     }
 
@@ -194,9 +157,9 @@ impl QueueLayer {
     ) -> Vec<Result<(), ApiError>> {
         let count = settlements.len();
         let settlements = settlements.into_iter().map(pb::Settlement::from).collect();
-        let rpc_request = pb::SettleRequest { queue: queue.to_owned(), settlements };
+        let message = pb::SettleRequest { queue: queue.to_owned(), settlements };
         let timeout = deadline.saturating_duration_since(Instant::now());
-        match self.routing.call_peer_bulk::<pb::SettleResponse>(broker, SETTLE, &rpc_request, timeout).await {
+        match self.routing.call_peer_with_timeout(broker, SETTLE, &message, timeout).await {
             Err(error) => vec![Err(error); count],
             Ok(response) => {
                 let mut results = vec![Ok(()); count];
@@ -219,7 +182,7 @@ impl QueueLayer {
     ) -> Result<LeaderQueueReport, ApiError> {
         let (tp, offset) = query.record.clone().unzip();
         let tp = tp.unwrap_or(TopicPartition { topic: String::new(), partition: PartitionIndex(0) });
-        let rpc_request = internal::QueueStandingRequest {
+        let message = internal::QueueStandingRequest {
             queue: queue.to_owned(),
             topic: tp.topic,
             partition: tp.partition.0,
@@ -227,7 +190,7 @@ impl QueueLayer {
             with_done: query.with_acked,
             with_unfinished: query.with_unfinished,
         };
-        self.routing.call_peer(broker, STATUS, &rpc_request, deadline).await.map(report_from_proto)
+        self.routing.call_peer(broker, STATUS, &message, deadline).await.map(report_from_proto)
     }
 
     pub(crate) async fn queue_members_remote(
@@ -237,8 +200,7 @@ impl QueueLayer {
         deadline: Instant,
     ) -> Result<KnownMembers, ApiError> {
         let request = pb::ListQueueMembersRequest { name: queue.to_owned() };
-        let response: KnownMembersResponse =
-            self.routing.call_peer(broker, LIST_MEMBERS, &request, deadline).await?;
+        let response = self.routing.call_peer(broker, LIST_MEMBERS, &request, deadline).await?;
         let from_proto = |pb::QueueMember { member_id: id, client_id, host, rack, epoch, topics }| {
             QueueMember { id, client_id, host, rack, epoch, topics }
         };
@@ -256,10 +218,9 @@ impl QueueLayer {
         deadline: Instant,
     ) -> Result<Vec<DelayedRecordDueEntry>, ApiError> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let rpc_request =
+        let message =
             internal::QueueSoonRequest { queue: queue.to_owned(), from_ms, offset, limit, failed_only };
-        let response: internal::QueueSoonResponse =
-            self.routing.call_peer(broker, LIST_DELAYED, &rpc_request, deadline).await?;
+        let response = self.routing.call_peer(broker, LIST_DELAYED, &message, deadline).await?;
         let to_entry =
             |record: internal::SoonRecord| (record.due_ms, PartitionIndex(record.partition), record.offset);
         Ok(response.records.into_iter().map(to_entry).collect())
@@ -282,12 +243,9 @@ impl QueueLayer {
             AdminAckStateChange::Ack(offsets) => (None, offsets, Bytes::new()),
         };
         let (queue, topic) = (queue.to_owned(), tp.topic.clone());
-        let rpc_request =
+        let message =
             internal::QueueMarkRequest { queue, topic, partition: tp.partition.0, seek, done, unfinished };
-        self.routing
-            .call_peer::<internal::QueueMarkResponse>(broker, UPDATE_ACKS, &rpc_request, deadline)
-            .await
-            .map(drop)
+        self.routing.call_peer(broker, UPDATE_ACKS, &message, deadline).await.map(drop)
     }
 }
 

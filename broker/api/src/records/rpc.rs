@@ -1,10 +1,10 @@
 //! The inter-broker RPCs for produce, fetch and offset requests, and their protobuf conversions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engine::partition::{BufferBackedBatches, KeyCondition, KeyWrite, PartitionProduceRequest};
-use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -18,28 +18,28 @@ use crate::invalid;
 use crate::records::RecordsLayer;
 use crate::records::fetch_filter::parse_filter;
 use crate::records::key_types::{PartitionKeyQuery, first_attempt};
-use crate::records::topics::data_loss_estimate::{CountExpiredRequest, CountExpiredResponse};
-use crate::records::topics::key_placement::{COUNT_MISPLACED_RPC, CountMisplacedRequest};
-use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
+use crate::routing::peer_rpc::{
+    PEER_RPC_TIMEOUT, PeerHandlerError, PeerHandlers, PeerMethod, malformed_request, malformed_response,
+    map_read_error,
+};
 use crate::routing::{FORWARD_PERMIT_BYTES, MAX_FORWARD_BYTES};
 use crate::{
     Acks, FetchRequest, FetchResult, FoundOffset, Isolation, ListOffsetsRequest, OffsetQuery,
     OffsetQueryResult, OffsetSpec, PartitionFetchRequest, PartitionFetchResult, ProduceReceipt,
 };
 
-const PRODUCE_RPC: u8 = 5;
-const FETCH_RPC: u8 = 6;
-const LIST_OFFSETS_RPC: u8 = 7;
-const COUNT_EXPIRED_RPC: u8 = 22;
-const GET_KEY_RPC: u8 = 30;
-const PUT_KEY_RPC: u8 = 31;
+const PRODUCE: PeerMethod<pb::ProduceRequest, pb::ProduceResult> = PeerMethod::bulk(5);
+const FETCH: PeerMethod<ForwardedFetch, pb::FetchResponse> = PeerMethod::bulk(6);
+const LIST_OFFSETS: PeerMethod<pb::ListOffsetsRequest, pb::ListOffsetsResponse> = PeerMethod::bulk(7);
+const GET_KEY: PeerMethod<ForwardedGetKey, pb::GetKeyResponse> = PeerMethod::bulk(30);
+const PUT_KEY: PeerMethod<ForwardedPutKey, pb::ProduceResult> = PeerMethod::bulk(31);
 /// How long a produce waits for forwarding capacity before it is rejected.
 const FORWARD_PERMIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The remote broker's timeout is shorter by this margin, so that its response arrives before the local
 /// timeout.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
-/// The request of `FETCH_RPC`. Its tags match [`pb::FetchRequest`], which older brokers send and expect.
+/// The request of `FETCH`. Its tags match [`pb::FetchRequest`], which older brokers send and expect.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ForwardedFetch {
     #[prost(message, repeated, tag = "1")]
@@ -58,7 +58,7 @@ struct ForwardedFetch {
     read_uncommitted: bool,
 }
 
-/// The request of `GET_KEY_RPC`. See [`PartitionKeyQuery`].
+/// The request of `GET_KEY`. See [`PartitionKeyQuery`].
 #[derive(Clone, PartialEq, prost::Message)]
 struct ForwardedGetKey {
     #[prost(string, tag = "1")]
@@ -77,7 +77,7 @@ struct ForwardedGetKey {
     topic_id: String,
 }
 
-/// The request of `PUT_KEY_RPC`.
+/// The request of `PUT_KEY`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ForwardedPutKey {
     /// The validated batch.
@@ -88,91 +88,46 @@ struct ForwardedPutKey {
     put: Option<pb::PutKeyRequest>,
 }
 
-/// Handles an RPC from another broker. Returns `None` if `rpc_kind` does not belong to this layer.
-pub(crate) async fn handle_rpc(
-    api: &RecordsLayer,
-    rpc_kind: u8,
-    body: Bytes,
-) -> Option<Result<Bytes, String>> {
-    Some(match rpc_kind {
-        PRODUCE_RPC => handle_produce(api, body).await,
-        FETCH_RPC => handle_fetch(api, body).await,
-        LIST_OFFSETS_RPC => handle_list_offsets(api, body).await,
-        GET_KEY_RPC => handle_get_key(api, body).await,
-        PUT_KEY_RPC => handle_put_key(api, body).await,
-        COUNT_MISPLACED_RPC => handle_count_misplaced(api, body).await,
-        COUNT_EXPIRED_RPC => CountExpiredRequest::decode(body)
-            .map(|request| encode(api.count_expired_local(&request)))
-            .map_err(|error| error.to_string()),
-        _ => return None,
-    })
-}
-
-async fn handle_produce(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
-    let request = pb::ProduceRequest::decode(body).map_err(|error| error.to_string())?;
-    serve_produce(api, request, None).await
-}
-
-async fn handle_put_key(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
-    let ForwardedPutKey { produce, put } =
-        ForwardedPutKey::decode(body).map_err(|error| error.to_string())?;
-    let put = put.ok_or("the key is missing")?;
-    let key_write = KeyWrite {
-        key: put.record.and_then(|record| record.key).ok_or("the key is missing")?,
-        condition: key_condition_from_proto(put.condition).map_err(|error| error.message)?,
-        first_attempt: first_attempt(Duration::from_millis(put.retry_age_ms.into())),
-    };
-    serve_produce(api, produce.ok_or("the record is missing")?, Some(key_write)).await
-}
-
-async fn handle_get_key(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
-    let request = ForwardedGetKey::decode(body).map_err(|error| error.to_string())?;
-    let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
-    let query = PartitionKeyQuery {
-        topic_id: request.topic_id.parse().map_err(|_| "the topic id is invalid")?,
-        topic: request.topic,
-        partition: PartitionIndex(request.partition),
-        key: request.key,
-        min_offset: request.min_offset.map(Offset),
-        confirmed_end: request.confirmed_end.map(Offset),
-    };
-    let found = api.lookup_key_local(&query, deadline).await;
-    Ok(encode(
-        found.map(|record| pb::GetKeyResponse {
-            partition: request.partition,
-            record: record.map(Into::into),
-        }),
-    ))
-}
-
-async fn handle_count_misplaced(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
-    let request = CountMisplacedRequest::decode(body).map_err(|error| error.to_string())?;
-    Ok(encode(api.count_misplaced_local(&request).await))
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
+    handlers.add(PRODUCE, |api, request| serve_produce(api, request, None));
+    handlers.add(FETCH, |api, request| async move {
+        let request = fetch_from_proto(request).map_err(malformed_request)?;
+        Ok(fetch_response_to_proto(api.fetch_local_leaders(&request, Instant::now() + request.wait).await))
+    });
+    handlers.add(LIST_OFFSETS, |api, request| async move {
+        let request = list_offsets_from_proto(request).map_err(malformed_request)?;
+        let results = api.list_offsets_local(&request, Instant::now() + PEER_RPC_TIMEOUT).await;
+        Ok(offsets_response_to_proto(results))
+    });
+    handlers.add(GET_KEY, |api, request| async move {
+        let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
+        let query = PartitionKeyQuery {
+            topic_id: request.topic_id.parse().map_err(|_| malformed_request("the topic id is invalid"))?,
+            topic: request.topic,
+            partition: PartitionIndex(request.partition),
+            key: request.key,
+            min_offset: request.min_offset.map(Offset),
+            confirmed_end: request.confirmed_end.map(Offset),
+        };
+        let record = api.lookup_key_local(&query, deadline).await?;
+        Ok(pb::GetKeyResponse { partition: request.partition, record: record.map(Into::into) })
+    });
+    handlers.add(PUT_KEY, |api, request| async move {
+        let key_write = key_write_from_proto(request.put.unwrap_or_default()).map_err(malformed_request)?;
+        let produce = request.produce.ok_or_else(|| malformed_request("the record is missing"))?;
+        serve_produce(api, produce, Some(key_write)).await
+    });
 }
 
 async fn serve_produce(
-    api: &RecordsLayer,
+    api: Arc<RecordsLayer>,
     request: pb::ProduceRequest,
     key_write: Option<KeyWrite>,
-) -> Result<Bytes, String> {
-    let (topic_partition, produce) = produce_from_proto(request)?;
+) -> Result<pb::ProduceResult, PeerHandlerError> {
+    let (target, produce) = produce_from_proto(request).map_err(malformed_request)?;
     let produce = PartitionProduceRequest { key_write, ..produce };
     let image = api.access.deps().metadata.image();
-    let result = api.produce_local(&image, &topic_partition.topic, topic_partition.partition, produce).await;
-    Ok(encode(result.map(|receipt| receipt_to_proto(&receipt))))
-}
-
-async fn handle_fetch(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
-    let request = fetch_from_proto(ForwardedFetch::decode(body).map_err(|error| error.to_string())?)?;
-    let fetched = api.fetch_local_leaders(&request, Instant::now() + request.wait).await;
-    Ok(encode(Ok(fetch_response_to_proto(fetched))))
-}
-
-async fn handle_list_offsets(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
-    let request =
-        list_offsets_from_proto(pb::ListOffsetsRequest::decode(body).map_err(|error| error.to_string())?)?;
-    let results = api.list_offsets_local(&request, Instant::now() + PEER_RPC_TIMEOUT).await;
-    Ok(encode(Ok(offsets_response_to_proto(results))))
+    Ok(receipt_to_proto(&api.produce_local(&image, &target.topic, target.partition, produce).await?))
 }
 
 impl RecordsLayer {
@@ -197,11 +152,11 @@ impl RecordsLayer {
         let timeout = produce.deadline.saturating_duration_since(Instant::now());
         let request = produce_to_proto(topic, partition, produce, timeout.saturating_sub(RESPONSE_MARGIN));
         let response = match &produce.key_write {
-            None => self.routing.call_peer_bulk(broker, PRODUCE_RPC, &request, timeout).await,
+            None => self.routing.call_peer_with_timeout(broker, PRODUCE, &request, timeout).await,
             Some(key_write) => {
                 let request =
                     ForwardedPutKey { produce: Some(request), put: Some(key_write_to_proto(key_write)) };
-                self.routing.call_peer_bulk(broker, PUT_KEY_RPC, &request, timeout).await
+                self.routing.call_peer_with_timeout(broker, PUT_KEY, &request, timeout).await
             }
         };
         response.map(|receipt| receipt_from_proto(&receipt))
@@ -225,8 +180,8 @@ impl RecordsLayer {
             timeout_ms: millis_u32(timeout),
         };
         let reply =
-            self.routing.call_peer_bulk(broker, GET_KEY_RPC, &request, timeout + RESPONSE_MARGIN).await;
-        let response: pb::GetKeyResponse = reply.map_err(map_read_error)?;
+            self.routing.call_peer_with_timeout(broker, GET_KEY, &request, timeout + RESPONSE_MARGIN).await;
+        let response = reply.map_err(map_read_error)?;
         Ok(response.record.map(|stored| {
             let mut record = stored.record.unwrap_or_default();
             let (offset, headers) = (Offset(stored.offset), record.take_headers());
@@ -250,20 +205,11 @@ impl RecordsLayer {
     ) -> Result<Vec<Result<FetchResult, ApiError>>, ApiError> {
         let wait = until.saturating_duration_since(Instant::now());
         let message = fetch_to_proto(request, wait);
-        let reply = self.routing.call_peer_bulk(broker, FETCH_RPC, &message, wait + PEER_RPC_TIMEOUT).await;
-        let response: pb::FetchResponse = reply.map_err(map_read_error)?;
+        let reply =
+            self.routing.call_peer_with_timeout(broker, FETCH, &message, wait + PEER_RPC_TIMEOUT).await;
+        let response = reply.map_err(map_read_error)?;
         let results: Vec<_> = response.partitions.into_iter().map(fetched_from_proto).collect();
         if results.len() == request.items.len() { Ok(results) } else { Err(malformed_response()) }
-    }
-
-    /// Counts the records that exceed retention limits, at the broker that leads the partitions.
-    pub(crate) async fn request_expired_count(
-        &self,
-        broker: BrokerId,
-        request: &CountExpiredRequest,
-        deadline: Instant,
-    ) -> Result<CountExpiredResponse, ApiError> {
-        self.routing.call_peer(broker, COUNT_EXPIRED_RPC, request, deadline).await
     }
 
     /// Forwards an offset lookup to the broker that leads the partitions. Returns one result per query, in
@@ -274,12 +220,9 @@ impl RecordsLayer {
         request: &ListOffsetsRequest,
         deadline: Instant,
     ) -> Result<Vec<Result<FoundOffset, ApiError>>, ApiError> {
-        let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        let reply = self
-            .routing
-            .call_peer_bulk(broker, LIST_OFFSETS_RPC, &list_offsets_to_proto(request), timeout)
-            .await;
-        let response: pb::ListOffsetsResponse = reply.map_err(map_read_error)?;
+        let reply =
+            self.routing.call_peer(broker, LIST_OFFSETS, &list_offsets_to_proto(request), deadline).await;
+        let response = reply.map_err(map_read_error)?;
         let results: Vec<_> = response.partitions.into_iter().map(found_offset_from_proto).collect();
         if results.len() == request.queries.len() { Ok(results) } else { Err(malformed_response()) }
     }
@@ -293,7 +236,7 @@ fn saturating_usize(bytes: u32) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-pub(crate) fn produce_to_proto(
+fn produce_to_proto(
     topic: &str,
     partition: PartitionIndex,
     produce: &PartitionProduceRequest,
@@ -314,7 +257,7 @@ pub(crate) fn produce_to_proto(
     }
 }
 
-pub(crate) fn produce_from_proto(
+fn produce_from_proto(
     request: pb::ProduceRequest,
 ) -> Result<(TopicPartition, PartitionProduceRequest), String> {
     let [item] = <[_; 1]>::try_from(request.partitions)
@@ -344,6 +287,14 @@ fn key_write_to_proto(write: &KeyWrite) -> pb::PutKeyRequest {
         retry_age_ms: millis_u32(write.first_attempt.elapsed()),
         ..Default::default()
     }
+}
+
+fn key_write_from_proto(put: pb::PutKeyRequest) -> Result<KeyWrite, String> {
+    Ok(KeyWrite {
+        key: put.record.and_then(|record| record.key).ok_or("the key is missing")?,
+        condition: key_condition_from_proto(put.condition).map_err(|error| error.message)?,
+        first_attempt: first_attempt(Duration::from_millis(put.retry_age_ms.into())),
+    })
 }
 
 /// Converts the condition of a `PutKey` request.
@@ -398,7 +349,7 @@ pub fn receipt_to_proto(receipt: &ProduceReceipt) -> pb::ProduceResult {
     }
 }
 
-pub(crate) fn receipt_from_proto(response: &pb::ProduceResult) -> ProduceReceipt {
+fn receipt_from_proto(response: &pb::ProduceResult) -> ProduceReceipt {
     let level = acks_from_proto(response.level).unwrap_or_default();
     // With `Acks::None`, the batch has no known position in the Raft log, so the term and index fields are
     // unset.
@@ -451,7 +402,7 @@ fn fetch_from_proto(request: ForwardedFetch) -> Result<FetchRequest, String> {
     })
 }
 
-pub(crate) fn fetch_response_to_proto(fetched: Vec<PartitionFetchResult>) -> pb::FetchResponse {
+fn fetch_response_to_proto(fetched: Vec<PartitionFetchResult>) -> pb::FetchResponse {
     let to_proto = |item: PartitionFetchResult| {
         let base = pb::PartitionFetched { partition: item.partition.0, ..Default::default() };
         match item.result {
@@ -468,7 +419,7 @@ pub(crate) fn fetch_response_to_proto(fetched: Vec<PartitionFetchResult>) -> pb:
     pb::FetchResponse { partitions: fetched.into_iter().map(to_proto).collect() }
 }
 
-pub(crate) fn fetched_from_proto(response: pb::PartitionFetched) -> Result<FetchResult, ApiError> {
+fn fetched_from_proto(response: pb::PartitionFetched) -> Result<FetchResult, ApiError> {
     if let Some(error) = response.error {
         return Err(error.into());
     }
@@ -484,7 +435,7 @@ pub(crate) fn fetched_from_proto(response: pb::PartitionFetched) -> Result<Fetch
     })
 }
 
-pub(crate) fn list_offsets_to_proto(request: &ListOffsetsRequest) -> pb::ListOffsetsRequest {
+fn list_offsets_to_proto(request: &ListOffsetsRequest) -> pb::ListOffsetsRequest {
     use pb::partition_offset_query::At;
     let partitions = request.queries.iter().map(|query| pb::PartitionOffsetQuery {
         topic: query.topic.clone(),
@@ -499,7 +450,7 @@ pub(crate) fn list_offsets_to_proto(request: &ListOffsetsRequest) -> pb::ListOff
     pb::ListOffsetsRequest { partitions: partitions.collect(), linearizable: request.linearizable }
 }
 
-pub(crate) fn list_offsets_from_proto(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, String> {
+fn list_offsets_from_proto(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, String> {
     use pb::partition_offset_query::At;
     let query = |item: pb::PartitionOffsetQuery| {
         let spec = match item.at.ok_or("the offset query has no position")? {
@@ -513,7 +464,7 @@ pub(crate) fn list_offsets_from_proto(request: pb::ListOffsetsRequest) -> Result
     Ok(ListOffsetsRequest { queries, linearizable: request.linearizable })
 }
 
-pub(crate) fn offsets_response_to_proto(items: Vec<OffsetQueryResult>) -> pb::ListOffsetsResponse {
+fn offsets_response_to_proto(items: Vec<OffsetQueryResult>) -> pb::ListOffsetsResponse {
     let to_proto = |item: OffsetQueryResult| {
         let base = pb::PartitionOffset { partition: item.partition.0, ..Default::default() };
         match item.result {
@@ -530,7 +481,7 @@ pub(crate) fn offsets_response_to_proto(items: Vec<OffsetQueryResult>) -> pb::Li
     pb::ListOffsetsResponse { partitions: items.into_iter().map(to_proto).collect() }
 }
 
-pub(crate) fn found_offset_from_proto(response: pb::PartitionOffset) -> Result<FoundOffset, ApiError> {
+fn found_offset_from_proto(response: pb::PartitionOffset) -> Result<FoundOffset, ApiError> {
     match response.error {
         Some(error) => Err(error.into()),
         None => Ok(FoundOffset {
@@ -543,6 +494,7 @@ pub(crate) fn found_offset_from_proto(response: pb::PartitionOffset) -> Result<F
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
     use wire::error_code::ErrorCode;
     use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 

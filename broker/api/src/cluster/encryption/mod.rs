@@ -16,6 +16,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
+use crate::cluster::encryption::rpc::KeyAction;
 use crate::routing::describe_brokers::unknown_broker;
 use crate::{Api, Operation, RequestContext};
 
@@ -37,7 +38,7 @@ impl Api {
         context: &RequestContext,
     ) -> BoxFuture<'_, Result<Vec<BrokerEncryption>, ApiError>> {
         let admitted = self.access.admit(context, Operation::EncryptionStatus, &[CLUSTER_RESOURCE]);
-        self.access.run_admitted(admitted, self.run_on_brokers(rpc::STATUS, None, context.deadline))
+        self.access.run_admitted(admitted, self.run_on_brokers(KeyAction::Describe, None, context.deadline))
     }
 
     /// Rotates the keys of one broker or of all, and returns the outcome for each. Unencrypted brokers are
@@ -53,7 +54,7 @@ impl Api {
         let deadline = context.deadline;
         let admitted = self.access.admit(context, Operation::RotateEncryptionKeys, &[CLUSTER_RESOURCE]);
         self.access.run_admitted(admitted, async move {
-            let brokers = self.run_on_brokers(rpc::ROTATE, broker, deadline).await?;
+            let brokers = self.run_on_brokers(KeyAction::Rotate, broker, deadline).await?;
             if brokers.iter().any(|broker| broker.state != Ok(None)) {
                 return Ok(brokers);
             }
@@ -68,7 +69,7 @@ impl Api {
 
     async fn run_on_brokers(
         &self,
-        method: u8,
+        action: KeyAction,
         only: Option<BrokerId>,
         deadline: Instant,
     ) -> Result<Vec<BrokerEncryption>, ApiError> {
@@ -79,14 +80,14 @@ impl Api {
         let deadline = deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(deadline);
         let run = |broker: BrokerId| async move {
             let state = if broker == self.access.broker_id {
-                timeout_at(deadline, rpc::run_local(self, method)).await.unwrap_or_else(|_| {
+                timeout_at(deadline, rpc::run_local(self, action)).await.unwrap_or_else(|_| {
                     Err(ApiError::new(
                         ErrorCode::OutcomeUnknown,
                         format!("broker {broker} did not finish in time"),
                     ))
                 })
             } else {
-                rpc::call(self, broker, method, deadline).await
+                rpc::call(self, broker, action, deadline).await
             };
             BrokerEncryption { broker, state }
         };

@@ -1,6 +1,5 @@
 //! The inter-broker RPCs for encryption at rest, and their protobuf conversions. The requests have no fields.
 
-use bytes::Bytes;
 use engine::raft::PeerRpcError;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -11,11 +10,17 @@ use super::types::{BrokerEncryption, EncryptionKeyState};
 use crate::Api;
 use crate::cluster::rpc::PING;
 use crate::routing::peer_rpc::{
-    PEER_RPC_TIMEOUT, UNKNOWN_METHOD_ERROR, encode, map_peer_error, map_read_error,
+    PEER_RPC_TIMEOUT, PeerHandlers, PeerMethod, UNKNOWN_METHOD_ERROR, map_peer_error, map_read_error,
 };
 
-pub(crate) const STATUS: u8 = 40;
-pub(crate) const ROTATE: u8 = 41;
+const STATUS: PeerMethod<pb::EncryptionStatusRequest, pb::BrokerEncryption> = PeerMethod::control(40);
+const ROTATE: PeerMethod<pb::EncryptionStatusRequest, pb::BrokerEncryption> = PeerMethod::control(41);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeyAction {
+    Describe,
+    Rotate,
+}
 
 /// Converts a broker's state to its protocol message.
 #[must_use]
@@ -39,14 +44,18 @@ pub fn broker_encryption_to_proto(
     }
 }
 
-pub(crate) async fn handle_rpc(api: &Api, method: u8) -> Bytes {
-    let state = run_local(api, method).await;
-    encode(Ok(broker_encryption_to_proto(BrokerEncryption { broker: api.access.broker_id, state })))
+pub(crate) fn register(handlers: &mut PeerHandlers<Api>) {
+    for (method, action) in [(STATUS, KeyAction::Describe), (ROTATE, KeyAction::Rotate)] {
+        handlers.add(method, move |api, _| async move {
+            let state = run_local(&api, action).await;
+            Ok(broker_encryption_to_proto(BrokerEncryption { broker: api.access.broker_id, state }))
+        });
+    }
 }
 
-pub(super) async fn run_local(api: &Api, method: u8) -> Result<Option<EncryptionKeyState>, ApiError> {
+pub(super) async fn run_local(api: &Api, action: KeyAction) -> Result<Option<EncryptionKeyState>, ApiError> {
     let Some(encryption) = &api.encryption else { return Ok(None) };
-    if method == ROTATE {
+    if action == KeyAction::Rotate {
         encryption.rotate().await?;
     }
     encryption.state().await.map(Some)
@@ -55,16 +64,17 @@ pub(super) async fn run_local(api: &Api, method: u8) -> Result<Option<Encryption
 pub(super) async fn call(
     api: &Api,
     broker: BrokerId,
-    method: u8,
+    action: KeyAction,
     deadline: Instant,
 ) -> Result<Option<EncryptionKeyState>, ApiError> {
     let remaining = || deadline.saturating_duration_since(Instant::now());
     // The method may take long, so a ping with a short timeout first detects a broker that is down.
     let (request, timeout) = (internal::PingRequest {}, remaining().min(PEER_RPC_TIMEOUT));
-    match api.routing.try_call_peer::<internal::PingResponse>(broker, PING, &request, timeout).await {
+    match api.routing.try_call_peer(broker, PING, &request, timeout).await {
         Ok(_) | Err(PeerRpcError::Rejected(_)) => {}
         Err(error) => return Err(map_read_error(map_peer_error(broker, &error))),
     }
+    let method = if action == KeyAction::Rotate { ROTATE } else { STATUS };
     let response =
         match api.routing.try_call_peer(broker, method, &pb::EncryptionStatusRequest {}, remaining()).await {
             // A version that lacks the method cannot encrypt.

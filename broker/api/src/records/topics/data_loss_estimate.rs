@@ -5,6 +5,7 @@
 //! own records, because retention uses the append time, which only replicas know.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use diagnostics::format::{format_count, pluralize};
 use engine::metadata::image::Topic;
@@ -16,7 +17,9 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 
 use crate::records::RecordsLayer;
+use crate::routing::peer_rpc::{PeerHandlers, PeerMethod};
 
+const COUNT_EXPIRED: PeerMethod<CountExpiredRequest, CountExpiredResponse> = PeerMethod::control(22);
 /// Start of every warning about deleted records. Clients match on it, so it must not change.
 const WARNING_PREFIX: &str = "data loss: ";
 /// A record that expires within this time counts as deleted by the change: the user has no time to react.
@@ -24,7 +27,7 @@ const HORIZON_MS: i64 = 60_000;
 
 /// Asks a leader how many records of some partitions exceed retention limits.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct CountExpiredRequest {
+struct CountExpiredRequest {
     #[prost(string, tag = "1")]
     topic: String,
     #[prost(uint32, repeated, tag = "2")]
@@ -37,11 +40,15 @@ pub(crate) struct CountExpiredRequest {
 
 /// Offset counts, summed over the requested partitions. They include transaction markers and compacted offsets.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct CountExpiredResponse {
+struct CountExpiredResponse {
     #[prost(uint64, tag = "1")]
     stored: u64,
     #[prost(uint64, tag = "2")]
     expired: u64,
+}
+
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
+    handlers.add(COUNT_EXPIRED, |api, request| async move { Ok(api.count_expired_local(&request)?) });
 }
 
 impl RecordsLayer {
@@ -106,7 +113,7 @@ impl RecordsLayer {
             let request = CountExpiredRequest { partitions, ..limits.clone() };
             let response = match leader {
                 Some(leader) if leader == self.access.broker_id => self.count_expired_local(&request).ok(),
-                Some(leader) => self.request_expired_count(leader, &request, deadline).await.ok(),
+                Some(leader) => self.routing.call_peer(leader, COUNT_EXPIRED, &request, deadline).await.ok(),
                 None => None,
             };
             (request.partitions.len() as u64, response)
@@ -122,10 +129,7 @@ impl RecordsLayer {
     }
 
     /// Counts the records of local replicas.
-    pub(crate) fn count_expired_local(
-        &self,
-        request: &CountExpiredRequest,
-    ) -> Result<CountExpiredResponse, ApiError> {
+    fn count_expired_local(&self, request: &CountExpiredRequest) -> Result<CountExpiredResponse, ApiError> {
         let image = self.access.deps().metadata.image();
         let topic = self.routing.topic(&image, &request.topic)?;
         let mut total = CountExpiredResponse::default();

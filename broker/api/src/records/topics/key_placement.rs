@@ -1,5 +1,6 @@
 //! Warns about existing keys that lookups will not find when a topic gets a key index.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use diagnostics::format::pluralize;
@@ -12,8 +13,9 @@ use wire::ids::PartitionIndex;
 use crate::count;
 use crate::duration::millis_u32;
 use crate::records::RecordsLayer;
+use crate::routing::peer_rpc::{PeerHandlers, PeerMethod};
 
-pub(crate) const COUNT_MISPLACED_RPC: u8 = 32;
+const COUNT_MISPLACED: PeerMethod<CountMisplacedRequest, CountMisplacedResponse> = PeerMethod::bulk(32);
 /// Maximum duration of the scans of all partitions. The indexer checks the remaining records later.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that a leader has to respond after its scan has timed out.
@@ -22,7 +24,7 @@ const MAX_CONCURRENT_SCANS: usize = 8;
 
 /// Requests the number of a partition's keys that belong in another partition.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct CountMisplacedRequest {
+struct CountMisplacedRequest {
     #[prost(string, tag = "1")]
     topic: String,
     #[prost(uint32, tag = "2")]
@@ -33,11 +35,16 @@ pub(crate) struct CountMisplacedRequest {
 
 /// The default value describes a partition that was not checked.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct CountMisplacedResponse {
+struct CountMisplacedResponse {
     #[prost(uint64, tag = "1")]
     keys: u64,
     #[prost(bool, tag = "2")]
     is_complete: bool,
+}
+
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
+    handlers
+        .add(COUNT_MISPLACED, |api, request| async move { Ok(api.count_misplaced_local(&request).await?) });
 }
 
 impl RecordsLayer {
@@ -99,13 +106,13 @@ impl RecordsLayer {
             self.count_misplaced_local(&request).await
         } else {
             self.routing
-                .call_peer_bulk(leader, COUNT_MISPLACED_RPC, &request, timeout + RESPONSE_MARGIN)
+                .call_peer_with_timeout(leader, COUNT_MISPLACED, &request, timeout + RESPONSE_MARGIN)
                 .await
         }
     }
 
     /// Scans the local replica, which must be the leader.
-    pub(crate) async fn count_misplaced_local(
+    async fn count_misplaced_local(
         &self,
         request: &CountMisplacedRequest,
     ) -> Result<CountMisplacedResponse, ApiError> {
