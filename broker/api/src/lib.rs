@@ -65,8 +65,8 @@ pub use cluster::{
     JobState, LastHourTimeSeries, PartitionLeader, PartitionRecoveryOutcome, ProcessSettingsAndLog,
     RaftTermAndIndexes, ReassignmentStep, RecentThroughput, RecoverClusterRequest, RecoverPartitionRequest,
     ReplicaDescription, ReplicaRole, StartJobRequest, StartedJob, TimeSeries, TimeSeriesScope, TimelineEvent,
-    TopicTraffic, TrafficSample, TransferLeaderRequest, check_certificate_expiry, leader_transfer_timeout,
-    replica_to_proto,
+    TopicTraffic, TrafficSample, TransferLeaderRequest, check_certificate_expiry, leader_to_proto,
+    replica_to_proto, transfer_request_from_proto,
 };
 pub use cluster::{
     BrokerEncryption, DiskEncryption, EncryptionKeyState, KEY_ROTATION_TIMEOUT, broker_encryption_to_proto,
@@ -130,7 +130,10 @@ pub use records::produce_types::{
 pub use records::producer_id_authorization::is_producer_denial;
 pub use records::read_replica::ReadReplicaSelection;
 pub use records::restore_writes::{RestoreRecordsRequest, SetStartOffsetRequest};
-pub use records::rpc::{key_condition_from_proto, receipt_to_proto};
+pub use records::rpc::{
+    acks_from_proto, found_offset_to_proto, key_condition_from_proto, list_offsets_from_proto,
+    receipt_to_proto,
+};
 pub use records::topics::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
     DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicWatcher,

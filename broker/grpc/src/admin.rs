@@ -14,8 +14,7 @@ use super::request_context::request_context;
 use super::shared_service_impl::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteTopicRequest, DescribePartitionsRequest, DiagnosisSubject,
-    KEY_ROTATION_TIMEOUT, RecoverClusterRequest, RecoverPartitionRequest, TransferLeaderRequest,
-    UndeleteTopicRequest, leader_transfer_timeout,
+    KEY_ROTATION_TIMEOUT, RecoverClusterRequest, RecoverPartitionRequest, UndeleteTopicRequest,
 };
 
 /// Maximum time that topic creation may wait for partition leaders to be elected.
@@ -137,14 +136,8 @@ calls! {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        let timeout = Duration::from_millis(u64::from(request.get_ref().timeout_ms));
-        let context = request_context(&request, leader_transfer_timeout((!timeout.is_zero()).then_some(timeout)));
-        let pb::TransferLeaderRequest { topic, partition, to_broker, .. } = request.into_inner();
-        let request = TransferLeaderRequest { topic_partition: topic_partition(topic, partition), to: to_broker.map(BrokerId) };
-        let leader = self.api.transfer_leader(&context, request).await?;
-        Ok(Response::new(pb::TransferLeaderResponse {
-            leader: leader.broker.0,
-            leader_epoch: leader.epoch.0,
-        }))
+        let (transfer, timeout) = api::transfer_request_from_proto(request.get_ref().clone());
+        let context = request_context(&request, timeout);
+        Ok(Response::new(api::leader_to_proto(self.api.transfer_leader(&context, transfer).await?)))
     }
 }

@@ -2,8 +2,7 @@
 
 use api::{
     DEFAULT_METADATA_TIMEOUT, ImportedVersion, ListSchemasQuery, RegisterSchemaRequest, RegisteredSchema,
-    SchemaDefinition, SchemaId, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription,
-    VersionQuery, parse_guid,
+    SchemaId, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,
 };
 use engine::schema::{
     CompatibilityLevel, CompatibilityPolicy, DeleteVersions, RegistryMode, RegistrySettings, SchemaFormat,
@@ -13,6 +12,7 @@ use wire::api_error::ApiError;
 use wire::pb;
 use wire::pb::schemas_server::Schemas;
 
+use super::convert::non_empty;
 use super::shared_service_impl::calls;
 
 /// A page of versions is closed once it has this size.
@@ -23,17 +23,20 @@ calls! {
 
     register_schema(pb::RegisterSchemaRequest { subject, schema })
         -> pb::SchemaVersion within DEFAULT_METADATA_TIMEOUT {
-        let request = RegisterSchemaRequest { subject, definition: definition(schema)?, id: None, version: None };
+        let definition = schema.unwrap_or_default().try_into()?;
+        let request = RegisterSchemaRequest { subject, definition, id: None, version: None };
         version_to_proto(api.schemas.register_schema(&context, request).await?)
     }
     lookup_schema(pb::LookupSchemaRequest { subject, schema, include_deleted })
         -> pb::SchemaVersion within DEFAULT_METADATA_TIMEOUT {
-        version_to_proto(api.schemas.lookup_schema(&context, subject, definition(schema)?, include_deleted).await?)
+        let definition = schema.unwrap_or_default().try_into()?;
+        version_to_proto(api.schemas.lookup_schema(&context, subject, definition, include_deleted).await?)
     }
     check_compatibility(pb::CheckCompatibilityRequest { subject, schema, version })
         -> pb::CheckCompatibilityResponse within DEFAULT_METADATA_TIMEOUT {
         let version = (version != 0).then_some(VersionSelector::Number(version));
-        let check = api.schemas.check_compatibility(&context, subject, version, definition(schema)?);
+        let definition = schema.unwrap_or_default().try_into()?;
+        let check = api.schemas.check_compatibility(&context, subject, version, definition);
         pb::CheckCompatibilityResponse { incompatibilities: check.await? }
     }
     get_schema(pb::GetSchemaRequest { id, guid }) -> pb::Schema within DEFAULT_METADATA_TIMEOUT {
@@ -81,38 +84,13 @@ calls! {
     }
     import_schemas(pb::ImportSchemasRequest { versions, last_id })
         -> pb::ImportSchemasResponse within DEFAULT_METADATA_TIMEOUT {
-        let versions = versions.into_iter().map(imported_version).collect::<Result<_, _>>()?;
+        let versions = versions.into_iter().map(ImportedVersion::try_from).collect::<Result<_, _>>()?;
         pb::ImportSchemasResponse { imported: api.schemas.import_schemas(&context, versions, last_id).await? }
     }
 }
 
-fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
-}
-
 fn selector(version: u32) -> VersionSelector {
     if version == 0 { VersionSelector::Latest } else { VersionSelector::Number(version) }
-}
-
-fn definition(schema: Option<pb::Schema>) -> Result<SchemaDefinition, ApiError> {
-    let pb::Schema { schema_type, text, references, text_indexes, .. } = schema.unwrap_or_default();
-    let format = non_empty(schema_type).map(|name| name.parse()).transpose()?.unwrap_or_default();
-    let reference =
-        |pb::SchemaReference { name, subject, version }| SchemaReference { name, subject, version };
-    let numbering = api::MessageNumbering::from_text_indexes(text_indexes);
-    Ok(SchemaDefinition {
-        format,
-        text,
-        numbering,
-        references: references.into_iter().map(reference).collect(),
-    })
-}
-
-fn imported_version(version: pb::SchemaVersion) -> Result<ImportedVersion, ApiError> {
-    let pb::SchemaVersion { subject, version, deleted, schema } = version;
-    let (id, guid) = schema.as_ref().map(|schema| (schema.id, schema.guid.clone())).unwrap_or_default();
-    let guid = non_empty(guid).as_deref().map(parse_guid).transpose()?;
-    Ok(ImportedVersion { subject, version, deleted, id, guid, definition: definition(schema)? })
 }
 
 fn schema_to_proto(RegisteredSchema { id, guid, definition }: RegisteredSchema) -> pb::Schema {

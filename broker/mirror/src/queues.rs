@@ -2,7 +2,6 @@
 //! until the promotion.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use api::{
     MirrorChange, PartitionAckProgress, PauseQueueRequest, PushSettingsUpdate, PutQueueRequest,
@@ -15,7 +14,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, PartitionIndex, TopicPartition};
 use wire::pb;
-use wire::topic_name::{DISCARD_DEAD_LETTERS, INTERNAL_PREFIX};
+use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
 use crate::context::{MirrorContext, PartitionStates, call_source, group_error, run_all};
@@ -106,7 +105,10 @@ async fn copy_settings(
     copied: &mut Option<pb::QueueSettings>,
 ) -> Result<(), ApiError> {
     let local = context.image().queues.get(&GroupId(queue.name.clone())).cloned();
-    let update = settings_from_proto(queue.settings.clone().unwrap_or_default());
+    let source = QueueSettingsUpdate::from(queue.settings.clone().unwrap_or_default());
+    // The source does not reveal header values.
+    let push = source.push.map(|push| PushSettingsUpdate { headers: None, ..push });
+    let update = QueueSettingsUpdate { start: None, push, ..source };
     let request = PutQueueRequest { name: queue.name.clone(), update, dry_run: false };
     match local {
         None => drop(context.api.queues.create_paused_queue(&context.local_request()?, request).await?),
@@ -122,37 +124,6 @@ async fn copy_settings(
     }
     copied.clone_from(&queue.settings);
     Ok(())
-}
-
-fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
-    let duration = |ms: u32| Duration::from_millis(ms.into());
-    let push = settings.push.map(|push| PushSettingsUpdate {
-        url: push.url,
-        // The source does not reveal header values.
-        headers: None,
-        batch: push.batch,
-        rate: push.rate,
-        timeout: push.timeout_ms.map(duration),
-        max_in_flight: push.max_in_flight,
-        connect_timeout: push.connect_timeout_ms.map(duration),
-        probe_every: push.probe_every_ms.map(duration),
-        decode: push.decode,
-    });
-    let discards = settings.dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS);
-    QueueSettingsUpdate {
-        topics: settings.topics,
-        mode: settings.mode,
-        start: None,
-        lease: settings.lease_ms.map(duration),
-        max_attempts: settings.max_attempts,
-        initial_backoff: settings.backoff_first_ms.map(Duration::from_millis),
-        max_backoff: settings.backoff_most_ms.map(Duration::from_millis),
-        ttl: settings.ttl_ms.map(Duration::from_millis),
-        dead_letters: settings.dead_letters.filter(|_| !discards),
-        discard: discards.then_some(true),
-        filter: settings.filter,
-        push,
-    }
 }
 
 async fn copy_progress(

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use api::{ImportedVersion, SchemaDefinition, parse_guid};
+use api::{ImportedVersion, parse_guid};
 use bytes::Bytes;
 use client::admin::references_first;
 use client::{Client, ClientError};
 use engine::schema::{
-    DeleteVersions, RegistryMode, RegistrySettings, SchemaReference, SchemaRegistry, SettingsChange,
-    SubjectVersion, VersionSelector,
+    DeleteVersions, RegistryMode, RegistrySettings, SchemaRegistry, SettingsChange, SubjectVersion,
+    VersionSelector,
 };
 use futures::TryFutureExt as _;
 use futures::future::try_join3;
@@ -195,7 +195,8 @@ async fn import(
     context: &MirrorContext,
     versions: &[&pb::SchemaVersion],
 ) -> Result<Option<ApiError>, ApiError> {
-    let versions: Result<Vec<_>, _> = versions.iter().copied().cloned().map(version_from_proto).collect();
+    let versions: Result<Vec<_>, _> =
+        versions.iter().copied().cloned().map(ImportedVersion::try_from).collect();
     let imported = match versions {
         Ok(versions) => context.api.schemas.import_schemas(&context.local_request()?, versions, 0).await,
         Err(error) => Err(error),
@@ -220,15 +221,4 @@ fn local_version(local: &SchemaRegistry, version: &pb::SchemaVersion) -> Option<
 
 fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
-}
-
-fn version_from_proto(version: pb::SchemaVersion) -> Result<ImportedVersion, ApiError> {
-    let pb::SchemaVersion { subject, version, deleted, schema } = version;
-    let pb::Schema { id, guid, schema_type, text, references, text_indexes } = schema.unwrap_or_default();
-    let reference =
-        |pb::SchemaReference { name, subject, version }| SchemaReference { name, subject, version };
-    let references = references.into_iter().map(reference).collect();
-    let numbering = api::MessageNumbering::from_text_indexes(text_indexes);
-    let definition = SchemaDefinition { format: schema_type.parse()?, text, references, numbering };
-    Ok(ImportedVersion { subject, version, deleted, id, guid: Some(parse_guid(&guid)?), definition })
 }

@@ -198,11 +198,16 @@ fn invalid_request_methods_are_detected() {
 }
 
 /// Directories that must not use protobuf message types. The files in `PEER_RPC_FILES` are exempt, because
-/// RPCs between brokers use the same messages.
+/// RPCs between brokers and between mirrored clusters use the same messages.
 const PROTOBUF_FREE_PATHS: &[&str] =
     &["broker/api/src/", "broker/engine/src/", "broker/http/src/", "broker/src/"];
-const PEER_RPC_FILES: &[&str] =
-    &["/rpc.rs", "api/src/routing/peer_rpc.rs", "api/src/groups/offset_range_rpc.rs"];
+const PEER_RPC_FILES: &[&str] = &[
+    "/rpc.rs",
+    "api/src/queues/proto.rs",
+    "api/src/schemas/proto.rs",
+    "api/src/routing/peer_rpc.rs",
+    "api/src/groups/offset_range_rpc.rs",
+];
 
 #[test]
 fn protobuf_types_are_confined_to_grpc_frontend_and_peer_rpc() {

@@ -50,9 +50,9 @@ pub use reassignment_jobs::{
 };
 pub use replica_admin::{
     DescribePartitionsRequest, PartitionLeader, RaftTermAndIndexes, ReplicaDescription, ReplicaRole,
-    TransferLeaderRequest, leader_transfer_timeout,
+    TransferLeaderRequest,
 };
-pub use rpc::replica_to_proto;
+pub use rpc::{leader_to_proto, replica_to_proto, transfer_request_from_proto};
 pub use status::ClusterStatus;
 pub use throughput_history::{RecentThroughput, TopicTraffic, TrafficSample};
 pub use timeseries::{TimeSeries, TimeSeriesScope, TimelineEvent};

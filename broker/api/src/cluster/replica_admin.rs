@@ -158,7 +158,7 @@ pub struct PartitionLeader {
 /// Returns the timeout of a leadership transfer: the requested timeout capped at the maximum, or the default
 /// if none was requested.
 #[must_use]
-pub fn leader_transfer_timeout(requested: Option<Duration>) -> Duration {
+pub(super) fn leader_transfer_timeout(requested: Option<Duration>) -> Duration {
     requested.unwrap_or(DEFAULT_TRANSFER_TIMEOUT).min(MAX_TRANSFER_TIMEOUT)
 }
 

@@ -400,7 +400,9 @@ fn transfer_request_to_proto(
     }
 }
 
-fn transfer_request_from_proto(message: pb::TransferLeaderRequest) -> (TransferLeaderRequest, Duration) {
+/// Converts a leader transfer request, and returns it with its timeout.
+#[must_use]
+pub fn transfer_request_from_proto(message: pb::TransferLeaderRequest) -> (TransferLeaderRequest, Duration) {
     let requested = (message.timeout_ms > 0).then(|| Duration::from_millis(u64::from(message.timeout_ms)));
     let topic_partition =
         TopicPartition { topic: message.topic, partition: PartitionIndex(message.partition) };
@@ -410,7 +412,9 @@ fn transfer_request_from_proto(message: pb::TransferLeaderRequest) -> (TransferL
     )
 }
 
-fn leader_to_proto(leader: PartitionLeader) -> pb::TransferLeaderResponse {
+/// Converts the result of a leader transfer to its protobuf form.
+#[must_use]
+pub fn leader_to_proto(leader: PartitionLeader) -> pb::TransferLeaderResponse {
     pb::TransferLeaderResponse { leader: leader.broker.0, leader_epoch: leader.epoch.0 }
 }
 

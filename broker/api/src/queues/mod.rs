@@ -19,6 +19,7 @@ mod describe;
 mod lease_token;
 mod metrics;
 mod position_admin;
+mod proto;
 mod receive_settle;
 mod record_history;
 mod rejected_parts;

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
-use wire::record::OwnedRecord;
 use wire::{internal, pb};
 
 use crate::duration::{millis, millis_u32};
@@ -20,6 +19,7 @@ use crate::queues::{
     AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueMember,
     QueueReportOptions, UnfinishedRecords,
 };
+use crate::records::rpc::stored_record_from_proto;
 use crate::routing::peer_rpc::{
     PEER_RPC_TIMEOUT, PeerHandlers, PeerMethod, malformed_request, malformed_response,
 };
@@ -313,11 +313,7 @@ impl From<LeasedRecord> for pb::LeasedRecord {
 }
 
 fn leased_from_proto(leased: pb::LeasedRecord) -> Option<LeasedRecord> {
-    let stored = leased.record?;
-    let mut record = stored.record?;
-    let headers = record.take_headers();
-    let pb::Record { key, value, timestamp_ms, .. } = record;
-    let record = OwnedRecord { offset: Offset(stored.offset), timestamp_ms, key, value, headers };
+    let record = stored_record_from_proto(leased.record.filter(|stored| stored.record.is_some())?);
     Some(LeasedRecord {
         topic: leased.topic,
         partition: PartitionIndex(leased.partition),

@@ -97,7 +97,7 @@ pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
     handlers.add(LIST_OFFSETS, |api, request| async move {
         let request = list_offsets_from_proto(request).map_err(malformed_request)?;
         let results = api.list_offsets_local(&request, Instant::now() + PEER_RPC_TIMEOUT).await;
-        Ok(offsets_response_to_proto(results))
+        Ok(pb::ListOffsetsResponse { partitions: results.into_iter().map(found_offset_to_proto).collect() })
     });
     handlers.add(GET_KEY, |api, request| async move {
         let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
@@ -182,17 +182,7 @@ impl RecordsLayer {
         let reply =
             self.routing.call_peer_with_timeout(broker, GET_KEY, &request, timeout + RESPONSE_MARGIN).await;
         let response = reply.map_err(map_read_error)?;
-        Ok(response.record.map(|stored| {
-            let mut record = stored.record.unwrap_or_default();
-            let (offset, headers) = (Offset(stored.offset), record.take_headers());
-            OwnedRecord {
-                offset,
-                timestamp_ms: record.timestamp_ms,
-                key: record.key,
-                value: record.value,
-                headers,
-            }
-        }))
+        Ok(response.record.map(stored_record_from_proto))
     }
 
     /// Forwards a fetch to the broker that leads the partitions. Returns one result per item, in request
@@ -262,7 +252,7 @@ fn produce_from_proto(
 ) -> Result<(TopicPartition, PartitionProduceRequest), String> {
     let [item] = <[_; 1]>::try_from(request.partitions)
         .map_err(|_| "a forwarded produce must contain exactly one partition")?;
-    let acks = acks_from_proto(request.acks).ok_or("unknown acks value")?;
+    let acks = acks_from_proto(request.acks).map_err(|error| error.message)?;
     let batches: Vec<_> =
         split_batches(item.batches).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     let partition = PartitionIndex(item.partition.ok_or("the partition is missing")?);
@@ -274,6 +264,13 @@ fn produce_from_proto(
         TopicPartition { topic: item.topic, partition },
         PartitionProduceRequest { batches, acks, deadline, key_write: None },
     ))
+}
+
+pub(crate) fn stored_record_from_proto(stored: pb::StoredRecord) -> OwnedRecord {
+    let mut record = stored.record.unwrap_or_default();
+    let headers = record.take_headers();
+    let pb::Record { key, value, timestamp_ms, .. } = record;
+    OwnedRecord { offset: Offset(stored.offset), timestamp_ms, key, value, headers }
 }
 
 fn key_write_to_proto(write: &KeyWrite) -> pb::PutKeyRequest {
@@ -324,12 +321,19 @@ fn acks_to_proto(acks: Acks) -> pb::Acks {
     }
 }
 
-fn acks_from_proto(acks: i32) -> Option<Acks> {
-    match pb::Acks::try_from(acks).ok()? {
-        pb::Acks::None => Some(Acks::None),
-        pb::Acks::Leader => Some(Acks::Leader),
-        pb::Acks::All => Some(Acks::All),
-        pb::Acks::Unspecified => None,
+/// Converts an acknowledgement level. The default is `all`.
+///
+/// # Errors
+/// `InvalidRequest` for an unknown value.
+pub fn acks_from_proto(acks: i32) -> Result<Acks, ApiError> {
+    match pb::Acks::try_from(acks) {
+        Ok(pb::Acks::Unspecified | pb::Acks::All) => Ok(Acks::All),
+        Ok(pb::Acks::Leader) => Ok(Acks::Leader),
+        Ok(pb::Acks::None) => Ok(Acks::None),
+        Err(_) => Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            format!("invalid acks value {acks}: must be none, leader or all"),
+        )),
     }
 }
 
@@ -450,35 +454,42 @@ fn list_offsets_to_proto(request: &ListOffsetsRequest) -> pb::ListOffsetsRequest
     pb::ListOffsetsRequest { partitions: partitions.collect(), linearizable: request.linearizable }
 }
 
-fn list_offsets_from_proto(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, String> {
+/// Converts a `ListOffsets` request.
+///
+/// # Errors
+/// `InvalidRequest` if a partition has no position.
+pub fn list_offsets_from_proto(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, ApiError> {
     use pb::partition_offset_query::At;
     let query = |item: pb::PartitionOffsetQuery| {
-        let spec = match item.at.ok_or("the offset query has no position")? {
-            At::Earliest(_) => OffsetSpec::Earliest,
-            At::Latest(_) => OffsetSpec::Latest,
-            At::TimestampMs(ms) => OffsetSpec::Timestamp(ms),
+        let spec = match item.at {
+            Some(At::Earliest(true)) => OffsetSpec::Earliest,
+            Some(At::Latest(true)) => OffsetSpec::Latest,
+            Some(At::TimestampMs(ms)) => OffsetSpec::Timestamp(ms),
+            Some(At::Earliest(false) | At::Latest(false)) | None => {
+                let message = "each partition must set one of earliest, latest or timestamp_ms";
+                return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+            }
         };
         Ok(OffsetQuery { topic: item.topic, partition: PartitionIndex(item.partition), spec })
     };
-    let queries = request.partitions.into_iter().map(query).collect::<Result<_, &str>>()?;
+    let queries = request.partitions.into_iter().map(query).collect::<Result<_, ApiError>>()?;
     Ok(ListOffsetsRequest { queries, linearizable: request.linearizable })
 }
 
-fn offsets_response_to_proto(items: Vec<OffsetQueryResult>) -> pb::ListOffsetsResponse {
-    let to_proto = |item: OffsetQueryResult| {
-        let base = pb::PartitionOffset { partition: item.partition.0, ..Default::default() };
-        match item.result {
-            Ok(found_offset) => pb::PartitionOffset {
-                offset: found_offset.offset.0,
-                // 0 means that there is no timestamp.
-                timestamp_ms: found_offset.timestamp_ms.unwrap_or(0),
-                leader_epoch: found_offset.leader_epoch.0,
-                ..base
-            },
-            Err(error) => pb::PartitionOffset { error: Some(error.into()), ..base },
-        }
-    };
-    pb::ListOffsetsResponse { partitions: items.into_iter().map(to_proto).collect() }
+/// Converts the result of an offset lookup. The topic fields are left unset.
+#[must_use]
+pub fn found_offset_to_proto(item: OffsetQueryResult) -> pb::PartitionOffset {
+    let base = pb::PartitionOffset { partition: item.partition.0, ..Default::default() };
+    match item.result {
+        Ok(found_offset) => pb::PartitionOffset {
+            offset: found_offset.offset.0,
+            // 0 means that there is no timestamp.
+            timestamp_ms: found_offset.timestamp_ms.unwrap_or(0),
+            leader_epoch: found_offset.leader_epoch.0,
+            ..base
+        },
+        Err(error) => pb::PartitionOffset { error: Some(error.into()), ..base },
+    }
 }
 
 fn found_offset_from_proto(response: pb::PartitionOffset) -> Result<FoundOffset, ApiError> {

@@ -5,6 +5,7 @@ mod compatibility;
 mod lookup;
 mod message_numbering;
 mod parser;
+mod proto;
 mod register;
 mod stored_schemas;
 mod types;

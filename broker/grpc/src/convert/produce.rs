@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::{
-    Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, ProduceRequest,
+    PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, ProduceRequest,
     UnencodedRecord,
 };
 use wire::api_error::ApiError;
@@ -12,19 +12,10 @@ use wire::pb;
 
 use super::{check_partition_count, invalid, millis};
 
-fn acks_from_proto(acks: i32) -> Result<Acks, ApiError> {
-    match pb::Acks::try_from(acks) {
-        Ok(pb::Acks::Unspecified | pb::Acks::All) => Ok(Acks::All),
-        Ok(pb::Acks::Leader) => Ok(Acks::Leader),
-        Ok(pb::Acks::None) => Ok(Acks::None),
-        Err(_) => Err(invalid(format!("invalid acks value {acks}: must be none, leader or all"))),
-    }
-}
-
 /// Validates and converts a produce request.
 pub(crate) fn request(request: pb::ProduceRequest) -> Result<ProduceRequest, ApiError> {
     check_partition_count(request.partitions.len())?;
-    let acks = acks_from_proto(request.acks)?;
+    let acks = api::acks_from_proto(request.acks)?;
     let items = request.partitions.into_iter().map(item_from_proto).collect::<Result<_, _>>()?;
     Ok(ProduceRequest { acks, items, idempotency_key: None })
 }

@@ -1,12 +1,8 @@
 //! Protobuf conversions for queue settings and seek requests.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use api::{
-    PushSettings, PushSettingsUpdate, PutQueueRequest, QueueSettings, QueueSettingsUpdate,
-    QueueStartPosition, ResetTarget, SeekQueueRequest,
-};
+use api::{PushSettings, PutQueueRequest, QueueSettings, QueueStartPosition, ResetTarget, SeekQueueRequest};
 use wire::api_error::ApiError;
 use wire::ids::Offset;
 use wire::pb;
@@ -21,44 +17,7 @@ pub(crate) fn put_request(
     settings: Option<pb::QueueSettings>,
     dry_run: bool,
 ) -> PutQueueRequest {
-    PutQueueRequest { name, update: settings.map(update_from_proto).unwrap_or_default(), dry_run }
-}
-
-fn update_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
-    let discards = settings.dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS);
-    QueueSettingsUpdate {
-        topics: settings.topics,
-        mode: settings.mode,
-        start: settings.start,
-        lease: settings.lease_ms.map(duration_from_ms),
-        max_attempts: settings.max_attempts,
-        initial_backoff: settings.backoff_first_ms.map(Duration::from_millis),
-        max_backoff: settings.backoff_most_ms.map(Duration::from_millis),
-        ttl: settings.ttl_ms.map(Duration::from_millis),
-        dead_letters: settings.dead_letters.filter(|_| !discards),
-        discard: discards.then_some(true),
-        filter: settings.filter,
-        push: settings.push.map(push_update_from_proto),
-    }
-}
-
-fn push_update_from_proto(push: pb::PushSettings) -> PushSettingsUpdate {
-    PushSettingsUpdate {
-        url: push.url,
-        // Protobuf cannot distinguish an unset map from an empty one.
-        headers: (!push.headers.is_empty() || push.only_these_headers).then_some(push.headers),
-        batch: push.batch,
-        rate: push.rate,
-        timeout: push.timeout_ms.map(duration_from_ms),
-        max_in_flight: push.max_in_flight,
-        connect_timeout: push.connect_timeout_ms.map(duration_from_ms),
-        probe_every: push.probe_every_ms.map(duration_from_ms),
-        decode: push.decode,
-    }
-}
-
-fn duration_from_ms(ms: u32) -> Duration {
-    Duration::from_millis(u64::from(ms))
+    PutQueueRequest { name, update: settings.map(Into::into).unwrap_or_default(), dry_run }
 }
 
 /// Converts queue settings to their protobuf form, without secrets.
@@ -120,7 +79,9 @@ pub(crate) fn seek_request(request: pb::SeekQueueRequest) -> Result<SeekQueueReq
 
 #[cfg(test)]
 mod tests {
-    use api::{Secret, SigningSecret};
+    use std::time::Duration;
+
+    use api::{PushSettingsUpdate, Secret, SigningSecret};
 
     use super::*;
 
@@ -129,7 +90,7 @@ mod tests {
         let requested = pb::QueueSettings { max_attempts: Some(0), ..Default::default() };
         let PutQueueRequest { update, .. } = put_request("billing".into(), Some(requested), false);
         assert_eq!((update.max_attempts, update.mode, update.lease), (Some(0), None, None));
-        let push = push_update_from_proto(pb::PushSettings { timeout_ms: Some(100), ..Default::default() });
+        let push = PushSettingsUpdate::from(pb::PushSettings { timeout_ms: Some(100), ..Default::default() });
         assert_eq!((push.headers, push.timeout), (None, Some(Duration::from_millis(100))));
 
         let secret = || Secret("planted".into());
