@@ -23,6 +23,7 @@
 //! call therefore shows which layer owns the method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
 
 mod access;
+mod backup;
 mod cluster;
 mod duration;
 mod frontend;
@@ -34,6 +35,8 @@ mod queues;
 mod records;
 mod routing;
 mod schemas;
+mod topics;
+mod transactions;
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -58,6 +61,10 @@ pub use access::tracing_spans::{
     header_text, trace_from_headers,
 };
 pub use access::{AccessLayer, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
+pub use backup::reads::{
+    BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest,
+};
+pub use backup::restore::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use cluster::upgrade::{BrokerVersion, FeatureLevelChange, UpgradePhase, UpgradeStatus};
 pub use cluster::{
     Api, ApiState, BrokerDebugInfo, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,
@@ -82,14 +89,13 @@ pub use groups::kafka::{
     SupportedProtocol, SyncClassicReply, SyncClassicRequest, TopicPartitions,
 };
 pub use groups::{
-    AssignedPartition, BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot,
-    CommitOffsetsRequest, CommittedOffset, ConsumerGroupLayer, ConsumerLag, DeleteGroupRequest,
-    DeleteOffsetsRequest, DescribeGroupResult, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
-    GroupDescriptions, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
-    HeartbeatReply, HeartbeatRequest, InitTransactionalProducerRequest, JoinGroupReply, JoinGroupRequest,
+    AssignedPartition, CommitOffsetsRequest, CommittedOffset, ConsumerGroupLayer, ConsumerLag,
+    DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupResult, DescribeGroupsRequest,
+    FetchOffsetsRequest, GroupDescription, GroupDescriptions, GroupMember, GroupPartitionDescription,
+    GroupPartitionLag, GroupSummary, HeartbeatReply, HeartbeatRequest, JoinGroupReply, JoinGroupRequest,
     LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionCommit, PartitionResetResult,
-    PauseGroupRequest, ReadPartitionRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest,
-    ResetPartitionSelection, ResetTarget, TransactionDescription,
+    PauseGroupRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest, ResetPartitionSelection,
+    ResetTarget,
 };
 pub use metrics::ApiMetrics;
 pub use mirrors::{
@@ -129,15 +135,9 @@ pub use records::produce_types::{
 };
 pub use records::producer_id_authorization::is_producer_denial;
 pub use records::read_replica::ReadReplicaSelection;
-pub use records::restore_writes::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use records::rpc::{
     acks_from_proto, found_offset_to_proto, key_condition_from_proto, list_offsets_from_proto,
     receipt_to_proto,
-};
-pub use records::topics::{
-    CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
-    DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicWatcher,
-    UndeleteTopicRequest, UpdateTopicRequest,
 };
 pub use routing::RoutingLayer;
 pub use routing::describe_brokers::{BrokerDescription, BrokerWithHostedPartitions, MetadataRole};
@@ -148,6 +148,13 @@ pub use schemas::{
     SchemaDefinition, SchemaLayer, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings,
     SubjectDescription, VersionQuery, parse_guid,
 };
+pub use topics::{
+    CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
+    DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicWatcher,
+    UndeleteTopicRequest, UpdateTopicRequest,
+};
+pub use transactions::describe::TransactionDescription;
+pub use transactions::lifecycle::InitTransactionalProducerRequest;
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};
 pub use engine::metadata::image::BrokerState;

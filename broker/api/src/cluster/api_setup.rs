@@ -7,10 +7,10 @@ use engine::raft::{Hello, PeerService};
 use futures::future::BoxFuture;
 
 use crate::access::{AccessLayer, ApiDependencies};
-use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
-use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
-use crate::cluster::throughput_history::ThroughputHistory;
-use crate::cluster::timeseries::TimeSeriesStore;
+use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
+use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory};
+use crate::cluster::monitoring::throughput_history::ThroughputHistory;
+use crate::cluster::monitoring::timeseries::TimeSeriesStore;
 use crate::cluster::{Api, ApiState, DiskEncryption, encryption, rpc};
 use crate::groups::ConsumerGroupLayer;
 use crate::mirrors::MirrorLayer;
@@ -19,7 +19,7 @@ use crate::queues::QueueLayer;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 use crate::routing::peer_rpc::{PEER_SERVICE_ID, PeerHandlers};
-use crate::{groups, mirrors, queues, records};
+use crate::{groups, mirrors, queues, records, topics};
 
 /// Handles RPCs from other brokers. Holds a weak reference, because the `Api` owns the peer service that owns
 /// this handler.
@@ -71,8 +71,8 @@ impl PeerService for PeerRpcHandler {
 fn register(handlers: &mut PeerHandlers<Api>) {
     rpc::register(handlers);
     encryption::rpc::register(handlers);
-    handlers.nest(records::topics::data_loss_estimate::register, |api| api.records.clone());
-    handlers.nest(records::topics::key_placement::register, |api| api.records.clone());
+    handlers.nest(topics::data_loss_estimate::register, |api| api.records.clone());
+    handlers.nest(topics::key_placement::register, |api| api.records.clone());
     handlers.nest(records::rpc::register, |api| api.records.clone());
     handlers.nest(groups::offset_range_rpc::register, |api| api.groups.clone());
     handlers.nest(queues::rpc::register, |api| api.queues.clone());

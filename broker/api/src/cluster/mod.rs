@@ -5,19 +5,13 @@ mod broker_status;
 mod compaction_driver;
 mod debug_bundle;
 mod encryption;
-mod explain;
-mod health;
 mod host_process;
+mod monitoring;
 mod partition_growth;
 mod reassignment_jobs;
 mod replica_admin;
 mod rpc;
 mod status;
-mod throughput_history;
-mod throughput_sampler;
-mod timeseries;
-mod timeseries_sampler;
-mod topic_metrics;
 mod unclean_recovery;
 pub(crate) mod upgrade;
 
@@ -26,10 +20,10 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use crate::access::AccessLayer;
-use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
-use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
-use crate::cluster::throughput_history::ThroughputHistory;
-use crate::cluster::timeseries::TimeSeriesStore;
+use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
+use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory};
+use crate::cluster::monitoring::throughput_history::ThroughputHistory;
+use crate::cluster::monitoring::timeseries::TimeSeriesStore;
 use crate::groups::ConsumerGroupLayer;
 use crate::mirrors::MirrorLayer;
 use crate::produce::ProduceHandler;
@@ -42,9 +36,14 @@ pub use debug_bundle::BrokerDebugInfo;
 pub use encryption::{
     BrokerEncryption, DiskEncryption, EncryptionKeyState, KEY_ROTATION_TIMEOUT, broker_encryption_to_proto,
 };
-pub use explain::DiagnosisWithFacts;
-pub use health::{ComponentHealth, HealthChange, HealthLevel, HealthReport, check_certificate_expiry};
 pub use host_process::{BrokerSetting, ProcessSettingsAndLog};
+pub use monitoring::explain::DiagnosisWithFacts;
+pub use monitoring::health::{
+    ComponentHealth, HealthChange, HealthLevel, HealthReport, check_certificate_expiry,
+};
+pub use monitoring::throughput_history::{RecentThroughput, TopicTraffic, TrafficSample};
+pub use monitoring::timeseries::{TimeSeries, TimeSeriesScope, TimelineEvent};
+pub use monitoring::timeseries_sampler::LastHourTimeSeries;
 pub use reassignment_jobs::{
     JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep, StartJobRequest, StartedJob,
 };
@@ -54,9 +53,6 @@ pub use replica_admin::{
 };
 pub use rpc::{leader_to_proto, replica_to_proto, transfer_request_from_proto};
 pub use status::ClusterStatus;
-pub use throughput_history::{RecentThroughput, TopicTraffic, TrafficSample};
-pub use timeseries::{TimeSeries, TimeSeriesScope, TimelineEvent};
-pub use timeseries_sampler::LastHourTimeSeries;
 pub use unclean_recovery::{PartitionRecoveryOutcome, RecoverClusterRequest, RecoverPartitionRequest};
 
 /// The top layer of the broker's protocol-independent API. Cheap to clone.

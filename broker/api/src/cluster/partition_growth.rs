@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use wire::ids::TopicId;
 
 use crate::Api;
-use crate::cluster::throughput_history::SAMPLE_INTERVAL_MS;
-use crate::records::topics::key_order::has_keyed_queue;
+use crate::cluster::monitoring::throughput_history::SAMPLE_INTERVAL_MS;
+use crate::topics::key_order::has_keyed_queue;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(SAMPLE_INTERVAL_MS.unsigned_abs());
 /// Timeout for collecting the brokers' samples. A broker that does not respond counts as idle.

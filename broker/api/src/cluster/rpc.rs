@@ -11,9 +11,9 @@ use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, Repl
 use wire::{internal, pb};
 
 use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
-use crate::cluster::explain::FactsPartitionSelection;
+use crate::cluster::monitoring::explain::FactsPartitionSelection;
+use crate::cluster::monitoring::timeseries::{TimeSeries, TimeSeriesScope};
 use crate::cluster::replica_admin::leader_transfer_timeout;
-use crate::cluster::timeseries::{TimeSeries, TimeSeriesScope};
 use crate::routing::peer_rpc::{
     PEER_RPC_TIMEOUT, PeerHandlers, PeerMethod, malformed_response, map_read_error,
 };

@@ -18,9 +18,9 @@ use wire::topic_name;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
-use crate::cluster::health::not_joined_message;
-use crate::groups::stuck_transaction_findings;
+use crate::cluster::monitoring::health::not_joined_message;
 use crate::routing::describe_brokers;
+use crate::transactions::describe::stuck_transaction_findings;
 use crate::{Api, BrokerDescription, HealthLevel, Operation, RequestContext, count};
 
 /// Maximum number of partitions in each list of the response. The counts in `reasons` cover all of them.

@@ -139,7 +139,7 @@ pub(super) fn group_partitions(
 
 /// The topics that the group subscribes to, is assigned or has offsets for, by id. A deleted topic is
 /// replaced by the current topic of the same name, because members subscribe by name.
-pub(super) fn group_topics<'a>(
+pub(crate) fn group_topics<'a>(
     image: &'a MetadataImage,
     entry: &GroupWithOffsets,
 ) -> BTreeMap<TopicId, &'a Arc<Topic>> {

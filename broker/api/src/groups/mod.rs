@@ -4,11 +4,9 @@
 //! Requests carry names and ids exactly as clients sent them. They are validated here, once for all protocol
 //! frontends.
 
-mod backup_reads;
 mod committed_offsets;
 mod describe;
 mod describe_classic_members;
-mod describe_transactions;
 mod description_types;
 mod group_admin;
 mod group_changes;
@@ -21,7 +19,6 @@ mod member_assignment_view;
 pub(crate) mod offset_range_rpc;
 mod offset_reset;
 mod subscription_authorization;
-mod transactions;
 mod validate;
 
 use std::sync::Arc;
@@ -40,17 +37,13 @@ use crate::groups::kafka::regex_subscriptions::CompiledRegexByMember;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 
-pub use backup_reads::{
-    BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest,
-};
 pub use committed_offsets::{
     CommitOffsetsRequest, CommittedOffset, DeleteOffsetsRequest, FetchOffsetsRequest, PartitionCommit,
     RejectedCommit,
 };
 pub(crate) use committed_offsets::{OffsetCommitProtocol, native_committer, resolve_commit};
+pub(crate) use describe::group_topics;
 pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
-pub use describe_transactions::TransactionDescription;
-pub(crate) use describe_transactions::stuck_transaction_findings;
 pub use description_types::{
     ConsumerLag, GroupDescription, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
 };
@@ -64,8 +57,6 @@ pub use member_assignment_view::{AssignedPartition, MemberAssignment};
 pub(crate) use offset_reset::compute_reset;
 pub use offset_reset::{PartitionResetResult, ResetOffsetsRequest, ResetPartitionSelection, ResetTarget};
 pub use subscription_authorization::RequestedSubscription;
-pub use transactions::InitTransactionalProducerRequest;
-pub(crate) use transactions::unexpected_reply;
 pub(crate) use validate::{
     MAX_REQUEST_PARTITIONS, SESSION_TIMEOUT_RANGE_MS, parse_group_id, resolve_partition, validate_name,
     validate_optional_name,

@@ -20,8 +20,8 @@ use super::admin::wait_deadline;
 use super::partition_states::{PartitionCopyState, partitions_of};
 use super::validate::check_patterns;
 use crate::access::auth::authorize::is_allowed_on_any;
-use crate::records::topics::reject_internal_topic;
 use crate::routing::replica_lookup::unknown_topic;
+use crate::topics::reject_internal_topic;
 use crate::{ListScheduledRecordsQuery, Operation, RequestContext, invalid};
 
 /// How long a request waits for unsealed partitions to become writable.

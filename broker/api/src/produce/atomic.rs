@@ -14,15 +14,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
 use crate::access::tracing_spans::{ActiveSpan, SpanAttributes};
-use crate::groups::{PartitionCommit, native_committer, parse_group_id, resolve_partition, unexpected_reply};
+use crate::groups::{PartitionCommit, native_committer, parse_group_id, resolve_partition};
 use crate::produce::ProduceHandler;
 use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
 use crate::produce::{add_trace_headers, produce_span_facts};
-use crate::queues::delayed_record_delivery;
+use crate::queues::runtime::delayed_record_delivery;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::ProduceWriteOptions;
-use crate::records::topics::reject_internal_topic;
+use crate::topics::reject_internal_topic;
+use crate::transactions::lifecycle::unexpected_reply;
 use crate::{
     Acks, CommitOffsetsRequest, Operation, PartitionProduceOutcome, PartitionRoutingScope, Principal,
     ProduceItem, ProducePayload, ProduceReceipt, ProduceRequest, RequestContext, invalid,

@@ -22,16 +22,17 @@ use crate::access::tracing_spans::{SpanAttributes, SpanOperation, TRACEPARENT, T
 use crate::groups::ConsumerGroupLayer;
 use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
 use crate::produce::internal_txn_ids::InternalTxnIdPool;
-use crate::queues::{QueueLayer, delayed_record_delivery};
+use crate::queues::QueueLayer;
+use crate::queues::runtime::delayed_record_delivery;
 use crate::records::RecordsLayer;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, ProduceWriteOptions,
     UnencodedRecord,
 };
-use crate::records::topics::reject_internal_topic;
 use crate::schemas::validator::is_unknown_id;
 use crate::schemas::validator::validation_deadline;
+use crate::topics::reject_internal_topic;
 use crate::{Acks, CreateTopicRequest, Operation, PartitionRoutingScope, Principal, RequestContext};
 
 /// Maximum length of a `tracestate` header that is kept, in bytes. The W3C standard requires no more.

@@ -7,15 +7,15 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 
 use crate::produce::{ProduceHandler, add_trace_headers, produce_span_facts};
-use crate::queues::delayed_record_delivery;
+use crate::queues::runtime::delayed_record_delivery;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::key_types::{PutKeyRequest, PutKeyResult, first_attempt};
 use crate::records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, ProduceWriteOptions,
 };
-use crate::records::topics::reject_internal_topic;
 use crate::records::validate_batches::RequestBudget;
 use crate::schemas::validator::validation_deadline;
+use crate::topics::reject_internal_topic;
 use crate::{Acks, Operation, PartitionRoutingScope, RequestContext, invalid};
 
 impl ProduceHandler {

@@ -22,7 +22,7 @@ use crate::queues::request_response_types::{
     DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
 use crate::queues::{QueueLayer, WebhookAttempt, validate_settings, validate_target_topics};
-use crate::records::topics::key_order;
+use crate::topics::key_order;
 use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it

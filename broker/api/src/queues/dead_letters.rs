@@ -22,14 +22,14 @@ use wire::ids::{GroupId, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::QueueLayer;
-use crate::queues::actor::partition_leader_state::{not_leader_error, read_offsets};
 use crate::queues::describe::QueueReportOptions;
 use crate::queues::rejected_parts;
-use crate::records::topics::reject_internal_topic;
+use crate::queues::runtime::actor::partition_leader_state::{not_leader_error, read_offsets};
 use crate::schemas::validator::validation_deadline;
+use crate::topics::reject_internal_topic;
 use crate::{FetchRequest, Isolation, Operation, PartitionFetchRequest, RequestContext, UnencodedRecord};
 
-pub(crate) use crate::queues::delayed_record_delivery::{EXPIRES_AT_HEADER, MAX_RESPONSE_BYTES};
+pub(crate) use crate::queues::runtime::delayed_record_delivery::{EXPIRES_AT_HEADER, MAX_RESPONSE_BYTES};
 
 const REASON_HEADER: &str = "altair-dlq-reason";
 const ATTEMPTS_HEADER: &str = "altair-dlq-attempts";

@@ -16,11 +16,11 @@ use wire::record::OwnedRecord;
 
 use crate::invalid;
 use crate::queues::QueueLayer;
-use crate::queues::actor::command::{DelayedRecordDueEntry, ListDelayedCommand, QueueCommand};
 use crate::queues::admin::INIT_TIMEOUT;
+use crate::queues::runtime::actor::command::{DelayedRecordDueEntry, ListDelayedCommand, QueueCommand};
 use crate::{Operation, RequestContext, UnencodedRecord};
 
-pub(crate) use crate::queues::delayed_record_delivery::{
+pub(crate) use crate::queues::runtime::delayed_record_delivery::{
     DELIVER_AT_HEADER, MAX_RESPONSE_BYTES, SCHEDULE_PARTITIONS, SCHEDULE_QUEUE_ID, SCHEDULE_TOPIC,
     delayed_not_found, integer_header, schedule_queue, unwrap_delayed,
 };

@@ -16,10 +16,10 @@ use wire::ids::{BrokerId, Offset, TopicIdPartition, TopicPartition};
 
 use crate::groups::OffsetRangeQuery;
 use crate::queues::QueueLayer;
-use crate::queues::actor::command::QueueCommand;
 use crate::queues::request_response_types::{
     ListQueuesRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus,
 };
+use crate::queues::runtime::actor::command::QueueCommand;
 use crate::queues::unfinished_records::{self, UnfinishedRecords};
 use crate::queues::webhook_pusher_interface::WebhookHealthReport;
 use crate::routing::replica_lookup;

@@ -9,7 +9,8 @@ use wire::topic_name::INTERNAL_PREFIX;
 
 use crate::groups::oldest_unread_age_ms;
 use crate::metrics::{QueueLabel, QueueMetrics};
-use crate::queues::{LeaderQueueReport, QueueLayer, QueueReportOptions, delayed_record_delivery};
+use crate::queues::runtime::delayed_record_delivery;
+use crate::queues::{LeaderQueueReport, QueueLayer, QueueReportOptions};
 
 /// Maximum number of queues that get metric series. Queues with the oldest unacknowledged records take
 /// priority.

@@ -10,11 +10,9 @@
 //! as ordinary workers.
 
 mod ack_export_import;
-mod actor;
 mod admin;
 mod dead_letters;
 mod delayed_admin;
-pub(crate) mod delayed_record_delivery;
 mod describe;
 mod lease_token;
 mod metrics;
@@ -25,9 +23,8 @@ mod record_history;
 mod rejected_parts;
 mod request_response_types;
 pub(crate) mod rpc;
+pub(crate) mod runtime;
 mod share;
-mod task_registry;
-mod topic_routes;
 mod unfinished_records;
 mod validate_settings;
 mod validate_target_topics;
@@ -37,12 +34,11 @@ use std::sync::Arc;
 
 use crate::access::AccessLayer;
 use crate::groups::ConsumerGroupLayer;
-use crate::queues::task_registry::QueueTaskRegistry;
+use crate::queues::runtime::task_registry::QueueTaskRegistry;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 
 pub use ack_export_import::{PartitionAckProgress, SetAckProgressRequest};
-pub(crate) use actor::command::DelayedRecordDueEntry;
 pub use dead_letters::{
     DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest,
 };
@@ -56,6 +52,7 @@ pub use request_response_types::{
     PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,
     ReceiveRequest, RequestedSettlement, RotateSecretRequest, SettleRequest, Settlement,
 };
+pub(crate) use runtime::actor::command::DelayedRecordDueEntry;
 pub use share::{
     AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,
     ShareGroupMember, ShareHeartbeatRequest, ShareResponse, ShareSessionLeases,

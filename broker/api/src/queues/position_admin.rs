@@ -13,8 +13,8 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 
 use crate::groups::{OffsetRangeQuery, compute_reset};
 use crate::queues::QueueLayer;
-use crate::queues::actor::command::QueueCommand;
-use crate::queues::actor::partition_leader_state::not_leader_error;
+use crate::queues::runtime::actor::command::QueueCommand;
+use crate::queues::runtime::actor::partition_leader_state::not_leader_error;
 use crate::queues::unfinished_records::UnfinishedRecords;
 use crate::routing::replica_lookup;
 use crate::{Operation, PartitionResetResult, RequestContext, ResetTarget};

@@ -21,13 +21,13 @@ use wire::record::OwnedRecord;
 
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::tracing_spans::{SpanAttributes, SpanOperation, trace_from_headers};
-use crate::queues::actor::command::{PendingReceive, QueueCommand};
-use crate::queues::actor::deliver::PartitionDelivery;
-use crate::queues::actor::partition_leader_state::not_leader_error;
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{
     LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement,
 };
+use crate::queues::runtime::actor::command::{PendingReceive, QueueCommand};
+use crate::queues::runtime::actor::deliver::PartitionDelivery;
+use crate::queues::runtime::actor::partition_leader_state::not_leader_error;
 use crate::queues::{QueueLayer, validate_settings};
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};

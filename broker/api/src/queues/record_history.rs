@@ -12,9 +12,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
+use crate::queues::QueueLayer;
 use crate::queues::dead_letters::DeadLetterState;
 use crate::queues::describe::{LeaderQueueReport, QueueReportOptions};
-use crate::queues::{QueueLayer, delayed_record_delivery};
+use crate::queues::runtime::delayed_record_delivery;
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 

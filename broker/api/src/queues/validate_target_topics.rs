@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::invalid;
-use crate::records::topics::reject_internal_topic;
+use crate::topics::reject_internal_topic;
 
 /// Rejects a target topic that does not exist, and a target or dead-letter topic that would create a cycle
 /// back to the queue's source topics.

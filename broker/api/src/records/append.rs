@@ -28,11 +28,11 @@ use crate::records::RecordsLayer;
 use crate::records::coalesce::CoalesceResult;
 use crate::records::idempotency::{DedupMode, IdempotencyKey};
 use crate::records::produce_types::ProduceWriteOptions;
-use crate::records::restore_checks::reject_if_restoring;
 use crate::records::validate_batches::{
     RequestBudget, check_key_partition, validate_batches, validate_encoded_batch,
 };
 use crate::routing::replica_lookup;
+use crate::topics::restore_checks::reject_if_restoring;
 
 /// Timeout for the metadata refresh that checks whether an unknown producer id was issued recently.
 const PRODUCER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

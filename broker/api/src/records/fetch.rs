@@ -22,7 +22,7 @@ use wire::record::{BatchHeader, filler_for_skipped, records_in};
 
 use crate::records::RecordsLayer;
 use crate::records::fetch_filter::apply_filter;
-use crate::records::restore_checks::reject_if_restoring;
+use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, PartitionRoutingScope, RequestContext};
 
 /// A request to fetch from any number of partitions.

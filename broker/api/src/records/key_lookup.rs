@@ -16,8 +16,8 @@ use wire::record::OwnedRecord;
 use crate::records::RecordsLayer;
 use crate::records::forward_to_leader::{LEADER_WAIT_TIMEOUT, RETRY_BACKOFF, is_leader_change};
 use crate::records::key_types::{GetKeyRequest, KeyRecord, PartitionKeyQuery};
-use crate::records::restore_checks::reject_if_restoring;
 use crate::routing::replica_lookup;
+use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext, count};
 
 /// Timeout of one attempt. It is short, so that an unresponsive leader does not hide its successor.

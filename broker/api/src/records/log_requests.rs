@@ -12,8 +12,8 @@ use wire::record::ProducerStamp;
 
 use crate::records::RecordsLayer;
 use crate::records::fetch::check_leader_epoch;
-use crate::records::read_only_checks::reject_if_read_only;
-use crate::records::topics::reject_internal_topic;
+use crate::topics::read_only_checks::reject_if_read_only;
+use crate::topics::reject_internal_topic;
 use crate::{Operation, RequestContext};
 
 /// A query for the end offset of a leader epoch.

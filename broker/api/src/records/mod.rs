@@ -19,13 +19,9 @@ pub(crate) mod produce_types;
 pub(crate) mod producer_id_allocation;
 pub(crate) mod producer_id_authorization;
 pub(crate) mod producer_id_block;
-pub(crate) mod read_only_checks;
 pub(crate) mod read_replica;
-pub(crate) mod restore_checks;
-pub(crate) mod restore_writes;
 pub(crate) mod rpc;
 mod sticky_partitioner;
-pub(crate) mod topics;
 pub(crate) mod validate_batches;
 mod validate_schemas;
 

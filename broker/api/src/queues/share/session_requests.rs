@@ -20,12 +20,12 @@ use wire::ids::{LeaderEpoch, TopicIdPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_append_time, stamp};
 
 use crate::queues::QueueLayer;
-use crate::queues::actor::command::{PendingReceive, QueueCommand};
-use crate::queues::actor::deliver::{DeliveredRecord, PartitionDelivery};
-use crate::queues::actor::settle::cannot_reject_error;
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::receive_settle::{MAX_BYTES, MAX_RECORDS, MAX_WAIT, NO_WAIT_TIMEOUT, record_size};
 use crate::queues::request_response_types::RequestedSettlement;
+use crate::queues::runtime::actor::command::{PendingReceive, QueueCommand};
+use crate::queues::runtime::actor::deliver::{DeliveredRecord, PartitionDelivery};
+use crate::queues::runtime::actor::settle::cannot_reject_error;
 use crate::queues::share::held_leases::HeldLeases;
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};

@@ -1,0 +1,402 @@
+//! Gathers the facts that the diagnostic rules need from all brokers, with short timeouts. If a broker does
+//! not respond, the diagnosis lists the missing facts as unknown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use diagnostics::{
+    ConsumerProgress, DiagnosisSubject, Endpoint, Facts, Group, MembershipChange, Queue, RejectedRecords,
+    SubjectKind,
+};
+use engine::metadata::image::MetadataImage;
+use futures::StreamExt as _;
+use futures::future::join_all;
+use tokio::time::{Instant, timeout_at};
+use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
+
+use super::cluster_facts::{self, BrokerStatuses};
+use super::local_broker_facts::FactsPartitionSelection;
+use super::mirror_facts::{is_standby_queue, topics_with_role};
+use crate::cluster::broker_status::BrokerStatusOutcome;
+use crate::cluster::monitoring::timeseries::{TimeSeriesScope, sum_series};
+use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
+
+/// Timeout for each round of requests.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of groups described in one request.
+const MAX_GROUPS_PER_REQUEST: usize = 1_000;
+const MAX_EXAMINED_QUEUES: usize = 200;
+const MAX_CONCURRENT_QUEUE_REQUESTS: usize = 16;
+/// A group is examined in detail only if its oldest unread record is at least this old, in milliseconds.
+const LAG_THRESHOLD_MS: u64 = 5_000;
+/// Records that a queue lost longer ago than this are not reported, in milliseconds.
+const RECENT_LOSS_WINDOW_MS: i64 = 3_600_000;
+/// Maximum number of partitions for which detailed facts are requested.
+const MAX_EXAMINED_PARTITIONS: usize = 500;
+
+impl Api {
+    pub(super) async fn gather_facts(&self, subject: &DiagnosisSubject, deadline: Instant) -> Facts {
+        let metadata = &self.access.deps().metadata;
+        let quorum = metadata.quorum();
+        let round_deadline = || deadline.min(Instant::now() + ROUND_TIMEOUT);
+        let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(round_deadline()).await.is_ok();
+        let image = metadata.image();
+        let statuses = self
+            .collect_broker_statuses(&image, if is_confirmed { image.version } else { 0 }, round_deadline())
+            .await;
+        let (groups, queues, rejected_delayed, mirrored_topics) = tokio::join!(
+            self.group_facts(&image, subject, round_deadline()),
+            self.queue_facts(&image, subject, round_deadline()),
+            self.rejected_delayed_facts(subject, round_deadline()),
+            self.mirrored_topic_facts(&image, subject, round_deadline())
+        );
+        let mut requested = subject_partitions(&image, subject);
+        requested.extend(partitions_in_transactions(&image, subject, &queues, self.access.now_ms()));
+        let lagging =
+            groups.values().flat_map(|group| &group.partitions).filter(|(_, progress)| is_lagging(progress));
+        let names: BTreeSet<String> =
+            lagging.map(|(name, _)| name.clone()).chain(requested.iter().map(ToString::to_string)).collect();
+        let is_wanted =
+            |topic: &str, partition: PartitionIndex| names.contains(&format!("{topic}/{partition}"));
+        let mut facts = cluster_facts::build_facts(&image, &statuses, self.access.now_ms(), is_wanted);
+        if !is_confirmed {
+            let reason = quorum
+                .describe_problem()
+                .unwrap_or_else(|| "the metadata leader is not responding".to_owned());
+            facts.undecided = Some(reason);
+        }
+        self.add_downtimes(&mut facts);
+        facts.unknown = unreachable_broker_notes(&statuses);
+        let query = build_facts_query(&groups, requested, subject.kind == SubjectKind::Cluster);
+        (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
+        facts.mirrored_topics = mirrored_topics;
+        facts.sealed_topics = topics_with_role(&image, crate::TopicRole::Sealed);
+        facts.detached_topics = topics_with_role(&image, crate::TopicRole::Detached);
+        if subject.kind == SubjectKind::Group && !facts.covers(subject) {
+            facts.unknown.push(format!("failed to describe {subject}"));
+        }
+        let broker_facts = self.collect_broker_facts(&image, &statuses, &query, round_deadline()).await;
+        Facts::merge_all([facts].into_iter().chain(broker_facts)).unwrap_or_else(|error| Facts {
+            unknown: vec![format!("failed to merge the diagnostic data from the brokers: {error}")],
+            ..Facts::empty_at(self.access.now_ms())
+        })
+    }
+
+    /// Requests facts from every reachable broker about itself and the partitions that it leads.
+    async fn collect_broker_facts(
+        &self,
+        image: &MetadataImage,
+        statuses: &BrokerStatuses,
+        query: &FactsPartitionSelection,
+        deadline: Instant,
+    ) -> Vec<Facts> {
+        let brokers = image
+            .brokers
+            .keys()
+            .filter(|id| statuses.get(*id).is_some_and(|status| *status != BrokerStatusOutcome::Unreachable));
+        let requests = brokers.map(|broker: &BrokerId| async move {
+            let facts = if *broker == self.access.broker_id {
+                timeout_at(deadline, self.local_facts(query)).await.ok()
+            } else {
+                self.request_facts(*broker, query, deadline).await.ok()
+            };
+            facts.unwrap_or_else(|| Facts {
+                unknown: vec![format!("broker {broker} did not report the state of its disk and partitions")],
+                ..Facts::empty_at(self.access.now_ms())
+            })
+        });
+        join_all(requests).await
+    }
+
+    /// For each broker that is down, fills in when its replicas will be replaced and, if the metadata has not
+    /// fenced it yet, since when it has been unreachable.
+    fn add_downtimes(&self, facts: &mut Facts) {
+        let health = self.access.deps().groups.peers().health();
+        let replaced_after = i64::try_from(self.access.deps().config.cluster.replace_after).ok();
+        for (id, broker) in facts
+            .brokers
+            .iter_mut()
+            .filter(|(_, broker)| broker.presence == diagnostics::BrokerLiveness::Down)
+        {
+            let silent_ms =
+                health.get(&BrokerId(*id)).and_then(|peer| i64::try_from(peer.silence.as_millis()).ok());
+            broker.since_ms = broker.since_ms.or_else(|| Some(facts.time_ms - silent_ms?));
+            broker.replaced_ms =
+                broker.since_ms.zip(replaced_after).map(|(since, after)| since.saturating_add(after));
+        }
+    }
+
+    async fn group_facts(
+        &self,
+        image: &MetadataImage,
+        subject: &DiagnosisSubject,
+        deadline: Instant,
+    ) -> BTreeMap<String, Group> {
+        let all = || image.consumer_groups.all().keys().map(|id| id.0.clone());
+        let ids: Vec<String> = match subject.kind {
+            SubjectKind::Cluster => all().collect(),
+            SubjectKind::Group => all().filter(|id| *id == subject.name).collect(),
+            _ => return BTreeMap::new(),
+        };
+        let context = RequestContext::internal("explain", deadline);
+        let mut facts_by_group = BTreeMap::new();
+        for groups in ids.chunks(MAX_GROUPS_PER_REQUEST) {
+            let request = DescribeGroupsRequest { groups: groups.to_vec(), include_lag: true };
+            let described =
+                self.groups.describe_groups(&context, request).await.map(|described| described.groups);
+            let described = described.unwrap_or_default().into_iter();
+            facts_by_group
+                .extend(described.filter_map(|entry| Some((entry.id.0, group_to_facts(entry.result.ok()?)))));
+        }
+        for (name, group) in &mut facts_by_group {
+            let events = self.0.time_series.events(&TimeSeriesScope::Group(name.clone())).into_iter();
+            let member_events = events.filter(|event| !event.client.is_empty());
+            group.moves = member_events
+                .map(|event| MembershipChange {
+                    time_ms: event.time_ms,
+                    client: event.client,
+                    text: event.text,
+                })
+                .collect();
+            // Skip the time series once the deadline has passed: partial counts would suggest a false trend.
+            let has_time = Instant::now() < deadline;
+            if has_time && group.partitions.values().any(|progress| progress.lag_ms >= LAG_THRESHOLD_MS) {
+                let scope = TimeSeriesScope::Group(name.clone());
+                let summed = sum_series(self.collect_time_series(&scope, deadline).await);
+                let counts = |name: &str| {
+                    let series = summed.iter().find(|series| series.name == name);
+                    let counts = series.iter().flat_map(|series| &series.counts);
+                    counts.map(|count| count.unwrap_or(0)).collect()
+                };
+                (group.written, group.read) = (counts("written"), counts("committed"));
+            }
+        }
+        facts_by_group
+    }
+
+    async fn rejected_delayed_facts(
+        &self,
+        subject: &DiagnosisSubject,
+        deadline: Instant,
+    ) -> BTreeMap<String, RejectedRecords> {
+        let mut by_topic = BTreeMap::new();
+        if !matches!(subject.kind, SubjectKind::Cluster | SubjectKind::Topic) {
+            return by_topic;
+        }
+        let mut records = self.queues.rejected_scheduled(deadline).await;
+        records.sort_by_key(|record| record.deliver_at_ms);
+        for record in records {
+            let error = record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default();
+            let oldest = RejectedRecords { count: 0, due_ms: record.deliver_at_ms, error };
+            by_topic.entry(record.topic).or_insert(oldest).count += 1;
+        }
+        by_topic
+    }
+
+    async fn queue_facts(
+        &self,
+        image: &MetadataImage,
+        subject: &DiagnosisSubject,
+        deadline: Instant,
+    ) -> BTreeMap<String, Queue> {
+        let is_selected = |queue: &&Arc<engine::queue::QueueDefinition>| match subject.kind {
+            SubjectKind::Cluster => !is_standby_queue(image, queue),
+            SubjectKind::Queue | SubjectKind::Subscription | SubjectKind::Group => {
+                queue.name == GroupId(subject.name.clone())
+            }
+            _ => false,
+        };
+        let queues: Vec<_> =
+            image.queues.values().filter(is_selected).take(MAX_EXAMINED_QUEUES).cloned().collect();
+        let context = RequestContext::internal("explain", deadline);
+        let requests = futures::stream::iter(queues).map(|queue| {
+            let describe = self.queues.describe_queue(&context, queue.name.0.clone());
+            let topics = image.covered_topics(&queue.settings.topics).into_iter();
+            let topics: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
+            async move {
+                let facts = match describe.await {
+                    Ok(described) => self::queue_to_facts(described, self.access.now_ms()),
+                    // Internal queues cannot be described, so skip them.
+                    Err(error) if !error.retriable() => return None,
+                    Err(error) => Queue { error: Some(error.message.clone()), ..Queue::default() },
+                };
+                Some((queue.name.0.clone(), Queue { topics, ..facts }))
+            }
+        });
+        requests
+            .buffer_unordered(MAX_CONCURRENT_QUEUE_REQUESTS)
+            .filter_map(std::future::ready)
+            .collect()
+            .await
+    }
+}
+
+/// Returns the partitions that the subject consists of, if it is a topic or a partition.
+fn subject_partitions(image: &MetadataImage, subject: &DiagnosisSubject) -> Vec<TopicPartition> {
+    match subject.kind {
+        SubjectKind::Topic => cluster_facts::topic_partitions(image, [subject.name.as_str()]),
+        SubjectKind::Partition => {
+            let topic = subject.name.rsplit_once('/').map_or("", |(topic, _)| topic);
+            let all = cluster_facts::topic_partitions(image, [topic]).into_iter();
+            all.filter(|topic_partition| topic_partition.to_string() == subject.name).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the partitions that a transaction may be blocking: for a queue, those of its topics that are in
+/// any unfinished transaction; for the cluster, those in old transactions. A group needs none, because its
+/// lag includes blocked records and its lagging partitions are examined anyway.
+fn partitions_in_transactions(
+    image: &MetadataImage,
+    subject: &DiagnosisSubject,
+    queues: &BTreeMap<String, Queue>,
+    now_ms: i64,
+) -> Vec<TopicPartition> {
+    let topics: BTreeSet<&String> = queues.values().flat_map(|queue| &queue.topics).collect();
+    let mut partitions = Vec::new();
+    for (_, transaction) in image.transactions.open().chain(image.transactions.ending()) {
+        let age_ms = now_ms.saturating_sub(transaction.state.began_ms().unwrap_or(transaction.changed_ms));
+        let is_old = u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= LAG_THRESHOLD_MS);
+        for partition_id in transaction.state.partitions() {
+            let Some(topic) = image.topic_by_id(partition_id.topic) else { continue };
+            let is_wanted =
+                if subject.kind == SubjectKind::Cluster { is_old } else { topics.contains(&topic.name) };
+            if is_wanted {
+                partitions
+                    .push(TopicPartition { topic: topic.name.clone(), partition: partition_id.partition });
+            }
+        }
+    }
+    partitions
+}
+
+fn is_lagging(progress: &ConsumerProgress) -> bool {
+    progress.lag_ms >= LAG_THRESHOLD_MS || progress.error.is_some()
+}
+
+/// Builds the query for the partition leaders. For lagging partitions, it asks for the most frequent keys
+/// among the unread records.
+fn build_facts_query(
+    groups: &BTreeMap<String, Group>,
+    requested: Vec<TopicPartition>,
+    busiest: bool,
+) -> FactsPartitionSelection {
+    let lagging = groups
+        .values()
+        .flat_map(|group| &group.partitions)
+        .filter(|(_, progress)| progress.lag_ms >= LAG_THRESHOLD_MS);
+    let lagging = lagging.filter_map(|(name, progress)| {
+        let (topic, partition) = name.rsplit_once('/')?;
+        let topic_partition =
+            TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(partition.parse().ok()?) };
+        Some((topic_partition, progress.committed.or(Some(0))))
+    });
+    let mut partitions: Vec<_> =
+        requested.into_iter().map(|topic_partition| (topic_partition, None)).chain(lagging).collect();
+    // If a partition is listed twice, keep the entry that has a group's offset.
+    partitions.sort_by(|a, b| (&a.0, a.1.is_none(), a.1).cmp(&(&b.0, b.1.is_none(), b.1)));
+    partitions.dedup_by(|b, a| a.0 == b.0);
+    partitions.truncate(MAX_EXAMINED_PARTITIONS);
+    FactsPartitionSelection { partitions, include_busiest: busiest }
+}
+
+fn unreachable_broker_notes(statuses: &BrokerStatuses) -> Vec<String> {
+    let unreachable = statuses.iter().filter(|(_, status)| **status == BrokerStatusOutcome::Unreachable);
+    unreachable.map(|(id, _)| format!("broker {id} did not respond")).collect()
+}
+
+fn group_to_facts(described: GroupDescription) -> Group {
+    let members: BTreeMap<_, _> = described.members.iter().map(|entry| (entry.id, &entry.member)).collect();
+    let partitions = described.partitions.iter().map(|partition| {
+        let owner = partition.owner.and_then(|id| members.get(&id)).map(|member| member.client_id.clone());
+        let committed = partition.committed.as_ref();
+        let mut progress = ConsumerProgress {
+            owner,
+            committed: committed.map(|committed| committed.offset.0),
+            committed_ms: committed.map(|committed| committed.time_ms),
+            ..ConsumerProgress::default()
+        };
+        match &partition.position {
+            Some(Ok(position)) => {
+                progress.end = Some(position.high_watermark.0);
+                if position.has_unread {
+                    (progress.lag, progress.lag_ms) = (position.lag.records, position.lag.ms);
+                }
+                progress.removed = position.lag.lost;
+                let has_resumed = committed.is_some_and(|committed| committed.offset >= position.log_start);
+                progress.removed_ms =
+                    (has_resumed && position.lag.lost > 0).then_some(partition.loss.time_ms);
+            }
+            Some(Err(error)) => progress.error = Some(error.message.clone()),
+            None => {}
+        }
+        (partition.topic_partition.to_string(), progress)
+    });
+    Group {
+        paused: described.summary.paused,
+        partitions: partitions.collect(),
+        members: described
+            .members
+            .iter()
+            .map(|entry| (entry.member.client_id.clone(), entry.member.host.clone()))
+            .collect(),
+        ..Group::default()
+    }
+}
+
+fn queue_to_facts(described: QueueDescription, now_ms: i64) -> Queue {
+    let statuses: Vec<_> =
+        described.partitions.iter().filter_map(|partition| partition.result.as_ref().ok()).collect();
+    let settings = &described.queue.settings;
+    let address = |url: &str| {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+        let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
+        format!("{scheme}://{}", host.rsplit('@').next().unwrap_or_default())
+    };
+    let endpoint = settings.push.as_ref().map(|push| {
+        let report = described.endpoint.clone().unwrap_or_default();
+        let first_failure = report.attempts.iter().take_while(|attempt| !attempt.error.is_empty()).last();
+        let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        let fault = non_empty(&report.last_fault);
+        Endpoint {
+            address: match settings.target_topic() {
+                Some(topic) => format!("topic {topic}"),
+                None => address(&push.url),
+            },
+            is_topic: settings.target_topic().is_some(),
+            is_open: report.is_circuit_open || report.unreachable_since_ms.is_some(),
+            since_ms: report
+                .open_since_ms
+                .or(report.unreachable_since_ms)
+                .or_else(|| first_failure.map(|attempt| attempt.time_ms)),
+            // Errors from before the last successful attempt are no longer relevant.
+            error: report.attempts.first().map_or_else(|| fault.clone(), |newest| non_empty(&newest.error)),
+            fault,
+            delivered: report.delivered,
+            failed: report.failed,
+        }
+    });
+    Queue {
+        paused: settings.paused.is_some(),
+        endpoint,
+        open: statuses.iter().map(|status| status.backlog).sum(),
+        leased: statuses.iter().map(|status| status.leased).sum(),
+        waiting: statuses.iter().map(|status| status.waiting).sum(),
+        oldest_ms: statuses.iter().map(|status| status.oldest_ms).max().unwrap_or(0),
+        dead: described.dead_letter_count,
+        members: described.members.len() as u64,
+        removed: statuses
+            .iter()
+            .filter(|status| now_ms - status.lost_ms < RECENT_LOSS_WINDOW_MS)
+            .map(|status| status.lost)
+            .sum(),
+        error: described
+            .partitions
+            .iter()
+            .find_map(|entry| entry.result.as_ref().err())
+            .map(|error| error.message.clone()),
+        ..Queue::default()
+    }
+}

@@ -1,0 +1,82 @@
+//! Periodically snapshots the counters and runs the health checks, so that `/health` can report recent rates
+//! and status changes.
+
+use engine::runtime::TaskScope;
+
+use crate::Api;
+use crate::cluster::monitoring::health::component_status::ComponentHealth;
+use crate::cluster::monitoring::health::last_minute_checks::{
+    CacheUsage, HealthCounters, LastMinuteCounterDeltas, SNAPSHOT_INTERVAL,
+};
+
+impl Api {
+    /// Spawns the task that snapshots the counters and runs the health checks every few seconds, until
+    /// `tasks` shuts down.
+    pub fn spawn_health_monitor(&self, tasks: &TaskScope) {
+        let (api, stop) = (self.clone(), tasks.token());
+        tasks.spawn("health", 0, async move {
+            loop {
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    () = tokio::time::sleep(SNAPSHOT_INTERVAL) => {}
+                }
+                api.0.counter_history.record(api.health_counters());
+                drop(api.run_health_checks().await);
+            }
+        });
+    }
+
+    pub(super) fn recent_counts(&self) -> LastMinuteCounterDeltas {
+        let (since, before) =
+            self.0.counter_history.oldest().unwrap_or((self.access.started, HealthCounters::default()));
+        LastMinuteCounterDeltas {
+            counts: self.health_counters().since(before),
+            seconds: since.elapsed().as_secs_f64().max(1.0),
+        }
+    }
+
+    pub(super) fn writes_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
+        recent.evaluate_writes(self.access.metrics().messages_received.get())
+    }
+
+    pub(super) fn connections_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
+        let (open, max) = self.access.connections().usage();
+        recent.evaluate_connections(open, max)
+    }
+
+    pub(super) fn push_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
+        recent.evaluate_webhooks(self.queues.push_stats())
+    }
+
+    pub(super) fn caches_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
+        let partitions = &self.access.deps().partitions;
+        let (tail_cache, count) =
+            (partitions.tail_cache_budget(), |number| u64::try_from(number).unwrap_or(u64::MAX));
+        recent.evaluate_caches(CacheUsage {
+            tail_cache_bytes: count(tail_cache.bytes()),
+            tail_cache_limit: count(tail_cache.bytes_max()),
+            wal_cache_bytes: self.access.deps().wal.metrics().cached_bytes.get(),
+            open_segments: count(partitions.open_segments()),
+        })
+    }
+
+    fn health_counters(&self) -> HealthCounters {
+        let (metrics, wal) = (self.access.metrics(), self.access.deps().wal.metrics());
+        let (push, reads) =
+            (self.queues.push_stats(), self.access.deps().partitions.tail_cache_budget().hits_and_misses());
+        HealthCounters {
+            wal_writes: wal.writes.get(),
+            wal_bytes: wal.written_bytes.get(),
+            records: metrics.messages_received.get(),
+            bytes: metrics.produced_bytes.get(),
+            stored: metrics.messages_stored.get(),
+            failed: metrics.messages_failed_by_broker.get(),
+            connections: metrics.connections.get(),
+            connection_errors: metrics.connection_errors.get(),
+            push_requests: push.requests,
+            push_succeeded: push.succeeded,
+            cache_hits: reads.0,
+            cache_misses: reads.1,
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Cluster monitoring: health checks, `explain`, throughput and time series.
+
+pub(super) mod explain;
+pub(super) mod health;
+pub(super) mod throughput_history;
+mod throughput_sampler;
+pub(super) mod timeseries;
+pub(super) mod timeseries_sampler;
+mod topic_metrics;

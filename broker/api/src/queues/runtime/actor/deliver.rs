@@ -1,0 +1,234 @@
+//! Delivers leased records to a worker: confirms leadership, loads the records and builds their leases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engine::metadata::feature_level;
+use engine::partition::Replica;
+use engine::queue::{DispatchedRecord, DispatcherInputRecord, OffsetRanges, QueueId};
+use futures::future::join_all;
+use tokio::sync::oneshot;
+use wire::api_error::ApiError;
+use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
+use wire::record::OwnedRecord;
+
+use crate::queues::lease_token::{LeaseToken, OffsetRun};
+use crate::queues::request_response_types::LeasedRecord;
+use crate::queues::runtime::actor::io_completion::{
+    QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
+};
+use crate::queues::runtime::actor::partition_leader_state::{
+    QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
+};
+
+/// Leased records from one partition that are about to be sent to a worker.
+pub(crate) struct PendingLeasedDelivery {
+    partition_id: TopicIdPartition,
+    queue: QueueId,
+    /// The topic id that the lease checksums cover, or `None` if they cover the topic name.
+    checksum_topic: Option<TopicId>,
+    /// True if the leases include the range of delivered offsets.
+    includes_offsets: bool,
+    generation: u64,
+    epoch: LeaderEpoch,
+    topic: Arc<str>,
+    replica: Arc<Replica>,
+    leader_check: Arc<SharedLeadershipCheck>,
+    records: Vec<DispatchedRecord>,
+}
+
+/// The records that a worker receives from one partition. The receiver builds their leases, which keeps that
+/// work out of the queue task.
+pub(crate) struct PartitionDelivery {
+    pub(crate) partition_id: TopicIdPartition,
+    pub(crate) topic: Arc<str>,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) records: Vec<DeliveredRecord>,
+    queue: QueueId,
+    checksum_topic: Option<TopicId>,
+    includes_offsets: bool,
+}
+
+/// A loaded record. See [`DispatchedRecord`] for the other fields.
+pub(crate) struct DeliveredRecord {
+    pub(crate) record: Arc<OwnedRecord>,
+    pub(crate) attempt: u32,
+    pub(crate) until_ms: i64,
+    failures: u32,
+    lease: u64,
+}
+
+impl PartitionDelivery {
+    /// The lease of one record, which is part of this run of delivered offsets.
+    pub(crate) fn lease_token(&self, delivered: &DeliveredRecord, run: OffsetRun) -> LeaseToken {
+        let tp = TopicPartition { topic: self.topic.to_string(), partition: self.partition_id.partition };
+        let run = self.includes_offsets.then_some(run);
+        LeaseToken::new(self.queue, self.checksum_topic, tp, delivered.record.offset.0, delivered.lease, run)
+    }
+
+    /// The records with their leases in text form.
+    pub(crate) fn leased_records(&self) -> impl Iterator<Item = LeasedRecord> {
+        let mut offsets = OffsetRanges::default();
+        for DeliveredRecord { record, .. } in &self.records {
+            offsets.add(record.offset.0, record.offset.0 + 1);
+        }
+        let runs: BTreeMap<u64, u64> = offsets.iter().collect();
+        self.records.iter().map(move |delivered| {
+            let offset = delivered.record.offset.0;
+            let run =
+                runs.range(..=offset).next_back().map_or((offset, 1), |(first, end)| (*first, end - first));
+            LeasedRecord {
+                topic: self.topic.to_string(),
+                partition: self.partition_id.partition,
+                record: delivered.record.clone(),
+                lease: self.lease_token(delivered, run).to_string(),
+                attempt: delivered.attempt,
+                failures: delivered.failures,
+                lease_until_ms: delivered.until_ms,
+            }
+        })
+    }
+}
+
+/// The records that can be sent to the worker, and the offsets of those that cannot.
+struct DeliveryLoadResult {
+    ready: PartitionDelivery,
+    bytes: usize,
+    /// Offsets that were removed from the log after they were leased.
+    removed: BTreeSet<u64>,
+    /// Offsets that did not fit into the response.
+    deferred: BTreeSet<u64>,
+}
+
+impl PendingLeasedDelivery {
+    pub(crate) fn new(
+        partition: &QueuePartitionLeaderState,
+        queue: QueueId,
+        level: u32,
+        records: Vec<DispatchedRecord>,
+    ) -> Self {
+        Self {
+            partition_id: partition.id,
+            queue,
+            checksum_topic: (level >= feature_level::LEASE_TOPIC_IDS).then_some(partition.id.topic),
+            includes_offsets: level >= feature_level::LEASE_OFFSETS,
+            generation: partition.generation,
+            epoch: partition.epoch,
+            topic: partition.topic.clone(),
+            replica: partition.replica.clone(),
+            leader_check: partition.leader_check.clone(),
+            records,
+        }
+    }
+
+    /// Confirms that this broker has led the partition since the dispatcher was created, so no other leader
+    /// can have acknowledged these records.
+    async fn confirm_leadership(&self) -> Result<(), ApiError> {
+        self.leader_check.confirm(&self.replica).await?;
+        if self.replica.leader_epoch() == self.epoch { Ok(()) } else { Err(not_leader_error()) }
+    }
+
+    /// Loads up to about `budget` bytes of records, and at least one record if any still exists.
+    async fn load(&self, budget: usize) -> Result<DeliveryLoadResult, ApiError> {
+        let is_missing = |leased: &&DispatchedRecord| leased.record.is_none();
+        let mut missing: Vec<u64> =
+            self.records.iter().filter(is_missing).map(|leased| leased.offset).collect();
+        // Records are grouped by key, but must be read in offset order.
+        missing.sort_unstable();
+        let cached_bytes = self
+            .records
+            .iter()
+            .filter(|leased| leased.record.is_some())
+            .map(|leased| leased.bytes)
+            .sum::<usize>();
+        let (loaded, scanned) =
+            read_offsets(&self.replica, &missing, budget.saturating_sub(cached_bytes)).await?;
+        let read_bytes = loaded.iter().map(|record| DispatcherInputRecord::size(record)).sum::<usize>();
+        let loaded: BTreeMap<u64, Arc<OwnedRecord>> =
+            loaded.into_iter().map(|record| (record.offset.0, record)).collect();
+        let (scanned, deferred) = missing.split_at(scanned);
+        // A record after a deferred one may have the same key and must not overtake it.
+        let cutoff = deferred.first().copied().unwrap_or(u64::MAX);
+        let sent = self.records.iter().filter(|leased| leased.offset < cutoff).filter_map(|leased| {
+            let record = leased.record.as_ref().or_else(|| loaded.get(&leased.offset))?.clone();
+            let DispatchedRecord { attempt, until_ms, failures, lease, .. } = *leased;
+            Some(DeliveredRecord { record, attempt, until_ms, failures, lease })
+        });
+        let Self { partition_id, queue, checksum_topic, includes_offsets, epoch, .. } = *self;
+        let (topic, records) = (self.topic.clone(), sent.collect());
+        Ok(DeliveryLoadResult {
+            ready: PartitionDelivery {
+                partition_id,
+                topic,
+                epoch,
+                records,
+                queue,
+                checksum_topic,
+                includes_offsets,
+            },
+            bytes: cached_bytes + read_bytes,
+            removed: scanned.iter().copied().filter(|offset| !loaded.contains_key(offset)).collect(),
+            deferred: self
+                .records
+                .iter()
+                .map(|leased| leased.offset)
+                .filter(|offset| *offset >= cutoff)
+                .collect(),
+        })
+    }
+
+    /// Reports the selected records as not delivered to the worker.
+    fn undelivered(
+        &self,
+        is_selected: impl Fn(u64) -> bool,
+        reason: UndeliveredReason,
+    ) -> UndeliveredRecords {
+        let leases = self.records.iter().map(|leased| (leased.offset, leased.lease));
+        let records = leases.filter(|(offset, _)| is_selected(*offset)).collect();
+        UndeliveredRecords { partition_id: self.partition_id, generation: self.generation, records, reason }
+    }
+}
+
+/// Sends leased records to a worker after confirming leadership of each partition. Stops loading once the
+/// response reaches `max_bytes`.
+pub(crate) async fn deliver(
+    deliveries: Vec<PendingLeasedDelivery>,
+    max_bytes: usize,
+    reply: oneshot::Sender<Vec<PartitionDelivery>>,
+) -> QueueIoCompletion {
+    let confirmed = join_all(deliveries.into_iter().map(|delivery| async {
+        let confirmed = delivery.confirm_leadership().await;
+        (delivery, confirmed)
+    }));
+    let (mut records, mut budget, mut sent, mut undelivered) =
+        (Vec::new(), max_bytes, Vec::new(), Vec::new());
+    for (delivery, confirmed) in confirmed.await {
+        let loaded = match confirmed {
+            Ok(()) if budget == 0 => {
+                undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::NotSent));
+                continue;
+            }
+            Ok(()) => delivery.load(budget).await,
+            Err(error) => Err(error),
+        };
+        match loaded {
+            Ok(DeliveryLoadResult { ready, bytes, removed, deferred }) => {
+                records.push(ready);
+                budget = budget.saturating_sub(bytes);
+                let is_sent = |offset| !removed.contains(&offset) && !deferred.contains(&offset);
+                sent.push(delivery.undelivered(is_sent, UndeliveredReason::NotSent));
+                undelivered.push(
+                    delivery.undelivered(|offset| removed.contains(&offset), UndeliveredReason::Removed),
+                );
+                undelivered.push(
+                    delivery.undelivered(|offset| deferred.contains(&offset), UndeliveredReason::NotSent),
+                );
+            }
+            Err(error) => undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::Failed(error))),
+        }
+    }
+    if reply.send(records).is_err() {
+        undelivered.extend(sent);
+    }
+    QueueIoCompletion::Delivered(undelivered)
+}

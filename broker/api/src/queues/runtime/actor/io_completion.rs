@@ -1,0 +1,52 @@
+//! Completion events of the asynchronous operations that a queue task runs.
+
+use engine::queue::PendingDeadLetter;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use wire::api_error::ApiError;
+use wire::ids::TopicIdPartition;
+
+use crate::queues::runtime::actor::partition_leader_state::{
+    LoadedAckState, PendingItemResult, RecordsReadFromLog,
+};
+
+/// The operations that a queue task has in flight.
+pub(crate) type InFlightOps = FuturesUnordered<BoxFuture<'static, QueueIoCompletion>>;
+
+/// The completion of an operation. The number after the partition id is the dispatcher generation in which
+/// the operation started.
+pub(crate) enum QueueIoCompletion {
+    Initialized(TopicIdPartition, u64, Result<LoadedAckState, ApiError>),
+    Read(TopicIdPartition, u64, Result<RecordsReadFromLog, ApiError>),
+    Readable(TopicIdPartition),
+    AcksWritten(TopicIdPartition, u64, InFlightAckStateWrite, Result<(), ApiError>),
+    /// A delivery finished. Lists the records that did not reach the worker.
+    Delivered(Vec<UndeliveredRecords>),
+    /// Dead letters were written, with the result for each record.
+    DeadLettersWritten(TopicIdPartition, u64, Vec<(PendingDeadLetter, Result<(), ApiError>)>),
+}
+
+/// The offset ranges that an ack state write acknowledges, and the responses that wait for it.
+pub(crate) struct InFlightAckStateWrite {
+    pub(crate) acked: Vec<(u64, u64)>,
+    pub(crate) responses: Vec<PendingItemResult>,
+}
+
+/// Records from one partition that were leased but did not reach the worker.
+pub(crate) struct UndeliveredRecords {
+    pub(crate) partition_id: TopicIdPartition,
+    pub(crate) generation: u64,
+    /// The offset and lease number of each record.
+    pub(crate) records: Vec<(u64, u64)>,
+    pub(crate) reason: UndeliveredReason,
+}
+
+/// Why leased records did not reach a worker.
+pub(crate) enum UndeliveredReason {
+    /// The worker disconnected, or the response was full.
+    NotSent,
+    /// Retention removed the records.
+    Removed,
+    /// The leadership check or the read from the partition failed.
+    Failed(ApiError),
+}

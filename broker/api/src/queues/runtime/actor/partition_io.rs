@@ -1,0 +1,265 @@
+//! The asynchronous I/O of a queue task for one partition: loading the ack state, reading records, and
+//! writing acknowledgements and dead letters.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::partition::Replica;
+use engine::queue::{
+    AckChange, Dispatcher, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
+    QueueId, QueueStartPosition, key_hash,
+};
+use engine::raft::ClusterTimeSample;
+use mutant::Mutant;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{TopicIdPartition, TopicPartition};
+use wire::record::OwnedRecord;
+
+use crate::queues::runtime::actor::io_completion::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
+use crate::queues::runtime::actor::partition_leader_state::{
+    BrokerReadAheadBudget, LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog, not_leader_error,
+    read_chunk,
+};
+use crate::queues::runtime::delayed_record_delivery;
+use crate::queues::{QueueLayer, dead_letters};
+use crate::records::produce_types::EXPIRES_AT_HEADER;
+
+/// Timeout for reading or writing the ack state.
+const ACK_STATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of dead letters per write operation and partition. Their source batches are read once for
+/// all of them.
+const DEAD_LETTER_BATCH_SIZE: usize = 1_000;
+
+/// Starts loading the ack state from which the partition's dispatcher is created.
+pub(crate) fn start_init(
+    partition: &mut QueuePartitionLeaderState,
+    queue: &Arc<QueueDefinition>,
+    metadata_version: u64,
+    ops: &InFlightOps,
+) {
+    partition.in_flight.initializing = true;
+    let (id, generation, replica, queue) =
+        (partition.id, partition.generation, partition.replica.clone(), queue.clone());
+    let topic = partition.topic.clone();
+    ops.push(Box::pin(async move {
+        QueueIoCompletion::Initialized(
+            id,
+            generation,
+            load_ack_state(&replica, &topic, &queue, metadata_version).await,
+        )
+    }));
+}
+
+/// Loads the ack state of a queue, and initializes it first if the queue is new to this partition.
+async fn load_ack_state(
+    replica: &Replica,
+    topic: &str,
+    queue: &QueueDefinition,
+    metadata_version: u64,
+) -> Result<LoadedAckState, ApiError> {
+    let deadline = Instant::now() + ACK_STATE_TIMEOUT;
+    let mut changes = Vec::new();
+    if !replica.has_ack_state(queue.id) {
+        // A partition that was created after the queue is read from its start.
+        let next_group = queue.settings.next_group_by_topic.get(topic).copied();
+        let predates_queue = replica.group().0 < next_group.unwrap_or(queue.settings.next_group);
+        let start_offset = match queue.settings.start {
+            QueueStartPosition::Latest if predates_queue => replica.read_index(deadline).await?.0,
+            QueueStartPosition::Latest | QueueStartPosition::Earliest => replica.log_start().0,
+        };
+        changes.push((queue.id, AckChange::Open { metadata_version, start_offset }));
+    }
+    if !changes.is_empty() || !mutant::is_active(Mutant::DispatchFromStaleAckState) {
+        // Even an empty change acts as a barrier: it is ordered after all earlier proposals of this replica,
+        // whatever their outcome.
+        replica.propose_ack_changes(&changes, deadline).await?;
+    }
+    let epoch = replica.leader_epoch();
+    let ack_state = replica.read_ack_state(queue.id, deadline).await?.ok_or_else(not_leader_error)?;
+    if replica.leader_epoch() == epoch {
+        Ok(LoadedAckState { ack_state, epoch })
+    } else {
+        Err(not_leader_error())
+    }
+}
+
+/// Adds a chunk of records to the dispatcher. Records that do not match the filter are acknowledged.
+pub(crate) fn add_chunk(
+    partition: &mut QueuePartitionLeaderState,
+    chunk: RecordsReadFromLog,
+    queue: &QueueDefinition,
+    filter: Option<&Filter>,
+    now_ms: i64,
+    budget: &BrokerReadAheadBudget,
+) {
+    let Some(dispatcher) = &mut partition.dispatcher else { return };
+    for record in chunk.records {
+        let offset = record.offset.0;
+        if offset > dispatcher.next_offset() {
+            // The skipped offsets were removed by compaction or are already acknowledged.
+            skip_gap(dispatcher, &mut partition.outbox.acked, offset, now_ms);
+        }
+        if !dispatcher.needs_record(offset) {
+            continue;
+        }
+        if filter.is_some_and(|filter| !filter.matches(record.key.as_deref(), &record.headers)) {
+            partition.outbox.acked.add(offset, offset + 1);
+            dispatcher.advance_to(offset + 1);
+            continue;
+        }
+        let has_expired_in_source = offset < queue.settings.origin.expired_end(partition.id);
+        let ttl_ms = queue.settings.ttl_ms.map(|ttl_ms| if has_expired_in_source { 0 } else { ttl_ms });
+        let incoming = DispatcherInputRecord {
+            offset,
+            key: key_hash(record.key.as_deref()),
+            due_ms: delayed_record_delivery::due_ms(&record, &partition.topic),
+            expires_ms: expires_ms(&record, &partition.topic, &partition.replica, ttl_ms, now_ms),
+            bytes: DispatcherInputRecord::size(&record),
+            record: budget.has_capacity().then(|| Arc::new(record)),
+        };
+        dispatcher.add_record(incoming, now_ms);
+    }
+    if chunk.next_offset > dispatcher.next_offset() {
+        // The remaining offsets hold records of aborted transactions or transaction markers.
+        skip_gap(dispatcher, &mut partition.outbox.acked, chunk.next_offset, now_ms);
+    }
+    dispatcher.advance_to(chunk.next_offset);
+}
+
+/// Acknowledges the offsets before `end`, since the log has no records there. Offsets that still need a dead
+/// letter get it first.
+fn skip_gap(dispatcher: &mut Dispatcher, acked: &mut OffsetRanges, end: u64, now_ms: i64) {
+    for offset in dispatcher.pending_dead_letters(end) {
+        acked.add(dispatcher.next_offset(), offset);
+        let removed = DispatcherInputRecord {
+            offset,
+            key: None,
+            due_ms: 0,
+            expires_ms: i64::MAX,
+            bytes: 0,
+            record: None,
+        };
+        dispatcher.add_record(removed, now_ms);
+    }
+    acked.add(dispatcher.next_offset(), end);
+}
+
+/// The time at which a record expires: the earlier of its expiry header and the queue's TTL. A delayed record
+/// does not expire before it reaches its target topic. A dead letter's expiry header is ignored, because it
+/// applied to the original record.
+fn expires_ms(record: &OwnedRecord, topic: &str, replica: &Replica, ttl_ms: Option<u64>, now_ms: i64) -> i64 {
+    if topic == delayed_record_delivery::SCHEDULE_TOPIC {
+        return i64::MAX;
+    }
+    let from_header = delayed_record_delivery::integer_header(record, EXPIRES_AT_HEADER)
+        .filter(|_| !dead_letters::is_dead_letter(record));
+    let ttl = ttl_ms.and_then(|ttl| i64::try_from(ttl).ok());
+    let ttl = ttl.map(|ttl| {
+        replica.append_time_ms(record.offset, record.timestamp_ms).min(now_ms).saturating_add(ttl)
+    });
+    from_header.into_iter().chain(ttl).min().unwrap_or(i64::MAX)
+}
+
+/// Starts the next read, or waits for new records if the dispatcher has reached the high watermark.
+pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlightOps) {
+    let Some(from) = partition.dispatcher.as_ref().and_then(Dispatcher::next_read_offset) else { return };
+    if partition.in_flight.reading {
+        return;
+    }
+    let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
+    if from < replica.high_watermark().0 {
+        partition.in_flight.reading = true;
+        ops.push(Box::pin(async move {
+            QueueIoCompletion::Read(id, generation, read_chunk(&replica, from).await)
+        }));
+    } else if !partition.in_flight.watching_log {
+        partition.in_flight.watching_log = true;
+        let dropped = partition.dropped.clone();
+        ops.push(Box::pin(async move {
+            tokio::select! {
+                () = replica.wait_readable(wire::ids::Offset(from)) => {}
+                () = dropped.cancelled() => {}
+            }
+            QueueIoCompletion::Readable(id)
+        }));
+    }
+}
+
+/// Starts writing the outbox, unless `writing` shows that a write for this partition is already in flight.
+pub(crate) fn flush_outbox(
+    partition: &mut QueuePartitionLeaderState,
+    queue: QueueId,
+    time: ClusterTimeSample,
+    writing: &mut BTreeSet<TopicIdPartition>,
+    ops: &InFlightOps,
+) {
+    // A dispatcher that is being initialized would miss these changes.
+    if partition.in_flight.initializing || partition.outbox.is_empty() || !writing.insert(partition.id) {
+        return;
+    }
+    let mut outbox = std::mem::take(&mut partition.outbox);
+    // The next leader cannot tell that a due time came from a wrong clock, so an unconfirmed jump is not stored.
+    // If the jump was real, that leader retries early.
+    for retry in outbox.retries.values_mut() {
+        retry.due_ms = retry.due_ms.saturating_sub(time.unconfirmed_ms).max(0);
+    }
+    let changes: Vec<_> = outbox.changes().into_iter().map(|change| (queue, change)).collect();
+    let has_seek = outbox.seek.is_some();
+    let written = InFlightAckStateWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };
+    if has_seek {
+        // The dispatcher is recreated from the ack state after the seek.
+        let error = ApiError::new(
+            ErrorCode::LeaseLost,
+            "the queue's offsets were reset while the request was in progress",
+        );
+        partition.reset_dispatcher(&error);
+    }
+    let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
+    ops.push(Box::pin(async move {
+        let result = replica.propose_ack_changes(&changes, Instant::now() + ACK_STATE_TIMEOUT).await;
+        QueueIoCompletion::AcksWritten(id, generation, written, result)
+    }));
+}
+
+/// Acknowledges the pending dead letters of a queue that has no dead-letter topic. Returns their number.
+pub(crate) fn discard_dead_letters(partition: &mut QueuePartitionLeaderState) -> u64 {
+    let count = partition.dead_letters.len() as u64;
+    for dead in partition.dead_letters.drain(..) {
+        partition.outbox.acked.add(dead.offset, dead.offset + 1);
+    }
+    count
+}
+
+/// Starts writing pending dead letters.
+pub(crate) fn write_dead_letters(
+    partition: &mut QueuePartitionLeaderState,
+    queue: &Arc<QueueDefinition>,
+    api: &QueueLayer,
+    ops: &InFlightOps,
+) {
+    let now = Instant::now();
+    if partition.dlq_backoff_until.is_some_and(|until| until > now) {
+        return;
+    }
+    partition.dlq_backoff_until = None;
+    if partition.in_flight.dead_lettering || partition.dead_letters.is_empty() {
+        return;
+    }
+    partition.in_flight.dead_lettering = true;
+    let dead: Vec<PendingDeadLetter> =
+        partition.dead_letters.drain(..partition.dead_letters.len().min(DEAD_LETTER_BATCH_SIZE)).collect();
+    let (id, generation, replica, seeks) =
+        (partition.id, partition.generation, partition.replica.clone(), partition.seeks);
+    let (api, queue, topic) = (api.clone(), queue.clone(), partition.topic.clone());
+    ops.push(Box::pin(async move {
+        let tp = TopicPartition { topic: topic.to_string(), partition: id.partition };
+        QueueIoCompletion::DeadLettersWritten(
+            id,
+            generation,
+            dead_letters::write_dead_letters(&api, &queue, (&tp, &replica, seeks), dead).await,
+        )
+    }));
+}

@@ -1,0 +1,94 @@
+//! The registry of this broker's queue tasks and the resources that they share.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use engine::queue::{QueueDefinition, QueueId};
+use engine::runtime::{TaskScope, memory_limit};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::queues::runtime::actor::command::{LocalLeaderPartition, QueueTaskHandle};
+use crate::queues::runtime::actor::partition_leader_state::BrokerReadAheadBudget;
+use crate::queues::share::ShareMemberTable;
+use crate::queues::webhook_pusher_interface::WebhookPusher;
+
+/// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
+/// the memory limit.
+const MAX_READ_AHEAD_BYTES: usize = 256 << 20;
+
+/// This broker's queue tasks and their shared resources.
+pub(crate) struct QueueTaskRegistry {
+    pub(crate) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
+    pub(crate) push_queues: watch::Sender<Arc<Vec<Arc<QueueDefinition>>>>,
+    pub(crate) read_ahead: Arc<BrokerReadAheadBudget>,
+    pub(crate) pusher: OnceLock<Arc<dyn WebhookPusher>>,
+    pub(crate) tasks: OnceLock<TaskScope>,
+    round_robin: AtomicUsize,
+    share_members: Mutex<ShareMemberTable>,
+}
+
+/// A running queue task, with the settings and partitions that were last sent to it.
+#[derive(Clone)]
+pub(crate) struct QueueTaskEntry {
+    pub(crate) handle: QueueTaskHandle,
+    pub(crate) queue: Arc<QueueDefinition>,
+    pub(crate) led: Vec<LocalLeaderPartition>,
+    pub(crate) stop: CancellationToken,
+}
+
+impl Default for QueueTaskRegistry {
+    fn default() -> Self {
+        Self {
+            queue_tasks: Mutex::default(),
+            push_queues: watch::Sender::default(),
+            read_ahead: Arc::new(BrokerReadAheadBudget::new(
+                memory_limit().fraction(16, MAX_READ_AHEAD_BYTES),
+            )),
+            pusher: OnceLock::new(),
+            tasks: OnceLock::new(),
+            round_robin: AtomicUsize::new(0),
+            share_members: Mutex::default(),
+        }
+    }
+}
+
+impl QueueTaskRegistry {
+    pub(crate) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, QueueTaskEntry>> {
+        self.queue_tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The share group members whose sessions have not timed out.
+    pub(crate) fn share_members(&self) -> MutexGuard<'_, ShareMemberTable> {
+        let mut members = self.share_members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.expire(tokio::time::Instant::now());
+        members
+    }
+
+    /// The handle of a queue's task, or `None` if this broker runs no task for the queue.
+    pub(crate) fn task_handle(&self, queue: QueueId) -> Option<QueueTaskHandle> {
+        self.queue_tasks().get(&queue).map(|entry| entry.handle.clone())
+    }
+
+    /// The queues that have a task on this broker.
+    pub(crate) fn active_queues(&self) -> Vec<Arc<QueueDefinition>> {
+        self.queue_tasks().values().map(|entry| entry.queue.clone()).collect()
+    }
+
+    /// Returns the next value of a counter for round-robin selection.
+    pub(crate) fn next_round_robin(&self) -> usize {
+        self.round_robin.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// The task scope for background work on behalf of workers; `None` until [`crate::QueueLayer::serve_queues`]
+    /// is called.
+    pub(crate) fn tasks(&self) -> Option<&TaskScope> {
+        self.tasks.get()
+    }
+
+    /// The webhook sender, if one is installed.
+    pub(crate) fn pusher(&self) -> Option<&Arc<dyn WebhookPusher>> {
+        self.pusher.get()
+    }
+}
