@@ -413,7 +413,7 @@ async fn time_lag_ignores_markers_and_aborted_records_but_open_transaction_is_re
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT * 3);
     for (id, outcome) in [("a", Commit), ("b", Abort), ("c", Abort)] {
         let producer = open_transaction(api, &context, id, "orders").await;
-        api.groups
+        api.transactions
             .end_transaction(&context, (id.to_owned(), producer), outcome, false)
             .await
             .expect("should end cleanly");

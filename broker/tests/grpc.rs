@@ -794,19 +794,19 @@ async fn expired_request_is_rejected_immediately_without_side_effects() {
         assert_eq!((error.code, error.definite()), (ErrorCode::Timeout, true), "{error}");
     };
     let topic = CreateTopicRequest { name: "late".into(), ..Default::default() };
-    assert_timed_out(api.records.create_topic(&expired, topic).now_or_never().and_then(Result::err));
+    assert_timed_out(api.topics.create_topic(&expired, topic).now_or_never().and_then(Result::err));
     let item = ProduceItem {
         topic: "t".into(),
         partition: Some(0.into()),
         payload: ProducePayload::Batches(batch(&["late"])),
     };
     let records = ProduceRequest { acks: Acks::All, items: vec![item], idempotency_key: None };
-    assert_timed_out(api.writes.produce(&expired, records.clone()).now_or_never().and_then(Result::err));
+    assert_timed_out(api.produce.produce(&expired, records.clone()).now_or_never().and_then(Result::err));
     assert_timed_out(api.routing.list_brokers(&expired).err());
 
     let unexpired = expired.with_deadline(tokio::time::Instant::now() + TEST_TIMEOUT);
     let stored = api
-        .writes
+        .produce
         .produce(&unexpired, records)
         .await
         .expect("produce should succeed")
@@ -814,7 +814,7 @@ async fn expired_request_is_rejected_immediately_without_side_effects() {
         .result
         .expect("record should be stored");
     assert_eq!(stored.base_offset, Some(0.into()), "the expired request must not have written anything");
-    assert_eq!(api.records.describe_topics(&unexpired, &[]).expect("should list topics").len(), 1);
+    assert_eq!(api.topics.describe_topics(&unexpired, &[]).expect("should list topics").len(), 1);
     broker.stop().await;
 }
 

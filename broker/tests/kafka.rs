@@ -181,7 +181,7 @@ async fn idempotent_producer_continues_after_topic_is_recreated() {
     }
     let api = broker.node.api();
     let context = RequestContext::anonymous("test", Instant::now() + support::TEST_TIMEOUT);
-    api.records
+    api.topics
         .delete_topic(&context, DeleteTopicRequest { name: "orders".into(), dry_run: false })
         .await
         .unwrap();
@@ -314,7 +314,7 @@ async fn reassigning_all_partitions_changes_replication_factor() {
     let deadline = Instant::now() + support::TEST_TIMEOUT;
     loop {
         let context = RequestContext::anonymous("test", deadline);
-        let topics = brokers[0].node.api().records.describe_topics(&context, &["orders".to_owned()]).unwrap();
+        let topics = brokers[0].node.api().topics.describe_topics(&context, &["orders".to_owned()]).unwrap();
         let topic = topics[0].result.as_ref().unwrap();
         if topic.partitions.iter().all(|partition| partition.replicas.len() == 3) {
             return assert_eq!(topic.replication_factor, 3);
@@ -428,7 +428,7 @@ async fn reassignment_can_reorder_replicas() {
     let topic =
         api::CreateTopicRequest { name, partitions: 1, replication_factor: 3, wait, ..Default::default() };
     let mut expected =
-        api.records.create_topic(&context, topic).await.unwrap().topic.partitions[0].replicas.clone();
+        api.topics.create_topic(&context, topic).await.unwrap().topic.partitions[0].replicas.clone();
     expected.reverse();
     let replicas: Vec<u8> = expected.iter().flat_map(|broker| broker.0.to_be_bytes()).collect();
     let topic = [&[7_u8][..], b"orders", &[2, 0, 0, 0, 0, 4], &replicas, &[0, 0]].concat();
@@ -438,7 +438,7 @@ async fn reassignment_can_reorder_replicas() {
     response.advance(1 + 4 + 2 + 1 + 1 + 7 + 1 + 4);
     assert_eq!(response.get_i16(), 0, "{response:?}");
     loop {
-        let topics = api.records.describe_topics(&context, &["orders".to_owned()]).unwrap();
+        let topics = api.topics.describe_topics(&context, &["orders".to_owned()]).unwrap();
         let partition = &topics[0].result.as_ref().unwrap().partitions[0];
         if partition.replicas == expected && partition.preferred_leader == Some(expected[0]) {
             return;

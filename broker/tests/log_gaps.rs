@@ -58,11 +58,11 @@ async fn write_transaction(
     let id = format!("writer-{}", timestamps[0]);
     let request =
         InitTransactionalProducerRequest { id: id.clone(), current_producer: None, timeout_ms: 600_000 };
-    let producer = api.groups.init_transactional_producer(&context(), request).await.unwrap();
+    let producer = api.transactions.init_transactional_producer(&context(), request).await.unwrap();
     let topic_partition =
         TopicPartition { topic: "t".to_owned(), partition: PartitionIndex(partition.into()) };
     assert!(
-        api.groups
+        api.transactions
             .add_partitions_to_transaction(&context(), (id.clone(), producer), vec![topic_partition])
             .await
             .unwrap()
@@ -85,7 +85,7 @@ async fn write_transaction(
     assert_eq!(response.get_i16(), 0);
     let base = response.get_i64();
     if let Some(outcome) = outcome {
-        api.groups.end_transaction(&context(), (id, producer), outcome, false).await.unwrap();
+        api.transactions.end_transaction(&context(), (id, producer), outcome, false).await.unwrap();
         let deadline = Instant::now() + TEST_TIMEOUT;
         while list_offset(broker, partition, true, -1).await <= base {
             assert!(Instant::now() < deadline, "timed out waiting for the transaction marker");
@@ -198,7 +198,7 @@ async fn timestamp_lookup_and_delete_records_work_inside_open_transaction() {
         current_producer: None,
         timeout_ms: 600_000,
     };
-    broker.node.api().groups.init_transactional_producer(&context(), request).await.unwrap();
+    broker.node.api().transactions.init_transactional_producer(&context(), request).await.unwrap();
     write_transaction(&broker, 0, &[4_000], Some(TransactionOutcome::Commit)).await;
     assert_eq!(rest_values(&broker, "from=earliest").await, "v4000");
     broker.stop().await;

@@ -29,12 +29,12 @@ fn first_partition(topic: &str) -> TopicPartition {
 
 async fn begin_producer(api: &Api, id: &str, timeout_ms: u32) -> ProducerIdentity {
     let request = InitTransactionalProducerRequest { id: id.to_owned(), current_producer: None, timeout_ms };
-    api.groups.init_transactional_producer(&context(), request).await.unwrap()
+    api.transactions.init_transactional_producer(&context(), request).await.unwrap()
 }
 
 async fn add_partition(api: &Api, id: &str, producer: ProducerIdentity, topic: &str) {
     let rejected = api
-        .groups
+        .transactions
         .add_partitions_to_transaction(&context(), (id.to_owned(), producer), vec![first_partition(topic)])
         .await
         .unwrap();
@@ -56,7 +56,7 @@ async fn end_transaction(
     producer: ProducerIdentity,
     outcome: TransactionOutcome,
 ) -> Result<(), ApiError> {
-    api.groups.end_transaction(&context(), (id.to_owned(), producer), outcome, false).await.map(drop)
+    api.transactions.end_transaction(&context(), (id.to_owned(), producer), outcome, false).await.map(drop)
 }
 
 /// Writes one record the way a Kafka client does, in a batch that is flagged as transactional.
@@ -74,7 +74,7 @@ async fn write(
     let payload = ProducePayload::Batches(batch.into());
     let items = vec![ProduceItem { topic: topic.to_owned(), partition: Some(PartitionIndex(0)), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    api.writes.produce(&context(), request).await.unwrap().pop().unwrap().result.map(drop)
+    api.produce.produce(&context(), request).await.unwrap().pop().unwrap().result.map(drop)
 }
 
 fn plain_item(topic: &str, value: &str) -> ProduceItem {
@@ -134,7 +134,7 @@ async fn open_transaction_survives_restart_and_can_be_committed() {
         items: vec![plain_item("credits", "behind")],
         idempotency_key: None,
     };
-    api.writes.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
+    api.produce.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
     assert_eq!(
         read_committed(api, "credits").await,
         [""; 0],
@@ -174,8 +174,13 @@ async fn timed_out_transaction_is_aborted_and_producer_is_fenced() {
     write(api, producer, "credits", "never", 0).await.unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let state =
-            api.groups.describe_transactions(&context(), &["slow".to_owned()]).unwrap().pop().unwrap().state;
+        let state = api
+            .transactions
+            .describe_transactions(&context(), &["slow".to_owned()])
+            .unwrap()
+            .pop()
+            .unwrap()
+            .state;
         if state.state == TransactionState::Idle && state.last_outcome == Some(TransactionOutcome::Abort) {
             break;
         }
@@ -269,7 +274,7 @@ async fn atomic_produce_commits_records_and_offsets_together() {
     let write = async |credit_topic: &str, key: &str, offset| {
         let items = vec![plain_item("debits", "10"), plain_item(credit_topic, "10")];
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some(key.to_owned()) };
-        api.writes.produce_atomically(&context(), request, Some(commit(offset))).await
+        api.produce.produce_atomically(&context(), request, Some(commit(offset))).await
     };
     let committed = async || {
         let request = FetchOffsetsRequest {
@@ -302,7 +307,7 @@ async fn idempotency_key_deduplicates_retry_and_rejects_different_request() {
     let write = async |value: &str| {
         let items = vec![plain_item("debits", value), plain_item("credits", value)];
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some("cart-17".to_owned()) };
-        let outcomes = api.writes.produce_atomically(&context(), request, None).await?;
+        let outcomes = api.produce.produce_atomically(&context(), request, None).await?;
         Ok::<_, ApiError>(
             outcomes.into_iter().map(|outcome| outcome.result.unwrap().duplicate).collect::<Vec<_>>(),
         )

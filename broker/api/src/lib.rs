@@ -19,8 +19,9 @@
 //!
 //! # Layers
 //! Each layer holds the layers below it in named fields: [`AccessLayer`], [`RoutingLayer`], [`SchemaLayer`],
-//! [`RecordsLayer`], [`ConsumerGroupLayer`], [`QueueLayer`], [`MirrorLayer`], [`ProduceHandler`] and [`Api`]. A
-//! call therefore shows which layer owns the method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
+//! [`TopicLayer`], [`RecordsLayer`], [`BackupLayer`], [`ConsumerGroupLayer`], [`TransactionLayer`],
+//! [`QueueLayer`], [`MirrorLayer`], [`ProduceHandler`] and [`Api`]. A call therefore shows which layer owns the
+//! method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
 
 mod access;
 mod backup;
@@ -61,6 +62,7 @@ pub use access::tracing_spans::{
     header_text, trace_from_headers,
 };
 pub use access::{AccessLayer, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
+pub use backup::BackupLayer;
 pub use backup::reads::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest,
 };
@@ -150,9 +152,10 @@ pub use schemas::{
 };
 pub use topics::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
-    DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicWatcher,
-    UndeleteTopicRequest, UpdateTopicRequest,
+    DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicLayer,
+    TopicWatcher, UndeleteTopicRequest, UpdateTopicRequest,
 };
+pub use transactions::TransactionLayer;
 pub use transactions::describe::TransactionDescription;
 pub use transactions::lifecycle::InitTransactionalProducerRequest;
 

@@ -26,7 +26,7 @@ calls! {
     Admin, |api, context|
 
     delete_topic(pb::DeleteTopicRequest { name, dry_run }) -> pb::DeleteTopicResponse within DEFAULT_METADATA_TIMEOUT {
-        let deleted = api.records.delete_topic(&context, DeleteTopicRequest { name, dry_run }).await?;
+        let deleted = api.topics.delete_topic(&context, DeleteTopicRequest { name, dry_run }).await?;
         let (topic_id, removed_after_ms) = (deleted.id.to_string(), deleted.removed_after_ms);
         pb::DeleteTopicResponse { topic_id, removed_after_ms }
     }
@@ -34,15 +34,15 @@ calls! {
         -> pb::UndeleteTopicResponse within DEFAULT_METADATA_TIMEOUT {
         let id = non_empty(topic_id).map(|id| topics::parse_id(&id)).transpose()?;
         let request = UndeleteTopicRequest { name, id, new_name: non_empty(new_name), dry_run };
-        let topic = api.records.undelete_topic(&context, request).await?;
+        let topic = api.topics.undelete_topic(&context, request).await?;
         pb::UndeleteTopicResponse { topic: Some(topics::topic(topic)) }
     }
     list_deleted_topics(pb::ListDeletedTopicsRequest) -> pb::ListDeletedTopicsResponse within DEFAULT_METADATA_TIMEOUT {
-        let topics = api.records.deleted_topics(&context)?.into_iter().map(topics::deleted_topic).collect();
+        let topics = api.topics.deleted_topics(&context)?.into_iter().map(topics::deleted_topic).collect();
         pb::ListDeletedTopicsResponse { topics }
     }
     update_topic(pb::UpdateTopicRequest as request) -> pb::UpdateTopicResponse within DEFAULT_METADATA_TIMEOUT {
-        let updated = api.records.update_topic(&context, topics::update_request(request)).await?;
+        let updated = api.topics.update_topic(&context, topics::update_request(request)).await?;
         pb::UpdateTopicResponse { topic: Some(topics::topic(updated.topic)), warnings: updated.warnings }
     }
     compact_topic(pb::CompactTopicRequest { name, partitions }) -> pb::CompactTopicResponse within QUERY_TIMEOUT {
@@ -50,7 +50,7 @@ calls! {
         pb::CompactTopicResponse { partitions: api.compact_topic(&context, name, partitions).await? }
     }
     describe_topics(pb::DescribeTopicsRequest { names }) -> pb::DescribeTopicsResponse within QUERY_TIMEOUT {
-        let topics = topics::topics_to_proto(api.records.describe_topics(&context, &names)?);
+        let topics = topics::topics_to_proto(api.topics.describe_topics(&context, &names)?);
         pb::DescribeTopicsResponse { topics, stale_ms: stale_ms(api) }
     }
     describe_partitions(pb::DescribePartitionsRequest { topic, partitions, local_only })
@@ -128,7 +128,7 @@ calls! {
     ) -> Result<Response<pb::CreateTopicResponse>, Status> {
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(MAX_LEADER_WAIT);
         let context = request_context(&request, DEFAULT_METADATA_TIMEOUT + wait);
-        let created = self.api.records.create_topic(&context, topics::create_request(request.into_inner(), wait)).await?;
+        let created = self.api.topics.create_topic(&context, topics::create_request(request.into_inner(), wait)).await?;
         Ok(Response::new(topics::created_topic(created)))
     }
 

@@ -25,24 +25,24 @@ calls! {
     restore_records(pb::RestoreRecordsRequest { topic, partition, batches })
         -> pb::RestoreRecordsResponse within WRITE_TIMEOUT {
         let restore = RestoreRecordsRequest { topic_partition: topic_partition(topic, partition), batches };
-        let receipt = api.records.restore_records(&context, restore).await?;
+        let receipt = api.backup.restore_records(&context, restore).await?;
         pb::RestoreRecordsResponse { base_offset: receipt.base_offset.map_or(0, |offset| offset.0) }
     }
     begin_partition(pb::BeginPartitionRequest { topic, partition, offset })
         -> pb::BeginPartitionResponse within DEFAULT_METADATA_TIMEOUT {
         let begin = SetStartOffsetRequest { topic_partition: topic_partition(topic, partition), start_offset: Offset(offset) };
-        api.records.set_start_offset(&context, begin).await?;
+        api.backup.set_start_offset(&context, begin).await?;
         pb::BeginPartitionResponse {}
     }
     snapshot_transactions(pb::SnapshotTransactionsRequest { topics })
         -> pb::SnapshotTransactionsResponse within DEFAULT_METADATA_TIMEOUT {
-        snapshot_to_proto(api.groups.snapshot_transactions(&context, topics).await?)
+        snapshot_to_proto(api.backup.snapshot_transactions(&context, topics).await?)
     }
     read_partition(pb::ReadPartitionRequest { topic, partition, offset, max_bytes })
         -> pb::ReadPartitionResponse within READ_TIMEOUT {
         let (partition, offset) = (PartitionIndex(partition), Offset(offset));
         let request = ReadPartitionRequest { topic, partition, offset, max_bytes };
-        chunk_to_proto(api.groups.read_partition(&context, request).await?)
+        chunk_to_proto(api.backup.read_partition(&context, request).await?)
     }
     queue_progress(pb::QueueProgressRequest { name }) -> pb::QueueProgressResponse within DEFAULT_METADATA_TIMEOUT {
         progress_to_proto(api.queues.queue_progress(&context, name).await?)

@@ -69,7 +69,7 @@ calls! {
         let mut put = convert::keys::put_request_from_proto(request.into_inner())?;
         // `Produce` takes its idempotency key from the metadata, so accept it there too.
         put.idempotency_key = put.idempotency_key.or(key_in_metadata);
-        Ok(Response::new(convert::keys::put_result_to_proto(&self.api.writes.put_key(&context, put).await?)))
+        Ok(Response::new(convert::keys::put_result_to_proto(&self.api.produce.put_key(&context, put).await?)))
     }
 
     async fn produce(
@@ -82,7 +82,7 @@ calls! {
         let correlation_id = message.correlation_id;
         let produce = ProduceRequest { idempotency_key, ..convert::produce::request(message)? };
         let context = RequestContext { routing_scope: convert::produce::routing_scope(&produce), ..context };
-        let outcomes = self.api.writes.produce(&context, produce).await?;
+        let outcomes = self.api.produce.produce(&context, produce).await?;
         let results = outcomes.into_iter().map(convert::produce::outcome).collect();
         Ok(Response::new(pb::ProduceResponse { correlation_id, results }))
     }

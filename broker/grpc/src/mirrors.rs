@@ -60,7 +60,7 @@ calls! {
     }
     list_read_only_topics(pb::ListReadOnlyTopicsRequest {})
         -> pb::ListReadOnlyTopicsResponse within DEFAULT_METADATA_TIMEOUT {
-        let topics = api.records.describe_topics(&context, &[])?.into_iter().filter_map(|named| {
+        let topics = api.topics.describe_topics(&context, &[])?.into_iter().filter_map(|named| {
             let topic = named.result.ok()?;
             let state = topic.read_only?.to_owned();
             Some(pb::ReadOnlyTopic { topic: topic.name, state, mirror: topic.mirror.unwrap_or_default() })

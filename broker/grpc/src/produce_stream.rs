@@ -122,7 +122,7 @@ fn submit(
             Ok(request) => {
                 let context =
                     RequestContext { routing_scope: convert::produce::routing_scope(&request), ..context };
-                api.writes.produce(&context, request).await
+                api.produce.produce(&context, request).await
             }
             Err(error) => Err(error),
         };

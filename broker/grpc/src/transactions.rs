@@ -18,12 +18,12 @@ calls! {
     list_transactions(pb::ListTransactionsRequest { id })
         -> pb::ListTransactionsResponse within DEFAULT_METADATA_TIMEOUT {
         let ids: Vec<String> = Some(id).into_iter().filter(|id| !id.is_empty()).collect();
-        let descriptions = api.groups.describe_transactions(&context, &ids)?;
+        let descriptions = api.transactions.describe_transactions(&context, &ids)?;
         pb::ListTransactionsResponse { transactions: descriptions.into_iter().map(transaction_to_proto).collect() }
     }
     abort_transaction(pb::AbortTransactionRequest { id })
         -> pb::AbortTransactionResponse within DEFAULT_METADATA_TIMEOUT {
-        api.groups.abort_transaction(&context, id).await?;
+        api.transactions.abort_transaction(&context, id).await?;
         pb::AbortTransactionResponse {}
     }
     --
@@ -42,7 +42,7 @@ calls! {
         };
         let produce = ProduceRequest { acks: Acks::All, items, idempotency_key };
         let commit = commit.map(convert::group_members::commit_request);
-        let outcomes = self.api.writes.produce_atomically(&context, produce, commit).await?;
+        let outcomes = self.api.produce.produce_atomically(&context, produce, commit).await?;
         let results = outcomes.into_iter().map(convert::produce::outcome).collect();
         Ok(tonic::Response::new(pb::ProduceAtomicallyResponse { results }))
     }

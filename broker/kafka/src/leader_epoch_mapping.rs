@@ -32,7 +32,7 @@ pub(crate) fn from_record_epoch(api: &Api, topic: &str, epoch: i32) -> LeaderEpo
 }
 
 fn topic_epoch_base(api: &Api, topic: &str) -> u32 {
-    api.records.topic_created_ms(topic).map_or(0, epoch_base_at)
+    api.topics.topic_created_ms(topic).map_or(0, epoch_base_at)
 }
 
 fn epoch_base_at(created_ms: i64) -> u32 {

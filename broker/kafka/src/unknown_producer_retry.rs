@@ -40,7 +40,7 @@ pub(crate) async fn produce_with_retry(
                 .authorize_transactional_id(context, transaction.as_ref().map(|(id, _)| id.as_str()))?;
         }
         add_to_txn(call, context, transaction.and_then(|(id, add)| add.then_some(id)), &to_add).await?;
-        call.api.writes.produce(context, request.clone()).await
+        call.api.produce.produce(context, request.clone()).await
     };
     let mut outcomes = match attempt.await {
         Ok(outcomes) => outcomes,
@@ -86,7 +86,7 @@ pub(crate) async fn produce_with_retry(
         }
         let (retry_indexes, items): (Vec<usize>, Vec<ProduceItem>) = retries.into_iter().unzip();
         let retry_request = ProduceRequest { acks: request.acks, items, idempotency_key: None };
-        let retried = match call.api.writes.produce(context, retry_request).await {
+        let retried = match call.api.produce.produce(context, retry_request).await {
             Ok(retried) => retried,
             Err(error) => {
                 let remaining =
@@ -119,7 +119,7 @@ async fn add_to_txn(
     let (Some(id), Some((_, producer))) = (id, to_add.first()) else { return Ok(()) };
     let partitions = to_add.iter().map(|(partition, _)| partition.clone()).collect();
     let rejected =
-        call.api.groups.add_partitions_to_transaction(context, (id, *producer), partitions).await?;
+        call.api.transactions.add_partitions_to_transaction(context, (id, *producer), partitions).await?;
     rejected.into_iter().next().map_or(Ok(()), |rejected| Err(rejected.error))
 }
 
@@ -130,7 +130,8 @@ fn partitions_to_add(
     request: &ProduceRequest,
 ) -> Vec<(TopicPartition, ProducerIdentity)> {
     let mut partitions = transactional_partitions(request);
-    partitions.retain(|(partition, producer)| !call.api.groups.is_open_in_partition(partition, *producer));
+    partitions
+        .retain(|(partition, producer)| !call.api.transactions.is_open_in_partition(partition, *producer));
     partitions
 }
 

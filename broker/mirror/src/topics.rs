@@ -237,6 +237,6 @@ impl ListedTopic<'_> {
         if request.partitions == 0 && request.set.is_empty() && request.labels.is_empty() {
             return Ok(());
         }
-        context.api.records.update_topic(&context.local_request()?, request).await.map(drop)
+        context.api.topics.update_topic(&context.local_request()?, request).await.map(drop)
     }
 }

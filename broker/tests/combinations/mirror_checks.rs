@@ -275,7 +275,7 @@ async fn mirror_reports_lost_records_and_stops_topics_that_it_cannot_continue() 
     source.api().records.delete_records(&context(), partition, Some(Offset(5))).await.unwrap();
     // The mirror has never seen the partition that loses this record.
     let grow = api::UpdateTopicRequest { name: "expired".to_owned(), partitions: 2, ..Default::default() };
-    source.api().records.update_topic(&context(), grow).await.unwrap();
+    source.api().topics.update_topic(&context(), grow).await.unwrap();
     source.send("POST messages", json!({ "topic": "expired", "partition": 1, "value": "f" })).await;
     let added = TopicPartition { topic: "expired".to_owned(), partition: PartitionIndex(1) };
     source.api().records.delete_records(&context(), added, None).await.unwrap();
@@ -407,7 +407,7 @@ async fn mirror_needs_valid_credentials_and_a_switchover_needs_more_permissions(
     };
     api.access.put_user(&context(), user).await.unwrap();
     let topic = api::CreateTopicRequest { name: "orders".to_owned(), partitions: 1, ..Default::default() };
-    api.records.create_topic(&context(), topic).await.unwrap();
+    api.topics.create_topic(&context(), topic).await.unwrap();
     let allow = |permission, kind| {
         let (principal, name, host) = ("mirror".to_owned(), "*".to_owned(), "*".to_owned());
         AclRule { principal, kind, name, prefix: false, permission, allow: true, host }

@@ -185,8 +185,11 @@ async fn groups_follow_the_source_unless_they_are_excluded() {
     assert_eq!(mirror["excluded_groups"], json!(["taken", "work"]));
     let producer = open_offset_transaction(source.api(), &context(), "billing", "unread").await;
     target.switchover().await;
-    let ended =
-        source.api().groups.end_transaction(&context(), producer, TransactionOutcome::Commit, false).await;
+    let ended = source
+        .api()
+        .transactions
+        .end_transaction(&context(), producer, TransactionOutcome::Commit, false)
+        .await;
     assert!(ended.is_err(), "the target would lack the offsets of this transaction");
     join(source.stop(), target.stop()).await;
 }

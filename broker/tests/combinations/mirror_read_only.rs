@@ -47,7 +47,7 @@ fn batch_request(batch: BytesMut) -> ProduceRequest {
 
 /// Returns the offset of the first record, and whether the request was a duplicate.
 async fn produce(cluster: &TestCluster, request: ProduceRequest) -> Result<(Option<Offset>, bool), ApiError> {
-    let receipt = cluster.api().writes.produce(&context(), request).await?.remove(0).result?;
+    let receipt = cluster.api().produce.produce(&context(), request).await?.remove(0).result?;
     Ok((receipt.base_offset, receipt.duplicate))
 }
 
@@ -63,7 +63,7 @@ async fn start_with_topic() -> TestCluster {
         wait,
         ..Default::default()
     };
-    cluster.api().records.create_topic(&context(), request).await.unwrap();
+    cluster.api().topics.create_topic(&context(), request).await.unwrap();
     cluster
 }
 
@@ -88,11 +88,11 @@ async fn assert_read_only(cluster: &TestCluster) {
         ("idempotency key", produce(cluster, plain(Acks::All, Some("new"))).await.err()),
         ("idempotent producer", produce(cluster, batch_request(batch(producer))).await.err()),
         ("delayed", produce(cluster, request(delayed, Acks::All, None)).await.err()),
-        ("atomic", api.writes.produce_atomically(&client, plain(Acks::All, None), None).await.err()),
-        ("conditional", api.writes.put_key(&client, put).await.err()),
+        ("atomic", api.produce.produce_atomically(&client, plain(Acks::All, None), None).await.err()),
+        ("conditional", api.produce.put_key(&client, put).await.err()),
         ("delete records", api.records.delete_records(&client, partition(), None).await.err()),
-        ("add partitions", api.records.update_topic(&client, grow).await.err()),
-        ("delete topic", api.records.delete_topic(&client, delete).await.err()),
+        ("add partitions", api.topics.update_topic(&client, grow).await.err()),
+        ("delete topic", api.topics.delete_topic(&client, delete).await.err()),
     ];
     for (name, error) in results {
         assert_eq!(
@@ -118,7 +118,7 @@ async fn mirror_copy_is_read_only_and_deduplicates_keys_after_a_failover() {
         let set = [(key.to_owned(), if expected.is_some() { "60000" } else { "1" }.to_owned())].into();
         let update = UpdateTopicRequest { name: TOPIC.to_owned(), set, ..Default::default() };
         assert_eq!(
-            target.api().records.update_topic(&client, update).await.err().map(|error| error.code),
+            target.api().topics.update_topic(&client, update).await.err().map(|error| error.code),
             expected
         );
     }
@@ -142,9 +142,12 @@ async fn mirror_seal_aborts_transactions_and_recognizes_retries() {
     produce(&cluster, plain(Acks::All, Some("once"))).await.unwrap();
     let begin =
         InitTransactionalProducerRequest { id: "pay".into(), current_producer: None, timeout_ms: 60_000 };
-    let producer = api.groups.init_transactional_producer(&context(), begin).await.unwrap();
+    let producer = api.transactions.init_transactional_producer(&context(), begin).await.unwrap();
     let transaction = || ("pay".to_owned(), producer);
-    api.groups.add_partitions_to_transaction(&context(), transaction(), vec![partition()]).await.unwrap();
+    api.transactions
+        .add_partitions_to_transaction(&context(), transaction(), vec![partition()])
+        .await
+        .unwrap();
     let mut uncommitted = batch(producer.id);
     set_transaction(&mut uncommitted, producer.id, producer.epoch, 0);
     produce(&cluster, batch_request(uncommitted)).await.unwrap();
@@ -156,7 +159,7 @@ async fn mirror_seal_aborts_transactions_and_recognizes_retries() {
     };
     assert_eq!(seal().await.unwrap()[&topic], [Offset(3)], "two records and the abort marker");
     let commit =
-        api.groups.end_transaction(&context(), transaction(), TransactionOutcome::Commit, false).await;
+        api.transactions.end_transaction(&context(), transaction(), TransactionOutcome::Commit, false).await;
     assert!(commit.is_err());
     assert_eq!(produce(&cluster, plain(Acks::All, Some("once"))).await, Ok((Some(Offset(0)), true)));
     assert_read_only(&cluster).await;

@@ -266,10 +266,10 @@ impl<'a> ScriptedPartition<'a> {
             current_producer: None,
             timeout_ms: 600_000,
         };
-        let producer = api.groups.init_transactional_producer(&context(), request).await.unwrap();
+        let producer = api.transactions.init_transactional_producer(&context(), request).await.unwrap();
         let transaction = (self.topic.clone(), producer);
         let rejected = api
-            .groups
+            .transactions
             .add_partitions_to_transaction(&context(), transaction, vec![self.partition()])
             .await
             .unwrap();
@@ -282,7 +282,10 @@ impl<'a> ScriptedPartition<'a> {
     async fn end_transaction(&mut self, outcome: TransactionOutcome) {
         let Some((producer, _)) = self.open_transaction.take() else { return };
         let api = self.broker.node.api();
-        api.groups.end_transaction(&context(), (self.topic.clone(), producer), outcome, false).await.unwrap();
+        api.transactions
+            .end_transaction(&context(), (self.topic.clone(), producer), outcome, false)
+            .await
+            .unwrap();
         self.end += 1;
         let latest = pb::partition_offset_query::At::Latest(true);
         poll_until(async || self.list_offset(latest).await, |offset| *offset == self.end).await;
@@ -314,7 +317,7 @@ impl<'a> ScriptedPartition<'a> {
         self.broker
             .node
             .api()
-            .writes
+            .produce
             .produce(&context(), request)
             .await
             .unwrap()

@@ -337,7 +337,10 @@ async fn compacted_and_aborted_records_are_never_acquired() {
     let api = broker.node.api();
     for (id, outcome) in [("aborted", TransactionOutcome::Abort), ("committed", TransactionOutcome::Commit)] {
         let producer = open_keyed_transaction(api, &context(), id, "t", Some(id)).await;
-        api.groups.end_transaction(&context(), (id.to_owned(), producer), outcome, false).await.unwrap();
+        api.transactions
+            .end_transaction(&context(), (id.to_owned(), producer), outcome, false)
+            .await
+            .unwrap();
     }
     post(&broker, "queues", json!({"name": "g", "topics": ["t"]})).await;
     let (mut consumer, mut values) = (ShareConsumer::join(&broker, "g", "anna").await, Vec::new());

@@ -54,14 +54,14 @@ impl<'a> TestTxnProducer<'a> {
             timeout_ms: 600_000,
         };
         let identity =
-            broker.node.api().groups.init_transactional_producer(&context(), request).await.unwrap();
+            broker.node.api().transactions.init_transactional_producer(&context(), request).await.unwrap();
         Self { broker, id: (id.to_owned(), identity), sequences: BTreeMap::new() }
     }
 
     async fn send(&mut self, topic: &str, value: &str) {
         let (api, identity) = (self.broker.node.api(), self.id.1);
         assert_eq!(
-            api.groups
+            api.transactions
                 .add_partitions_to_transaction(&context(), self.id.clone(), vec![partition(topic)])
                 .await,
             Ok(vec![])
@@ -76,7 +76,7 @@ impl<'a> TestTxnProducer<'a> {
         let items =
             vec![ProduceItem { topic: topic.to_owned(), partition: Some(PartitionIndex(0)), payload }];
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-        api.writes.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
+        api.produce.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
     }
 
     /// Adds an offset commit for the topic `in` to the open transaction. The group id is the transactional
@@ -86,14 +86,19 @@ impl<'a> TestTxnProducer<'a> {
         let offsets =
             vec![PartitionCommit { topic_partition, offset, leader_epoch: None, metadata: String::new() }];
         let request = KafkaCommitRequest { group: self.id.0.clone(), identity: None, offsets };
-        let rejected =
-            self.broker.node.api().groups.commit_in_transaction(&context(), self.id.clone(), request).await;
+        let rejected = self
+            .broker
+            .node
+            .api()
+            .transactions
+            .commit_in_transaction(&context(), self.id.clone(), request)
+            .await;
         assert_eq!(rejected, Ok(vec![]));
     }
 
     async fn end(&self, outcome: TransactionOutcome) {
         let api = self.broker.node.api();
-        api.groups.end_transaction(&context(), self.id.clone(), outcome, false).await.unwrap();
+        api.transactions.end_transaction(&context(), self.id.clone(), outcome, false).await.unwrap();
     }
 }
 

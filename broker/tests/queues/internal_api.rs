@@ -35,7 +35,7 @@ async fn produce(api: &Api, topic: &str, records: Vec<UnencodedRecord>) -> Vec<S
     let payload = ProducePayload::Records(records);
     let items = vec![ProduceItem { topic: topic.to_owned(), partition: None, payload }];
     let outcomes =
-        api.writes.produce(&context(), ProduceRequest { acks: Acks::All, items, idempotency_key: None });
+        api.produce.produce(&context(), ProduceRequest { acks: Acks::All, items, idempotency_key: None });
     let outcomes = outcomes.await.unwrap();
     outcomes.iter().for_each(|outcome| assert!(outcome.result.is_ok(), "{:?}", outcome.result));
     outcomes.into_iter().flat_map(|outcome| outcome.delayed_ids).collect()
@@ -169,9 +169,9 @@ async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
     }
     let delete = || DeleteTopicRequest { name: "orders".into(), dry_run: false };
     let undelete = || UndeleteTopicRequest { name: "orders".into(), ..Default::default() };
-    api.records.delete_topic(&context(), delete()).await.unwrap();
+    api.topics.delete_topic(&context(), delete()).await.unwrap();
     assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty());
-    let original_id = api.records.undelete_topic(&context(), undelete()).await.unwrap().id;
+    let original_id = api.topics.undelete_topic(&context(), undelete()).await.unwrap().id;
     produce(api, "orders", vec![record("k", "5")]).await;
     let redelivered = receive_all(api, "billing", 4).await;
     assert!(
@@ -193,13 +193,13 @@ async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
     }
 
     // A different topic temporarily uses the same name.
-    api.records.delete_topic(&context(), delete()).await.unwrap();
+    api.topics.delete_topic(&context(), delete()).await.unwrap();
     broker.topic("orders", 1).await;
     produce(api, "orders", vec![record("k", "new")]).await;
     assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "new");
-    api.records.delete_topic(&context(), delete()).await.unwrap();
+    api.topics.delete_topic(&context(), delete()).await.unwrap();
     let by_id = UndeleteTopicRequest { id: original_id, ..undelete() };
-    assert_eq!(api.records.undelete_topic(&context(), by_id).await.unwrap().id, original_id);
+    assert_eq!(api.topics.undelete_topic(&context(), by_id).await.unwrap().id, original_id);
     let remaining = receive_all(api, "billing", 1).await;
     assert_eq!(remaining.iter().map(value).collect::<Vec<_>>(), [value(&redelivered[0])]);
     assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty());
@@ -403,7 +403,7 @@ async fn delayed_record_is_delivered_when_due_and_can_be_cancelled() {
     let pending = UnencodedRecord { delay: Duration::from_secs(1), ..record("k", "back") };
     produce(api, "gone", vec![pending]).await;
     let delete = DeleteTopicRequest { name: "gone".into(), dry_run: false };
-    api.records.delete_topic(&context(), delete).await.unwrap();
+    api.topics.delete_topic(&context(), delete).await.unwrap();
     assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "now");
     let query =
         ListScheduledRecordsQuery { topic: "orders".to_owned(), ..ListScheduledRecordsQuery::default() };
@@ -420,7 +420,7 @@ async fn delayed_record_is_delivered_when_due_and_can_be_cancelled() {
     assert!(start.elapsed() >= delay, "delivered too early, after {:?}", start.elapsed());
     let request =
         UndeleteTopicRequest { name: "gone".into(), new_name: Some("again".into()), ..Default::default() };
-    api.records.undelete_topic(&context(), request).await.unwrap();
+    api.topics.undelete_topic(&context(), request).await.unwrap();
     create(api, "second", for_topic("again")).await.unwrap();
     assert_eq!(
         value(&receive_all(api, "second", 1).await[0]),
@@ -481,11 +481,11 @@ async fn rejected_queued_record_is_counted_once() {
     let write = || {
         let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
-        api.writes.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
+        api.produce.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
     };
     let (mut first, mut second) = (write(), write());
     assert!(futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending());
-    api.records
+    api.topics
         .delete_topic(&context(), DeleteTopicRequest { name: "orders".into(), dry_run: false })
         .await
         .unwrap();
@@ -506,7 +506,7 @@ async fn single_records_behind_a_write_in_flight_share_one_batch() {
     let write = |_| {
         let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
-        api.writes.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
+        api.produce.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
     };
     let mut writes: Vec<_> = (0..20).map(write).collect();
     for write in &mut writes {

@@ -158,7 +158,7 @@ async fn retry_keeps_batch_split_of_older_broker() {
         }
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some(topic.to_owned()) };
         let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
-        broker.node.api().writes.produce(&context, request).await.unwrap();
+        broker.node.api().produce.produce(&context, request).await.unwrap();
 
         let headers = format!("content-type: application/json\r\nidempotency-key: {topic}\r\n");
         let batch = json!({"topic": topic, "messages": messages}).to_string();

@@ -122,10 +122,13 @@ async fn kafka_batches_are_validated_also_compressed_and_in_transactions() {
         (broker.node.api(), RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT));
     let request =
         InitTransactionalProducerRequest { id: "t".to_owned(), current_producer: None, timeout_ms: 60_000 };
-    let producer = api.groups.init_transactional_producer(&context, request).await.unwrap();
+    let producer = api.transactions.init_transactional_producer(&context, request).await.unwrap();
     let (topic, partition) = ("orders".to_owned(), PartitionIndex(0));
     let partitions = vec![TopicPartition { topic: topic.clone(), partition }];
-    api.groups.add_partitions_to_transaction(&context, ("t".to_owned(), producer), partitions).await.unwrap();
+    api.transactions
+        .add_partitions_to_transaction(&context, ("t".to_owned(), producer), partitions)
+        .await
+        .unwrap();
     let mut records = batch(&[VALID, TRUNCATED], Compression::Lz4);
     set_transaction(&mut records, producer.id, producer.epoch, 0);
     let items = vec![ProduceItem {
@@ -134,7 +137,7 @@ async fn kafka_batches_are_validated_also_compressed_and_in_transactions() {
         payload: ProducePayload::Batches(records.into()),
     }];
     let outcomes =
-        api.writes.produce(&context, ProduceRequest { acks: Acks::All, items, idempotency_key: None }).await;
+        api.produce.produce(&context, ProduceRequest { acks: Acks::All, items, idempotency_key: None }).await;
     let error = outcomes.unwrap().remove(0).result.unwrap_err();
     assert!(error.code == ErrorCode::SchemaViolation && error.message.contains("record 1 "), "{error}");
     broker.stop().await;

@@ -168,7 +168,7 @@ async fn produce(api: &Api, from: usize, to: usize) {
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
     // With cluster-wide routing, the request waits for a leader.
     let context = RequestContext { routing_scope: PartitionRoutingScope::Cluster, ..context() };
-    for outcome in api.writes.produce(&context, request).await.unwrap() {
+    for outcome in api.produce.produce(&context, request).await.unwrap() {
         outcome.result.unwrap();
     }
 }
@@ -241,7 +241,7 @@ async fn route_delivers_exactly_once_in_order_across_crashes() {
         let api = broker.node.api();
         let deadline = Instant::now() + TEST_TIMEOUT;
         // A new leader accepts records only after it has finished initializing.
-        while let Err(error) = &api.records.describe_topics(&context(), &["from".into()]).unwrap()[0].result {
+        while let Err(error) = &api.topics.describe_topics(&context(), &["from".into()]).unwrap()[0].result {
             assert!(Instant::now() < deadline, "{error}");
         }
         produce(api, round * RECORDS_PER_ROUND, (round + 1) * RECORDS_PER_ROUND).await;

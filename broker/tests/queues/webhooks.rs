@@ -169,7 +169,7 @@ async fn produce(broker: &TestBroker, values: impl Iterator<Item = String>) {
     let payload = ProducePayload::Records(values.map(record).collect());
     let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    for outcome in broker.node.api().writes.produce(&context(), request).await.unwrap() {
+    for outcome in broker.node.api().produce.produce(&context(), request).await.unwrap() {
         outcome.result.unwrap();
     }
 }

@@ -265,12 +265,12 @@ async fn open_transaction_delays_only_conditional_writes_of_its_own_keys() {
         retry_age: Duration::ZERO,
     };
     let hurried = RequestContext::anonymous("test", Instant::now() + Duration::from_millis(500));
-    let blocked = api.writes.put_key(&hurried, request.clone()).await.unwrap_err();
+    let blocked = api.produce.put_key(&hurried, request.clone()).await.unwrap_err();
     assert!(blocked.retriable() && blocked.definite(), "{blocked}");
     let commit = api::TransactionOutcome::Commit;
-    api.groups.end_transaction(&context, ("txn".to_owned(), producer), commit, false).await.unwrap();
+    api.transactions.end_transaction(&context, ("txn".to_owned(), producer), commit, false).await.unwrap();
     assert_eq!(value(&client, "txn").await.unwrap(), "txn");
-    assert_eq!(api.writes.put_key(&context, request).await.unwrap_err().code, ErrorCode::ConditionFailed);
+    assert_eq!(api.produce.put_key(&context, request).await.unwrap_err().code, ErrorCode::ConditionFailed);
     broker.stop().await;
 }
 
@@ -286,13 +286,13 @@ async fn late_retry_has_an_unknown_outcome_unless_its_idempotency_key_is_remembe
         retry_age: Duration::from_secs(age_s),
     };
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
-    api.writes.put_key(&context, request("applied", 0)).await.unwrap();
-    assert!(api.writes.put_key(&context, request("applied", 3600)).await.unwrap().receipt.duplicate);
-    let recent = api.writes.put_key(&context, request("other", 60)).await.unwrap_err();
+    api.produce.put_key(&context, request("applied", 0)).await.unwrap();
+    assert!(api.produce.put_key(&context, request("applied", 3600)).await.unwrap().receipt.duplicate);
+    let recent = api.produce.put_key(&context, request("other", 60)).await.unwrap_err();
     assert_eq!(recent.code, ErrorCode::ConditionFailed);
     // The broker retries an unknown outcome until the deadline.
     let hurried = RequestContext::anonymous("test", Instant::now() + Duration::from_secs(2));
-    let late = api.writes.put_key(&hurried, request("other", 3600)).await.unwrap_err();
+    let late = api.produce.put_key(&hurried, request("other", 3600)).await.unwrap_err();
     assert_eq!(late.code, ErrorCode::OutcomeUnknown);
     broker.stop().await;
 }

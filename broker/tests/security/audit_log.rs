@@ -72,24 +72,24 @@ async fn change_is_audited_with_old_and_new_state_before_response() {
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let carol = context_for(cert_principal("carol"));
     let request = CreateTopicRequest { name: "orders".into(), partitions: 2, ..Default::default() };
-    api.records.create_topic(&carol, CreateTopicRequest { dry_run: true, ..request.clone() }).await.unwrap();
-    api.records.create_topic(&carol, request).await.unwrap();
+    api.topics.create_topic(&carol, CreateTopicRequest { dry_run: true, ..request.clone() }).await.unwrap();
+    api.topics.create_topic(&carol, request).await.unwrap();
     let password = Some(SecretText("planted".into()));
     let request = PutUserRequest { name: "dave".into(), password, roles: vec!["ops".into()], exists: false };
     api.access.put_user(&carol, request).await.unwrap();
-    api.records
+    api.topics
         .delete_topic(&carol, DeleteTopicRequest { name: "orders".into(), dry_run: false })
         .await
         .unwrap();
     for dry_run in [true, false] {
         let request = UndeleteTopicRequest { name: "orders".into(), dry_run, ..Default::default() };
-        api.records.undelete_topic(&carol, request).await.unwrap();
+        api.topics.undelete_topic(&carol, request).await.unwrap();
     }
 
     let labels = [("team".to_owned(), Some("shop".to_owned()))].into();
     let update =
         UpdateTopicRequest { name: "orders".into(), labels, protected: Some(true), ..Default::default() };
-    api.records.update_topic(&carol, update).await.unwrap();
+    api.topics.update_topic(&carol, update).await.unwrap();
 
     let entries = read_audit_log(api).await;
     let actual: Vec<(&str, &str)> = entries
@@ -132,7 +132,7 @@ async fn denials_just_before_shutdown_are_audited() {
         let rejected = broker
             .node
             .api()
-            .records
+            .topics
             .delete_topic(&context_for(cert_principal("mallory")), delete)
             .await
             .unwrap_err();
@@ -181,13 +181,13 @@ async fn repeated_logins_and_denials_are_audited_once_and_log_is_read_only() {
     };
     for (caller, code) in [("carol", ErrorCode::Denied), ("dave", ErrorCode::InvalidTopicName)] {
         let outcome =
-            api.writes.produce(&context_for(cert_principal(caller)), write()).await.unwrap().remove(0);
+            api.produce.produce(&context_for(cert_principal(caller)), write()).await.unwrap().remove(0);
         assert_eq!(outcome.result.unwrap_err().code, code, "{caller}");
         let delete = DeleteTopicRequest { name: AUDIT.into(), dry_run: false };
-        assert!(api.records.delete_topic(&context_for(cert_principal(caller)), delete).await.is_err());
+        assert!(api.topics.delete_topic(&context_for(cert_principal(caller)), delete).await.is_err());
     }
     let describe = |caller: Principal| {
-        api.records.describe_topics(&context_for(caller), &[AUDIT.to_owned()]).unwrap().remove(0).result
+        api.topics.describe_topics(&context_for(caller), &[AUDIT.to_owned()]).unwrap().remove(0).result
     };
     assert!(
         describe(cert_principal("carol")).is_err() && describe(cert_principal("dave")).is_ok(),
@@ -202,14 +202,14 @@ async fn only_denials_of_what_the_user_requested_are_audited_as_refused() {
     create_user(api, "alice", "secret").await;
     let wait = Some(crate::support::TEST_TIMEOUT);
     let topic = CreateTopicRequest { name: "t".into(), partitions: 1, wait, ..Default::default() };
-    api.records.create_topic(&broker_context(), topic).await.unwrap();
+    api.topics.create_topic(&broker_context(), topic).await.unwrap();
     let acls = vec![
         allow_acl("alice", AclOperation::All, ResourceKind::Group, "*"),
         allow_acl("alice", AclOperation::Write, ResourceKind::Topic, "t"),
     ];
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     // The SDK sends this request to discover the brokers.
-    api.records.describe_topics(&context_for(cert_principal("alice")), &[".".to_owned()]).unwrap();
+    api.topics.describe_topics(&context_for(cert_principal("alice")), &[".".to_owned()]).unwrap();
     let headers =
         "authorization: Basic YWxpY2U6c2VjcmV0\r\ncontent-type: application/json\r\nidempotency-key: k\r\n";
     for (request, body, is_denied) in [

@@ -34,7 +34,7 @@ fn basic_auth_header(name: &str, password: &str) -> String {
 /// Creates the topic `orders` with one partition.
 async fn create_orders_topic(api: &Api) {
     let request = CreateTopicRequest { name: "orders".into(), partitions: 1, ..Default::default() };
-    api.records.create_topic(&broker_context(), request).await.unwrap();
+    api.topics.create_topic(&broker_context(), request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

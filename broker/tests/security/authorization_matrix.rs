@@ -75,7 +75,7 @@ async fn every_operation_requires_authentication_and_permission() {
 pub async fn create_topic(api: &api::Api) {
     let wait = Some(TEST_TIMEOUT);
     let request = api::CreateTopicRequest { name: TOPIC.into(), partitions: 1, wait, ..Default::default() };
-    api.records.create_topic(&broker_context(), request).await.unwrap();
+    api.topics.create_topic(&broker_context(), request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,7 +215,7 @@ async fn undelete_under_new_name_requires_read_permission() {
     let api = broker.node.api();
     create_topic(api).await;
     let delete = DeleteTopicRequest { name: TOPIC.into(), dry_run: false };
-    api.records.delete_topic(&broker_context(), delete).await.unwrap();
+    api.topics.delete_topic(&broker_context(), delete).await.unwrap();
     let allow = async |permission, name: &str| {
         let acls = vec![allow_acl("eve", permission, ResourceKind::Topic, name)];
         api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
@@ -227,12 +227,12 @@ async fn undelete_under_new_name_requires_read_permission() {
         [(AclOperation::Create, TOPIC), (AclOperation::All, "eves"), (AclOperation::Read, TOPIC)]
     {
         let error =
-            api.records.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap_err();
+            api.topics.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Denied, "before {permission:?} {name}");
         allow(permission, name).await;
     }
     assert_eq!(
-        api.records.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap().name,
+        api.topics.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap().name,
         "eves"
     );
     broker.stop().await;

@@ -179,7 +179,7 @@ async fn acls_created_through_kafka_api_are_listed_and_enforced() {
     const DELETE: i16 = 31;
     let broker = start().await;
     let topic = CreateTopicRequest { name: TOPIC.into(), partitions: 1, ..Default::default() };
-    broker.node.api().records.create_topic(&broker_context(), topic).await.unwrap();
+    broker.node.api().topics.create_topic(&broker_context(), topic).await.unwrap();
     create_user(broker.node.api(), "anna", "pencil").await;
     let (mut admin, _) = log_in(&broker, PASSWORD).await;
     let (mut anna, error) = log_in_with_scram(&broker, "anna", "pencil").await;

@@ -109,7 +109,7 @@ async fn source_reads_committed_records_log_bounds_and_group_offsets() {
         ("aborted", aborted, TransactionOutcome::Abort),
         ("committed", committed, TransactionOutcome::Commit),
     ] {
-        api.groups.end_transaction(&context, (id.to_owned(), producer), outcome, false).await.unwrap();
+        api.transactions.end_transaction(&context, (id.to_owned(), producer), outcome, false).await.unwrap();
     }
     let both_ended = async {
         loop {
@@ -144,7 +144,7 @@ async fn source_reads_committed_records_log_bounds_and_group_offsets() {
     assert_eq!(source.group_offsets(&stable).await.unwrap_err().code, ErrorCode::OffsetUndecided);
     let without_group = GroupOffsetQuery { excluded: ["billing".to_owned()].into(), ..stable.clone() };
     assert_eq!(source.group_offsets(&without_group).await.unwrap(), []);
-    api.groups.end_transaction(&context, producer, TransactionOutcome::Commit, false).await.unwrap();
+    api.transactions.end_transaction(&context, producer, TransactionOutcome::Commit, false).await.unwrap();
     assert_eq!(source.group_offsets(&stable).await.unwrap()[0].offsets.len(), 1);
 
     let settings = source.topic_settings(&["orders".to_owned()]).await.unwrap();
@@ -157,7 +157,7 @@ async fn source_reads_committed_records_log_bounds_and_group_offsets() {
         (0, 0, 2, 6)
     );
 
-    api.records
+    api.topics
         .delete_topic(&context, DeleteTopicRequest { name: "orders".into(), dry_run: false })
         .await
         .unwrap();

@@ -53,7 +53,7 @@ fn producer_batch(producer: ProducerIdentity, sequence: u32, is_transactional: b
 async fn create_topic(api: &Api) {
     let wait = Some(TEST_TIMEOUT);
     let request = CreateTopicRequest { name: "t".into(), partitions: 1, wait, ..Default::default() };
-    api.records.create_topic(&broker_context(), request).await.unwrap();
+    api.topics.create_topic(&broker_context(), request).await.unwrap();
 }
 
 /// Starts a secured broker on which `anna` and `eve` may write to `t`, and each may use one transactional id.
@@ -83,15 +83,18 @@ pub(super) async fn log_in(broker: &TestBroker, name: &str) -> RawKafkaClient {
 async fn begin_transaction(api: &Api, timeout_ms: u32) -> ProducerIdentity {
     let request =
         InitTransactionalProducerRequest { id: "pay".to_owned(), current_producer: None, timeout_ms };
-    let producer =
-        api.groups.init_transactional_producer(&context_for(cert_principal("anna")), request).await.unwrap();
+    let producer = api
+        .transactions
+        .init_transactional_producer(&context_for(cert_principal("anna")), request)
+        .await
+        .unwrap();
     add_partition(api, producer).await;
     producer
 }
 
 async fn add_partition(api: &Api, producer: ProducerIdentity) {
     let joined = api
-        .groups
+        .transactions
         .add_partitions_to_transaction(&broker_context(), ("pay".to_owned(), producer), vec![partition()])
         .await;
     assert_eq!(joined, Ok(Vec::new()));
@@ -102,8 +105,10 @@ async fn end_transaction(
     producer: ProducerIdentity,
     outcome: TransactionOutcome,
 ) -> Result<ProducerIdentity, ErrorCode> {
-    let result =
-        api.groups.end_transaction(&broker_context(), ("pay".to_owned(), producer), outcome, true).await;
+    let result = api
+        .transactions
+        .end_transaction(&broker_context(), ("pay".to_owned(), producer), outcome, true)
+        .await;
     result.map_err(|error| error.code)
 }
 
@@ -121,7 +126,7 @@ async fn write(api: &Api, name: &str, batches: Vec<u8>) -> Result<bool, ErrorCod
     let items = vec![ProduceItem { topic: "t".to_owned(), partition: Some(PartitionIndex(0)), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
     let outcome =
-        api.writes.produce(&context_for(cert_principal(name)), request).await.unwrap().pop().unwrap();
+        api.produce.produce(&context_for(cert_principal(name)), request).await.unwrap().pop().unwrap();
     outcome.result.map(|receipt| receipt.duplicate).map_err(|error| error.code)
 }
 
@@ -216,7 +221,7 @@ async fn producer_ids_without_a_transactional_id_belong_to_their_user() {
     let payload = ProducePayload::Records(vec![record]);
     let items = vec![ProduceItem { topic: "t".to_owned(), partition: None, payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    api.writes.produce_atomically(&context_for(cert_principal("anna")), request, None).await.unwrap();
+    api.produce.produce_atomically(&context_for(cert_principal("anna")), request, None).await.unwrap();
     let producers = api.records.describe_producers(&broker_context(), &partition()).unwrap();
     let internal =
         ProducerIdentity { id: producers.iter().find(|entry| entry.id != producer.id).unwrap().id, epoch: 1 };
@@ -251,7 +256,7 @@ async fn denials_name_the_kind_of_resource_and_hidden_topics_stay_hidden() {
     }
 
     let partitions = |name| {
-        api.groups
+        api.transactions
             .describe_transactions(&context_for(cert_principal(name)), &[])
             .unwrap()
             .remove(0)
@@ -266,7 +271,7 @@ async fn producer_continues_after_timeout_but_not_after_forced_abort() {
     let api = broker.node.api();
     create_topic(api).await;
     let expired = begin_transaction(api, 1).await;
-    let state = || api.groups.describe_transactions(&broker_context(), &[]).unwrap().remove(0).state;
+    let state = || api.transactions.describe_transactions(&broker_context(), &[]).unwrap().remove(0).state;
     wait_until(async || state().state == TransactionState::Idle).await;
     assert_eq!(write(api, "anna", producer_batch(expired, 0, true)).await, Err(ErrorCode::ProducerFenced));
     assert_eq!(
@@ -282,13 +287,13 @@ async fn producer_continues_after_timeout_but_not_after_forced_abort() {
         current_producer: Some(expired),
         timeout_ms: 600_000,
     };
-    assert_eq!(api.groups.init_transactional_producer(&broker_context(), request).await, Ok(resumed));
+    assert_eq!(api.transactions.init_transactional_producer(&broker_context(), request).await, Ok(resumed));
     add_partition(api, resumed).await;
     assert_eq!(write(api, "anna", producer_batch(resumed, 0, true)).await, Ok(false));
     let producer = end_transaction(api, resumed, TransactionOutcome::Commit).await.unwrap();
 
     add_partition(api, producer).await;
-    api.groups.abort_transaction(&broker_context(), "pay".to_owned()).await.unwrap();
+    api.transactions.abort_transaction(&broker_context(), "pay".to_owned()).await.unwrap();
     assert_eq!(
         end_transaction(api, producer, TransactionOutcome::Abort).await,
         Err(ErrorCode::ProducerFenced)
@@ -339,8 +344,10 @@ async fn begin_with_offset(api: &Api, offset: u64) -> ProducerIdentity {
     let offsets =
         vec![PartitionCommit { topic_partition, offset, leader_epoch: None, metadata: String::new() }];
     let request = KafkaCommitRequest { group: "g".to_owned(), identity: None, offsets };
-    let rejected =
-        api.groups.commit_in_transaction(&broker_context(), ("pay".to_owned(), producer), request).await;
+    let rejected = api
+        .transactions
+        .commit_in_transaction(&broker_context(), ("pay".to_owned(), producer), request)
+        .await;
     assert_eq!(rejected, Ok(Vec::new()));
     producer
 }
@@ -413,7 +420,7 @@ fn contains(response: &Bytes, part: &[u8]) -> bool {
 async fn one_broker_lists_a_transaction_and_every_replica_describes_its_producer() {
     let brokers = support::rest::cluster(3).await;
     let api = brokers[0].node.api();
-    wait_until(async || api.groups.level_with_transactions().is_some()).await;
+    wait_until(async || api.transactions.level_with_transactions().is_some()).await;
     let wait = Some(TEST_TIMEOUT);
     let topic = CreateTopicRequest {
         name: "t".into(),
@@ -422,7 +429,7 @@ async fn one_broker_lists_a_transaction_and_every_replica_describes_its_producer
         wait,
         ..Default::default()
     };
-    wait_until(async || api.records.create_topic(&broker_context(), topic.clone()).await.is_ok()).await;
+    wait_until(async || api.topics.create_topic(&broker_context(), topic.clone()).await.is_ok()).await;
     let producer = begin_transaction(api, 600_000).await;
     let mut clients = Vec::new();
     for broker in &brokers {

@@ -14,7 +14,7 @@ use crate::support::{TEST_TIMEOUT, TestBroker};
 
 async fn create_topic(api: &Api, name: &str) {
     let request = CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
-    api.records.create_topic(&broker_context(), request).await.unwrap();
+    api.topics.create_topic(&broker_context(), request).await.unwrap();
 }
 
 async fn authorized_client(broker: &TestBroker, name: &str) -> Client {
@@ -76,14 +76,14 @@ async fn request_over_quota_is_rejected_with_retry_after() {
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
     let limits = Quota { requests: Some(1), ..generous_quota(QuotaKind::User, "carol") };
     api.access.set_quota(&broker_context(), limits).await.unwrap();
-    assert!(api.records.describe_topics(&context_for(cert_principal("carol")), &[]).is_ok());
-    let error = api.records.describe_topics(&context_for(cert_principal("carol")), &[]).unwrap_err();
+    assert!(api.topics.describe_topics(&context_for(cert_principal("carol")), &[]).is_ok());
+    let error = api.topics.describe_topics(&context_for(cert_principal("carol")), &[]).unwrap_err();
     assert!(error.code == ErrorCode::QuotaExceeded && error.retry_after_ms > 0, "{error}");
     assert!(
         api.access.who_am_i(&context_for(cert_principal("carol"))).is_ok(),
         "session requests are exempt from quotas"
     );
-    assert!(api.records.describe_topics(&context_for(cert_principal("dave")), &[]).is_ok());
+    assert!(api.topics.describe_topics(&context_for(cert_principal("dave")), &[]).is_ok());
 }
 
 /// The broker leaves the idle connection open, because closing it could race with a new request.

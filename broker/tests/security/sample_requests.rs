@@ -78,7 +78,7 @@ pub async fn call_operation(
                 idempotency_key: None,
                 retry_age: Duration::ZERO,
             };
-            api.writes.put_key(context, request).await.map(drop)
+            api.produce.put_key(context, request).await.map(drop)
         }
         Operation::BeginProducer
         | Operation::JoinTransaction
@@ -177,16 +177,16 @@ pub async fn call_operation(
         }
         Operation::CreateTopic => {
             let request = CreateTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
-            api.records.create_topic(context, request).await.map(drop)
+            api.topics.create_topic(context, request).await.map(drop)
         }
         Operation::DeleteTopic => api
-            .records
+            .topics
             .delete_topic(context, DeleteTopicRequest { name: TOPIC.into(), dry_run: true })
             .await
             .map(drop),
         Operation::UpdateTopic => {
             let request = UpdateTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
-            api.records.update_topic(context, request).await.map(drop)
+            api.topics.update_topic(context, request).await.map(drop)
         }
         Operation::CompactTopic => match api.compact_topic(context, TOPIC.to_owned(), Vec::new()).await {
             Err(error) if error.code == ErrorCode::InvalidConfig => Ok(()),
@@ -194,11 +194,11 @@ pub async fn call_operation(
         },
         Operation::UndeleteTopic => {
             let request = UndeleteTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
-            api.records.undelete_topic(context, request).await.map(drop)
+            api.topics.undelete_topic(context, request).await.map(drop)
         }
-        Operation::ListDeletedTopics => api.records.deleted_topics(context).map(drop),
+        Operation::ListDeletedTopics => api.topics.deleted_topics(context).map(drop),
         Operation::DescribeTopics => {
-            let topics = api.records.describe_topics(context, &[TOPIC.to_owned()])?;
+            let topics = api.topics.describe_topics(context, &[TOPIC.to_owned()])?;
             topics.into_iter().try_for_each(|topic| topic.result.map(drop))
         }
         Operation::DescribePartitions => {
@@ -224,7 +224,7 @@ pub async fn call_operation(
             api.recover_partition(context, request).await.map(drop)
         }
         Operation::BeginPartition => {
-            api.records
+            api.backup
                 .set_start_offset(
                     context,
                     SetStartOffsetRequest { topic_partition: sample_partition(), start_offset: Offset(0) },
@@ -233,15 +233,15 @@ pub async fn call_operation(
         }
         Operation::ReadPartition => {
             let request = api::ReadPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
-            api.groups.read_partition(context, request).await.map(drop)
+            api.backup.read_partition(context, request).await.map(drop)
         }
         Operation::SnapshotTransactions => {
-            api.groups.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
+            api.backup.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
         }
         Operation::RestoreRecords => {
             let request =
                 RestoreRecordsRequest { topic_partition: sample_partition(), batches: Default::default() };
-            api.records.restore_records(context, request).await.map(drop)
+            api.backup.restore_records(context, request).await.map(drop)
         }
         Operation::ListBrokers => api.routing.list_brokers(context).map(drop),
         Operation::DescribeBroker => api.routing.describe_broker(context, BrokerId(1)).map(drop),
@@ -302,8 +302,8 @@ async fn call_record_operation(
             let items = vec![ProduceItem { topic, partition: Some(partition), payload }];
             let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
             let outcomes = match operation {
-                Operation::Produce => api.writes.produce(context, request).await?,
-                _ => api.writes.produce_atomically(context, request, None).await?,
+                Operation::Produce => api.produce.produce(context, request).await?,
+                _ => api.produce.produce_atomically(context, request, None).await?,
             };
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         }
@@ -692,24 +692,26 @@ async fn call_transaction_operation(
     match operation {
         Operation::BeginProducer => {
             let request = InitTransactionalProducerRequest { id, current_producer: None, timeout_ms: 1_000 };
-            api.groups.init_transactional_producer(context, request).await.map(drop)
+            api.transactions.init_transactional_producer(context, request).await.map(drop)
         }
-        Operation::JoinTransaction => {
-            api.groups.add_partitions_to_transaction(context, (id, bad_producer), Vec::new()).await.map(drop)
-        }
+        Operation::JoinTransaction => api
+            .transactions
+            .add_partitions_to_transaction(context, (id, bad_producer), Vec::new())
+            .await
+            .map(drop),
         Operation::CommitInTransaction => {
             let request = KafkaCommitRequest { group: GROUP.to_owned(), identity: None, offsets: Vec::new() };
-            api.groups.commit_in_transaction(context, (id, bad_producer), request).await.map(drop)
+            api.transactions.commit_in_transaction(context, (id, bad_producer), request).await.map(drop)
         }
         Operation::EndTransaction => api
-            .groups
+            .transactions
             .end_transaction(context, (id, bad_producer), TransactionOutcome::Abort, false)
             .await
             .map(drop),
         Operation::FindTransactionCoordinator => {
             api.groups.find_transaction_coordinator(context, &id).map(drop)
         }
-        Operation::AbortTransaction => api.groups.abort_transaction(context, id).await,
-        _ => api.groups.describe_transactions(context, &[id]).map(drop),
+        Operation::AbortTransaction => api.transactions.abort_transaction(context, id).await,
+        _ => api.transactions.describe_transactions(context, &[id]).map(drop),
     }
 }

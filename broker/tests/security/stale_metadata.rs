@@ -31,7 +31,7 @@ async fn change_that_matches_the_local_metadata_needs_a_quorum() {
             api.access.alter_scram_credentials(&context, "bob".into(), BTreeMap::new()),
             api.access.alter_acls(&context, vec![acl], false),
             api.queues.pause_queue(&context, PauseQueueRequest { name: "q".into(), paused: false }),
-            api.records.update_topic(&context, topic),
+            api.topics.update_topic(&context, topic),
         );
         [user.err(), scram.err(), acl.err(), queue.err(), topic.err()]
             .map(|error| error.map(|error| error.code))

@@ -17,7 +17,7 @@ use crate::support::TEST_TIMEOUT;
 async fn create_topics(api: &Api, names: [&str; 2]) {
     for name in names {
         let request = CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
-        api.records.create_topic(&broker_context(), request).await.unwrap();
+        api.topics.create_topic(&broker_context(), request).await.unwrap();
     }
 }
 

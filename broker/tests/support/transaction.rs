@@ -28,12 +28,12 @@ pub async fn open_keyed_transaction(
     let request =
         InitTransactionalProducerRequest { id: id.to_owned(), current_producer: None, timeout_ms: 600_000 };
     let producer = api
-        .groups
+        .transactions
         .init_transactional_producer(context, request)
         .await
         .expect("failed to initialize the producer");
     let partition = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
-    api.groups
+    api.transactions
         .add_partitions_to_transaction(context, (id.to_owned(), producer), vec![partition.clone()])
         .await
         .expect("failed to add the partition to the transaction");
@@ -44,7 +44,7 @@ pub async fn open_keyed_transaction(
     let payload = ProducePayload::Batches(batch.into());
     let items = vec![ProduceItem { topic: partition.topic, partition: Some(partition.partition), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    api.writes
+    api.produce
         .produce(context, request)
         .await
         .expect("the produce request was rejected")
@@ -68,12 +68,15 @@ pub async fn open_offset_transaction(
         timeout_ms: 600_000,
     };
     let producer =
-        (group.to_owned(), api.groups.init_transactional_producer(context, request).await.unwrap());
-    api.groups.add_partitions_to_transaction(context, producer.clone(), Vec::new()).await.unwrap();
+        (group.to_owned(), api.transactions.init_transactional_producer(context, request).await.unwrap());
+    api.transactions.add_partitions_to_transaction(context, producer.clone(), Vec::new()).await.unwrap();
     let topic_partition = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
     let commit =
         PartitionCommit { topic_partition, offset: Offset(0), leader_epoch: None, metadata: String::new() };
     let request = KafkaCommitRequest { group: group.to_owned(), identity: None, offsets: vec![commit] };
-    assert_eq!(api.groups.commit_in_transaction(context, producer.clone(), request).await, Ok(Vec::new()));
+    assert_eq!(
+        api.transactions.commit_in_transaction(context, producer.clone(), request).await,
+        Ok(Vec::new())
+    );
     producer
 }

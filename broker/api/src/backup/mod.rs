@@ -2,3 +2,16 @@
 
 pub(crate) mod reads;
 pub(crate) mod restore;
+
+use std::sync::Arc;
+
+use crate::access::AccessLayer;
+use crate::records::RecordsLayer;
+use crate::routing::RoutingLayer;
+
+/// The API layer for backups and restores.
+pub struct BackupLayer {
+    pub(crate) access: AccessLayer,
+    pub(crate) routing: Arc<RoutingLayer>,
+    pub(crate) records: Arc<RecordsLayer>,
+}

@@ -16,7 +16,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, filler};
 
-use crate::groups::ConsumerGroupLayer;
+use crate::backup::BackupLayer;
 use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext};
 
@@ -45,7 +45,7 @@ pub struct BackupGroupOffsets {
     pub offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
 }
 
-/// Arguments of [`ConsumerGroupLayer::read_partition`].
+/// Arguments of [`BackupLayer::read_partition`].
 #[derive(Debug, Clone, Default)]
 pub struct ReadPartitionRequest {
     /// The topic.
@@ -77,7 +77,7 @@ pub struct BackupPartitionChunk {
     pub compacting: bool,
 }
 
-impl ConsumerGroupLayer {
+impl BackupLayer {
     /// Returns which transactions are decided and the group offsets in `topics`, both from one metadata image. Waits until the decided
     /// transactions have their markers in `topics`.
     ///

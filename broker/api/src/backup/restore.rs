@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 
-use crate::records::RecordsLayer;
+use crate::backup::BackupLayer;
 use crate::records::validate_batches::validate_batches;
 use crate::routing::replica_lookup;
 use crate::topics::restore_checks::check_restore_supported;
@@ -50,7 +50,7 @@ fn check_restoring(topic: &Topic) -> Result<(), ApiError> {
         .hint("use a regular produce request to write to this topic"))
 }
 
-impl RecordsLayer {
+impl BackupLayer {
     /// Sets the start offset of a partition that has never had a record, in a topic that is being restored.
     /// Must be called on the partition leader.
     ///
@@ -110,7 +110,7 @@ impl RecordsLayer {
         let context = context.clone();
         self.access.run_admitted(admission, async move {
             let RestoreRecordsRequest { topic_partition, batches } = request;
-            self.authorize_producers(&context, &batches).await?;
+            self.records.authorize_producers(&context, &batches).await?;
             let image = self.access.deps().metadata.image();
             let topic = self.routing.topic(&image, &topic_partition.topic)?;
             check_restoring(topic)?;
@@ -123,8 +123,10 @@ impl RecordsLayer {
                     .await?;
             }
             let produce = PartitionProduceRequest { batches, acks: Acks::All, deadline, key_write: None };
-            self.check_producer_ids_issued(&image, &produce).await?;
-            self.produce_local(&image, &topic_partition.topic, topic_partition.partition, produce).await
+            self.records.check_producer_ids_issued(&image, &produce).await?;
+            self.records
+                .produce_local(&image, &topic_partition.topic, topic_partition.partition, produce)
+                .await
         })
     }
 }

@@ -7,6 +7,7 @@ use engine::raft::{Hello, PeerService};
 use futures::future::BoxFuture;
 
 use crate::access::{AccessLayer, ApiDependencies};
+use crate::backup::BackupLayer;
 use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::monitoring::throughput_history::ThroughputHistory;
@@ -19,6 +20,7 @@ use crate::queues::QueueLayer;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 use crate::routing::peer_rpc::{PEER_SERVICE_ID, PeerHandlers};
+use crate::transactions::TransactionLayer;
 use crate::{groups, mirrors, queues, records, topics};
 
 /// Handles RPCs from other brokers. Holds a weak reference, because the `Api` owns the peer service that owns
@@ -33,15 +35,23 @@ impl Api {
         let routing = Arc::new(RoutingLayer::new(access.clone()));
         let records = Arc::new(RecordsLayer::new(routing.clone()));
         let groups = Arc::new(ConsumerGroupLayer::new(records.clone()));
+        let transactions = Arc::new(TransactionLayer { access: access.clone(), groups: groups.clone() });
         let queues = Arc::new(QueueLayer::new(groups.clone()));
         let api = Self(Arc::new(ApiState {
             mirrors: Arc::new(MirrorLayer::new(queues.clone())),
-            writes: ProduceHandler::new(queues.clone()),
+            backup: BackupLayer {
+                access: access.clone(),
+                routing: routing.clone(),
+                records: records.clone(),
+            },
+            produce: ProduceHandler::new(transactions.clone(), queues.clone()),
             access,
             routing,
             schemas: records.schemas.clone(),
+            topics: records.topics.clone(),
             records,
             groups,
+            transactions,
             queues,
             traffic: ThroughputHistory::default(),
             time_series: TimeSeriesStore::default(),
@@ -71,8 +81,8 @@ impl PeerService for PeerRpcHandler {
 fn register(handlers: &mut PeerHandlers<Api>) {
     rpc::register(handlers);
     encryption::rpc::register(handlers);
-    handlers.nest(topics::data_loss_estimate::register, |api| api.records.clone());
-    handlers.nest(topics::key_placement::register, |api| api.records.clone());
+    handlers.nest(topics::data_loss_estimate::register, |api| api.topics.clone());
+    handlers.nest(topics::key_placement::register, |api| api.topics.clone());
     handlers.nest(records::rpc::register, |api| api.records.clone());
     handlers.nest(groups::offset_range_rpc::register, |api| api.groups.clone());
     handlers.nest(queues::rpc::register, |api| api.queues.clone());

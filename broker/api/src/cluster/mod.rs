@@ -20,6 +20,7 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use crate::access::AccessLayer;
+use crate::backup::BackupLayer;
 use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::monitoring::throughput_history::ThroughputHistory;
@@ -31,6 +32,8 @@ use crate::queues::QueueLayer;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 use crate::schemas::SchemaLayer;
+use crate::topics::TopicLayer;
+use crate::transactions::TransactionLayer;
 
 pub use debug_bundle::BrokerDebugInfo;
 pub use encryption::{
@@ -67,16 +70,22 @@ pub struct ApiState {
     pub routing: Arc<RoutingLayer>,
     /// The schema registry.
     pub schemas: Arc<SchemaLayer>,
-    /// Topics, fetches and offset lookups.
+    /// Topic management.
+    pub topics: Arc<TopicLayer>,
+    /// Fetches and offset lookups.
     pub records: Arc<RecordsLayer>,
-    /// Consumer groups and transactions.
+    /// Backups and restores.
+    pub backup: BackupLayer,
+    /// Consumer groups.
     pub groups: Arc<ConsumerGroupLayer>,
+    /// Producer transactions.
+    pub transactions: Arc<TransactionLayer>,
     /// Queues, subscriptions and delayed records.
     pub queues: Arc<QueueLayer>,
     /// Mirrors of other clusters, and the requests that this cluster serves as a source.
     pub mirrors: Arc<MirrorLayer>,
     /// Produce requests.
-    pub writes: ProduceHandler,
+    pub produce: ProduceHandler,
     traffic: ThroughputHistory,
     time_series: TimeSeriesStore,
     facts_cache: ClusterFactsCache,

@@ -300,7 +300,7 @@ impl Api {
             let result = self.access.deps().groups.transfer_leadership(group, to.id, timeout).await;
             result.map_err(|error| transfer_error(topic, partition, &error))?;
         }
-        let new_epoch = self.records.wait_for_image(deadline, |image| {
+        let new_epoch = self.routing.wait_for_image(deadline, |image| {
             let (_, partition) = image.group(group)?;
             (partition.leader == Some(to.id)).then_some(partition.leader_epoch)
         });

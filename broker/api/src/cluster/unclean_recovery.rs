@@ -112,7 +112,7 @@ impl Api {
                 self.access
                     .propose_metadata(Command::RecoverReplica { group, survivor, known }, deadline)
                     .await?;
-                let epoch = self.records.wait_for_image(deadline, |image| {
+                let epoch = self.routing.wait_for_image(deadline, |image| {
                     let (_, partition) = image.group(group)?;
                     (partition.leader == Some(survivor)).then_some(partition.leader_epoch)
                 });

@@ -62,7 +62,7 @@ pub(crate) use validate::{
     validate_optional_name,
 };
 
-/// The API layer for consumer groups and transactions. Cheap to clone.
+/// The API layer for consumer groups. Cheap to clone.
 #[derive(Clone)]
 pub struct ConsumerGroupLayer {
     pub(crate) access: AccessLayer,

@@ -430,7 +430,7 @@ impl MirrorLayer {
             names.iter().all(has_copy).then_some(())
         };
         let until = wait_deadline(deadline).min(Instant::now() + COPY_CREATION_TIMEOUT);
-        self.records.wait_for_image(until, is_settled).await;
+        self.routing.wait_for_image(until, is_settled).await;
         loop {
             let status = self.describe_latest(id, deadline).await?;
             let is_known = status

@@ -18,8 +18,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use crate::access::AccessLayer;
 use crate::queues::QueueLayer;
-use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
+use crate::topics::TopicLayer;
 
 pub use admin::{CreateMirrorRequest, UpdateMirrorRequest};
 pub use copy::CopiedChunk;
@@ -42,7 +42,7 @@ pub use engine::metadata::mirror::{
 pub struct MirrorLayer {
     access: AccessLayer,
     routing: Arc<RoutingLayer>,
-    records: Arc<RecordsLayer>,
+    topics: Arc<TopicLayer>,
     queues: Arc<QueueLayer>,
     runner: OnceLock<Weak<dyn MirrorRunner>>,
     /// Held while a decompressed batch is in memory, which the fetch size does not bound.
@@ -54,7 +54,7 @@ impl MirrorLayer {
         Self {
             access: queues.access.clone(),
             routing: queues.routing.clone(),
-            records: queues.records.clone(),
+            topics: queues.topics.clone(),
             queues,
             runner: OnceLock::new(),
             decompression: tokio::sync::Mutex::default(),

@@ -49,7 +49,7 @@ impl MirrorLayer {
     /// requires a resync or a failback, the same step renames and detaches the existing topic of that name.
     ///
     /// # Errors
-    /// As [`MirrorLayer::apply`] and [`RecordsLayer::create_topic`](crate::RecordsLayer::create_topic).
+    /// As [`MirrorLayer::apply`] and [`TopicLayer::create_topic`](crate::TopicLayer::create_topic).
     pub fn create_copy(
         &self,
         mirror: MirrorId,
@@ -63,7 +63,7 @@ impl MirrorLayer {
             let replication_factor =
                 image.mirrors.by_id(mirror).map_or(0, |found| found.spec.replication_factor);
             let request = CreateTopicRequest { replication_factor, ..topic };
-            let (topic, tagged_fields) = self.records.plan_topic_with_attributes(&image, request)?;
+            let (topic, tagged_fields) = self.topics.plan_topic_with_attributes(&image, request)?;
             let copy = Box::new(NewCopy { topic, tagged_fields, origin, replace });
             self.apply(mirror, MirrorChange::AddTopic(copy), deadline).await
         })

@@ -42,7 +42,7 @@ impl MirrorLayer {
                 let state = image.mirrors.by_id(id).map(|mirror| mirror.state);
                 (!matches!(state, Some(MirrorState::Switching { .. }))).then_some(())
             };
-            self.records.wait_for_image(wait_deadline(deadline), has_ended).await;
+            self.routing.wait_for_image(wait_deadline(deadline), has_ended).await;
             let mirror = self.latest(id)?;
             match mirror.state {
                 MirrorState::Promoted => self.wait_until_writable(&mirror, deadline).await,
@@ -87,7 +87,7 @@ impl MirrorLayer {
                 image.mirrors.by_id(id).is_none_or(|mirror| mirror.pending_unseal.is_none()).then_some(())
             };
             let until = wait_deadline(deadline).min(Instant::now() + ROLE_CHANGE_TIMEOUT);
-            self.records.wait_for_image(until, is_unsealed).await;
+            self.routing.wait_for_image(until, is_unsealed).await;
             self.describe_latest(id, deadline).await
         })
     }

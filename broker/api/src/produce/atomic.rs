@@ -188,11 +188,11 @@ impl ProduceHandler {
         let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
         let timeout_ms =
             u32::try_from(remaining_ms).unwrap_or(u32::MAX).saturating_add(TXN_TIMEOUT_MARGIN_MS);
-        let begin = self.groups.init_producer_command(principal, None, timeout_ms, request);
-        let producer = match self.groups.apply_transaction_command(id, begin, deadline).await? {
+        let begin = self.transactions.init_producer_command(principal, None, timeout_ms, request);
+        let producer = match self.transactions.apply_transaction_command(id, begin, deadline).await? {
             TransactionReply::Initialized(producer) => producer,
             TransactionReply::Ended => {
-                self.groups.wait_briefly_for_markers(id, deadline).await;
+                self.transactions.wait_briefly_for_markers(id, deadline).await;
                 return Ok(parts.into_iter().map(duplicate_outcome).collect());
             }
             _ => return Err(unexpected_reply()),
@@ -206,7 +206,7 @@ impl ProduceHandler {
                 partitions.push(resolve_partition(&image, &part.topic_partition())?);
                 part.mark_transactional(producer, next_sequences.entry(destination).or_default())?;
             }
-            self.groups.add_transaction_partitions(id, producer, partitions, deadline).await?;
+            self.transactions.add_transaction_partitions(id, producer, partitions, deadline).await?;
             if let Some(commit) = commit {
                 self.stage_commit(id, producer, commit, deadline).await?;
             }
@@ -220,7 +220,7 @@ impl ProduceHandler {
         let error = match written.await {
             Ok(outcomes) => {
                 match self
-                    .groups
+                    .transactions
                     .end_transaction_and_wait(id, producer, TxnOutcome::Commit, false, deadline)
                     .await
                 {
@@ -234,7 +234,7 @@ impl ProduceHandler {
         };
         // If the abort fails, the transaction times out.
         let aborted = self
-            .groups
+            .transactions
             .end_transaction_and_wait(id, producer, TxnOutcome::Abort, false, Instant::now() + ABORT_TIMEOUT)
             .await;
         let is_fenced = |error: &ApiError| error.code == ErrorCode::ProducerFenced;
@@ -280,7 +280,7 @@ impl ProduceHandler {
         let member: CommitterIdentity = native_committer(commit.member)?;
         let offsets: Vec<PartitionCommit> = commit.offsets;
         let rejected = self
-            .groups
+            .transactions
             .add_pending_offsets(id, producer, (group, Some(member), true), offsets, deadline)
             .await?;
         rejected.into_iter().next().map_or(Ok(()), |rejected| Err(rejected.error))

@@ -32,7 +32,8 @@ use crate::records::produce_types::{
 };
 use crate::schemas::validator::is_unknown_id;
 use crate::schemas::validator::validation_deadline;
-use crate::topics::reject_internal_topic;
+use crate::topics::{TopicLayer, reject_internal_topic};
+use crate::transactions::TransactionLayer;
 use crate::{Acks, CreateTopicRequest, Operation, PartitionRoutingScope, Principal, RequestContext};
 
 /// Maximum length of a `tracestate` header that is kept, in bytes. The W3C standard requires no more.
@@ -44,19 +45,23 @@ const SHARED_KEY_GRACE_MS: i64 = 24 * 3_600_000;
 /// The layer that handles produce requests: plain, delayed and atomic.
 pub struct ProduceHandler {
     access: AccessLayer,
+    topics: Arc<TopicLayer>,
     records: Arc<RecordsLayer>,
     groups: Arc<ConsumerGroupLayer>,
+    transactions: Arc<TransactionLayer>,
     queues: Arc<QueueLayer>,
     /// The transactional ids under which this broker runs atomic produce requests.
     txn_ids: InternalTxnIdPool,
 }
 
 impl ProduceHandler {
-    pub(crate) fn new(queues: Arc<QueueLayer>) -> Self {
+    pub(crate) fn new(transactions: Arc<TransactionLayer>, queues: Arc<QueueLayer>) -> Self {
         Self {
             access: queues.access.clone(),
+            topics: queues.topics.clone(),
             records: queues.records.clone(),
             groups: queues.groups.clone(),
+            transactions,
             queues,
             txn_ids: InternalTxnIdPool::default(),
         }
@@ -300,7 +305,7 @@ impl ProduceHandler {
             let args = CreateTopicRequest { name: name.to_owned(), wait: Some(wait), ..Default::default() };
             // Another producer may have created the topic first. After any other failure, the produce itself
             // reports an error.
-            let Err(error) = self.records.create_topic(context, args).await else { continue };
+            let Err(error) = self.topics.create_topic(context, args).await else { continue };
             match error.code {
                 ErrorCode::TopicExists => {}
                 // A client can cause these with every request, and must not be able to flood the log.

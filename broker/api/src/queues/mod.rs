@@ -37,6 +37,7 @@ use crate::groups::ConsumerGroupLayer;
 use crate::queues::runtime::task_registry::QueueTaskRegistry;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
+use crate::topics::TopicLayer;
 
 pub use ack_export_import::{PartitionAckProgress, SetAckProgressRequest};
 pub use dead_letters::{
@@ -70,6 +71,7 @@ pub use engine::queue::{
 pub struct QueueLayer {
     pub(crate) access: AccessLayer,
     pub(crate) routing: Arc<RoutingLayer>,
+    pub(crate) topics: Arc<TopicLayer>,
     pub(crate) records: Arc<RecordsLayer>,
     pub(crate) groups: Arc<ConsumerGroupLayer>,
     registry: Arc<QueueTaskRegistry>,
@@ -80,6 +82,7 @@ impl QueueLayer {
         Self {
             access: groups.access.clone(),
             routing: groups.routing.clone(),
+            topics: groups.records.topics.clone(),
             records: groups.records.clone(),
             groups,
             registry: Arc::default(),

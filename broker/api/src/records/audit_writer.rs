@@ -181,7 +181,8 @@ impl RecordsLayer {
                 ..TopicConfig::default()
             };
             let overridden = ["retention_ms", "max_batch_bytes"];
-            self.ensure_internal_topic("the audit log", topic_name::AUDIT, 1, config, &overridden, deadline)
+            self.topics
+                .ensure_internal_topic("the audit log", topic_name::AUDIT, 1, config, &overridden, deadline)
                 .await?;
             let key = IdempotencyKey::new_internal(key)?;
             let records = entries.iter().map(|(time_ms, text)| UnencodedRecord {

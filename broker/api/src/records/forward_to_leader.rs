@@ -20,7 +20,6 @@ use wire::ids::{BrokerId, PartitionIndex};
 use crate::records::RecordsLayer;
 use crate::records::append::ValidatedBatches;
 use crate::records::produce_types::ProduceWriteOptions;
-use crate::routing::replica_lookup;
 use crate::{
     FetchRequest, FetchResult, ListOffsetsRequest, OffsetQuery, OffsetQueryResult, PartitionFetchRequest,
     PartitionFetchResult, PartitionProduceOutcome, ProduceReceipt,
@@ -122,25 +121,12 @@ impl RecordsLayer {
         produce: &PartitionProduceRequest,
     ) -> Result<ProduceReceipt, ApiError> {
         let image = self.access.deps().metadata.image();
-        let leader = self.require_leader(&image, topic, partition)?;
+        let leader = self.routing.require_leader(&image, topic, partition)?;
         if leader == self.access.broker_id {
             self.produce_local(&image, topic, partition, produce.clone()).await
         } else {
             self.forward_produce(leader, topic, partition, produce).await
         }
-    }
-
-    pub(crate) fn require_leader(
-        &self,
-        image: &MetadataImage,
-        topic: &str,
-        partition: PartitionIndex,
-    ) -> Result<BrokerId, ApiError> {
-        let topic = self.routing.topic(image, topic)?;
-        let partition = replica_lookup::partition(topic, partition)?;
-        self.routing
-            .leader_of(partition)
-            .ok_or_else(|| replica_lookup::redirect_to_leader(image, topic, partition))
     }
 
     /// Groups partition indexes by leader. Partitions without a leader are returned separately, each with its
@@ -152,7 +138,7 @@ impl RecordsLayer {
     ) -> (ItemIndexesByLeader, Vec<(usize, ApiError)>) {
         let (mut by_leader, mut unroutable) = (ItemIndexesByLeader::new(), Vec::new());
         for (index, (topic, partition)) in partitions.enumerate() {
-            match self.require_leader(image, topic, partition) {
+            match self.routing.require_leader(image, topic, partition) {
                 Ok(leader) => by_leader.entry(leader).or_default().push(index),
                 Err(error) => unroutable.push((index, error)),
             }

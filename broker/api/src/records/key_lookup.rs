@@ -123,8 +123,11 @@ impl RecordsLayer {
         query: &PartitionKeyQuery,
         deadline: Instant,
     ) -> Result<Option<OwnedRecord>, ApiError> {
-        let leader =
-            self.require_leader(&self.access.deps().metadata.image(), &query.topic, query.partition)?;
+        let leader = self.routing.require_leader(
+            &self.access.deps().metadata.image(),
+            &query.topic,
+            query.partition,
+        )?;
         if leader == self.access.broker_id {
             self.lookup_key_local(query, deadline).await
         } else {

@@ -47,7 +47,7 @@ impl RecordsLayer {
             cluster_name: image.cluster_name.clone(),
             version: image.version,
             brokers,
-            topics: self.visible_topics(context, &image, topics),
+            topics: self.topics.visible_topics(context, &image, topics),
             controller: self.access.controller(),
         })
     }

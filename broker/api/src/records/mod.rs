@@ -1,4 +1,4 @@
-//! The records layer: topic management, produce, fetch, offset lookup, and support for backup and restore.
+//! The records layer: appends, fetches, and lookups of offsets and keys.
 
 pub(crate) mod append;
 mod atomic_batches;
@@ -33,13 +33,15 @@ use crate::records::producer_id_block::ProducerIdBlock;
 use crate::records::sticky_partitioner::StickyWindow;
 use crate::routing::RoutingLayer;
 use crate::schemas::SchemaLayer;
+use crate::topics::TopicLayer;
 
-/// The API layer that manages, writes and reads topics. Cheap to clone.
+/// The API layer that writes and reads records. Cheap to clone.
 #[derive(Clone)]
 pub struct RecordsLayer {
     pub(crate) access: AccessLayer,
     pub(crate) routing: Arc<RoutingLayer>,
     pub(crate) schemas: Arc<SchemaLayer>,
+    pub(crate) topics: Arc<TopicLayer>,
     pub(crate) producer_ids: Arc<ProducerIdBlock>,
     /// Chooses the partition for records without a key.
     pub(crate) partitioner: Arc<StickyWindow>,
@@ -51,6 +53,7 @@ impl RecordsLayer {
         Self {
             access: routing.access.clone(),
             schemas: Arc::new(SchemaLayer::new(routing.access.clone())),
+            topics: Arc::new(TopicLayer { access: routing.access.clone(), routing: routing.clone() }),
             routing,
             producer_ids: Arc::default(),
             partitioner: Arc::default(),

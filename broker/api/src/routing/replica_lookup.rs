@@ -6,6 +6,7 @@ use std::sync::Arc;
 use engine::metadata::image::{MetadataImage, Partition, Topic};
 use engine::partition::Replica;
 use engine::raft::GRPC_LISTENER;
+use tokio::time::Instant;
 use wire::api_error::{ApiError, LeaderHint};
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
@@ -58,6 +59,38 @@ impl RoutingLayer {
     pub(crate) fn leader_of(&self, partition: &Partition) -> Option<BrokerId> {
         let raft_leader = self.access.deps().groups.status(partition.group).and_then(|status| status.leader);
         raft_leader.map(|(_, broker)| broker).or_else(|| partition.leader_broker())
+    }
+
+    pub(crate) fn require_leader(
+        &self,
+        image: &MetadataImage,
+        topic: &str,
+        index: PartitionIndex,
+    ) -> Result<BrokerId, ApiError> {
+        let topic = self.topic(image, topic)?;
+        let partition = partition(topic, index)?;
+        self.leader_of(partition).ok_or_else(|| redirect_to_leader(image, topic, partition))
+    }
+
+    /// Waits until `check` returns `Some` for the local metadata image. Returns `None` at the deadline.
+    pub(crate) async fn wait_for_image<T>(
+        &self,
+        deadline: Instant,
+        check: impl Fn(&MetadataImage) -> Option<T>,
+    ) -> Option<T> {
+        let mut images = self.access.deps().metadata.watch_topology();
+        loop {
+            images.mark_unchanged();
+            // The main image is published first, so only it is sure to include the caller's own proposal.
+            let found = check(&self.access.deps().metadata.image());
+            if found.is_some() {
+                return found;
+            }
+            match tokio::time::timeout_at(deadline, images.changed()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) | Err(_) => return None,
+            }
+        }
     }
 
     /// Looks up a topic by name. If it is missing and the metadata is stale, returns `NotReady` instead of

@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 
-use crate::records::RecordsLayer;
 use crate::routing::peer_rpc::{PeerHandlers, PeerMethod};
+use crate::topics::TopicLayer;
 
 const COUNT_EXPIRED: PeerMethod<CountExpiredRequest, CountExpiredResponse> = PeerMethod::control(22);
 /// Start of every warning about deleted records. Clients match on it, so it must not change.
@@ -47,11 +47,11 @@ struct CountExpiredResponse {
     expired: u64,
 }
 
-pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<TopicLayer>>) {
     handlers.add(COUNT_EXPIRED, |api, request| async move { Ok(api.count_expired_local(&request)?) });
 }
 
-impl RecordsLayer {
+impl TopicLayer {
     /// Warnings about existing records that are deleted if the settings of `before` become those of `after`.
     pub(super) async fn data_loss_warnings(
         &self,

@@ -13,8 +13,8 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, ReplicaId, T
 use wire::topic_name;
 
 use crate::access::stale_metadata::qualify_not_found;
-use crate::records::RecordsLayer;
 use crate::routing::replica_lookup::topic;
+use crate::topics::TopicLayer;
 use crate::{Operation, RequestContext};
 
 /// A topic with its settings and partitions.
@@ -121,7 +121,7 @@ impl From<&Partition> for PartitionDescription {
     }
 }
 
-impl RecordsLayer {
+impl TopicLayer {
     /// Returns a watcher for topic changes from this point on.
     pub fn watch_topics(&self) -> TopicWatcher {
         TopicWatcher(self.access.deps().metadata.watch_topology())

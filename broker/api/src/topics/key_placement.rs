@@ -12,8 +12,8 @@ use wire::ids::PartitionIndex;
 
 use crate::count;
 use crate::duration::millis_u32;
-use crate::records::RecordsLayer;
 use crate::routing::peer_rpc::{PeerHandlers, PeerMethod};
+use crate::topics::TopicLayer;
 
 const COUNT_MISPLACED: PeerMethod<CountMisplacedRequest, CountMisplacedResponse> = PeerMethod::bulk(32);
 /// Maximum duration of the scans of all partitions. The indexer checks the remaining records later.
@@ -42,12 +42,12 @@ struct CountMisplacedResponse {
     is_complete: bool,
 }
 
-pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<TopicLayer>>) {
     handlers
         .add(COUNT_MISPLACED, |api, request| async move { Ok(api.count_misplaced_local(&request).await?) });
 }
 
-impl RecordsLayer {
+impl TopicLayer {
     /// Returns warnings about misplaced keys if the change from `before` to `after` enables the key index.
     pub(super) async fn key_placement_warnings(
         &self,
@@ -96,7 +96,7 @@ impl RecordsLayer {
         deadline: Instant,
     ) -> Result<CountMisplacedResponse, ApiError> {
         let image = self.access.deps().metadata.image();
-        let leader = self.require_leader(&image, topic, PartitionIndex(partition))?;
+        let leader = self.routing.require_leader(&image, topic, PartitionIndex(partition))?;
         let timeout = deadline.saturating_duration_since(Instant::now());
         let request =
             CountMisplacedRequest { topic: topic.to_owned(), partition, timeout_ms: millis_u32(timeout) };

@@ -5,6 +5,7 @@ pub(crate) mod data_loss_estimate;
 mod describe;
 pub(crate) mod key_order;
 pub(crate) mod key_placement;
+mod layer;
 mod plan_copy;
 pub(crate) mod read_only_checks;
 pub(crate) mod restore_checks;
@@ -40,12 +41,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicId};
 use wire::{limits, topic_name};
 
-use crate::records::RecordsLayer;
 use crate::topics::read_only_checks::check_update_allowed;
 use crate::topics::restore_checks::check_restore_supported;
 use crate::{Operation, Principal, RequestContext};
 
 pub use describe::{DescribeTopicResult, PartitionDescription, TopicDescription, TopicWatcher};
+pub use layer::TopicLayer;
 pub use undelete::{DeletedTopicDescription, UndeleteTopicRequest};
 
 /// A dry run warns if the cluster would have more partitions than this. Each partition costs memory and
@@ -139,7 +140,7 @@ pub struct UpdateTopicRequest {
     pub dry_run: bool,
 }
 
-impl RecordsLayer {
+impl TopicLayer {
     /// Creates a topic.
     ///
     /// # Errors
@@ -168,7 +169,7 @@ impl RecordsLayer {
                             || metadata.joining_brokers().is_empty()
                     };
                     let until = deadline.min(started + BOOTSTRAP_WAIT_TIMEOUT);
-                    self.wait_for_image(until, |image| has_enough_brokers(image).then_some(())).await;
+                    self.routing.wait_for_image(until, |image| has_enough_brokers(image).then_some(())).await;
                 }
                 let image = self.access.deps().metadata.image();
                 let mut warnings =
@@ -207,7 +208,8 @@ impl RecordsLayer {
                 self.access.propose_metadata(command, deadline).await?;
                 warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
                 warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
-                let created = self.wait_for_image(deadline, |image| image.topic_by_id(id).cloned()).await;
+                let created =
+                    self.routing.wait_for_image(deadline, |image| image.topic_by_id(id).cloned()).await;
                 let Some(mut topic) = created else { return Err(not_yet_visible_error(&request.name)) };
                 let mut ready_after = None;
                 if let Some(wait) = request.wait {
@@ -235,7 +237,9 @@ impl RecordsLayer {
             leader_count == topic.partitions.len()
                 && u32::try_from(leader_count).is_ok_and(|leader_count| leader_count >= partitions)
         };
-        self.wait_for_image(until, |image| image.topic_by_id(id).filter(has_all_leaders).cloned()).await
+        self.routing
+            .wait_for_image(until, |image| image.topic_by_id(id).filter(has_all_leaders).cloned())
+            .await
     }
 
     /// Checks that the cluster supports the cleanup settings. If it does not, fails for a compacted topic and
@@ -367,7 +371,7 @@ impl RecordsLayer {
         match self.access.propose_metadata(Command::CreateTopic(create), deadline).await {
             // Another broker created the topic first, and the local image may not show it yet.
             Err(error) if error.code == ErrorCode::TopicExists => {
-                self.wait_for_image(deadline, |image| image.topic(name).map(drop)).await;
+                self.routing.wait_for_image(deadline, |image| image.topic(name).map(drop)).await;
                 Ok(())
             }
             // The caller did not ask for this topic and cannot choose its partition count.
@@ -499,7 +503,7 @@ impl RecordsLayer {
                     Some(topic) if topic.id == id => None,
                     _ => Some(()),
                 };
-                self.wait_for_image(deadline, is_deleted).await;
+                self.routing.wait_for_image(deadline, is_deleted).await;
                 Ok(deleted)
             },
         )
@@ -626,27 +630,6 @@ impl RecordsLayer {
                  across this change"
                 .to_owned(),
         ))
-    }
-
-    /// Waits until `check` returns `Some` for the local metadata image. Returns `None` at the deadline.
-    pub(crate) async fn wait_for_image<T>(
-        &self,
-        deadline: Instant,
-        check: impl Fn(&MetadataImage) -> Option<T>,
-    ) -> Option<T> {
-        let mut images = self.access.deps().metadata.watch_topology();
-        loop {
-            images.mark_unchanged();
-            // The main image is published first, so only it is sure to include the caller's own proposal.
-            let found = check(&self.access.deps().metadata.image());
-            if found.is_some() {
-                return found;
-            }
-            match tokio::time::timeout_at(deadline, images.changed()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) | Err(_) => return None,
-            }
-        }
     }
 }
 

@@ -8,9 +8,9 @@ use wire::error_code::ErrorCode;
 
 use super::attributes::for_new_topic;
 use super::{CreateTopicRequest, settings_stored_in_labels};
-use crate::records::RecordsLayer;
+use crate::topics::TopicLayer;
 
-impl RecordsLayer {
+impl TopicLayer {
     /// Validates a request to create a topic in a cluster that supports all settings. Returns the topic and its
     /// encoded attributes.
     pub(crate) fn plan_topic_with_attributes(

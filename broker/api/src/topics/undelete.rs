@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 use wire::topic_name;
 
-use crate::records::RecordsLayer;
+use crate::topics::TopicLayer;
 use crate::topics::{TopicDescription, not_yet_visible_error, reject_internal_topic};
 use crate::{Operation, RequestContext};
 
@@ -40,7 +40,7 @@ pub struct UndeleteTopicRequest {
     pub dry_run: bool,
 }
 
-impl RecordsLayer {
+impl TopicLayer {
     /// Lists the topics that can be undeleted, most recently deleted first.
     ///
     /// # Errors
@@ -130,7 +130,7 @@ impl RecordsLayer {
             self.access.propose_metadata(command, deadline).await?;
             let find_undeleted =
                 |image: &MetadataImage| image.topic(target_name).filter(|topic| topic.id == id).cloned();
-            let undeleted = self.wait_for_image(deadline, find_undeleted).await;
+            let undeleted = self.routing.wait_for_image(deadline, find_undeleted).await;
             undeleted.map(|topic| (&*topic).into()).ok_or_else(|| not_yet_visible_error(target_name))
         })
     }

@@ -11,8 +11,8 @@ use engine::transaction::{INTERNAL_ID_PREFIX, TransactionMetadata, TxnState};
 use wire::api_error::ApiError;
 use wire::ids::{TopicId, TopicIdPartition, TopicPartition};
 
-use crate::groups::ConsumerGroupLayer;
 use crate::groups::group_topics;
+use crate::transactions::TransactionLayer;
 use crate::{Operation, RequestContext};
 
 /// Minimum time before a transaction is reported as stuck.
@@ -35,7 +35,7 @@ pub struct TransactionDescription {
     pub blocked_groups: Vec<String>,
 }
 
-impl ConsumerGroupLayer {
+impl TransactionLayer {
     /// Describes the given transactional ids, or all of them if `ids` is empty.
     ///
     /// # Errors

@@ -18,10 +18,9 @@ use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 
 use super::describe::to_topic_partition_including_deleted;
 use crate::groups::kafka::KafkaCommitRequest;
-use crate::groups::{
-    ConsumerGroupLayer, PartitionCommit, RejectedCommit, parse_group_id, resolve_commit, resolve_partition,
-};
+use crate::groups::{PartitionCommit, RejectedCommit, parse_group_id, resolve_commit, resolve_partition};
 use crate::records::producer_id_authorization::producer_owner;
+use crate::transactions::TransactionLayer;
 use crate::{Operation, Principal, RequestContext, invalid};
 
 /// How long to wait for a transaction's markers to be written before responding to the producer.
@@ -40,7 +39,7 @@ pub struct InitTransactionalProducerRequest {
     pub timeout_ms: u32,
 }
 
-impl ConsumerGroupLayer {
+impl TransactionLayer {
     /// Initializes a producer under a transactional id. The previous producer with that id is fenced, and its
     /// open transaction is aborted.
     ///
@@ -104,7 +103,7 @@ impl ConsumerGroupLayer {
     /// `ProducerFenced`, `UnknownProducer`; `NotReady` while the previous transaction is ending.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
+    /// Same as [`TransactionLayer::init_transactional_producer`].
     pub fn add_partitions_to_transaction(
         &self,
         context: &RequestContext,
@@ -140,11 +139,11 @@ impl ConsumerGroupLayer {
     /// commits. Returns the rejected partitions, each with its error.
     ///
     /// # Errors
-    /// Those of [`ConsumerGroupLayer::commit_kafka_offsets`] and
-    /// [`ConsumerGroupLayer::add_partitions_to_transaction`]; `TransactionNotOpen`.
+    /// Those of [`crate::ConsumerGroupLayer::commit_kafka_offsets`] and
+    /// [`TransactionLayer::add_partitions_to_transaction`]; `TransactionNotOpen`.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
+    /// Same as [`TransactionLayer::init_transactional_producer`].
     pub fn commit_in_transaction(
         &self,
         context: &RequestContext,
@@ -175,7 +174,7 @@ impl ConsumerGroupLayer {
             let group = parse_group_id(&request.group)?;
             self.access.deps().metadata.wait_for_coordinator_load().await;
             let member = match &request.identity {
-                Some(committer) => self.transactional_committer(&group, committer)?,
+                Some(committer) => self.groups.transactional_committer(&group, committer)?,
                 None => None,
             };
             rejected.extend(
@@ -237,7 +236,7 @@ impl ConsumerGroupLayer {
     /// `UnknownProducer`; `TransactionNotOpen`.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
+    /// Same as [`TransactionLayer::init_transactional_producer`].
     pub fn abort_transaction(
         &self,
         context: &RequestContext,
@@ -269,7 +268,7 @@ impl ConsumerGroupLayer {
     /// be retried.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
+    /// Same as [`TransactionLayer::init_transactional_producer`].
     pub fn end_transaction(
         &self,
         context: &RequestContext,

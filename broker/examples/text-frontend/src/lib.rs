@@ -137,7 +137,7 @@ async fn put(
         payload: ProducePayload::Records(vec![record]),
     };
     let request = ProduceRequest { acks: Acks::All, items: vec![item], idempotency_key: None };
-    let outcome = api.writes.produce(context, request).await?.pop().ok_or_else(missing_result)?;
+    let outcome = api.produce.produce(context, request).await?.pop().ok_or_else(missing_result)?;
     let offset = outcome.result?.base_offset.ok_or_else(missing_result)?;
     Ok(format!("OK {} {}\n", outcome.partition.0, offset.0))
 }
@@ -178,7 +178,7 @@ async fn get(
 }
 
 fn list_topics(api: &Api, context: &RequestContext) -> Result<String, ApiError> {
-    let topics = api.records.describe_topics(context, &[])?.into_iter();
+    let topics = api.topics.describe_topics(context, &[])?.into_iter();
     let lines = topics.map(|entry| {
         let topic = entry.result?;
         Ok(format!("TOPIC {} {}\n", topic.name, topic.partitions.len()))

@@ -133,7 +133,7 @@ async fn write_key(
         idempotency_key: idempotency_key(req)?,
         retry_age: Duration::from_millis(retry_age_ms.into()),
     };
-    let mut put = req.api.writes.put_key(&req.context, request).await?;
+    let mut put = req.api.produce.put_key(&req.context, request).await?;
     if put.receipt.duplicate {
         let stored = stored_timestamp(&req.api, &req.context, &topic, put.partition.0, put.offset).await;
         put.timestamp_ms = stored.unwrap_or(put.timestamp_ms);

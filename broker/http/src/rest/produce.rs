@@ -511,8 +511,8 @@ pub(crate) async fn write_records(
     }
     let mut results: Vec<_> = timestamps.iter().map(|_| Err(argument_lookup::missing_result())).collect();
     let outcomes = match atomic {
-        true => api.writes.produce_atomically(context, request, None).await?,
-        false => api.writes.produce(context, request).await?,
+        true => api.produce.produce_atomically(context, request, None).await?,
+        false => api.produce.produce(context, request).await?,
     };
     for mut outcome in outcomes {
         let record_indexes =
@@ -657,7 +657,7 @@ struct TopicBatchSizeLimit {
 }
 
 fn topic_limit(api: &Api, context: &RequestContext, request: &ProduceRequest) -> Option<TopicBatchSizeLimit> {
-    let batch_bytes = api.writes.split_limit(&context.principal, request)?;
+    let batch_bytes = api.produce.split_limit(&context.principal, request)?;
     if request.idempotency_key.is_some() {
         // A retry must be split at the same records, although it may belong to another trace.
         return Some(TopicBatchSizeLimit { batch_bytes, trace_bytes: TRACEPARENT_BYTES });

@@ -266,7 +266,7 @@ async fn list(req: RestRequest) -> Result<JsonResponse<TopicPageDocument>, HttpP
     let name = req.query.text("name").unwrap_or_default();
     let pattern = TopicPattern::is_pattern(name).then(|| TopicPattern::parse(name)).transpose()?;
     let labels = req.query.all("label").map(Selector::parse).collect::<Result<Vec<_>, _>>()?;
-    let all = req.api.records.describe_topics(&req.context, &[])?;
+    let all = req.api.topics.describe_topics(&req.context, &[])?;
     let name_matches = |topic: &TopicDescription| match &pattern {
         Some(pattern) => pattern.matches(&topic.name),
         None => topic.name.contains(name),
@@ -295,7 +295,7 @@ async fn create(req: RestRequest, body: CreateTopicBody) -> Result<JsonResponse<
         wait: Some(READY_TIMEOUT),
     };
     let topic =
-        TopicDocument::from_change(req.api.records.create_topic(&req.context, request).await?, dry_run);
+        TopicDocument::from_change(req.api.topics.create_topic(&req.context, request).await?, dry_run);
     Ok(JsonResponse::created(format!("/api/v1/topics/{}", topic.name), topic))
 }
 
@@ -330,7 +330,7 @@ async fn update(
         protected: change.protected,
         dry_run,
     };
-    let changed = req.api.records.update_topic(&req.context, request).await?;
+    let changed = req.api.topics.update_topic(&req.context, request).await?;
     Ok(TopicDocument::from_change(changed, dry_run).into())
 }
 
@@ -364,7 +364,7 @@ document! {
 
 async fn list_deleted(req: RestRequest) -> Result<JsonResponse<RestorableTopicList>, HttpProblem> {
     let topics =
-        req.api.records.deleted_topics(&req.context)?.into_iter().map(DeletedTopicDocument::from).collect();
+        req.api.topics.deleted_topics(&req.context)?.into_iter().map(DeletedTopicDocument::from).collect();
     Ok(RestorableTopicList { topics }.into())
 }
 
@@ -373,7 +373,7 @@ async fn undelete(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpP
     let id = req.query.text("id").map(parse_topic_id).transpose()?;
     let new_name = req.query.text("as").map(str::to_owned);
     let request = UndeleteTopicRequest { name, id, new_name, dry_run };
-    let topic = req.api.records.undelete_topic(&req.context, request).await?;
+    let topic = req.api.topics.undelete_topic(&req.context, request).await?;
     let restored = CreateOrUpdateTopicResult { topic, warnings: Vec::new(), ready_after: None };
     Ok(TopicDocument::from_change(restored, dry_run).into())
 }
@@ -387,7 +387,7 @@ async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteTopicResultDocume
     let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
     argument_lookup::find_topic(&req.api, &req.context, &name).await?;
     let request = DeleteTopicRequest { name: name.clone(), dry_run };
-    let deleted = req.api.records.delete_topic(&req.context, request).await?;
+    let deleted = req.api.topics.delete_topic(&req.context, request).await?;
     Ok(DeleteTopicResultDocument { name, deleted: !dry_run, removed_after_ms: deleted.removed_after_ms }
         .into())
 }

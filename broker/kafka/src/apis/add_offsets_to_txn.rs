@@ -24,10 +24,14 @@ const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     // `TxnOffsetCommit` names the group again, so this request only needs to start the transaction.
-    let error_code =
-        match call.api.groups.add_partitions_to_transaction(&call.context, producer, Vec::new()).await {
-            Ok(_) => NONE,
-            Err(error) => txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION),
-        };
+    let error_code = match call
+        .api
+        .transactions
+        .add_partitions_to_transaction(&call.context, producer, Vec::new())
+        .await
+    {
+        Ok(_) => NONE,
+        Err(error) => txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION),
+    };
     Response { error_code, ..Default::default() }
 }

@@ -34,8 +34,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let requested = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|index| to_topic_partition(topic.name.clone(), *index))
     });
-    let joined =
-        call.api.groups.add_partitions_to_transaction(&call.context, producer, requested.collect()).await;
+    let joined = call
+        .api
+        .transactions
+        .add_partitions_to_transaction(&call.context, producer, requested.collect())
+        .await;
     let (default_code, rejected) = match joined {
         Ok(rejected) if rejected.is_empty() => (NONE, BTreeMap::new()),
         Ok(rejected) => {

@@ -157,7 +157,7 @@ fn replacement_changes(
     let entries = resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
     let mut changes = TopicConfigChanges::from_entries(entries)?;
     let described =
-        call.api.records.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
+        call.api.topics.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
     let current = described.map(|described| described.result).transpose()?.unwrap_or_default();
     changes.remove_unlisted_labels(&current);
     let is_omitted = |key: &String| !changes.set.contains_key(key) && has_kafka_equivalent(key);
@@ -232,7 +232,7 @@ fn current_list_value(
     name: &str,
 ) -> Result<String, ApiError> {
     let described =
-        call.api.records.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
+        call.api.topics.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
     let topic = described.map(|described| described.result).transpose()?.unwrap_or_default();
     let current = describe_topic_configs(&topic).into_iter().find(|config| config.name == name);
     Ok(current.and_then(|config| config.value).unwrap_or_default())
@@ -258,11 +258,11 @@ async fn update_topic(
 ) -> Result<(), ApiError> {
     let TopicConfigChanges { set, reset, labels } = changes;
     let update = UpdateTopicRequest { name, set, reset, labels, dry_run, ..Default::default() };
-    let updated = match call.api.records.update_topic(&call.context, update.clone()).await {
+    let updated = match call.api.topics.update_topic(&call.context, update.clone()).await {
         // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
         Err(error) if error.code == ErrorCode::NotSupported && !update.labels.is_empty() => {
             let update = UpdateTopicRequest { labels: BTreeMap::new(), ..update };
-            call.api.records.update_topic(&call.context, update).await
+            call.api.topics.update_topic(&call.context, update).await
         }
         updated => updated,
     };

@@ -59,7 +59,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 
 /// Returns the number of partitions of a topic, or Kafka's error code.
 fn count_partitions(call: &KafkaRequestContext, topic: &str) -> Result<usize, i16> {
-    let described = call.api.records.describe_topics(&call.context, &[topic.to_owned()]);
+    let described = call.api.topics.describe_topics(&call.context, &[topic.to_owned()]);
     let found = described.and_then(|mut topics| topics.pop().map(|entry| entry.result).transpose());
     found
         .map(|topic| topic.map_or(0, |topic| topic.partitions.len()))

@@ -56,7 +56,7 @@ const SHARE_VERSION: i16 = 1;
 pub(super) async fn handle(call: KafkaRequestContext, _: Request) -> Response {
     let api_keys = call.settings.apis.iter().map(to_api_version).collect();
     let response = Response { error_code: NONE, api_keys, ..Default::default() };
-    let Some(level) = call.api.groups.level_with_transactions() else { return response };
+    let Some(level) = call.api.transactions.level_with_transactions() else { return response };
     let share = call.api.queues.supports_share_groups().then_some(("share.version", SHARE_VERSION));
     let features = [("transaction.version", TRANSACTION_VERSION)].into_iter().chain(share);
     let (supported_features, finalized_features) = features

@@ -52,7 +52,7 @@ async fn add_partitions(
     topic: &CreatePartitionsTopic,
     dry_run: bool,
 ) -> Result<(), ApiError> {
-    let described = call.api.records.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
+    let described = call.api.topics.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
     let current =
         described.map(|described| described.result).transpose()?.map_or(0, |topic| topic.partitions.len());
     let requested = u32::try_from(topic.count).unwrap_or_default();
@@ -65,5 +65,5 @@ async fn add_partitions(
     }
     let update =
         UpdateTopicRequest { name: topic.name.clone(), partitions: requested, dry_run, ..Default::default() };
-    call.api.records.update_topic(&call.context, update).await.map(drop)
+    call.api.topics.update_topic(&call.context, update).await.map(drop)
 }

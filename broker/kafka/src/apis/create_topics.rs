@@ -128,11 +128,11 @@ async fn create_topic(
         wait: Some(timeout),
         ..Default::default()
     };
-    let created = match call.api.records.create_topic(&call.context, request.clone()).await {
+    let created = match call.api.topics.create_topic(&call.context, request.clone()).await {
         // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
         Err(error) if error.code == ErrorCode::NotSupported && !request.labels.is_empty() => {
             let request = CreateTopicRequest { labels: BTreeMap::new(), ..request };
-            call.api.records.create_topic(&call.context, request).await
+            call.api.topics.create_topic(&call.context, request).await
         }
         created => created,
     };

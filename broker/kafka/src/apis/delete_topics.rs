@@ -59,7 +59,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             Ok(None) => TopicResult { topic_id, error_code: UNKNOWN_TOPIC_ID, ..Default::default() },
             Ok(Some(topic_name)) => {
                 let args = DeleteTopicRequest { name: topic_name.clone(), dry_run: false };
-                let result = match call.api.records.delete_topic(&context, args).await {
+                let result = match call.api.topics.delete_topic(&context, args).await {
                     Ok(deleted) => TopicResult { topic_id: deleted.id.0, ..Default::default() },
                     Err(error) => error_result(&error),
                 };

@@ -88,7 +88,7 @@ pub(super) fn unsupported_resource_error(resource_type: i8) -> ApiError {
 }
 
 fn describe_topic(call: &KafkaRequestContext, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
-    let described = call.api.records.describe_topics(&call.context, &[name.to_owned()])?.pop();
+    let described = call.api.topics.describe_topics(&call.context, &[name.to_owned()])?.pop();
     let topic = described.map_or_else(|| Ok(TopicDescription::default()), |described| described.result)?;
     Ok(describe_topic_configs(&topic))
 }

@@ -35,7 +35,7 @@ pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> R
         |error| Response { error_code: error_code_mapping::cluster_error_code(&error), ..Default::default() };
     let topics = match names.is_empty() && !all_topics {
         true => Vec::new(),
-        false => call.api.records.describe_topics(&call.context, &names).map_err(error_response)?,
+        false => call.api.topics.describe_topics(&call.context, &names).map_err(error_response)?,
     };
     let requested = request.topic_partitions.unwrap_or_else(|| topics.iter().map(all_partitions).collect());
     let by_name: BTreeMap<&str, &DescribeTopicResult> =

@@ -31,7 +31,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let outcome = if request.committed { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
     match call
         .api
-        .groups
+        .transactions
         .end_transaction(&call.context, producer, outcome, call.version >= EPOCH_BUMP_MIN_VERSION)
         .await
     {

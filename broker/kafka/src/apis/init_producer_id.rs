@@ -38,7 +38,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             .then(|| producer_identity(request.producer_id, request.producer_epoch));
         return match call
             .api
-            .groups
+            .transactions
             .init_transactional_producer(
                 &call.context,
                 InitTransactionalProducerRequest { id, current_producer: current_identity, timeout_ms },

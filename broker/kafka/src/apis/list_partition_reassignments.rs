@@ -61,7 +61,7 @@ async fn list_reassignments(
             continue;
         }
         let described =
-            call.api.records.describe_topics(&call.context, std::slice::from_ref(&moved.topic))?.pop();
+            call.api.topics.describe_topics(&call.context, std::slice::from_ref(&moved.topic))?.pop();
         let partitions = described.and_then(|entry| entry.result.ok()).map(|topic| topic.partitions);
         let current = partitions.into_iter().flatten().find(|partition| partition.index == moved.partition);
         let current = current.map(|partition| partition.replicas).unwrap_or_default();

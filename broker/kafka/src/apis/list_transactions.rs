@@ -28,9 +28,9 @@ messages! {
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     // Clients query every broker and concatenate the responses.
-    let listed = call.api.groups.is_transaction_coordinator().and_then(|is_coordinator| {
+    let listed = call.api.transactions.is_transaction_coordinator().and_then(|is_coordinator| {
         if is_coordinator {
-            call.api.groups.describe_transactions(&call.context, &[])
+            call.api.transactions.describe_transactions(&call.context, &[])
         } else {
             Ok(Vec::new())
         }

@@ -117,7 +117,7 @@ async fn create_missing_topics(call: &KafkaRequestContext, cluster: &ClusterMeta
         let name = topic.name.clone();
         let args =
             CreateTopicRequest { name: name.clone(), wait: Some(AUTO_CREATE_TIMEOUT), ..Default::default() };
-        let created = call.api.records.create_topic(&call.context, args);
+        let created = call.api.topics.create_topic(&call.context, args);
         async move {
             match created.await {
                 Ok(_) => true,

@@ -222,7 +222,7 @@ fn failed<T>(error: &ApiError) -> ChangeResponse<T> {
 
 /// Looks up the id of a topic that the caller may describe.
 fn topic_id(call: &KafkaRequestContext, name: &str) -> Result<Uuid, ApiError> {
-    let described = call.api.records.describe_topics(&call.context, &[name.to_owned()])?.pop();
+    let described = call.api.topics.describe_topics(&call.context, &[name.to_owned()])?.pop();
     let topic = described.map(|described| described.result).transpose()?;
     Ok(topic.and_then(|topic| topic.id).map(|id| id.0).unwrap_or_default())
 }

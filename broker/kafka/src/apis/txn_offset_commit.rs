@@ -71,11 +71,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         call.api.records.authorize_transactional_id(&call.context, Some(&producer.0))?;
         if call.version >= IMPLICIT_TXN_MIN_VERSION {
             call.api
-                .groups
+                .transactions
                 .add_partitions_to_transaction(&call.context, producer.clone(), Vec::new())
                 .await?;
         }
-        call.api.groups.commit_in_transaction(&call.context, producer, commit).await
+        call.api.transactions.commit_in_transaction(&call.context, producer, commit).await
     };
     let (default_code, rejected) = match committed.await {
         Ok(rejected) => (NONE, rejected),

@@ -331,7 +331,7 @@ impl QueueLayer {
             ..TopicConfig::default()
         };
         let overridden = ["retention_ms", "segment_bytes", "max_batch_bytes"];
-        self.records
+        self.topics
             .ensure_internal_topic(
                 "delayed records",
                 SCHEDULE_TOPIC,

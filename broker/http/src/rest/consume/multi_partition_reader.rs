@@ -131,7 +131,7 @@ impl MultiPartitionReader {
         let (partitions, long_polls, out_of_range) = (BTreeMap::new(), FuturesUnordered::new(), Vec::new());
         let (has_caught_up, follows_new_partitions, is_metadata_stale) = (false, false, false);
         Self {
-            changes: api.records.watch_topics(),
+            changes: api.topics.watch_topics(),
             api,
             context,
             partitions,
@@ -682,7 +682,7 @@ impl MultiPartitionReader {
             return Vec::new();
         }
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
-        self.api.records.describe_topics(&context, &names).unwrap_or_default()
+        self.api.topics.describe_topics(&context, &names).unwrap_or_default()
     }
 
     fn update_topic_ids(&mut self, tps: &[TopicPartition]) {

@@ -76,9 +76,8 @@ pub(crate) async fn find_topic(
     name: &str,
 ) -> Result<TopicDescription, ApiError> {
     let names = [name.to_owned()];
-    let describe = || {
-        api.records.describe_topics(context, &names)?.into_iter().next().ok_or_else(missing_result)?.result
-    };
+    let describe =
+        || api.topics.describe_topics(context, &names)?.into_iter().next().ok_or_else(missing_result)?.result;
     let found = describe();
     if found.is_ok() {
         return found;

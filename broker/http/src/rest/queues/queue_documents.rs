@@ -153,7 +153,7 @@ impl QueueDocument {
         let topic_names: Vec<String> = queue.queue.settings.topics.topics.iter().cloned().collect();
         let mut document = Self { dry_run, ..Self::from(queue) };
         if !topic_names.is_empty() {
-            let topics = req.api.records.describe_topics(&req.context, &topic_names)?;
+            let topics = req.api.topics.describe_topics(&req.context, &topic_names)?;
             let missing = topics.into_iter().filter(|topic| topic.result.is_err()).map(|topic| topic.name);
             let missing: Vec<String> = missing.collect();
             let warning = || {

@@ -212,7 +212,7 @@ impl WebSocketSession {
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
         let start = read_session::parse_start(last_event_id, query.text("from"), default_position)?;
         let (mut reader, changes) =
-            (MultiPartitionReader::new(api.clone(), context.clone()), api.records.watch_topics());
+            (MultiPartitionReader::new(api.clone(), context.clone()), api.topics.watch_topics());
         reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
         let producer = WebSocketProducer::request(api.clone(), context.clone());
         let mut session = Self {
@@ -247,8 +247,8 @@ impl WebSocketSession {
     async fn add_new_partitions(&mut self, start: &StartPosition) -> Result<(), HttpProblem> {
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
         let topics = match &self.pattern {
-            Some(_) => self.api.records.describe_topics(&context, &[])?,
-            None => self.api.records.describe_topics(&context, &self.topics)?,
+            Some(_) => self.api.topics.describe_topics(&context, &[])?,
+            None => self.api.topics.describe_topics(&context, &self.topics)?,
         };
         let is_subscribed = |topic: &TopicDescription| {
             self.topics.contains(&topic.name)
@@ -417,7 +417,7 @@ impl WebSocketSession {
             return None;
         }
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
-        let named = self.api.records.describe_topics(&context, &self.topics).ok()?;
+        let named = self.api.topics.describe_topics(&context, &self.topics).ok()?;
         let mut missing = named.into_iter().filter_map(|named| named.result.err());
         missing.find(|error| error.code == ErrorCode::UnknownTopic)
     }
