@@ -100,7 +100,7 @@ fn schema_to_proto(RegisteredSchema { id, guid, definition }: RegisteredSchema) 
         id,
         guid: guid.to_string(),
         schema_type: definition.format.name().to_owned(),
-        text: definition.text,
+        text: definition.unambiguous_text(),
         text_indexes: definition.format == SchemaFormat::Protobuf,
         references: definition.references.into_iter().map(reference).collect(),
     }

@@ -157,6 +157,13 @@ async fn protobuf_registers_imports_and_checks_the_message() {
     let miscounted = record("\0\0\0\0\x02\x04\0\x02\x08\x03");
     assert_fails(items.decode(&miscounted).await, ErrorCode::SchemaViolation, "indexes");
 
+    // An older mirror or backup drops `text_indexes` from the schema that it copies.
+    let request = wire::pb::GetSchemaRequest { id: 2, ..Default::default() };
+    let served = client.schemas().get_schema(request).await.unwrap();
+    let schema = Some(wire::pb::Schema { text_indexes: false, ..served });
+    let request = wire::pb::RegisterSchemaRequest { subject: "copy".into(), schema };
+    assert_eq!(client.schemas().register_schema(request).await.unwrap().schema.unwrap().id, 2);
+
     // A client that counts the entry type gets another id, whose text declares that type.
     let mut schema = Codec::<Item>::schema(&first).unwrap().schema;
     schema.text_indexes = false;

@@ -25,5 +25,5 @@ pub use limits::{
     MAX_DEPENDENCIES, MAX_REFERENCE_NAME_BYTES, MAX_SCHEMA_BYTES, MAX_SUBJECT_BYTES, MAX_TOTAL_BYTES,
 };
 pub use policy::Policy;
-pub use protobuf::{declare_map_entries, move_map_entries_last};
+pub use protobuf::{declare_map_entries, declare_map_entries_last, move_map_entries_last};
 pub use schema::{Dependency, Format, Reference, Schema};

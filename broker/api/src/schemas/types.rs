@@ -4,7 +4,7 @@ use engine::schema::{
     ConfigFlags, ID_MAX, RegistrySettings, SchemaErrorKind, SchemaFormat, SchemaReference, SchemaRegistry,
     StoredSchema, SubjectVersion, VersionSelector,
 };
-use schema_formats::MAX_SUBJECT_BYTES;
+use schema_formats::{MAX_SUBJECT_BYTES, declare_map_entries_last};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 
@@ -24,6 +24,15 @@ pub struct SchemaDefinition {
     pub references: Vec<SchemaReference>,
     /// How the sender numbers Protobuf messages.
     pub numbering: MessageNumbering,
+}
+
+impl SchemaDefinition {
+    /// Returns the text of a registered schema in a spelling for which [`MessageNumbering::Text`] and
+    /// [`MessageNumbering::Compiled`] agree. Older clients and mirrors assume the latter.
+    pub fn unambiguous_text(&self) -> String {
+        let protobuf = (self.format == SchemaFormat::Protobuf).then_some(self.text.as_str());
+        protobuf.and_then(declare_map_entries_last).unwrap_or_else(|| self.text.clone())
+    }
 }
 
 /// The types that the message indexes of a Protobuf record count.

@@ -20,13 +20,28 @@ const FIELD_TYPE_NAME: i32 = 6;
 /// Rewrites `.proto` text so that its message indexes are those of the descriptor that `protoc` compiles from it.
 /// Returns `None` if they already are, or if the text is invalid.
 pub fn declare_map_entries(text: &str) -> Option<String> {
+    declare_entries(text, false)
+}
+
+/// Rewrites `.proto` text so that the descriptor that `protoc` compiles from it has the message indexes of the
+/// original text. Returns `None` if it already has, or if the text is invalid.
+pub fn declare_map_entries_last(text: &str) -> Option<String> {
+    declare_entries(text, true)
+}
+
+/// Declares generated entry types next to their fields, or at the end of their messages.
+fn declare_entries(text: &str, at_end: bool) -> Option<String> {
     let (text, file) = parse_if_it_has_maps(text)?;
     let label = if file.syntax() == "proto3" { "" } else { "optional " };
     let (spans, mut edits) = (spans(text, &file), Vec::new());
     for (path, message) in messages(&file) {
         let last_declared = message.nested_type.iter().rposition(|nested| !is_generated(nested));
+        let mut end = last_declared.unwrap_or(0);
+        if at_end && message.nested_type.iter().take(end).any(is_generated) {
+            end = message.nested_type.len();
+        }
         let entries: HashMap<&str, &DescriptorProto> = (message.nested_type.iter())
-            .take(last_declared.unwrap_or(0))
+            .take(end)
             .filter(|nested| is_generated(nested))
             .map(|entry| (entry.name(), entry))
             .collect();
@@ -39,7 +54,9 @@ pub fn declare_map_entries(text: &str) -> Option<String> {
                 *spans.get([&path[..], &[MESSAGE_FIELDS, index, FIELD_TYPE_NAME]].concat().as_slice())?;
             // Another field can use the entry type by its name.
             if text.get(start..end)?.ends_with('>') {
-                edits.push((start, end, format!("message {name} {{ {body} }} repeated {name} ")));
+                let position = if at_end { spans.get(path.as_slice())?.1 - 1 } else { start };
+                edits.push((position, position, format!("message {name} {{ {body} }} ")));
+                edits.push((start, end, format!("repeated {name} ")));
             }
         }
     }

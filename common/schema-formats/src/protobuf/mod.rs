@@ -15,7 +15,7 @@ use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, Serialize
 use serde_json::Value;
 
 use self::linker::Linker;
-pub use self::map_entries::{declare_map_entries, move_map_entries_last};
+pub use self::map_entries::{declare_map_entries, declare_map_entries_last, move_map_entries_last};
 use crate::error::{PayloadError, SchemaError};
 use crate::frame::{Frame, write_message_indexes};
 use crate::limits::{Budget, MAX_SCHEMA_BYTES};

@@ -5,7 +5,7 @@ use prost::Message;
 use serde_json::json;
 
 use super::*;
-use crate::{declare_map_entries, move_map_entries_last};
+use crate::{declare_map_entries, declare_map_entries_last, move_map_entries_last};
 
 fn proto(text: &str) -> Schema {
     let syntax = if text.contains("required") || text.starts_with("/*2*/") { "proto2" } else { "proto3" };
@@ -205,6 +205,11 @@ fn an_index_names_the_same_message_in_the_text_the_descriptor_and_a_record() {
         let descriptor = BASE64_STANDARD.encode(compiled.file_descriptor_proto().encode_to_vec());
         let declared = declare_map_entries(&text).unwrap();
         let moved = move_map_entries_last(&declared).unwrap();
+        let unambiguous = declare_map_entries_last(&text).unwrap();
+        assert_eq!(declare_map_entries(&unambiguous), None, "a compiler agrees with the text");
+        assert_eq!(declare_map_entries_last(&declared), None);
+        let fingerprint = |text: &str| parse(Format::Protobuf, text).fingerprint(&[]);
+        assert_eq!(fingerprint(&unambiguous), fingerprint(&text));
         let spellings = [(&text, [0_u8, 1]), (&descriptor, [1, 3]), (&declared, [1, 3]), (&moved, [0, 1])];
         let fingerprints = spellings.map(|(spelling, indexes)| {
             let schema = parse(Format::Protobuf, parse(Format::Protobuf, spelling).text());
