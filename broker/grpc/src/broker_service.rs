@@ -53,7 +53,9 @@ calls! {
         pb::ListOffsetsResponse { partitions: offsets.into_iter().map(convert::list_offsets::offset_to_proto).collect() }
     }
     get_metadata(pb::GetMetadataRequest { topics }) -> pb::GetMetadataResponse within READ_TIMEOUT {
-        convert::cluster_status::cluster_map(api.records.metadata(&context, &topics)?)
+        let mut response = convert::cluster_status::cluster_map(api.records.metadata(&context, &topics)?);
+        response.topics.iter_mut().for_each(convert::topics::omit_newer_defaults);
+        response
     }
     get_key(pb::GetKeyRequest as request) -> pb::GetKeyResponse within READ_TIMEOUT {
         let found = api.records.get_key(&context, convert::keys::get_request_from_proto(request)).await?;

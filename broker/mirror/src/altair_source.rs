@@ -8,6 +8,7 @@ use std::{fmt, io};
 
 use client::{ByteStream, Client, ClientConfig, ClientError, Connect, Login, PinnedBroker, RetryConfig, Tls};
 use engine::runtime::{Env, Net};
+use engine::metadata::topic::setting_table::find_setting;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all, try_join};
 use wire::api_error::ApiError;
@@ -103,16 +104,9 @@ impl Source for AltairSource {
 
     fn topic_settings<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceTopicSettings>> {
         Box::pin(async move {
-            let described =
-                self.client.admin().metadata(topics.to_vec()).await.map_err(ClientError::into_api)?;
-            let settings = described.topics.into_iter().map(|topic| match topic.error {
-                Some(error) => Err(error.into()),
-                None => Ok(SourceTopicSettings {
-                    settings: topic.config,
-                    labels: topic.labels,
-                    unsupported: Vec::new(),
-                }),
-            });
+            let request = pb::DescribeTopicsRequest { names: topics.to_vec() };
+            let described = self.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
+            let settings = described.topics.into_iter().map(copied_settings);
             settings.collect()
         })
     }
@@ -237,5 +231,28 @@ impl Connect for InjectedNetwork {
             let stream = net.connect(&address, Duration::from_millis(CONNECT_TIMEOUT_MS.into())).await?;
             Ok(Box::new(stream) as Box<dyn ByteStream>)
         })
+    }
+}
+
+/// Skips the settings of a newer source that this build does not know, unless they were set on the topic.
+fn copied_settings(topic: pb::TopicInfo) -> Result<SourceTopicSettings, ApiError> {
+    let pb::TopicInfo { error, config: mut settings, overridden, labels, .. } = topic;
+    if let Some(error) = error {
+        return Err(error.into());
+    }
+    settings.retain(|key, _| find_setting(key).is_some() || overridden.contains(key));
+    Ok(SourceTopicSettings { settings, labels, unsupported: Vec::new() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_setting_is_skipped_unless_it_was_set() {
+        let config = ["retention_ms", "set", "unset"].map(|key| (key.to_owned(), "1".to_owned())).into();
+        let topic = pb::TopicInfo { config, overridden: vec!["set".to_owned()], ..Default::default() };
+        let keys: Vec<String> = copied_settings(topic).unwrap().settings.into_keys().collect();
+        assert_eq!(keys, ["retention_ms", "set"]);
     }
 }

@@ -239,6 +239,12 @@ async fn subject_name_strategy_selects_the_subject() {
         ("--reset value_subject_name_strategy", [VALID, VALID]),
     ] {
         run_ok(&broker, &format!("topic update orders {change}")).await;
+        // An older mirror cannot copy a topic whose metadata has a setting that the mirror does not know.
+        let request = wire::pb::GetMetadataRequest { topics: vec!["orders".into()] };
+        let metadata = broker.broker().await.get_metadata(request).await.unwrap().into_inner();
+        let listed = ["key_index", "key_subject_name_strategy", "value_subject_name_strategy"]
+            .map(|key| metadata.topics[0].config.contains_key(key));
+        assert_eq!(listed, [true, false, change.starts_with("-c")]);
         for value in [VALID, FOREIGN_ID, order, note, paid, refunded] {
             let records = batch(&[accepted[0], value], Compression::None);
             let expected = if accepted.contains(&value) { 0 } else { KAFKA_INVALID_RECORD };

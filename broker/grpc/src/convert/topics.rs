@@ -6,6 +6,8 @@ use api::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeletedTopicDescription, DescribeTopicResult,
     PartitionDescription, TopicDescription, UpdateTopicRequest,
 };
+use engine::metadata::feature_level::MIRRORS;
+use engine::metadata::topic::setting_table::find_setting;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
@@ -44,6 +46,14 @@ pub(crate) fn topics_to_proto(topics: Vec<DescribeTopicResult>) -> Vec<pb::Topic
         Err(error) => pb::TopicInfo { name, error: Some(error.into()), ..Default::default() },
     };
     topics.into_iter().map(to_proto).collect()
+}
+
+/// Removes the settings that are newer than mirrors and have their default value. The first release with mirrors
+/// reads settings from `GetMetadata`, and cannot copy a topic with a setting that it does not know.
+pub(crate) fn omit_newer_defaults(topic: &mut pb::TopicInfo) {
+    topic.config.retain(|key, value| {
+        find_setting(key).is_none_or(|setting| setting.level <= MIRRORS || setting.default != value.as_str())
+    });
 }
 
 /// Parses a topic ID.
