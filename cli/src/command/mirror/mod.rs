@@ -60,7 +60,9 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
             // The request is logged before the credentials are added.
             let update =
                 pb::UpdateMirrorRequest { security, ..context.log_request("Mirrors/UpdateMirror", update) };
-            status(&admin.update_mirror(update).await?)
+            let mirror = admin.update_mirror(update.clone()).await?;
+            check_update_applied(&update, &mirror).map_err(CommandFailure::Api)?;
+            status(&mirror)
         }
         MirrorCommand::Pause { name } => {
             status(&admin.pause_mirror(request("Mirrors/PauseMirror", name)).await?)
@@ -215,6 +217,20 @@ async fn switchover(
     Ok(status(&admin.start_switchover(request).await?).note(AFTER_PROMOTION))
 }
 
+/// Fails if an older broker has ignored a part of the update.
+fn check_update_applied(update: &pb::UpdateMirrorRequest, mirror: &pb::Mirror) -> Result<(), ApiError> {
+    let flag = if update.schemas.is_some_and(|schemas| schemas != mirror.schemas) {
+        "--schemas"
+    } else if update.exclude_groups.iter().any(|group| !mirror.excluded_groups.contains(group)) {
+        "--exclude-group"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorCode::NotSupported, format!("the broker is too old to support {flag} in an update"))
+        .reason("changes to the addresses, topics and credentials were applied")
+        .hint("upgrade the brokers of this cluster"))
+}
+
 async fn failover(
     context: &CommandContext,
     admin: &MirrorAdmin,
@@ -250,4 +266,22 @@ async fn unseal(
         .unseal_topics(context.log_request("Mirrors/UnsealTopics", pb::UnsealTopicsRequest { topics }))
         .await?;
     Ok(CommandOutput::list(&UNSEALED_TOPICS, rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn update_that_the_broker_ignored_is_an_error() {
+        let unchanged = pb::Mirror { schemas: true, ..Default::default() };
+        let changed = pb::Mirror { excluded_groups: vec!["g".into()], ..Default::default() };
+        for update in [
+            pb::UpdateMirrorRequest { schemas: Some(false), ..Default::default() },
+            pb::UpdateMirrorRequest { exclude_groups: vec!["g".into()], ..Default::default() },
+        ] {
+            assert_eq!(check_update_applied(&update, &unchanged).unwrap_err().code, ErrorCode::NotSupported);
+            check_update_applied(&update, &changed).unwrap();
+        }
+    }
 }
