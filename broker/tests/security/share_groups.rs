@@ -93,3 +93,21 @@ async fn denied_heartbeat_reports_the_kind_of_resource_that_lacks_a_permission()
     }
     assert_eq!(consumer.heartbeat(0, Some("jobs")).await, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_topic_name_needs_no_permission_and_does_not_stop_a_consumer() {
+    let broker = start().await;
+    let api = broker.node.api();
+    create_topic(api).await;
+    let acls = vec![
+        allow_acl("carol", AclOperation::Read, ResourceKind::Group, GROUP),
+        allow_acl("carol", AclOperation::Read, ResourceKind::Topic, TOPIC),
+    ];
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    for (member, names, assigned) in [("a", [TOPIC, "no such topic"], 1), ("b", ["", ".."], 0)] {
+        let (group, topics) = (GROUP.to_owned(), Some(names.map(str::to_owned).to_vec()));
+        let join = api::ConsumerHeartbeatRequest { group, member: member.into(), topics, ..Default::default() };
+        let joined = api.groups.consumer_group_heartbeat(&context_for(cert_principal("carol")), join).await;
+        assert_eq!(joined.unwrap().assignment.unwrap().len(), assigned);
+    }
+}

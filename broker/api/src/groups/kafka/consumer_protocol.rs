@@ -100,9 +100,13 @@ impl ConsumerGroupLayer {
     pub fn consumer_group_heartbeat(
         &self,
         context: &RequestContext,
-        request: ConsumerHeartbeatRequest,
+        mut request: ConsumerHeartbeatRequest,
     ) -> BoxFuture<'_, Result<ConsumerHeartbeatResponse, ApiError>> {
         let admitted = self.access.admit(context, Operation::HeartbeatAssigned, &[&request.group]);
+        // An invalid name is only a topic that does not exist.
+        if let Some(topics) = &mut request.topics {
+            topics.retain(|name| topic_name::validate(name).is_ok());
+        }
         let topics = request.topics.iter().flatten().map(String::as_str);
         let authorized = self.access.authorize_topics_and_patterns(context, topics, []);
         let context = context.clone();
@@ -207,7 +211,6 @@ impl ConsumerGroupLayer {
             (None, Some(existing), None) if request.regex.is_none() => existing.subscription.topics.clone(),
             _ => BTreeSet::new(),
         };
-        topics.iter().try_for_each(|name| topic_name::validate(name))?;
         if let Some(regex) = regex {
             let matching = image.names.keys().filter(|name| regex.is_match(name) && !image.is_detached(name));
             topics.extend(
