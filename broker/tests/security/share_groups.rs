@@ -7,6 +7,7 @@ use api::{
     AclOperation, Quota, QuotaKind, ReceiveRequest, RequestContext, ResourceKind, ShareFetchRequest,
     ShareHeartbeatRequest,
 };
+use bytes::Buf as _;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicIdPartition};
 
@@ -14,7 +15,7 @@ use super::authorization_matrix::create_topic;
 use super::producer_id_authorization::log_in;
 use super::sample_requests::{GROUP, TOPIC, call_operation, generous_quota};
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
-use crate::kafka::share_consumer::ShareConsumer;
+use crate::kafka::share_consumer::{ShareConsumer, put_string};
 use crate::support::TEST_TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,7 +72,7 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn denied_heartbeat_reports_the_kind_of_resource_that_lacks_a_permission() {
+async fn denial_reports_the_kind_of_resource_that_lacks_a_permission() {
     const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
     const GROUP_AUTHORIZATION_FAILED: i16 = 30;
     let broker = start().await;
@@ -92,6 +93,31 @@ async fn denied_heartbeat_reports_the_kind_of_resource_that_lacks_a_permission()
         api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     }
     assert_eq!(consumer.heartbeat(0, Some("jobs")).await, 0);
+
+    // Group `g` has the dead-letter topic `dead`, and carol has no permission on `dead` or `x`.
+    for name in ["jobs", "dead"] {
+        let topic = api::CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
+        api.topics.create_topic(&broker_context(), topic).await.unwrap();
+    }
+    let setting = "errors.deadletterqueue.topic.name";
+    let changes = vec![(setting.to_owned(), Some("dead".to_owned()))];
+    api.queues.alter_group_config(&broker_context(), "g".into(), changes, false).await.unwrap();
+    let mut alter_config = b"\0\x02\x20\x02g\x02".to_vec();
+    put_string(&mut alter_config, setting);
+    alter_config.extend(b"\0\x02x\0\0\0\0");
+    let alter_offsets = [&b"\0\x02g\x02\x05jobs\x02"[..], &[0; 15]].concat();
+    let consumer_heartbeat = [&b"\0\x02g\x02m"[..], &[0; 10], b"\x02\x02x\0\x01\0"].concat();
+    // `AlterShareGroupOffsets` reports a topic error in the result of the partition.
+    for (expected, offsets_position) in [(GROUP_AUTHORIZATION_FAILED, 5), (TOPIC_AUTHORIZATION_FAILED, 35)] {
+        for (key, version, body, position) in
+            [(44, 1, &alter_config, 6), (91, 0, &alter_offsets, offsets_position), (68, 0, &consumer_heartbeat, 5)]
+        {
+            let response = consumer.client.call(key, version, body).await;
+            assert_eq!(response.slice(position..).get_i16(), expected, "API {key}");
+        }
+        let acls = vec![allow_acl("carol", AclOperation::All, ResourceKind::Group, "g")];
+        api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -52,7 +52,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "is_security_enabled",
     "is_in_memory",
     "may_read",
-    "may_read_group",
+    "is_allowed",
     "select_read_replica",
     "start_security_tasks",
     "spawn_load_collector",

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use api::UpdateTopicRequest;
+use api::{Operation, UpdateTopicRequest};
 use engine::metadata::group_config::GROUP_SETTINGS;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -99,7 +99,9 @@ async fn alter<C>(
                 }
                 Err(error) => Err(error),
             };
-            error_code_mapping::group_config_code_and_message(&result)
+            let is_group_allowed = call.api.access.is_allowed(&call.context, Operation::AlterShareGroupConfig, &resource.resource_name);
+let (code, message) = error_code_mapping::group_config_code_and_message(&result);
+(error_code_mapping::attribute_denial(code, is_group_allowed), message)
         } else {
             // The changes to a topic are computed from its current configs.
             let refreshed = match resource.resource_type {

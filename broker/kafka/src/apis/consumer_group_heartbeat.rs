@@ -1,7 +1,7 @@
 //! `ConsumerGroupHeartbeat`: joins, heartbeats in or leaves a group that uses broker-side assignment
 //! (KIP-848).
 
-use api::{ConsumerHeartbeatRequest, TopicPartitions as Partitions};
+use api::{ConsumerHeartbeatRequest, Operation, TopicPartitions as Partitions};
 use uuid::Uuid;
 use wire::ids::{PartitionIndex, TopicId};
 
@@ -43,6 +43,7 @@ messages! {
 }
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+    let is_group_allowed = call.api.access.is_allowed(&call.context, Operation::HeartbeatAssigned, &request.group_id);
     let heartbeat = ConsumerHeartbeatRequest {
         group: request.group_id,
         member: request.member_id,
@@ -64,7 +65,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             ..Default::default()
         },
         Err(error) => Response {
-            error_code: error_code_mapping::group_error_code(&error),
+            error_code: error_code_mapping::attribute_denial(error_code_mapping::group_error_code(&error), is_group_allowed),
             error_message: error_code_mapping::client_message(&error),
             ..Default::default()
         },

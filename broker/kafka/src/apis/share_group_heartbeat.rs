@@ -1,7 +1,6 @@
 //! `ShareGroupHeartbeat`: joins, heartbeats in or leaves a share group (KIP-932).
 
-use api::{AssignedTopic, ShareGroupMember, ShareHeartbeatRequest};
-use wire::error_code::ErrorCode;
+use api::{AssignedTopic, Operation, ShareGroupMember, ShareHeartbeatRequest};
 
 use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
@@ -40,7 +39,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         subscribed_topic_names: topics,
     } = request;
     let lists_topics = topics.is_some();
-    let may_read_group = call.api.access.may_read_group(&call.context, &group);
+    let is_group_allowed = call.api.access.is_allowed(&call.context, Operation::HeartbeatShareGroup, &group);
     let heartbeat = ShareHeartbeatRequest { group, member, epoch, rack, topics };
     match call.api.queues.share_group_heartbeat(&call.context, heartbeat).await {
         Ok(ShareGroupMember { member, assignment, heartbeat_interval }) => {
@@ -60,11 +59,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             }
         }
         Err(error) => {
-            let (mut error_code, error_message) = error_code_mapping::share_group_error(&error);
-            // Any other denial is for a subscribed topic or the dead-letter topic.
-            if error.code == ErrorCode::Denied && may_read_group {
-                error_code = error_code_mapping::kafka_code(&error);
-            }
+            let (error_code, error_message) = error_code_mapping::share_group_error(&error);
+            let error_code = error_code_mapping::attribute_denial(error_code, is_group_allowed);
             Response { error_code, error_message, ..Default::default() }
         }
     }

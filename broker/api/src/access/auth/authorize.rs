@@ -115,12 +115,6 @@ impl AccessLayer {
         self.first_denied(context, READ_TOPIC, &[topic]).is_none()
     }
 
-    /// True if the caller may join `group`. Used by frontends that report a denied group and a denied topic
-    /// differently.
-    pub fn may_read_group(&self, context: &RequestContext, group: &str) -> bool {
-        self.first_denied(context, (AclOperation::Read, ResourceKind::Group), &[group]).is_none()
-    }
-
     /// Fails unless the ACLs allow the caller to read at least one possible topic.
     pub(crate) fn authorize_read_any(&self, context: &RequestContext, pattern: &str) -> Result<(), ApiError> {
         let allowed = self.may_read_pattern(context, pattern)
@@ -144,7 +138,7 @@ impl AccessLayer {
 
     /// True if the caller may perform `operation` on the resource. Used to filter lists, so denials are not
     /// audited.
-    pub(crate) fn is_allowed(&self, context: &RequestContext, operation: Operation, name: &str) -> bool {
+    pub fn is_allowed(&self, context: &RequestContext, operation: Operation, name: &str) -> bool {
         self.first_denied(context, (operation.permission(), operation.resource()), &[name]).is_none()
     }
 

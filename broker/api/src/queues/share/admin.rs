@@ -57,7 +57,14 @@ impl QueueLayer {
                 .change_share_queue(&group, deadline, &|image, settings| {
                     self.add_authorized_topics(&context, image, settings, &topics)
                 })
-                .await?;
+                .await;
+            let queue = match queue {
+                // The dead-letter topic was denied. Topic errors belong to the partitions, not to the group.
+                Err(error) if error.code == ErrorCode::Denied => {
+                    return Ok(results.into_iter().map(|result| result.and(Err(error.clone()))).collect());
+                }
+                queue => queue?,
+            };
             let mut targets = Vec::new();
             for ((tp, offset), result) in offsets.into_iter().zip(&mut results) {
                 if result.is_ok() && queue.settings.topics.covers(&tp.topic) {
