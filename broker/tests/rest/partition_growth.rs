@@ -34,6 +34,10 @@ async fn only_a_topic_above_its_threshold_gains_partitions() {
         let (_, response) = send(address, request, body).await;
         assert!(response["warnings"].to_string().contains("is suspended"), "{response}");
     }
+    for (name, is_suspended) in [("a.keyed", true), ("quiet", false)] {
+        let (_, diagnosis) = get(address, &format!("/api/v1/explain/topic/{name}")).await;
+        assert_eq!(diagnosis.to_string().contains("growth is suspended"), is_suspended, "{diagnosis}");
+    }
     let partition_count = async |name: &str| {
         get(address, &format!("/api/v1/topics/{name}")).await.1["partitions"].as_array().unwrap().len()
     };

@@ -60,6 +60,8 @@ facts! {
         sealed_topics: BTreeSet<String>,
         /// The read-only topics that no mirror updates any more.
         detached_topics: BTreeSet<String>,
+        /// The topics whose automatic partition growth a keyed queue suspends.
+        growth_suspended_topics: BTreeSet<String>,
         /// Descriptions of the facts that could not be gathered.
         unknown: Vec<String>,
     }

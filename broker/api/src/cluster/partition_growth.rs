@@ -1,7 +1,7 @@
 //! Adds partitions to topics whose write throughput stays above their threshold. Only the metadata leader
 //! does this. Its observations are in memory, so a new leader starts new windows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engine::metadata::command::Command;
@@ -56,6 +56,12 @@ pub(super) fn growth_policy(image: &MetadataImage, topic: &Topic) -> Option<Auto
     let policy = AutoPartitionPolicy::from_overrides(&topic.overridden)?;
     let is_writable = !topic.is_restoring() && image.mirrors.role(topic.id) == TopicRole::Writable;
     (is_writable && (topic.partitions.len() as u64) < policy.max_partitions).then_some(policy)
+}
+
+/// Returns the names of the topics that could grow if no keyed queue read them.
+pub(crate) fn suspended_topics(image: &MetadataImage) -> BTreeSet<String> {
+    let growing = image.live_topics().filter(|topic| growth_policy(image, topic).is_some());
+    growing.map(|topic| topic.name.clone()).filter(|name| has_keyed_queue(image, name)).collect()
 }
 
 impl Api {

@@ -40,6 +40,11 @@ pub(crate) fn evaluate(facts: &Facts, subject: &DiagnosisSubject) -> RuleFinding
                 facts.topic_partitions(name).map(|(name, _)| name.as_str()).collect();
             let mut findings = diagnose_topic(facts, name, &partitions);
             findings.causes.extend(overdue_delayed_records::rejection_cause(facts, name));
+            if facts.growth_suspended_topics.contains(name) {
+                let line = "Automatic partition growth is suspended, because a keyed queue or an ordered \
+                    subscription reads the topic.";
+                findings.lines.push(line.to_owned());
+            }
             findings
         }
         SubjectKind::Partition => diagnose_topic(facts, topic_of(name), &BTreeSet::from([name])),

@@ -20,6 +20,7 @@ use super::local_broker_facts::FactsPartitionSelection;
 use super::mirror_facts::{is_standby_queue, topics_with_role};
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::monitoring::timeseries::{TimeSeriesScope, sum_series};
+use crate::cluster::partition_growth::suspended_topics;
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
 
 /// Timeout for each round of requests.
@@ -71,6 +72,7 @@ impl Api {
         let query = build_facts_query(&groups, requested, subject.kind == SubjectKind::Cluster);
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
         facts.mirrored_topics = mirrored_topics;
+        facts.growth_suspended_topics = suspended_topics(&image);
         facts.sealed_topics = topics_with_role(&image, crate::TopicRole::Sealed);
         facts.detached_topics = topics_with_role(&image, crate::TopicRole::Detached);
         if subject.kind == SubjectKind::Group && !facts.covers(subject) {

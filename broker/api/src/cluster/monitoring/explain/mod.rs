@@ -189,6 +189,7 @@ impl Api {
             .rejected_delayed
             .retain(|topic, _| self.access.is_allowed(context, Operation::ListScheduled, topic));
         facts.detached_topics.retain(|topic| can_see(ResourceKind::Topic, topic));
+        facts.growth_suspended_topics.retain(|topic| can_see(ResourceKind::Topic, topic));
         facts.sealed_topics.retain(|topic| can_see(ResourceKind::Topic, topic));
         // The reasons describe the source cluster, so they need the same permission as a mirror's status.
         let can_see_mirrors = self.access.is_allowed(context, Operation::MirrorStatus, CLUSTER_RESOURCE);
