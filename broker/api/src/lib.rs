@@ -53,6 +53,7 @@ pub use access::connection_limits::{
 };
 pub use access::operation_permissions::Operation;
 pub use access::quota_usage::ThrottleDelay;
+pub use access::quotas::QuotaUpdate;
 pub use access::request_context::{
     AuthMethod, AuthenticatedUser, InvalidTraceParent, PartitionRoutingScope, Principal, RequestContext,
     TraceParent,

@@ -13,8 +13,8 @@ use super::request_context::ClientAddress;
 use super::shared_service_impl::calls;
 use api::{
     AclOperation, AclRule, ApiKeyDescription, CheckPermissionRequest, CreateApiKeyRequest,
-    DEFAULT_METADATA_TIMEOUT, PutUserRequest, Quota, QuotaKind, ResourceKind, ScramRequest, SecretText,
-    UserDescription,
+    DEFAULT_METADATA_TIMEOUT, PutUserRequest, Quota, QuotaKind, QuotaUpdate, ResourceKind, ScramRequest,
+    SecretText, UserDescription,
 };
 
 calls! {
@@ -68,11 +68,12 @@ calls! {
         pb::ListKeysResponse { keys: api.access.list_api_keys(&context)?.into_iter().map(key_to_proto).collect() }
     }
     set_quota(pb::SetQuotaRequest { quota }) -> pb::SetQuotaResponse within DEFAULT_METADATA_TIMEOUT {
-        let pb::Quota { kind, name, produce_bytes, fetch_bytes, requests, connections } =
-            quota.unwrap_or_default();
-        let (kind, produced, fetched) = (parse_quota_kind(&kind)?, produce_bytes, fetch_bytes);
-        api.access.set_quota(&context, Quota { kind, name, produced, fetched, requests, connections }).await?;
+        api.access.set_quota(&context, quota_from_proto(quota)?.into()).await?;
         pb::SetQuotaResponse {}
+    }
+    update_quota(pb::UpdateQuotaRequest { quota, remove }) -> pb::Quota within DEFAULT_METADATA_TIMEOUT {
+        let update = QuotaUpdate { quota: quota_from_proto(quota)?, remove };
+        quota_to_proto(api.access.set_quota(&context, update).await?)
     }
     delete_quota(pb::DeleteQuotaRequest { kind, name }) -> pb::DeleteQuotaResponse within DEFAULT_METADATA_TIMEOUT {
         api.access.delete_quota(&context, parse_quota_kind(&kind)?, name).await?;
@@ -100,6 +101,12 @@ fn user_to_proto(user: UserDescription) -> pb::User {
 fn key_to_proto(key: ApiKeyDescription) -> pb::Key {
     let ApiKeyDescription { id, user, created_ms, expires_ms, note } = key;
     pb::Key { id, user, created_ms, expires_ms: expires_ms.unwrap_or_default(), note }
+}
+
+fn quota_from_proto(quota: Option<pb::Quota>) -> Result<Quota, ApiError> {
+    let pb::Quota { kind, name, produce_bytes: produced, fetch_bytes: fetched, requests, connections } =
+        quota.unwrap_or_default();
+    Ok(Quota { kind: parse_quota_kind(&kind)?, name, produced, fetched, requests, connections })
 }
 
 fn quota_to_proto(quota: Quota) -> pb::Quota {

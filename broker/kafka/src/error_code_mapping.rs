@@ -107,7 +107,11 @@ pub(crate) fn group_config_code_and_message<T>(result: &Result<T, ApiError>) -> 
 /// Corrects the error code of a group request. If the caller has the permission on the group, a denial is for a
 /// subscribed topic or the dead-letter topic.
 pub(crate) fn attribute_denial(code: i16, is_group_allowed: bool) -> i16 {
-    if code == GROUP_AUTHORIZATION_FAILED && is_group_allowed { ErrorCode::Denied.kafka_number() } else { code }
+    if code == GROUP_AUTHORIZATION_FAILED && is_group_allowed {
+        ErrorCode::Denied.kafka_number()
+    } else {
+        code
+    }
 }
 
 /// Returns the error code for an offset commit. `STALE_MEMBER_EPOCH` makes a member with an outdated

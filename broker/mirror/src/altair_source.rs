@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use client::{ByteStream, Client, ClientConfig, ClientError, Connect, Login, PinnedBroker, RetryConfig, Tls};
-use engine::runtime::{Env, Net};
 use engine::metadata::topic::setting_table::find_setting;
+use engine::runtime::{Env, Net};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all, try_join};
 use wire::api_error::ApiError;
@@ -105,7 +105,8 @@ impl Source for AltairSource {
     fn topic_settings<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceTopicSettings>> {
         Box::pin(async move {
             let request = pb::DescribeTopicsRequest { names: topics.to_vec() };
-            let described = self.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
+            let described =
+                self.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
             let settings = described.topics.into_iter().map(copied_settings);
             settings.collect()
         })

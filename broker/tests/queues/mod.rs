@@ -2,7 +2,7 @@
 //! the CLI. Also covers webhooks, and backups, which include queues and groups.
 
 mod backups;
-mod cli;
+pub(crate) mod cli;
 mod cli_safeguards;
 mod cli_webhook_subscriptions;
 mod grpc;

@@ -135,7 +135,7 @@ async fn client_over_quota_is_throttled_and_order_is_preserved() {
     broker.topic(TOPIC, 1).await;
     let limits =
         Quota { produced: Some(500), fetched: Some(1_000), ..generous_quota(QuotaKind::Topic, TOPIC) };
-    api.access.set_quota(&broker_context(), limits).await.unwrap();
+    api.access.set_quota(&broker_context(), limits.into()).await.unwrap();
     let mut client = RawKafkaClient::connect(&broker).await;
     let records = batch(&["a text of some length, so that few of them are enough"], Compression::None);
     let encode_request =
@@ -223,7 +223,7 @@ async fn client_quota_api_changes_only_kafka_quota_types() {
     const ALTER: i16 = 49;
     let broker = start().await;
     let api = broker.node.api();
-    api.access.set_quota(&broker_context(), generous_quota(QuotaKind::User, "anna")).await.unwrap();
+    api.access.set_quota(&broker_context(), generous_quota(QuotaKind::User, "anna").into()).await.unwrap();
     let (mut admin, _) = log_in(&broker, PASSWORD).await;
     let entity = array(&[&[encode_string("user"), encode_string("anna")].concat()]);
     let limit = |key: &str, value: f64| [&encode_string(key)[..], &value.to_be_bytes()].concat();

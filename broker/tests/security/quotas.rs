@@ -34,7 +34,7 @@ async fn throttled_producer_loses_nothing_and_does_not_slow_others() {
     let (throttled, unthrottled) =
         (authorized_client(&broker, "alice").await, authorized_client(&broker, "bob").await);
     let limits = Quota { produced: Some(20_000), ..generous_quota(QuotaKind::User, "alice") };
-    api.access.set_quota(&broker_context(), limits).await.unwrap();
+    api.access.set_quota(&broker_context(), limits.into()).await.unwrap();
     let write = async |client: &Client| {
         let config = ProducerConfig { acks: Acks::All, ..ProducerConfig::default() };
         let producer = client.producer(config).unwrap();
@@ -63,7 +63,7 @@ async fn request_over_quota_is_rejected_with_retry_after() {
     let acls = vec![allow_acl("*", AclOperation::All, ResourceKind::Topic, "orders")];
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let limits = Quota { produced: Some(10), ..generous_quota(QuotaKind::Topic, "*") };
-    api.access.set_quota(&broker_context(), limits).await.unwrap();
+    api.access.set_quota(&broker_context(), limits.into()).await.unwrap();
     let json = "content-type: application/json\r\n";
     let body = r#"{"topic":"orders","value":"a text of more than ten bytes"}"#;
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
@@ -75,7 +75,7 @@ async fn request_over_quota_is_rejected_with_retry_after() {
     api.access.delete_quota(&broker_context(), QuotaKind::Topic, "*".into()).await.unwrap();
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
     let limits = Quota { requests: Some(1), ..generous_quota(QuotaKind::User, "carol") };
-    api.access.set_quota(&broker_context(), limits).await.unwrap();
+    api.access.set_quota(&broker_context(), limits.into()).await.unwrap();
     assert!(api.topics.describe_topics(&context_for(cert_principal("carol")), &[]).is_ok());
     let error = api.topics.describe_topics(&context_for(cert_principal("carol")), &[]).unwrap_err();
     assert!(error.code == ErrorCode::QuotaExceeded && error.retry_after_ms > 0, "{error}");

@@ -640,7 +640,9 @@ async fn call_security_operation(
             let rates = BTreeMap::from([(QuotaMetric::Produced, Some(5))]);
             api.access.alter_quota_rates(context, (QuotaKind::User, name), rates, true).await
         }
-        Operation::SetQuota => api.access.set_quota(context, generous_quota(QuotaKind::User, &name)).await,
+        Operation::SetQuota => {
+            api.access.set_quota(context, generous_quota(QuotaKind::User, &name).into()).await.map(drop)
+        }
         Operation::DeleteQuota => api.access.delete_quota(context, QuotaKind::User, name).await,
         Operation::ListQuotas => api.access.list_quotas(context).map(drop),
         Operation::ReadMetrics => api.access.authorize_metrics(context),

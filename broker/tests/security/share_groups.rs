@@ -60,7 +60,7 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
     assert_eq!(api.queues.receive(&eve, receive).await.unwrap_err().code, ErrorCode::Denied);
 
     let quota = Quota { fetched: Some(1), ..generous_quota(QuotaKind::User, "carol") };
-    api.access.set_quota(&broker_context(), quota).await.unwrap();
+    api.access.set_quota(&broker_context(), quota.into()).await.unwrap();
     assert_eq!(fetch(&carol, TEST_TIMEOUT).await, Some(Ok(1)));
     assert_eq!(
         carol.throttle_delay.as_ref().unwrap().take(),
@@ -109,9 +109,11 @@ async fn denial_reports_the_kind_of_resource_that_lacks_a_permission() {
     let consumer_heartbeat = [&b"\0\x02g\x02m"[..], &[0; 10], b"\x02\x02x\0\x01\0"].concat();
     // `AlterShareGroupOffsets` reports a topic error in the result of the partition.
     for (expected, offsets_position) in [(GROUP_AUTHORIZATION_FAILED, 5), (TOPIC_AUTHORIZATION_FAILED, 35)] {
-        for (key, version, body, position) in
-            [(44, 1, &alter_config, 6), (91, 0, &alter_offsets, offsets_position), (68, 0, &consumer_heartbeat, 5)]
-        {
+        for (key, version, body, position) in [
+            (44, 1, &alter_config, 6),
+            (91, 0, &alter_offsets, offsets_position),
+            (68, 0, &consumer_heartbeat, 5),
+        ] {
             let response = consumer.client.call(key, version, body).await;
             assert_eq!(response.slice(position..).get_i16(), expected, "API {key}");
         }
@@ -132,7 +134,8 @@ async fn invalid_topic_name_needs_no_permission_and_does_not_stop_a_consumer() {
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     for (member, names, assigned) in [("a", [TOPIC, "no such topic"], 1), ("b", ["", ".."], 0)] {
         let (group, topics) = (GROUP.to_owned(), Some(names.map(str::to_owned).to_vec()));
-        let join = api::ConsumerHeartbeatRequest { group, member: member.into(), topics, ..Default::default() };
+        let join =
+            api::ConsumerHeartbeatRequest { group, member: member.into(), topics, ..Default::default() };
         let joined = api.groups.consumer_group_heartbeat(&context_for(cert_principal("carol")), join).await;
         assert_eq!(joined.unwrap().assignment.unwrap().len(), assigned);
     }

@@ -33,6 +33,8 @@ calls! {
     delete_key(DeleteKeyRequest) -> DeleteKeyResponse, IfDefinite;
     /// Sets the quota of a user, client or topic, replacing any existing quota.
     set_quota(SetQuotaRequest) -> SetQuotaResponse, IfDefinite;
+    /// Atomically changes some limits of a quota, or creates it. Returns the resulting quota.
+    update_quota(UpdateQuotaRequest) -> Quota, IfDefinite;
     /// Removes a quota.
     delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse, IfDefinite;
     /// Lists all quotas.

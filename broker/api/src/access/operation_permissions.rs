@@ -392,6 +392,7 @@ impl Operation {
                 | Self::DeleteUser
                 | Self::CreateKey
                 | Self::ChangeRules
+                | Self::SetQuota
                 | Self::ChangeRates
                 | Self::UpdateTopic
                 | Self::DeleteTopic

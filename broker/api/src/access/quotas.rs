@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_resource_name;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::access::auth::security_admin::{put_entry, remove_entry};
+use crate::access::auth::security_admin::remove_entry;
 use crate::access::quota_usage::QuotaBucketKey;
 use crate::access::quota_usage::quota_exceeded;
 use crate::invalid;
@@ -19,6 +19,47 @@ use crate::{Operation, Principal, RequestContext};
 
 /// Maximum length of the name that a quota applies to, in bytes.
 const NAME_BYTES_MAX: usize = 249;
+
+const LIMIT_NAMES: [&str; 4] = ["produce_bytes", "fetch_bytes", "requests", "connections"];
+
+/// A change to a quota. A [`Quota`] converts to an update that replaces all limits.
+#[derive(Debug, Clone)]
+pub struct QuotaUpdate {
+    /// The entity, and the limits to set.
+    pub quota: Quota,
+    /// The names of the limits to remove unless `quota` sets them. All other limits are kept.
+    pub remove: Vec<String>,
+}
+
+impl From<Quota> for QuotaUpdate {
+    fn from(quota: Quota) -> Self {
+        Self { quota, remove: LIMIT_NAMES.map(str::to_owned).into() }
+    }
+}
+
+impl QuotaUpdate {
+    fn merge(&self, existing: Option<SecurityEntry>) -> Result<Quota, ApiError> {
+        if !self.remove.iter().all(|name| LIMIT_NAMES.contains(&name.as_str())) {
+            return Err(invalid(
+                "unknown quota limit",
+                "use produce_bytes, fetch_bytes, requests or connections",
+            ));
+        }
+        let mut quota = self.quota.clone();
+        if let Some(SecurityEntry::Quota(old)) = existing {
+            let keeps = |limit: &str| self.remove.iter().all(|name| name != limit);
+            quota.produced = quota.produced.or(old.produced.filter(|_| keeps("produce_bytes")));
+            quota.fetched = quota.fetched.or(old.fetched.filter(|_| keeps("fetch_bytes")));
+            quota.requests = quota.requests.or(old.requests.filter(|_| keeps("requests")));
+            quota.connections = quota.connections.or(old.connections.filter(|_| keeps("connections")));
+        }
+        validate_quota(&quota)?;
+        if quota.has_no_limits() {
+            return Err(invalid("the quota has no limits", "set a limit on bytes, requests or connections"));
+        }
+        Ok(quota)
+    }
+}
 
 impl AccessLayer {
     /// The rate limits that apply to a request, each with the key that its usage is tracked under.
@@ -100,27 +141,22 @@ impl AccessLayer {
         }
     }
 
-    /// Sets the quota of a user, client or topic, replacing any existing quota.
+    /// Sets the quota of a user, client or topic, and returns the resulting quota.
     ///
     /// # Errors
     /// `InvalidRequest`.
-    pub fn set_quota(&self, context: &RequestContext, quota: Quota) -> BoxFuture<'_, Result<(), ApiError>> {
+    pub fn set_quota(
+        &self,
+        context: &RequestContext,
+        update: QuotaUpdate,
+    ) -> BoxFuture<'_, Result<Quota, ApiError>> {
         let deadline = context.deadline;
-        let path = quota_path(quota.kind, &quota.name);
+        let path = quota_path(update.quota.kind, &update.quota.name);
         let admitted = self.admit(context, Operation::SetQuota, &[CLUSTER_RESOURCE]);
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, [path.clone()])), async move {
-            validate_quota(&quota)?;
-            if quota.has_no_limits() {
-                return Err(invalid(
-                    "the quota has no limits",
-                    "set a limit on bytes, requests or connections",
-                ));
-            }
-            self.commit_security_changes(
-                vec![put_entry(path, &SecurityEntry::Quota(quota), SecurityEntryPrecondition::Any)],
-                deadline,
-            )
-            .await
+            let edit = |existing| update.merge(existing).map(|quota| Some(SecurityEntry::Quota(quota)));
+            let saved = self.edit_security_entry(&path, edit, deadline).await?;
+            update.merge(saved)
         })
     }
 

@@ -68,7 +68,7 @@ async fn set(req: RestRequest, body: QuotaDocument) -> Result<JsonResponse<Quota
         connections,
     } = body;
     let quota = Quota { kind: parse_kind(&kind_name)?, name, produced, fetched, requests, connections };
-    req.api.access.set_quota(&req.context, quota).await?;
+    req.api.access.set_quota(&req.context, quota.into()).await?;
     list_response(&req)
 }
 

@@ -99,9 +99,13 @@ async fn alter<C>(
                 }
                 Err(error) => Err(error),
             };
-            let is_group_allowed = call.api.access.is_allowed(&call.context, Operation::AlterShareGroupConfig, &resource.resource_name);
-let (code, message) = error_code_mapping::group_config_code_and_message(&result);
-(error_code_mapping::attribute_denial(code, is_group_allowed), message)
+            let is_group_allowed = call.api.access.is_allowed(
+                &call.context,
+                Operation::AlterShareGroupConfig,
+                &resource.resource_name,
+            );
+            let (code, message) = error_code_mapping::group_config_code_and_message(&result);
+            (error_code_mapping::attribute_denial(code, is_group_allowed), message)
         } else {
             // The changes to a topic are computed from its current configs.
             let refreshed = match resource.resource_type {

@@ -43,7 +43,8 @@ messages! {
 }
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
-    let is_group_allowed = call.api.access.is_allowed(&call.context, Operation::HeartbeatAssigned, &request.group_id);
+    let is_group_allowed =
+        call.api.access.is_allowed(&call.context, Operation::HeartbeatAssigned, &request.group_id);
     let heartbeat = ConsumerHeartbeatRequest {
         group: request.group_id,
         member: request.member_id,
@@ -65,7 +66,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             ..Default::default()
         },
         Err(error) => Response {
-            error_code: error_code_mapping::attribute_denial(error_code_mapping::group_error_code(&error), is_group_allowed),
+            error_code: error_code_mapping::attribute_denial(
+                error_code_mapping::group_error_code(&error),
+                is_group_allowed,
+            ),
             error_message: error_code_mapping::client_message(&error),
             ..Default::default()
         },

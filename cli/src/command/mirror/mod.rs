@@ -226,9 +226,12 @@ fn check_update_applied(update: &pb::UpdateMirrorRequest, mirror: &pb::Mirror) -
     } else {
         return Ok(());
     };
-    Err(ApiError::new(ErrorCode::NotSupported, format!("the broker is too old to support {flag} in an update"))
-        .reason("changes to the addresses, topics and credentials were applied")
-        .hint("upgrade the brokers of this cluster"))
+    Err(ApiError::new(
+        ErrorCode::NotSupported,
+        format!("the broker is too old to support {flag} in an update"),
+    )
+    .reason("changes to the addresses, topics and credentials were applied")
+    .hint("upgrade the brokers of this cluster"))
 }
 
 async fn failover(

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 
 use serde_json::json;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::{QuotaCommand, QuotaEntity, QuotaFlagValue};
@@ -33,26 +34,44 @@ pub(crate) async fn run(context: &CommandContext, command: QuotaCommand) -> Resu
     };
     match command {
         QuotaCommand::Set { whose: entity, produce, fetch, requests, connections } => {
-            if [produce, fetch, requests, connections].iter().all(Option::is_none) {
+            let flags = [
+                ("produce_bytes", produce),
+                ("fetch_bytes", fetch),
+                ("requests", requests),
+                ("connections", connections),
+            ];
+            if flags.iter().all(|(_, flag)| flag.is_none()) {
                 return Err(CommandFailure::usage("no limit specified", "for example --produce 10MiB"));
             }
             let (kind, name) = entity.kind_and_name();
-            let existing =
-                list_quotas().await?.into_iter().find(|quota| quota.kind == kind && quota.name == name);
-            let mut quota = existing.unwrap_or_else(|| pb::Quota { kind, name, ..pb::Quota::default() });
-            let apply = |field: &mut Option<u64>, limit: Option<QuotaFlagValue>| {
-                if let Some(QuotaFlagValue(limit)) = limit {
-                    *field = limit;
-                }
+            let limit = |flag: Option<QuotaFlagValue>, old: Option<u64>| flag.map_or(old, |flag| flag.0);
+            let with_flags = |old: pb::Quota| pb::Quota {
+                kind: kind.clone(),
+                name: name.clone(),
+                produce_bytes: limit(produce, old.produce_bytes),
+                fetch_bytes: limit(fetch, old.fetch_bytes),
+                requests: limit(requests, old.requests),
+                connections: limit(connections, old.connections.map(u64::from))
+                    .map(|count| u32::try_from(count).unwrap_or(u32::MAX)),
             };
-            apply(&mut quota.produce_bytes, produce);
-            apply(&mut quota.fetch_bytes, fetch);
-            apply(&mut quota.requests, requests);
-            let mut max_connections = quota.connections.map(u64::from);
-            apply(&mut max_connections, connections);
-            quota.connections = max_connections.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
-            let request = pb::SetQuotaRequest { quota: Some(quota.clone()) };
-            security.set_quota(context.log_request("Security/SetQuota", request)).await?;
+            let removed = flags.into_iter().filter(|(_, flag)| matches!(flag, Some(QuotaFlagValue(None))));
+            let remove = removed.map(|(name, _)| name.to_owned()).collect();
+            let request = pb::UpdateQuotaRequest { quota: Some(with_flags(pb::Quota::default())), remove };
+            let quota =
+                match security.update_quota(context.log_request("Security/UpdateQuota", request)).await {
+                    // An older broker can only replace a quota.
+                    Err(error) if error.code() == ErrorCode::UnsupportedVersion => {
+                        let existing = list_quotas()
+                            .await?
+                            .into_iter()
+                            .find(|quota| quota.kind == kind && quota.name == name);
+                        let quota = with_flags(existing.unwrap_or_default());
+                        let request = pb::SetQuotaRequest { quota: Some(quota.clone()) };
+                        security.set_quota(context.log_request("Security/SetQuota", request)).await?;
+                        quota
+                    }
+                    updated => updated?,
+                };
             context.out.show(CommandOutput::single(&QUOTAS, row(&quota)))
         }
         QuotaCommand::List => {
