@@ -35,6 +35,7 @@ import { recordList } from "./record-view.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
 import { brokerStatus, topicStatus } from "./status.js";
 import { pollTopicConsumers } from "./topic-consumers.js";
+import { TOPIC_SETTING_ROWS } from "./topic-setting-table.js";
 import {
   findTopicStats,
   formatRecordCount,
@@ -49,8 +50,8 @@ import {
  * @typedef {object} TopicSetting
  * @property {string} label
  * @property {string} hint
- * @property {string} [noneLabel] how to display the value `none`
- * @property {string} [cliOption] the dedicated CLI option, if there is one; otherwise `--config` is used
+ * @property {string} noneLabel how to display the value `none`
+ * @property {string | undefined} cliOption the dedicated CLI option, if any; otherwise `--config` is used
  * @property {(value: string) => string} format converts an API value to the text that users see and edit
  * @property {(text: string) => string | undefined} parse converts that text to an API value; undefined if invalid
  */
@@ -76,116 +77,31 @@ const sizeCodec = {
   format: (/** @type {string} */ value) => (value === "none" ? value : formatExactBytes(Number(value))),
   parse: (/** @type {string} */ text) => (text === "none" ? text : parseBytes(text)?.toString()),
 };
+const CODECS = { text: textCodec, duration: durationCodec, size: sizeCodec };
+/** @type {Record<string, string>} */
+const CLI_OPTIONS = {
+  retention_ms: "--retention",
+  retention_bytes: "--retention-bytes",
+  min_insync_replicas: "--min-insync-replicas",
+  cleanup_policy: "--cleanup",
+};
 
 /**
  * The editable settings, by configuration key.
  * @type {Record<string, TopicSetting>}
  */
-const TOPIC_SETTINGS = {
-  description: { label: "Description", hint: "A single line of free text.", ...textCodec },
-  retention_ms: {
-    label: "Retention time",
-    hint: "How long records are retained, such as 12h or 7d. Enter none to retain them forever.",
-    noneLabel: "unlimited",
-    cliOption: "--retention",
-    ...durationCodec,
-  },
-  retention_bytes: {
-    label: "Retention size",
-    hint: "The maximum size per partition, such as 10GiB. When a partition exceeds this size, its oldest records are deleted. Enter none for no limit.",
-    noneLabel: "unlimited",
-    cliOption: "--retention-bytes",
-    ...sizeCodec,
-  },
-  min_insync_replicas: {
-    label: "Minimum in-sync replicas",
-    hint: "Writes with acks=all are rejected while fewer than this number of replicas are in sync.",
-    cliOption: "--min-insync-replicas",
-    ...textCodec,
-  },
-  timestamp_type: {
-    label: "Timestamp type",
-    hint: "create: the producer sets the timestamp. append: the broker uses the append time.",
-    ...textCodec,
-  },
-  cleanup_policy: {
-    label: "Cleanup policy",
-    hint: "delete: apply the retention limits. compact: keep the latest record for each key. compact,delete: both.",
-    cliOption: "--cleanup",
-    ...textCodec,
-  },
-  key_index: {
-    label: "Key index",
-    hint: "true: clients can look up a key's latest record and use compare-and-set writes. Requires a compacted topic.",
-    ...textCodec,
-  },
-  min_cleanable_dirty_ratio: {
-    label: "Minimum dirty ratio",
-    hint: "The fraction of a partition, from 0 to 1, that must be uncompacted before it is compacted again.",
-    ...textCodec,
-  },
-  delete_retention_ms: {
-    label: "Tombstone retention",
-    hint: "How long a tombstone in a compacted topic stays readable, so that consumers can see the deletion.",
-    ...durationCodec,
-  },
-  min_compaction_lag_ms: {
-    label: "Minimum compaction lag",
-    hint: "The minimum age of a record before it can be compacted, such as 1h, or 0 for no minimum.",
-    ...durationCodec,
-  },
-  max_compaction_lag_ms: {
-    label: "Maximum compaction lag",
-    hint: "The age at which a record is compacted regardless of the dirty ratio, such as 7d. Enter none for no limit.",
-    noneLabel: "unlimited",
-    ...durationCodec,
-  },
-  key_schema_validation: {
-    label: "Key schema validation",
-    hint: "none: accept any key. id: require the ID of a schema in the subject TOPIC-key. full: also validate the key against it.",
-    ...textCodec,
-  },
-  value_schema_validation: {
-    label: "Value schema validation",
-    hint: "none: accept any value. id: require the ID of a schema in the subject TOPIC-value. full: also validate the value against it.",
-    ...textCodec,
-  },
-  key_subject_name_strategy: {
-    label: "Key subject name strategy",
-    hint: "The subject for key validation. topic: TOPIC-key. record: the name of the record type. topic_record: TOPIC-NAME.",
-    ...textCodec,
-  },
-  value_subject_name_strategy: {
-    label: "Value subject name strategy",
-    hint: "The subject for value validation. topic: TOPIC-value. record: the name of the record type. topic_record: TOPIC-NAME.",
-    ...textCodec,
-  },
-  auto_partitions_max: {
-    label: "Maximum partitions for automatic growth",
-    hint: "Under sustained load, partitions are added up to this number, which changes the partition that a key maps to. Enter 0 to disable growth.",
-    ...textCodec,
-  },
-  auto_partitions_bytes_per_second: {
-    label: "Growth threshold per partition",
-    hint: "Partitions are added when the average partition receives more bytes per second than this, such as 10MiB.",
-    ...sizeCodec,
-  },
-  auto_partitions_window_ms: {
-    label: "Growth window",
-    hint: "How long the throughput must stay above the growth threshold before partitions are added, such as 5m.",
-    ...durationCodec,
-  },
-  max_batch_bytes: {
-    label: "Maximum batch size",
-    hint: "The largest record batch that a producer can send, such as 1MiB.",
-    ...sizeCodec,
-  },
-  segment_bytes: {
-    label: "Segment size",
-    hint: "The size of a log segment file. Retention deletes whole segments.",
-    ...sizeCodec,
-  },
-};
+const TOPIC_SETTINGS = Object.fromEntries(
+  TOPIC_SETTING_ROWS.map(([key, label, format, hint]) => [
+    key,
+    {
+      label,
+      hint,
+      noneLabel: format === "text" ? "none" : "unlimited",
+      cliOption: CLI_OPTIONS[key],
+      ...CODECS[format],
+    },
+  ]),
+);
 
 /** @param {import("./page.js").Page} page */
 export function topicPage(page) {
