@@ -217,6 +217,8 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "storage/disk/",
     // Corrupts the files of sled, which does not use `Disk`.
     "storage/key-index/src/index/tests.rs",
+    // Regenerates files in the source tree.
+    "broker/engine/src/metadata/topic/setting_table/tests.rs",
     // A key file is the operator's file, and may be a pipe.
     "storage/encryption/src/key_source.rs",
     // Real processes with real files: never part of a simulated broker.
