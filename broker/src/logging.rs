@@ -23,7 +23,7 @@ static RECENT_EVENTS: Mutex<RecentLogBuffer> =
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const KNOWN_CRATES: [&str; 31] = [
+const KNOWN_CRATES: [&str; 32] = [
     "altair",
     "api",
     "broker",
@@ -37,6 +37,7 @@ const KNOWN_CRATES: [&str; 31] = [
     "hyper",
     "hyper_util",
     "kafka_server",
+    "kafka_source",
     "key_index",
     "local_cluster",
     "mirror",

@@ -282,7 +282,7 @@ impl Node {
         let security_tasks = start_background_tasks(&api, &config, &env.tasks);
         let push = start_push(&api, &env, &config, groups.peers().time(), push_metrics);
         let mirrors =
-            MirrorService::start(api.clone(), env.clone(), kafka_server::open_source, &mirror_metrics);
+            MirrorService::start(api.clone(), env.clone(), kafka_source::open_source, &mirror_metrics);
         let frontends = open_frontends(frontends, &api, &config, tls, &env.tasks)?;
         log_startup(&config, &addresses, started_at);
         Ok(Self {

@@ -69,9 +69,10 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ),
     ("grpc-server", "broker/grpc", &["api", "engine", "settings", "wire"]),
     ("http-server", "broker/http", &["api", "engine", "schema-formats", "settings", "diagnostics", "wire"]),
-    ("kafka-server", "broker/kafka", &["api", "engine", "mirror", "settings", "wire"]),
+    ("kafka-server", "broker/kafka", &["api", "engine", "settings", "wire"]),
     ("push", "broker/push", &["api", "engine", "settings", "wire"]),
     ("mirror", "broker/mirror", &["mutant", "api", "client", "disk", "engine", "wire"]),
+    ("kafka-source", "broker/kafka-source", &["engine", "kafka-server", "mirror", "wire"]),
     ("text-frontend", "broker/examples/text-frontend", &["api", "engine", "wire"]),
     ("local-cluster", "broker/local", &["client", "wire"]),
     (
@@ -84,6 +85,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "grpc-server",
             "http-server",
             "kafka-server",
+            "kafka-source",
             "local-cluster",
             "cli",
             "text-encoding",
@@ -396,6 +398,7 @@ const CLIENT_NEUTRAL_PATHS: &[&str] = &[
     "broker/grpc/src/",
     "broker/http/src/",
     "broker/kafka/src/",
+    "broker/kafka-source/src/",
     "broker/push/src/",
     "client/src/",
 ];

@@ -8,7 +8,7 @@ use mirror::{SourceMetadata, SourceTopic};
 use uuid::Uuid;
 use wire::ids::TopicPartition;
 
-use crate::apis::metadata;
+use kafka_server::apis::metadata;
 
 /// The leader epoch of each partition, by topic name and partition index.
 #[derive(Debug, Default)]

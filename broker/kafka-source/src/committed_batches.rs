@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::{self, BATCH_HEADER_LEN, MAGIC, Marker, RecordError};
 
-use crate::apis::fetch::AbortedTransaction;
+use kafka_server::apis::fetch::AbortedTransaction;
 
 /// Byte positions in a batch header; see [`wire::record`].
 const LENGTH: Range<usize> = 8..12;

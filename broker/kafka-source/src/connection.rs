@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::requests::{ClientRequest, check_error_code, decode_response, encode_request};
-use crate::apis::api_versions::{self, ApiVersion};
+use kafka_server::apis::api_versions::{self, ApiVersion};
 
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: u32 = 64 << 20;

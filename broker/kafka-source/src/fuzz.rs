@@ -7,12 +7,12 @@ use super::cluster_metadata::convert_metadata;
 use super::committed_batches::extract_committed;
 use super::requests::{decode_as_every_response, decode_response};
 use super::topic_settings::convert_configs;
-use crate::apis::fetch::AbortedTransaction;
-use crate::apis::{describe_configs, metadata};
+use kafka_server::apis::fetch::AbortedTransaction;
+use kafka_server::apis::{describe_configs, metadata};
 
 /// Interprets `input` as every response and as a fetched log, and asserts that only valid batches result.
 /// The first byte selects the versions and the fetch offset.
-pub(crate) fn fuzz_response(input: &[u8]) {
+pub fn fuzz_response(input: &[u8]) {
     let Some((&selector, frame)) = input.split_first() else { return };
     let frame = Bytes::copy_from_slice(frame);
     decode_as_every_response(selector, &frame);

@@ -10,11 +10,11 @@ use wire::error_code::ErrorCode;
 use super::cluster_metadata::{broker_addresses, format_address};
 use super::connection_pool::ConnectionPool;
 use super::requests::{check_error_code, quote};
-use crate::apis::offset_fetch::{self, BATCH_MIN_VERSION, GroupResponse, OffsetFetchRequestGroup};
-use crate::apis::{find_coordinator, list_groups, metadata};
-use crate::error_code_mapping::{GROUP_ID_NOT_FOUND, NOT_COORDINATOR};
-use crate::request_context::to_topic_partition;
-use crate::shared_structs::TopicWithPartitions;
+use kafka_server::apis::offset_fetch::{self, BATCH_MIN_VERSION, GroupResponse, OffsetFetchRequestGroup};
+use kafka_server::apis::{find_coordinator, list_groups, metadata};
+use kafka_server::error_code_mapping::{GROUP_ID_NOT_FOUND, NOT_COORDINATOR};
+use kafka_server::shared_structs::TopicWithPartitions;
+use kafka_server::to_topic_partition;
 
 /// The topic in which Kafka stores groups. The leaders of its partitions are the group coordinators.
 pub(super) const OFFSETS_TOPIC: &str = "__consumer_offsets";

@@ -19,9 +19,9 @@ use super::group_offsets::{OFFSETS_TOPIC, read_group_offsets};
 use super::partition_fetch::{FencedPosition, fetch_partitions};
 use super::requests::{ClientRequest, check_error_code};
 use super::topic_settings::convert_configs;
-use crate::apis::describe_configs::{self, DescribeConfigsResource, TOPIC};
-use crate::apis::metadata::{self, RequestTopic};
-use crate::error_code_mapping::UNKNOWN_TOPIC_OR_PARTITION;
+use kafka_server::apis::describe_configs::{self, DescribeConfigsResource, TOPIC};
+use kafka_server::apis::metadata::{self, RequestTopic};
+use kafka_server::error_code_mapping::UNKNOWN_TOPIC_OR_PARTITION;
 
 const TOPICS_PER_CONFIG_REQUEST: usize = 500;
 /// Maximum number of discovered brokers that are tried in addition to the bootstrap addresses.

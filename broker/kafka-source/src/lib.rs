@@ -1,5 +1,5 @@
 //! Kafka as the source of a mirror: a read-only Kafka client that uses the message declarations in
-//! [`crate::apis`] in the opposite direction.
+//! [`kafka_server::apis`] in the opposite direction.
 //!
 //! **Invariant** (I14): responses are untrusted. Their size and their number of elements are bounded, every
 //! request has a deadline, and text from the source is escaped before it appears in a message.
@@ -20,8 +20,8 @@ mod requests;
 mod sasl;
 mod topic_settings;
 
-#[cfg(feature = "fuzzing")]
-pub(crate) use fuzz::fuzz_response;
+#[cfg(any(test, feature = "fuzzing"))]
+pub use fuzz::fuzz_response;
 pub use kafka_source::open_source;
 
 #[cfg(test)]

@@ -11,11 +11,11 @@ use wire::error_code::ErrorCode;
 use super::committed_batches::extract_committed;
 use super::connection_pool::{ConnectionPool, REQUEST_TIMEOUT};
 use super::requests::check_error_code;
-use crate::apis::fetch::{
+use kafka_server::apis::fetch::{
     self, FetchRequestPartition, FetchRequestTopic, OFFSET_OUT_OF_RANGE, PartitionData, TOPIC_ID_MIN_VERSION,
 };
-use crate::apis::list_offsets::{self, EARLIEST, LATEST, ListOffsetsRequestPartition};
-use crate::shared_structs::TopicWithPartitions;
+use kafka_server::apis::list_offsets::{self, EARLIEST, LATEST, ListOffsetsRequestPartition};
+use kafka_server::shared_structs::TopicWithPartitions;
 
 const READ_COMMITTED: i8 = 1;
 /// The `replica_id` of a client that is not a broker.

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::apis::{
+use kafka_server::apis::{
     api_versions, describe_configs, fetch, find_coordinator, list_groups, list_offsets, metadata,
     offset_fetch, sasl_authenticate, sasl_handshake,
 };
-use crate::codec::{DecodeError, MessageVersion, Reader, WireField, Writer, total_len};
-use crate::error_code_mapping::{
+use kafka_server::codec::{DecodeError, MessageVersion, Reader, WireField, Writer, total_len};
+use kafka_server::error_code_mapping::{
     CLUSTER_AUTHORIZATION_FAILED, GROUP_AUTHORIZATION_FAILED, NONE, UNKNOWN_TOPIC_ID,
 };
 

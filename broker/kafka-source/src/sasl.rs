@@ -9,9 +9,9 @@ use wire::scram;
 
 use super::connection::Connection;
 use super::requests::quote;
-use crate::apis::sasl_handshake::{OAUTHBEARER, PLAIN};
-use crate::apis::{sasl_authenticate, sasl_handshake};
-use crate::error_code_mapping::{NONE, UNSUPPORTED_SASL_MECHANISM};
+use kafka_server::apis::sasl_handshake::{OAUTHBEARER, PLAIN};
+use kafka_server::apis::{sasl_authenticate, sasl_handshake};
+use kafka_server::error_code_mapping::{NONE, UNSUPPORTED_SASL_MECHANISM};
 
 /// A SASL mechanism with its credentials. Does not implement `Debug`, so that they cannot be logged.
 pub(super) enum SaslLogin {

@@ -14,8 +14,8 @@ use super::cluster_metadata::format_address;
 use super::committed_batches::{CommittedBatches, extract_committed};
 use super::fuzz::fuzz_response;
 use super::topic_settings::convert_configs;
-use crate::apis::fetch::AbortedTransaction;
-use crate::topic_configs::{ConfigEntry, SOURCE_BROKER, SOURCE_DEFAULT, SOURCE_TOPIC};
+use kafka_server::apis::fetch::AbortedTransaction;
+use kafka_server::topic_configs::{ConfigEntry, SOURCE_BROKER, SOURCE_DEFAULT, SOURCE_TOPIC};
 
 const TIMESTAMP_MS: i64 = 1_700_000_000_000;
 

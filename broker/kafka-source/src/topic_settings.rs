@@ -4,7 +4,7 @@ use engine::metadata::topic::config::{kafka_only_settings, parse_setting};
 use mirror::SourceTopicSettings;
 use wire::limits::BATCH_BYTES_MAX;
 
-use crate::topic_configs::{ConfigEntry, SOURCE_DEFAULT, SOURCE_TOPIC, translate_config};
+use kafka_server::topic_configs::{ConfigEntry, SOURCE_DEFAULT, SOURCE_TOPIC, translate_config};
 
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";

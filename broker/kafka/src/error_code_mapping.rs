@@ -4,25 +4,25 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 /// No error.
-pub(crate) const NONE: i16 = 0;
-pub(crate) const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
+pub const NONE: i16 = 0;
+pub const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 pub(crate) const LEADER_NOT_AVAILABLE: i16 = 5;
 pub(crate) const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 pub(crate) const COORDINATOR_NOT_AVAILABLE: i16 = 15;
-pub(crate) const NOT_COORDINATOR: i16 = 16;
+pub const NOT_COORDINATOR: i16 = 16;
 pub(crate) const INVALID_REQUIRED_ACKS: i16 = 21;
-pub(crate) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
-pub(crate) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
-pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+pub const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+pub const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+pub const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;
 pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
 pub(crate) const INVALID_REQUEST: i16 = 42;
 pub(crate) const SASL_AUTHENTICATION_FAILED: i16 = 58;
-pub(crate) const GROUP_ID_NOT_FOUND: i16 = 69;
+pub const GROUP_ID_NOT_FOUND: i16 = 69;
 pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
 pub(crate) const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 pub(crate) const INVALID_RECORD: i16 = 87;
-pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
+pub const UNKNOWN_TOPIC_ID: i16 = 100;
 pub(crate) const STALE_MEMBER_EPOCH: i16 = 113;
 
 /// Returns the default Kafka error code for an error. Clients react to the same code differently depending on

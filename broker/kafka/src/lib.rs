@@ -8,18 +8,22 @@
 //! The table in `apis` defines the APIs and versions that the broker advertises to clients. Record batches
 //! pass through unchanged, because they are stored in Kafka's format.
 //!
-//! The module `source` is the opposite direction: the client with which a mirror reads a Kafka cluster.
+//! The public modules exist for the `kafka-source` crate, which uses the same messages as a client. They are
+//! hidden from the documentation, because Kafka's protocol guide describes their items.
 
 #[macro_use]
-mod codec;
+#[doc(hidden)]
+pub mod codec;
 
 mod acl_conversion;
 mod advertised_brokers;
-mod apis;
+#[doc(hidden)]
+pub mod apis;
 mod broker_configs;
 mod config;
 mod connection;
-mod error_code_mapping;
+#[doc(hidden)]
+pub mod error_code_mapping;
 mod group_configs;
 mod leader_epoch_mapping;
 mod quota_entities;
@@ -31,17 +35,18 @@ mod server;
 mod session;
 mod share_acknowledgements;
 mod share_sessions;
-mod shared_structs;
-mod source;
+#[doc(hidden)]
+pub mod shared_structs;
 mod topic_config_changes;
-mod topic_configs;
+#[doc(hidden)]
+pub mod topic_configs;
 mod transaction_conversions;
 mod unknown_producer_retry;
 mod warning_dedup;
 
 pub use config::KafkaConfig;
+pub use request_context::to_topic_partition;
 pub use server::frontend;
-pub use source::open_source;
 
 /// Entry point of the fuzz target: decodes `frame` as a request without executing it.
 #[cfg(feature = "fuzzing")]
@@ -49,10 +54,4 @@ pub fn fuzz_request(frame: &[u8]) {
     let frame = bytes::Bytes::copy_from_slice(frame);
     apis::fuzz_request(&frame);
     share_acknowledgements::fuzz_acknowledgements(&frame);
-}
-
-/// Entry point of the fuzz target: interprets `input` as the responses that a mirror receives from Kafka.
-#[cfg(feature = "fuzzing")]
-pub fn fuzz_response(input: &[u8]) {
-    source::fuzz_response(input);
 }

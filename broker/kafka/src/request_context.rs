@@ -105,7 +105,7 @@ pub(crate) fn unique_partitions(topics: Vec<TopicWithPartitions<i32>>) -> BTreeM
 
 /// Converts a topic name and a Kafka partition index. A negative index maps to `u32::MAX`, which no partition
 /// has.
-pub(crate) fn to_topic_partition(topic: impl Into<String>, index: i32) -> TopicPartition {
+pub fn to_topic_partition(topic: impl Into<String>, index: i32) -> TopicPartition {
     let partition = PartitionIndex(u32::try_from(index).unwrap_or(u32::MAX));
     TopicPartition { topic: topic.into(), partition }
 }

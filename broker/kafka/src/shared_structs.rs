@@ -16,7 +16,7 @@ messages! {
 
 impl<P> TopicWithPartitions<P> {
     /// Maps each partition entry and keeps the topic name.
-    pub(crate) fn map<A>(self, convert: impl FnMut(P) -> A) -> TopicWithPartitions<A> {
+    pub fn map<A>(self, convert: impl FnMut(P) -> A) -> TopicWithPartitions<A> {
         TopicWithPartitions {
             name: self.name,
             partitions: self.partitions.into_iter().map(convert).collect(),

@@ -30,9 +30,9 @@ messages! {
 }
 
 /// Kafka's `ConfigSource` codes, which identify where a value was set.
-pub(crate) const SOURCE_TOPIC: i8 = 1;
-pub(crate) const SOURCE_BROKER: i8 = 4;
-pub(crate) const SOURCE_DEFAULT: i8 = 5;
+pub const SOURCE_TOPIC: i8 = 1;
+pub const SOURCE_BROKER: i8 = 4;
+pub const SOURCE_DEFAULT: i8 = 5;
 
 /// Kafka's code for the data type of a config value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,7 +162,7 @@ const UNLIMITED_LAG: &str = "9223372036854775807";
 ///
 /// # Errors
 /// `InvalidConfig` if the config is unknown or its value is not supported.
-pub(crate) fn translate_config(
+pub fn translate_config(
     name: &str,
     value: Option<&str>,
 ) -> Result<Option<(String, Option<String>)>, ApiError> {

@@ -43,7 +43,7 @@ fn open(addresses: &[SocketAddr], login: Option<(&str, &str)>) -> Arc<dyn Source
         mechanism: Some(mechanism.to_owned()),
     });
     let addresses = addresses.iter().map(ToString::to_string).collect();
-    kafka_server::open_source(&SourceConfig { addresses, credentials, ..Default::default() }, &env).unwrap()
+    kafka_source::open_source(&SourceConfig { addresses, credentials, ..Default::default() }, &env).unwrap()
 }
 
 fn kafka_address(broker: &TestBroker) -> SocketAddr {

@@ -40,7 +40,7 @@ messages! {
     }
 }
 
-pub(crate) const TOPIC: i8 = 2;
+pub const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const GROUP: i8 = 32;
 

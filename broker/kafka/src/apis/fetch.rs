@@ -75,7 +75,7 @@ messages! {
     }
 }
 
-pub(crate) const OFFSET_OUT_OF_RANGE: i16 = 1;
+pub const OFFSET_OUT_OF_RANGE: i16 = 1;
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 /// Session epochs of a request that lists all its partitions, so that its session id does not matter (KIP-227).
 const FULL_FETCH_EPOCHS: [i32; 2] = [-1, 0];
@@ -83,7 +83,7 @@ const FULL_FETCH_EPOCHS: [i32; 2] = [-1, 0];
 /// clients get `LEADER_NOT_AVAILABLE`.
 const OFFSET_NOT_AVAILABLE_MIN_VERSION: i16 = 10;
 /// First version that identifies topics by id.
-pub(crate) const TOPIC_ID_MIN_VERSION: i16 = 13;
+pub const TOPIC_ID_MIN_VERSION: i16 = 13;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     if request.session_id != 0 && !FULL_FETCH_EPOCHS.contains(&request.session_epoch) {

@@ -37,8 +37,8 @@ messages! {
 }
 
 /// Sentinel values of the `timestamp` field.
-pub(crate) const LATEST: i64 = -1;
-pub(crate) const EARLIEST: i64 = -2;
+pub const LATEST: i64 = -1;
+pub const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 /// The first offset on local disk. There is no tiered storage, so this equals `EARLIEST`.
 const EARLIEST_LOCAL: i64 = -4;

@@ -1,5 +1,5 @@
 //! The supported Kafka APIs and request dispatch. The broker advertises exactly the APIs and versions in
-//! [`TABLE`].
+//! `TABLE`.
 
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
@@ -8,7 +8,7 @@ mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
 mod alter_user_scram_credentials;
-pub(crate) mod api_versions;
+pub mod api_versions;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
 mod create_acls;
@@ -21,7 +21,7 @@ mod delete_topics;
 mod describe_acls;
 mod describe_client_quotas;
 mod describe_cluster;
-pub(crate) mod describe_configs;
+pub mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
 mod describe_producers;
@@ -29,25 +29,25 @@ mod describe_transactions;
 mod describe_user_scram_credentials;
 mod elect_leaders;
 mod end_txn;
-pub(crate) mod fetch;
-pub(crate) mod find_coordinator;
+pub mod fetch;
+pub mod find_coordinator;
 mod heartbeat;
 mod init_producer_id;
 mod join_group;
 mod leave_group;
-pub(crate) mod list_groups;
-pub(crate) mod list_offsets;
+pub mod list_groups;
+pub mod list_offsets;
 mod list_partition_reassignments;
 mod list_transactions;
-pub(crate) mod metadata;
+pub mod metadata;
 mod offset_commit;
 mod offset_delete;
-pub(crate) mod offset_fetch;
+pub mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
 mod response_encoding;
-pub(crate) mod sasl_authenticate;
-pub(crate) mod sasl_handshake;
+pub mod sasl_authenticate;
+pub mod sasl_handshake;
 mod share_acknowledge;
 mod share_fetch;
 mod share_group_describe;

@@ -49,7 +49,7 @@ messages! {
 }
 
 /// First version in which one request can query several groups.
-pub(crate) const BATCH_MIN_VERSION: i16 = 8;
+pub const BATCH_MIN_VERSION: i16 = 8;
 /// Maximum number of partitions per internal offset query.
 const MAX_PARTITIONS_PER_QUERY: usize = 10_000;
 /// First version with a group-level error code. Earlier versions repeat the error for each partition.

@@ -14,8 +14,8 @@ messages! {
     }
 }
 
-pub(crate) const PLAIN: &str = "PLAIN";
-pub(crate) const OAUTHBEARER: &str = "OAUTHBEARER";
+pub const PLAIN: &str = "PLAIN";
+pub const OAUTHBEARER: &str = "OAUTHBEARER";
 /// The names of all supported SASL mechanisms.
 pub(super) const MECHANISMS: [&str; 4] = [PLAIN, "SCRAM-SHA-256", "SCRAM-SHA-512", OAUTHBEARER];
 

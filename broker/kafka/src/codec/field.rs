@@ -9,13 +9,13 @@ use super::{DecodeError, Reader, Writer};
 const MAX_PREALLOCATED_ELEMENTS: usize = 1_000;
 
 /// A primitive value or structure that has a Kafka wire encoding.
-pub(crate) trait WireField: Sized {
+pub trait WireField: Sized {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError>;
     fn write(&self, writer: &mut Writer);
 }
 
 /// A field type that has an encoding for null.
-pub(crate) trait Nullable: Sized {
+pub trait Nullable: Sized {
     fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, DecodeError>;
     fn write_or_null(field: Option<&Self>, writer: &mut Writer);
 }
@@ -138,7 +138,7 @@ impl<T: Nullable> WireField for Option<T> {
 
 /// Stored record batches in a fetch response.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct FetchedRecordBatches(pub(crate) Vec<Bytes>);
+pub struct FetchedRecordBatches(pub Vec<Bytes>);
 
 impl WireField for FetchedRecordBatches {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {

@@ -11,9 +11,10 @@ macro_rules! messages {
     }
     $(tags { $($tag:literal $tagged:ident: $tagged_kind:ty = $tagged_versions:expr $(=> $tagged_default:expr)?;)+ })?)+) => { $(
         #[derive(Debug, Clone, PartialEq)]
-        pub(crate) struct $name$(<$of>)? {
-            $(pub(crate) $field: $kind,)*
-            $($(pub(crate) $tagged: $tagged_kind,)+)?
+        #[allow(unreachable_pub, reason = "only the messages that a mirror sends or receives are exported")]
+        pub struct $name$(<$of>)? {
+            $(pub $field: $kind,)*
+            $($(pub $tagged: $tagged_kind,)+)?
         }
 
         impl$(<$of>)? Default for $name$(<$of>)? {

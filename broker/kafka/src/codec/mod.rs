@@ -2,7 +2,7 @@
 //! [`crate::apis`].
 //!
 //! **Invariant** (I14): a count or length from a client is checked against the remaining bytes before any
-//! memory is allocated for it, and all arrays in a request together have at most [`reader::ELEMENTS_MAX`]
+//! memory is allocated for it, and all arrays in a request together have at most `reader::ELEMENTS_MAX`
 //! elements.
 
 #[macro_use]
@@ -14,16 +14,16 @@ mod reader;
 mod writer;
 
 pub(crate) use chunked_buf::ChunkedBuf;
-pub(crate) use field::{FetchedRecordBatches, Nullable, WireField};
-pub(crate) use reader::{DecodeError, Reader};
-pub(crate) use writer::{Writer, total_len};
+pub use field::{FetchedRecordBatches, Nullable, WireField};
+pub use reader::{DecodeError, Reader};
+pub use writer::{Writer, total_len};
 
 /// The version of the message being decoded or encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MessageVersion {
-    pub(crate) number: i16,
+pub struct MessageVersion {
+    pub number: i16,
     /// True if lengths are varints and structures end with tagged fields (KIP-482).
-    pub(crate) is_flexible: bool,
+    pub is_flexible: bool,
 }
 
 #[cfg(test)]

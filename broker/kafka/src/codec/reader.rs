@@ -10,7 +10,7 @@ pub(crate) const ELEMENTS_MAX: usize = 100_000;
 
 /// The reason a message cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DecodeError {
+pub enum DecodeError {
     /// A field extends past the end of the input.
     #[error("the request ends in the middle of a field")]
     Truncated,
@@ -23,14 +23,14 @@ pub(crate) enum DecodeError {
     /// A string is not valid UTF-8.
     #[error("a string in the request is not valid UTF-8")]
     InvalidUtf8,
-    /// See [`ELEMENTS_MAX`].
+    /// The arrays of a request exceed `ELEMENTS_MAX`.
     #[error("the request contains more than {ELEMENTS_MAX} array elements")]
     TooManyElements,
 }
 
 /// A cursor over the unread bytes of a request.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub struct Reader {
     bytes: Bytes,
     version: MessageVersion,
     /// Number of array elements that the request may still contain.
@@ -38,12 +38,12 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(bytes: Bytes, version: MessageVersion) -> Self {
+    pub fn new(bytes: Bytes, version: MessageVersion) -> Self {
         Self { bytes, version, element_budget: ELEMENTS_MAX }
     }
 
     /// Replaces the limit of [`ELEMENTS_MAX`] array elements.
-    pub(crate) fn with_element_budget(self, element_budget: usize) -> Self {
+    pub fn with_element_budget(self, element_budget: usize) -> Self {
         Self { element_budget, ..self }
     }
 
@@ -118,12 +118,12 @@ impl Reader {
     }
 
     /// Reads the number of tagged fields that follow. Returns 0 in non-flexible versions.
-    pub(crate) fn read_tag_count(&mut self) -> Result<u32, DecodeError> {
+    pub fn read_tag_count(&mut self) -> Result<u32, DecodeError> {
         if self.version.is_flexible { self.read_varint() } else { Ok(0) }
     }
 
     /// Reads the next tagged field. Returns its tag and a reader limited to its value.
-    pub(crate) fn read_tagged_field(&mut self) -> Result<(u32, Self), DecodeError> {
+    pub fn read_tagged_field(&mut self) -> Result<(u32, Self), DecodeError> {
         let tag = self.read_varint()?;
         let length = usize::try_from(self.read_varint()?).map_err(|_| DecodeError::InvalidNumber)?;
         let bytes = self.take(length)?;

@@ -10,14 +10,14 @@ const MIN_ZERO_COPY_BYTES: usize = 4 << 10;
 /// Builds a response as a list of chunks. Large buffers, such as stored record batches, are referenced
 /// instead of copied.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     chunks: Vec<Bytes>,
     current: BytesMut,
     version: MessageVersion,
 }
 
 impl Writer {
-    pub(crate) fn new(version: MessageVersion) -> Self {
+    pub fn new(version: MessageVersion) -> Self {
         Self { chunks: Vec::new(), current: BytesMut::with_capacity(256), version }
     }
 
@@ -25,7 +25,7 @@ impl Writer {
         self.version.number
     }
 
-    pub(crate) fn is_flexible(&self) -> bool {
+    pub fn is_flexible(&self) -> bool {
         self.version.is_flexible
     }
 
@@ -69,7 +69,7 @@ impl Writer {
     }
 
     /// Ends a structure by writing its tagged fields, which must be sorted by tag.
-    pub(crate) fn write_tagged_fields(&mut self, tagged: Vec<(u32, Self)>) {
+    pub fn write_tagged_fields(&mut self, tagged: Vec<(u32, Self)>) {
         if !self.version.is_flexible {
             return;
         }
@@ -88,7 +88,7 @@ impl Writer {
     }
 
     /// Finishes encoding and returns the chunks.
-    pub(crate) fn into_chunks(mut self) -> Vec<Bytes> {
+    pub fn into_chunks(mut self) -> Vec<Bytes> {
         if !self.current.is_empty() {
             self.chunks.push(self.current.freeze());
         }
@@ -97,6 +97,6 @@ impl Writer {
 }
 
 /// Returns the total size of the chunks in bytes.
-pub(crate) fn total_len(chunks: &[Bytes]) -> usize {
+pub fn total_len(chunks: &[Bytes]) -> usize {
     chunks.iter().map(Bytes::len).sum()
 }

@@ -5,5 +5,5 @@
 
 libfuzzer_sys::fuzz_target!(|frame: &[u8]| {
     kafka_server::fuzz_request(frame);
-    kafka_server::fuzz_response(frame);
+    kafka_source::fuzz_response(frame);
 });
