@@ -1,7 +1,8 @@
 //! Backup locations: parses a directory or S3 URL from the command line and opens its store.
 
 mod aws_credential_provider;
-pub(crate) mod http_client_and_xml;
+mod aws_xml;
+pub(crate) mod http_client;
 mod local_directory_store;
 #[cfg(test)]
 mod mock_http_server;

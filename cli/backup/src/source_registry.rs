@@ -13,7 +13,7 @@ use serde_json::Value;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::location::http_client_and_xml::HttpClient;
+use crate::location::http_client::HttpClient;
 use crate::location::proxy::HttpProxyConfig;
 use crate::registry_import::RegistryImport;
 use crate::registry_snapshot::{SettingsCopy, VersionCopy};

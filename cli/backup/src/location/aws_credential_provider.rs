@@ -23,7 +23,8 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::http_client_and_xml::{HttpAttemptError, HttpClient, parse_error_body, xml_text};
+use super::aws_xml::{parse_error_body, xml_text};
+use super::http_client::{HttpAttemptError, HttpClient};
 use super::sigv4::{Credentials, percent_encode};
 
 /// Temporary credentials are refreshed this many milliseconds before they expire.

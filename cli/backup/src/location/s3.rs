@@ -21,7 +21,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::aws_credential_provider::CredentialProvider;
-use super::http_client_and_xml::{HttpAttemptError, HttpClient, parse_error_body, xml_elements, xml_text};
+use super::aws_xml::{parse_error_body, xml_elements, xml_text};
+use super::http_client::{HttpAttemptError, HttpClient};
 use super::proxy::HttpProxyConfig;
 use super::sigv4::{UnsignedRequest, percent_encode, signed_headers};
 use crate::store::{BackupStore, FileEntry, StoreError};
