@@ -1,31 +1,16 @@
 //! A small HTTP and HTTPS client for the broker's own outgoing requests (JWKS and trace export). It uses the
 //! proxy configured in the environment.
 
-use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use engine::runtime::{BoxStream, TcpNet};
-use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use outbound_http::{HttpProxy, PooledClient, TrustStore, build_client, format_error_chain};
 use percent_encoding::percent_decode_str;
-use push::Proxy;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use tower::{Service, ServiceExt as _};
 
 /// Default timeout of a request, including reading the response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +21,9 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpClientError {
     #[error("no root CA certificates found on this machine, so server certificates cannot be verified")]
-    NoRootCertificates(#[source] io::Error),
+    NoRootCertificates,
+    #[error("failed to configure TLS: {0}")]
+    Tls(String),
     #[error("invalid URL {0:?}")]
     InvalidUrl(String),
     #[error("request to {uri} timed out")]
@@ -51,39 +38,30 @@ pub(crate) enum HttpClientError {
 
 /// An HTTP client for GET and POST requests with small bodies.
 pub(crate) struct HttpClient {
-    http: Client<HttpsConnector<ProxyConnector>, Full<Bytes>>,
+    http: PooledClient,
 }
 
 impl HttpClient {
     /// Creates a client that trusts the system's root certificates and uses the proxy configured in the
     /// environment.
     pub(crate) fn new() -> Result<Self, HttpClientError> {
-        Self::with_proxy(Proxy::from_env(|name| std::env::var(name).ok()), true)
+        Self::with_proxy(HttpProxy::from_env_or_warn(), true)
     }
 
     /// Like [`Self::new`], but for a single URL. Root certificates, which many containers lack, are loaded
     /// only if the URL uses HTTPS.
     pub(crate) fn for_url(address: &str) -> Result<Self, HttpClientError> {
-        Self::with_proxy(Proxy::from_env(|name| std::env::var(name).ok()), is_https(address))
+        Self::with_proxy(HttpProxy::from_env_or_warn(), is_https(address))
     }
 
-    fn with_proxy(proxy: Option<Proxy>, is_https: bool) -> Result<Self, HttpClientError> {
-        let tls = HttpsConnectorBuilder::new();
-        let tls = if is_https {
-            tls.with_provider_and_native_roots(default_provider())
-                .map_err(HttpClientError::NoRootCertificates)?
-        } else {
-            let config = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-            let config = config
-                .with_safe_default_protocol_versions()
-                .map_err(|error| HttpClientError::NoRootCertificates(io::Error::other(error)))?;
-            tls.with_tls_config(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
-        };
-        let mut direct = HttpConnector::new();
-        direct.enforce_http(false);
-        let connector = ProxyConnector { proxy: proxy.map(Arc::new), direct };
-        let connector = tls.https_or_http().enable_http1().wrap_connector(connector);
-        Ok(Self { http: Client::builder(TokioExecutor::new()).build(connector) })
+    fn with_proxy(proxy: Option<HttpProxy>, is_https: bool) -> Result<Self, HttpClientError> {
+        let roots = if is_https { TrustStore::from_system() } else { TrustStore::new([]) };
+        if is_https && roots.is_empty() {
+            return Err(HttpClientError::NoRootCertificates);
+        }
+        let http =
+            build_client(proxy, roots, None).map_err(|error| HttpClientError::Tls(error.to_string()))?;
+        Ok(Self { http })
     }
 
     /// Sends a GET request and returns the response body.
@@ -172,76 +150,6 @@ fn build_request(
     Ok(request)
 }
 
-/// Formats an error with all its sources. The top-level error of the HTTP client says only that it could not
-/// connect.
-fn format_error_chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
-/// Opens connections either directly or through a proxy tunnel.
-#[derive(Clone)]
-struct ProxyConnector {
-    proxy: Option<Arc<Proxy>>,
-    direct: HttpConnector,
-}
-
-impl Service<Uri> for ProxyConnector {
-    type Response = TokioIo<OutboundStream>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let Self { proxy, direct } = self.clone();
-        let connecting = async move {
-            let tunnel = proxy.as_ref().and_then(|proxy| proxy.tunnel(&TcpNet, &uri.to_string()));
-            if let Some(tunnel) = tunnel {
-                let proxy_error =
-                    |error| io::Error::other(format!("failed to connect through the proxy: {error}"));
-                return Ok(TokioIo::new(OutboundStream(tunnel.await.map_err(proxy_error)?)));
-            }
-            let connected = direct.oneshot(uri).await;
-            let stream =
-                connected.map_err(|error| io::Error::other(format_error_chain(&error)))?.into_inner();
-            Ok(TokioIo::new(OutboundStream(Box::new(stream))))
-        };
-        connecting.boxed()
-    }
-}
-
-/// A direct or tunnelled connection, wrapped so that it can implement hyper's `Connection`.
-struct OutboundStream(BoxStream);
-
-impl Connection for OutboundStream {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl AsyncRead for OutboundStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for OutboundStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().0).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use engine::runtime::{FatalShutdown, TaskScope};
@@ -266,7 +174,7 @@ mod tests {
             }
         };
         TaskScope::root(FatalShutdown::new()).spawn("proxy", 0, serve);
-        let proxy = Proxy::from_env(|name| (name == "HTTPS_PROXY").then(|| address.clone()));
+        let proxy = HttpProxy::from_env(|name| (name == "HTTPS_PROXY").then(|| address.clone())).unwrap();
         let Ok(client) = HttpClient::with_proxy(proxy, true) else {
             return test_support::skip("this machine has no root certificates");
         };

@@ -23,7 +23,7 @@ static RECENT_EVENTS: Mutex<RecentLogBuffer> =
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const KNOWN_CRATES: [&str; 32] = [
+const KNOWN_CRATES: [&str; 33] = [
     "altair",
     "api",
     "broker",
@@ -42,6 +42,7 @@ const KNOWN_CRATES: [&str; 32] = [
     "local_cluster",
     "mirror",
     "openraft",
+    "outbound_http",
     "partition_log",
     "push",
     "raft_store",
@@ -324,7 +325,7 @@ mod tests {
         assert_eq!(filter, "info,broker::raft=debug,engine::raft=debug");
         assert_eq!(
             expand_moved_targets("broker=warn, broker::grpc::admin"),
-            "broker=warn, broker::grpc::admin,engine=warn,api=warn,grpc_server=warn,http_server=warn,kafka_server=warn,push=warn,grpc_server::admin"
+            "broker=warn, broker::grpc::admin,engine=warn,api=warn,grpc_server=warn,http_server=warn,kafka_server=warn,push=warn,grpc_server::admin,outbound_http::proxy=warn,outbound_http::trust_store=warn"
         );
         assert_eq!(
             expand_moved_targets("engine=debug,engine::api=warn"),

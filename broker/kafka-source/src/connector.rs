@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use engine::runtime::{BoxStream, Env};
 use mirror::SourceConfig;
+use outbound_http::TrustStore;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -36,7 +35,7 @@ impl Connector {
     pub(super) fn new(config: &SourceConfig, env: &Env) -> Result<Self, ApiError> {
         let tls = match &config.ca_pem {
             Some(pem) => {
-                let roots = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+                let roots = TrustStore::new(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
                 Some(OnceCell::from(build_tls_connector(roots, "the source CA file")?))
             }
             None => config.tls.then(OnceCell::new),
@@ -70,8 +69,8 @@ impl Connector {
     async fn secure(&self, address: &str, stream: BoxStream) -> Result<BoxStream, ApiError> {
         let Some(tls) = &self.tls else { return Ok(stream) };
         let load_system_roots = || async {
-            let loaded = self.env.io.run(rustls_native_certs::load_native_certs).await;
-            build_tls_connector(loaded.certs, "the broker's system trust store")
+            let roots = self.env.io.run(TrustStore::from_system).await;
+            build_tls_connector(roots, "the broker's system trust store")
         };
         let connector = tls.get_or_try_init(load_system_roots).await?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
@@ -86,22 +85,18 @@ impl Connector {
     }
 }
 
-fn build_tls_connector(
-    certificates: Vec<CertificateDer<'static>>,
-    origin: &str,
-) -> Result<TlsConnector, ApiError> {
-    let mut roots = RootCertStore::empty();
-    if roots.add_parsable_certificates(certificates).0 == 0 {
+fn build_tls_connector(roots: TrustStore, origin: &str) -> Result<TlsConnector, ApiError> {
+    if roots.is_empty() {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
             format!("{origin} contains no valid certificate"),
         )
         .reason("provide the certificate of the source's CA in PEM format"));
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
+    let config = roots
+        .into_tls_config()
         .map_err(|error| ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}")))?;
-    Ok(TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth())))
+    Ok(TlsConnector::from(Arc::new(config)))
 }
 
 fn connect_error(address: &str, cause: &dyn std::fmt::Display) -> ApiError {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::runtime::{BoxStream, Net};
+use outbound_http::HttpProxy;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::allow_list::{AllowList, ForbiddenAddress};
 use super::fault_code::{connect_fault_code, tls_fault_code};
-use super::proxy::Proxy;
 use super::tls::TlsClient;
 use super::url::{EndpointUrl, Host};
 
@@ -21,6 +21,8 @@ use super::url::{EndpointUrl, Host};
 const LOOKUPS_MAX: usize = 512;
 /// Timeout of a DNS lookup, including the wait for a permit.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for connecting to the proxy.
+const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of a host's addresses that are tried.
 const ADDRESSES_MAX: usize = 4;
 
@@ -30,7 +32,7 @@ pub(crate) struct EgressConnector {
     net: Arc<dyn Net>,
     lookups: Semaphore,
     tls: TlsClient,
-    proxy: Option<Proxy>,
+    proxy: Option<HttpProxy>,
 }
 
 /// The reason why a connection could not be established.
@@ -51,15 +53,16 @@ impl EgressConnector {
     }
 
     /// Sets the proxy for endpoints on the public internet.
-    pub(crate) fn with_proxy(self, proxy: Option<Proxy>) -> Self {
+    pub(crate) fn with_proxy(self, proxy: Option<HttpProxy>) -> Self {
         Self { proxy, ..self }
     }
 
     /// Returns the proxy to use for an endpoint, if any. Hosts on the allow list are on the broker's own
     /// network and are reached directly.
-    fn proxy_for(&self, url: &EndpointUrl, addresses: &[SocketAddr]) -> Option<&Proxy> {
+    fn proxy_for(&self, url: &EndpointUrl, addresses: &[SocketAddr]) -> Option<&HttpProxy> {
         let is_internal = self.allow.matches(&url.host, addresses);
-        self.proxy.as_ref().filter(|proxy| !is_internal && proxy.applies_to(url, addresses))
+        let proxy = self.proxy.as_ref().filter(|_| url.is_https && !is_internal);
+        proxy.filter(|proxy| !proxy.is_bypassed(&url.host.to_string(), addresses.iter().map(SocketAddr::ip)))
     }
 
     /// Resolves the endpoint's host and checks each address against the allow list.
@@ -111,8 +114,11 @@ impl EgressConnector {
         let host = &url.host;
         let stream = match self.proxy_for(url, addresses) {
             Some(proxy) => {
-                let proxied = proxy.connect(&*self.net, host, url.port).await;
-                proxied.map_err(|error| {
+                let proxied = async {
+                    let stream = self.net.connect(&proxy.address, PROXY_CONNECT_TIMEOUT).await?;
+                    proxy.open_tunnel(stream, &host.to_string(), url.port).await
+                };
+                proxied.await.map_err(|error| {
                     ConnectError::Failed(
                         "proxy",
                         format!("failed to connect to {host} through the proxy: {error}"),

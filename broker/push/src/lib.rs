@@ -31,7 +31,6 @@ mod egress_connector;
 mod endpoint_health;
 mod fault_code;
 mod metrics;
-mod proxy;
 mod rate_limiter;
 mod request_builder;
 mod retry_after;
@@ -55,7 +54,6 @@ use wire::ids::BrokerId;
 
 pub use config::PushConfig;
 pub use metrics::PushMetrics;
-pub use proxy::Proxy;
 pub use retry_after::parse_retry_after;
 
 use allow_list::AllowList;
@@ -95,7 +93,7 @@ impl PushService {
         let tasks = env.tasks.child("push");
         let random = env.random.clone();
         let (allow, net) = (AllowList::new(&config.allow), env.net.clone());
-        let proxy = Proxy::from_env(|name| std::env::var(name).ok());
+        let proxy = outbound_http::HttpProxy::from_env_or_warn();
         let egress =
             Arc::new(EgressConnector::new(allow, net, TlsClient::with_system_roots(env)).with_proxy(proxy));
         let endpoints = Arc::new(EndpointRegistry {

@@ -10,15 +10,14 @@ use std::sync::Arc;
 use engine::runtime::{BoxStream, Env};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use outbound_http::TrustStore;
 use tokio::sync::OnceCell;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::url::Host;
 
-type RootCertificatesFuture = BoxFuture<'static, Vec<CertificateDer<'static>>>;
+type RootCertificatesFuture = BoxFuture<'static, TrustStore>;
 
 /// A TLS client that loads its root certificates on first use.
 pub(crate) struct TlsClient {
@@ -39,7 +38,10 @@ impl TlsClient {
 
     /// Creates a client that trusts the system's root certificates.
     pub(crate) fn with_system_roots(env: Env) -> Self {
-        Self::new(move || system_roots(env.clone()).boxed())
+        Self::new(move || {
+            let env = env.clone();
+            async move { env.io.run(TrustStore::from_system).await }.boxed()
+        })
     }
 
     /// Performs the TLS handshake with `host` over `stream`.
@@ -53,31 +55,14 @@ impl TlsClient {
             Host::Address(address) => ServerName::from(*address),
         };
         let connector = self.connector.get_or_try_init(|| async {
-            let mut roots = RootCertStore::empty();
-            // System trust stores can contain old certificates that cannot be parsed. Skip them.
-            let (trusted, _) = roots.add_parsable_certificates((self.read_roots)().await);
-            if trusted == 0 {
+            let roots = (self.read_roots)().await;
+            if roots.is_empty() {
                 return Err(io::Error::other(NO_ROOTS));
             }
-            build_connector(roots).map_err(io::Error::other)
+            let mut config = roots.into_tls_config().map_err(io::Error::other)?;
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            Ok(TlsConnector::from(Arc::new(config)))
         });
         Ok(Box::new(connector.await?.connect(name, stream).await?))
     }
-}
-
-async fn system_roots(env: Env) -> Vec<CertificateDer<'static>> {
-    let loaded = env.io.run(rustls_native_certs::load_native_certs).await;
-    for error in &loaded.errors {
-        tracing::warn!(%error, "failed to load a system root certificate");
-    }
-    loaded.certs
-}
-
-fn build_connector(roots: RootCertStore) -> Result<TlsConnector, Error> {
-    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(TlsConnector::from(Arc::new(config)))
 }

@@ -6,7 +6,6 @@ pub(crate) mod http_client;
 mod local_directory_store;
 #[cfg(test)]
 mod mock_http_server;
-pub(crate) mod proxy;
 mod s3;
 mod sigv4;
 

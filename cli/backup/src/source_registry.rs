@@ -14,7 +14,6 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::location::http_client::HttpClient;
-use crate::location::proxy::HttpProxyConfig;
 use crate::registry_import::RegistryImport;
 use crate::registry_snapshot::{SettingsCopy, VersionCopy};
 
@@ -68,10 +67,9 @@ impl SourceRegistry {
             authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
         let credentials =
             in_url.map(|user| percent_decode_str(user).collect()).or(user_info.map(String::into_bytes));
-        let env_var =
-            |names: &[&str]| names.iter().find_map(|name| std::env::var(name).ok().filter(|v| !v.is_empty()));
+        let env_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         Ok(Self {
-            http: HttpClient::new(HttpProxyConfig::from_env(&env_var)?, timeout)?,
+            http: HttpClient::new(env_var, timeout)?,
             base: format!("{scheme}://{host}{}", uri.path().trim_end_matches('/')),
             authorization: credentials
                 .map(|bytes: Vec<u8>| format!("Basic {}", BASE64_STANDARD.encode(bytes))),

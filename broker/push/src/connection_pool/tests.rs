@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use engine::runtime::{BoxStream, FatalShutdown, Listener, Net, TcpNet};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
+use outbound_http::{HttpProxy, TrustStore};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -18,7 +19,6 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
 use super::super::allow_list::AllowList;
-use super::super::proxy::Proxy;
 use super::super::tls::TlsClient;
 use super::*;
 
@@ -82,7 +82,7 @@ fn new_pool(url: &str, net: Arc<FakeDns>, tls: TlsClient) -> ConnectionPool {
 }
 
 fn tls_without_roots() -> TlsClient {
-    TlsClient::new(|| ready(Vec::new()).boxed())
+    TlsClient::new(|| ready(TrustStore::new([])).boxed())
 }
 
 fn request() -> Request<Full<Bytes>> {
@@ -326,7 +326,7 @@ async fn serve_tls() -> (u16, TlsClient) {
         }
     });
     let root = cert.der().clone();
-    (port, TlsClient::new(move || ready(vec![root.clone()]).boxed()))
+    (port, TlsClient::new(move || ready(TrustStore::new([root.clone()])).boxed()))
 }
 
 /// An endpoint that only the proxy can resolve is reached through the proxy, with end-to-end TLS.
@@ -354,7 +354,7 @@ async fn public_endpoint_is_reached_through_proxy() {
             }
         }
     });
-    let proxy = || Proxy::from_env(|name| (name == "https_proxy").then(|| proxy_url.clone()));
+    let proxy = || HttpProxy::from_env(|name| (name == "https_proxy").then(|| proxy_url.clone())).unwrap();
     let egress = EgressConnector::new(AllowList::default(), Arc::<FakeDns>::default(), trusting_tls)
         .with_proxy(proxy());
     let egress = Arc::new(egress);

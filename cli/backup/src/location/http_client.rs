@@ -5,18 +5,10 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::rt::TokioExecutor;
+use outbound_http::{HttpProxy, PooledClient, TrustStore, build_client};
 use tokio::time::timeout;
-use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-
-use super::proxy::HttpProxyConfig;
 
 /// Maximum size of a response body. It must fit a record file, including the batch that took it over the
 /// target size.
@@ -43,40 +35,27 @@ impl HttpAttemptError {
     }
 }
 
-/// An HTTP client with connection pools for direct and proxied requests.
+/// An HTTP client for large bodies, which times out only if a transfer stalls.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
-    direct: HttpsClient<HttpConnector>,
-    proxied: Option<(HttpProxyConfig, HttpsClient<Tunnel<HttpConnector>>)>,
+    pool: PooledClient,
     /// Limits the wait for a response, and for each chunk of its body.
     pub(super) timeout: Duration,
 }
 
-type HttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
-
 impl HttpClient {
     /// Creates a client that trusts the system's root certificates. Without any, it can still reach plain
-    /// HTTP servers.
-    pub(crate) fn new(proxy: Option<HttpProxyConfig>, timeout: Duration) -> Result<Self, ApiError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let config = ClientConfig::builder_with_provider(default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}")))?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let tls =
-            || HttpsConnectorBuilder::new().with_tls_config(config.clone()).https_or_http().enable_http1();
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT.min(timeout)));
-        let builder = Client::builder(TokioExecutor::new());
-        let proxied = proxy.map(|proxy| {
-            let tunnel = Tunnel::new(proxy.uri.clone(), tcp.clone());
-            let tunnel = proxy.authorization.iter().cloned().fold(tunnel, Tunnel::with_auth);
-            (proxy, builder.build(tls().wrap_connector(tunnel)))
-        });
-        Ok(Self { direct: builder.build(tls().wrap_connector(tcp)), proxied, timeout })
+    /// HTTP servers. Fails if the proxy settings, which it reads through `env_var`, are invalid.
+    pub(crate) fn new(env_var: impl Fn(&str) -> Option<String>, timeout: Duration) -> Result<Self, ApiError> {
+        let proxy = HttpProxy::from_env(env_var).map_err(|error| {
+            ApiError::new(ErrorCode::InvalidRequest, error.to_string())
+                .hint("use a URL such as http://proxy.example:3128")
+        })?;
+        let pool = build_client(proxy, TrustStore::from_system(), Some(CONNECT_TIMEOUT.min(timeout)))
+            .map_err(|error| {
+                ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}"))
+            })?;
+        Ok(Self { pool, timeout })
     }
 
     /// Sends a request and reads the complete response, whatever its status.
@@ -88,11 +67,7 @@ impl HttpClient {
         let length = request.headers().get("content-length").and_then(|length| length.to_str().ok());
         let length: u64 = length.and_then(|length| length.parse().ok()).unwrap_or_default();
         let upload = Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
-        let pending = match &self.proxied {
-            Some((proxy, client)) if proxy.applies_to(request.uri()) => client.request(request),
-            _ => self.direct.request(request),
-        };
-        let response = timeout(self.timeout + upload, pending).await.map_err(timed_out)?;
+        let response = timeout(self.timeout + upload, self.pool.request(request)).await.map_err(timed_out)?;
         let (head, body) =
             response.map_err(|error| HttpAttemptError::transient(root_cause(&error)))?.into_parts();
         let (mut body, mut content) = (Limited::new(body, MAX_RESPONSE_BYTES), BytesMut::new());

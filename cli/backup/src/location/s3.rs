@@ -23,7 +23,6 @@ use wire::error_code::ErrorCode;
 use super::aws_credential_provider::CredentialProvider;
 use super::aws_xml::{parse_error_body, xml_elements, xml_text};
 use super::http_client::{HttpAttemptError, HttpClient};
-use super::proxy::HttpProxyConfig;
 use super::sigv4::{UnsignedRequest, percent_encode, signed_headers};
 use crate::store::{BackupStore, FileEntry, StoreError};
 
@@ -107,7 +106,7 @@ impl S3Store {
         let key_prefix = if key_prefix.is_empty() { String::new() } else { format!("{key_prefix}/") };
         let (scheme, host, name) = (scheme.clone(), host.to_string(), bucket.to_owned());
         let (responses, accepts_checksums) = (AtomicU64::new(0), OnceLock::new());
-        let http = HttpClient::new(HttpProxyConfig::from_env(&env_var)?, timeout)?;
+        let http = HttpClient::new(|name| env_var(&[name]), timeout)?;
         Ok(Self {
             name,
             scheme,

@@ -23,7 +23,7 @@ fn credentials_json(key: &str) -> String {
 
 async fn fetch_access_key(provider: &CredentialProvider) -> String {
     let credentials = provider
-        .credentials(&HttpClient::new(None, std::time::Duration::from_secs(40)).unwrap())
+        .credentials(&HttpClient::new(|_| None, std::time::Duration::from_secs(40)).unwrap())
         .await
         .unwrap()
         .unwrap();
@@ -118,7 +118,7 @@ async fn imds_uses_session_token_and_rejection_is_reported() {
     let (url, _requests) = serve(|_| (403, "<Error><Code>AccessDenied</Code></Error>".to_owned()));
     let denied = provider(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url)]).unwrap();
     let error = denied
-        .credentials(&HttpClient::new(None, std::time::Duration::from_secs(40)).unwrap())
+        .credentials(&HttpClient::new(|_| None, std::time::Duration::from_secs(40)).unwrap())
         .await
         .unwrap_err();
     assert!(!error.is_transient && error.reason.contains("403 Forbidden AccessDenied"), "{error:?}");
