@@ -12,6 +12,7 @@
 //! operators.
 
 mod consumer_protocol;
+mod requests;
 mod state_machine;
 mod state_machine_types;
 mod stored_group;
@@ -19,7 +20,8 @@ mod stored_group;
 mod tests;
 
 pub use consumer_protocol::{assigned_partitions, member_topics};
-pub use state_machine::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
+pub use requests::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
+pub use state_machine::ClassicGroupMachine;
 pub use state_machine_types::{
     ClassicMachineOutput, ClassicPhase, ClassicResponse, GroupPersistRequest, JoinResult, JoinResultMember,
     PendingRequestId, StoredGroupChange,

@@ -20,7 +20,7 @@ use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
 use super::replica::Replica;
 use super::replica_status::ReplicaStatus;
-use super::replication::{group_reconfiguration, isr_report, leader_report};
+use super::replication::{group_reconfiguration, isr_report, leader_report, leader_transfer};
 use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
 use super::storage::{compaction_scheduler, flush, retention};
@@ -158,7 +158,7 @@ impl PartitionManager {
         let work = async {
             futures::stream::iter(self.active_leaders())
                 .for_each_concurrent(MAX_CONCURRENT_TRANSFERS, |replica| async move {
-                    group_reconfiguration::step_down(shared, &replica).await
+                    leader_transfer::step_down(shared, &replica).await
                 })
                 .await;
         };

@@ -14,14 +14,15 @@ mod clock_correction;
 mod delivery_limits;
 mod last_attempt;
 mod parked_records;
+mod unacked_record;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mutant::Mutant;
 use wire::ids::TopicId;
-use wire::record::OwnedRecord;
 
+use self::unacked_record::{BlockedRecordAckState, RecordDeliveryState, UnackedRecord};
 use super::ack_change::RecordRetryState;
 use super::ack_state::AckState;
 use super::dispatcher_types::{
@@ -45,66 +46,6 @@ const MAX_READY_RECORDS: usize = 2_000;
 /// part of the number because a later dispatcher knows nothing else about the lease. Older brokers never set
 /// it.
 const ONE_PER_KEY_FLAG: u64 = 1 << 31;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum RecordDeliveryState {
-    #[default]
-    Ready,
-    /// Blocked by an earlier record with the same key, and not due before this time.
-    Blocked(i64),
-    Delayed(i64),
-    Leased {
-        lease: u64,
-        until_ms: i64,
-    },
-    /// The record's acknowledgement or dead letter is being written.
-    Completing,
-}
-
-#[derive(Debug, Clone)]
-struct UnackedRecord {
-    state: RecordDeliveryState,
-    attempts: u32,
-    failures: u32,
-    rejected: bool,
-    key: Option<u64>,
-    expires_ms: i64,
-    bytes: usize,
-    record: Option<Arc<OwnedRecord>>,
-    error: Option<Arc<str>>,
-    /// Whether the record was acknowledged before it reached the head of its key queue.
-    early_ack: BlockedRecordAckState,
-    /// The lease that was revoked when an earlier record with the same key was requeued.
-    revoked_lease: u64,
-}
-
-/// Progress of an acknowledgement for a record that is still blocked. Its worker received it from an earlier
-/// dispatcher.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum BlockedRecordAckState {
-    #[default]
-    NotAcked,
-    Received,
-    Committed,
-}
-
-impl Default for UnackedRecord {
-    fn default() -> Self {
-        Self {
-            state: RecordDeliveryState::Ready,
-            attempts: 0,
-            failures: 0,
-            rejected: false,
-            key: None,
-            expires_ms: i64::MAX,
-            bytes: DispatcherInputRecord::OVERHEAD_BYTES,
-            record: None,
-            error: None,
-            early_ack: BlockedRecordAckState::NotAcked,
-            revoked_lease: 0,
-        }
-    }
-}
 
 /// Tracks the unacknowledged records of one queue in one partition and leases them to workers.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use crate::metadata::command::Command;
 use crate::metadata::image::{DesiredLocalReplica, MetadataImage, Partition};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
-use crate::partition::replication::group_reconfiguration;
+use crate::partition::replication::leader_transfer;
 use crate::runtime::InternalBrokerEvent;
 
 /// Timeout for one proposal to the metadata group.
@@ -113,7 +113,7 @@ pub(crate) fn can_retire(shared: &PartitionManagerContext, older: &DesiredLocalR
 /// nothing while no other replica can take over.
 pub(crate) async fn step_down_and_retire(shared: &PartitionManagerContext, replica: &Replica) {
     if replica.is_leader() {
-        group_reconfiguration::step_down(shared, replica).await;
+        leader_transfer::step_down(shared, replica).await;
         if replica.is_leader() {
             return;
         }

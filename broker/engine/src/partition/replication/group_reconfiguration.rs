@@ -21,7 +21,9 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::isr_report::{LagMeasurementInputs, activate_changed};
-use super::leader_transfer_backoff::LeaderTransferBackoff;
+use super::leader_transfer::{
+    LeaderTransferLimiter, MAX_PROMOTION_LAG, best_successor, must_step_down, transfer_target, try_transfer,
+};
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerEntry, MetadataImage, Partition, Replica as MetaReplica};
@@ -41,13 +43,6 @@ const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_CONCURRENT_CHANGES: usize = 32;
 /// Delay before a new leader resumes its predecessor's unfinished membership change.
 const RESUME_CHANGE_DELAY: Duration = Duration::from_secs(3);
-/// Minimum interval between leadership transfers. Limited to 20 per second per broker, because clients must
-/// discover each new leader.
-const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
-/// Unused transfer slots stay available for this long, because a busy broker checks its groups less often.
-const TRANSFER_BURST_WINDOW: Duration = Duration::from_millis(200);
-/// Timeout for one leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a membership change. A slower change continues in the background and is checked again
 /// later.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,49 +51,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 const TARGET_OFFLINE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for one renewal of the leader lease.
 const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A learner that lags by at most this many entries may be promoted to voter.
-const MAX_PROMOTION_LAG: u64 = 64;
-
-/// Rate limits the leadership transfers of this broker.
-#[derive(Default)]
-struct LeaderTransferLimiter {
-    backoff: LeaderTransferBackoff,
-    /// Earliest time at which the next transfer may start.
-    next: Option<Instant>,
-    /// Groups waiting for a transfer slot. They are not checked until one is available.
-    waiting: BTreeSet<RaftGroupId>,
-}
-
-impl LeaderTransferLimiter {
-    /// Takes a transfer slot for `group`. If none is available, queues the group and returns false.
-    fn try_acquire(&mut self, group: RaftGroupId) -> bool {
-        let now = Instant::now();
-        let next = self.next_slot(now);
-        let acquired = next <= now;
-        if acquired {
-            self.next = Some(next + TRANSFER_INTERVAL);
-        } else {
-            self.waiting.insert(group);
-        }
-        acquired
-    }
-
-    /// Wakes one waiting group per available slot. Waking all of them would recheck thousands of groups for
-    /// each slot.
-    fn wake_waiting(&mut self) {
-        let now = Instant::now();
-        let mut next = self.next_slot(now);
-        while next <= now && self.waiting.pop_first().is_some() {
-            next += TRANSFER_INTERVAL;
-        }
-    }
-
-    fn next_slot(&self, now: Instant) -> Instant {
-        let window_start = now.checked_sub(TRANSFER_BURST_WINDOW).unwrap_or(now);
-        self.next.map_or(now, |next| next.max(window_start))
-    }
-}
-
 /// Drives leadership transfers and reassignments until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
@@ -549,125 +501,6 @@ fn member_ids<'a>(members: impl Iterator<Item = &'a RaftMember>) -> BTreeSet<u64
     members.map(|member| member.replica.0).collect()
 }
 
-/// Returns true if this replica should transfer leadership to any other eligible replica.
-fn must_step_down(shared: &PartitionManagerContext, image: &MetadataImage, replica: &Replica) -> bool {
-    let draining = image.broker(shared.broker).is_some_and(|broker| broker.draining);
-    // A leader with corrupt records also cannot send them to followers that need them.
-    let is_corrupt = replica.core().log.corruption.reason().is_some();
-    draining || is_corrupt || replica.core().storage_error().is_some() || shared.is_wal_full()
-}
-
-/// Returns the replica that should take over leadership, or `None` if this replica should keep it or no other
-/// is eligible.
-fn transfer_target(
-    shared: &PartitionManagerContext,
-    image: &MetadataImage,
-    partition: &Partition,
-    status: &RaftGroupStatus,
-    replica: &Replica,
-    limiter: &Mutex<LeaderTransferLimiter>,
-) -> Option<ReplicaId> {
-    if must_step_down(shared, image, replica) {
-        return best_successor(shared, image, partition, status);
-    }
-    let preferred = partition.preferred;
-    let wait = locked(limiter).backoff.delay(replica.group(), Instant::now());
-    let backoff_elapsed = replica.time_as_leader().is_some_and(|led| led >= wait);
-    (preferred != replica.id() && backoff_elapsed && can_lead(shared, image, partition, status, preferred))
-        .then_some(preferred)
-}
-
-/// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
-/// otherwise the most up-to-date one.
-pub(crate) fn best_successor(
-    shared: &PartitionManagerContext,
-    image: &MetadataImage,
-    partition: &Partition,
-    status: &RaftGroupStatus,
-) -> Option<ReplicaId> {
-    let mut candidates: Vec<ReplicaId> = partition
-        .all_replicas()
-        .map(|replica| replica.id)
-        .filter(|id| *id != status.replica && partition.removing != Some(*id))
-        .filter(|id| can_lead(shared, image, partition, status, *id))
-        .collect();
-    candidates.sort_by_key(|id| {
-        (*id != partition.preferred, std::cmp::Reverse(status.matched.get(id).copied().flatten()))
-    });
-    candidates.first().copied()
-}
-
-/// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in the
-/// ISR and is caught up. A transfer to a dead replica would block the group.
-fn can_lead(
-    shared: &PartitionManagerContext,
-    image: &MetadataImage,
-    partition: &Partition,
-    status: &RaftGroupStatus,
-    id: ReplicaId,
-) -> bool {
-    let Some(target) = partition.replica(id) else { return false };
-    let peers = shared.groups.peers();
-    let alive = peers.liveness(target.broker) == PeerLiveness::Alive;
-    // A broker that rejects records would immediately transfer leadership again.
-    let rejects_records = peers.hello(target.broker).is_some_and(|hello| hello.rejects_writes);
-    let eligible = image.broker(target.broker).is_some_and(|broker| broker.is_eligible());
-    let is_voter = status.members.iter().any(|member| member.replica == id && member.is_voter);
-    let matched = status.matched.get(&id).copied().flatten();
-    let is_caught_up =
-        matched.is_some_and(|matched| matched + MAX_PROMOTION_LAG >= status.last_index.unwrap_or(0));
-    alive
-        && !rejects_records
-        && eligible
-        && is_voter
-        && is_caught_up
-        && partition.isr.contains(&id)
-        && !image.is_lost(target)
-}
-
-/// Transfers leadership to the best eligible replica, if there is one.
-pub(crate) async fn step_down(shared: &PartitionManagerContext, replica: &Replica) {
-    let image = shared.metadata.image();
-    let Some((_, partition)) = image.group(replica.group()) else { return };
-    let Some(status) = shared.groups.status(replica.group()).filter(RaftGroupStatus::is_leader) else {
-        return;
-    };
-    if let Some(to) = best_successor(shared, &image, partition, &status) {
-        transfer_leadership(shared, replica, partition, to).await;
-    }
-}
-
-/// Transfers leadership of one group if the rate limit allows it. Returns false if the group has to wait.
-async fn try_transfer(
-    shared: &PartitionManagerContext,
-    replica: &Replica,
-    partition: &Partition,
-    to: ReplicaId,
-    limiter: &Mutex<LeaderTransferLimiter>,
-) -> bool {
-    let acquired = locked(limiter).try_acquire(replica.group());
-    if acquired {
-        transfer_leadership(shared, replica, partition, to).await;
-    }
-    acquired
-}
-
-/// Transfers the leadership of one group.
-async fn transfer_leadership(
-    shared: &PartitionManagerContext,
-    replica: &Replica,
-    partition: &Partition,
-    to: ReplicaId,
-) {
-    let broker = partition.replica(to).map(|replica| replica.broker.0);
-    match shared.groups.transfer_leadership(replica.group(), to, TRANSFER_TIMEOUT).await {
-        Ok(()) => tracing::info!(partition = %replica.name(), broker, "transferred leadership"),
-        Err(error) => {
-            tracing::warn!(partition = %replica.name(), broker, error = %error, "failed to transfer leadership")
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -704,20 +537,6 @@ mod tests {
                 .collect::<BTreeMap<_, _>>(),
             quorum_age_ms: None,
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn limiter_wakes_one_group_per_available_slot() {
-        let mut limiter = LeaderTransferLimiter::default();
-        let started = (0..100).filter(|id| limiter.try_acquire(RaftGroupId(*id))).count();
-        assert_eq!((started, limiter.waiting.len()), (1, 99));
-        limiter.wake_waiting();
-        assert_eq!(limiter.waiting.len(), 99);
-        tokio::time::advance(2 * TRANSFER_INTERVAL).await;
-        limiter.wake_waiting();
-        assert_eq!(limiter.waiting.len(), 97);
-        assert!([1, 2].into_iter().all(|id| limiter.try_acquire(RaftGroupId(id))));
-        assert!(!limiter.try_acquire(RaftGroupId(3)));
     }
 
     #[test]

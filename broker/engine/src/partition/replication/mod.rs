@@ -4,6 +4,7 @@ pub(crate) mod group_reconfiguration;
 pub(crate) mod isr_lag_calculation;
 pub(crate) mod isr_report;
 pub(crate) mod leader_report;
+pub(crate) mod leader_transfer;
 pub(crate) mod leader_transfer_backoff;
 pub(crate) mod learner_disk_full;
 pub(crate) mod segment_copy_throttle;
