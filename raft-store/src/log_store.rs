@@ -21,9 +21,10 @@ use crate::raft_type_codec;
 use crate::types::{
     Entry, LocalDurabilityNotifier, LogId, LogPosition, Payload, SupportedRaftTypeConfig, Vote,
 };
+use crate::wal::error::WalError;
 use crate::wal::group_state::{EntrySlot, WalGroup, encode_body};
 use crate::wal::request_queue::{AppendCallback, CompletionNotifier, WalOp, WalRequest};
-use crate::wal::{WalError, WalShared};
+use crate::wal::shared_state::WalShared;
 use crate::wal_event_observer::{GroupReplicaId, WalEvent};
 
 /// Approximate maximum number of bytes that one read for replication or apply returns.

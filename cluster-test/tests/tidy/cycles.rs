@@ -16,7 +16,9 @@ const MAX_REEXPORT_DEPTH: usize = 16;
 fn files_have_no_dependency_cycles() {
     let sources = rust_sources();
     let mut violations = Vec::new();
-    for root in sources.iter().filter_map(|source| source.path.strip_suffix("lib.rs")) {
+    for source in &sources {
+        let binary_root = source.path.strip_suffix("main.rs").filter(|root| root.contains("/bin/"));
+        let Some(root) = source.path.strip_suffix("lib.rs").or(binary_root) else { continue };
         for cycle in CrateModules::read(root, &sources).find_cycles() {
             violations.push((cycle.files, cycle.edges));
         }
@@ -53,7 +55,9 @@ impl CrateModules {
     /// Parses the files below `root`, which must end with a `/`.
     fn read(root: &str, sources: &[SourceFile]) -> Self {
         let module = |source: &SourceFile| {
-            let item_path = module_path(source.path.strip_prefix(root)?);
+            let path = source.path.strip_prefix(root)?;
+            let is_binary_root = path == "main.rs" && root.contains("/bin/");
+            let item_path = if is_binary_root { ItemPath::new() } else { module_path(path) };
             let module = ModuleParser::new(&source.text, item_path.clone()).parse(&source.path);
             Some((item_path, module))
         };

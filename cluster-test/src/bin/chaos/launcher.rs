@@ -10,7 +10,6 @@ use cluster_test::chaos::fabric::NetworkBackendKind;
 use cluster_test::chaos::{namespace_sandbox, workdir};
 use cluster_test::harness::{self, print_err};
 
-use super::EXIT_FAILED;
 use super::args::Args;
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
@@ -48,7 +47,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     if code.is_none() {
         print_err(&format!("chaos: the process that runs the rounds was killed ({status})"));
     }
-    Ok(ExitCode::from(code.unwrap_or(EXIT_FAILED)))
+    Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
 /// Returns the path of the server binary. When run through Cargo, builds the binary first, because it must

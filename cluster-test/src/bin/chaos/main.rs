@@ -13,8 +13,6 @@ use cluster_test::harness::print_err;
 
 use args::Args;
 
-/// Exit code when a violation was found or the harness itself failed.
-const EXIT_FAILED: u8 = 1;
 /// Exit code when the command line is invalid or this machine cannot run the test.
 const EXIT_USAGE: u8 = 2;
 

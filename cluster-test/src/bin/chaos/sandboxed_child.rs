@@ -11,7 +11,6 @@ use cluster_test::chaos::report::{RoundReport, RunReport};
 use cluster_test::chaos::round::{self, RoundSpec};
 use cluster_test::harness::{self, print};
 
-use super::EXIT_FAILED;
 use super::args::Args;
 use super::save_round_artifacts::save_artifacts;
 
@@ -25,7 +24,7 @@ pub(crate) fn run(args: &Args, work_dir: &Path) -> Result<ExitCode> {
     let report = runtime.block_on(run_rounds(args, work_dir))?;
     print(&report.text());
     print(&report.json_summary(args.seed.unwrap_or_default(), &harness::git_commit()));
-    Ok(if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+    Ok(if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 async fn run_rounds(args: &Args, work_dir: &Path) -> Result<RunReport> {

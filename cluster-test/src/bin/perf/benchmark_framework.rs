@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use cluster_test::harness::print_err;
 use futures::future::LocalBoxFuture;
 
-use super::result_formatting::print_progress;
 use super::wait_for_idle_disks;
 
 /// Name of the default system under test, and its default durability guarantee.
@@ -158,7 +158,7 @@ impl Benchmark {
         let run_count = self.runs.unwrap_or(options.runs);
         for run in 1..=run_count {
             for system in &self.systems {
-                print_progress(&format!("{}: {}, run {run} of {run_count}", self.name, system.name));
+                print_err(&format!("{}: {}, run {run} of {run_count}", self.name, system.name));
                 wait_for_idle_disks::wait_until_idle().await;
                 let measurements = (system.measure)()
                     .await

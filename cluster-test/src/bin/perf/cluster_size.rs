@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use client::{Client, ProducerConfig, ProducerRecord};
+use cluster_test::harness::print_err;
 use cluster_test::harness::{BackgroundWriter, TestCluster};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
@@ -12,7 +13,6 @@ use wire::pb;
 
 use super::altair_bench_runner::measure_cpu_percent;
 use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
-use super::result_formatting::print_progress;
 
 const MIB: f64 = 1024.0 * 1024.0;
 /// Delay before idle CPU is measured. Brokers exchange fast heartbeats for five seconds after a request.
@@ -47,7 +47,7 @@ async fn measure(duration: Duration, brokers: u32) -> Result<Measurements> {
     let idle_small = measure_idle_cpu(&cluster, 3, duration * 3).await?;
     let commit_few = measure_commit_cpu(&cluster, &client, 100, operations).await?;
     let commit_many = measure_commit_cpu(&cluster, &client, 10_000, operations).await?;
-    print_progress(&format!(
+    print_err(&format!(
         "3 brokers: {idle_small:.2}% idle, {commit_few:.2} and {commit_many:.2} ms per commit"
     ));
     drop((client, cluster));
@@ -56,9 +56,7 @@ async fn measure(duration: Duration, brokers: u32) -> Result<Measurements> {
     let idle_large = measure_idle_cpu(&cluster, brokers, duration * 2).await?;
     cluster.create_topic(&client, "dense", brokers * DENSE_PARTITIONS_PER_BROKER, 3).await?;
     let idle_dense = measure_idle_cpu(&cluster, brokers, duration).await?;
-    print_progress(&format!(
-        "{brokers} brokers: {idle_large:.2}% idle, {idle_dense:.2}% with more partitions"
-    ));
+    print_err(&format!("{brokers} brokers: {idle_large:.2}% idle, {idle_dense:.2}% with more partitions"));
     let (acked, gap) = write_through_kill(&mut cluster, &client, brokers).await?;
     drop((client, cluster));
 

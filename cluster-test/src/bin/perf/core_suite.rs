@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use cluster_test::harness::find_executable;
+
 use super::altair_bench_runner::bench_new_cluster;
 use super::benchmark_framework::{
     ALTAIR, Benchmark, FSYNC_ALL, ResultTableRowSpec, RunOptions, SystemUnderTest,
@@ -11,8 +13,8 @@ use super::nats_cluster::NatsFsyncPolicy;
 use super::nats_load::{NatsPublishParams, consume, publish};
 use super::unbatched_clients::{self, Protocol};
 use super::{
-    find_executable, hardware_limits, kafka_comparison, kafka_perf_tools, keep_alive_cpu_cost,
-    partition_scale_suite, queues, record_size, security_overhead, slow_links,
+    hardware_limits, kafka_comparison, kafka_perf_tools, keep_alive_cpu_cost, partition_scale_suite, queues,
+    record_size, security_overhead, slow_links,
 };
 
 const ALTAIR_ACKS_ALL: &str = "Altair, acks=all";

@@ -4,9 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use cluster_test::harness::{TestCluster, altair};
-
-use super::find_executable;
+use cluster_test::harness::{TestCluster, altair, find_executable};
 
 /// Environment variable that names a directory with Kafka's jars, which are otherwise downloaded with Maven.
 const LIBRARIES_ENV: &str = "KAFKA_LIBRARIES";

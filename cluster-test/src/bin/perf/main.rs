@@ -40,7 +40,7 @@ use clap::Parser;
 
 use args::{Args, Suite};
 use benchmark_framework::RunOptions;
-use cluster_test::harness::find_executable;
+use cluster_test::harness::print_err;
 
 /// Exit code when a performance target was missed.
 const EXIT_TARGET_MISSED: u8 = 1;
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_TARGET_MISSED),
         Err(error) => {
-            result_formatting::print_progress(&format!("perf: {error:#}"));
+            print_err(&format!("perf: {error:#}"));
             ExitCode::from(EXIT_USAGE)
         }
     }

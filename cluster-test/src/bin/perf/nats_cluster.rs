@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use async_nats::jetstream;
-use cluster_test::harness::{cpu_seconds, rss_bytes};
+use cluster_test::harness::{cpu_seconds, find_executable, rss_bytes};
 use local_cluster::supervise::free_addresses;
 use tokio::time::Instant;
-
-use super::find_executable;
 
 const SERVER_COUNT: usize = 3;
 /// Maximum time to wait for the servers to form a cluster.

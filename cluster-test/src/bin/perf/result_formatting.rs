@@ -11,12 +11,6 @@ pub(super) fn print(text: &str) {
     println!("{text}");
 }
 
-/// Prints a progress message to standard error.
-#[expect(clippy::print_stderr, reason = "the progress of a command-line tool")]
-pub(super) fn print_progress(text: &str) {
-    eprintln!("{text}");
-}
-
 /// The head of the Markdown table of results.
 const MARKDOWN_HEADER: &str =
     "| benchmark | metric | measured | baseline | ratio | target | |\n|---|---|---|---|---|---|---|";

@@ -5,9 +5,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 use cluster_test::sim::{FaultKind, WorkloadKind};
-use mutant::MutantInfo;
-
-use super::mutation_testing;
+use mutant::{ALL, MutantInfo};
 
 /// Error message for a build without the `mutants` feature.
 pub(crate) const MUTANTS_DISABLED_MESSAGE: &str = "this build contains no mutants (deliberate bugs); enable them with\n  cargo run --release -p \
@@ -120,8 +118,7 @@ impl Args {
         if uses_mutants && !cfg!(feature = "mutants") {
             return Err(MUTANTS_DISABLED_MESSAGE.to_owned());
         }
-        let selected_mutants =
-            (!self.mutants.is_empty()).then(|| mutation_testing::find_by_name(&self.mutants)).transpose()?;
+        let selected_mutants = (!self.mutants.is_empty()).then(|| find_mutants(&self.mutants)).transpose()?;
         let modes = [
             selected_mutants.map(SimulatorRunMode::Mutants),
             self.seeds.clone().map(SimulatorRunMode::Sweep),
@@ -184,6 +181,21 @@ fn parse_cluster_size(text: &str) -> Result<u32, String> {
         Ok(size @ (3 | 5..=200)) => Ok(size),
         _ => Err("a simulated cluster must have 3, or 5 to 200 brokers".to_owned()),
     }
+}
+
+/// Looks up mutants by name; `all` selects every mutant. Fails on the first unknown name.
+pub(crate) fn find_mutants(names: &[String]) -> Result<Vec<&'static MutantInfo>, String> {
+    if names.iter().any(|name| name == "all") {
+        return Ok(ALL.iter().collect());
+    }
+    let find = |name: &String| {
+        let found = ALL.iter().find(|known| known.name == name);
+        found.ok_or_else(|| {
+            let known: Vec<&str> = ALL.iter().map(|known| known.name).collect();
+            format!("unknown mutant {name:?}; valid names are: all, {}", known.join(", "))
+        })
+    };
+    names.iter().map(find).collect()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster_test::harness::{print, print_err};
 use cluster_test::sim::{FaultKind, SeedReport};
-use mutant::{ALL, Mutant, MutantInfo};
+use mutant::{Mutant, MutantInfo};
 use tokio::time::Instant;
 
 use super::args::{Args, format_fault_kinds};
@@ -25,21 +25,6 @@ struct MutantResult {
     killed_by: Option<(SeedReport, String)>,
     seeds_tried: u64,
     elapsed: Duration,
-}
-
-/// Looks up mutants by name; `all` selects every mutant. Fails on the first unknown name.
-pub(crate) fn find_by_name(names: &[String]) -> Result<Vec<&'static MutantInfo>, String> {
-    if names.iter().any(|name| name == "all") {
-        return Ok(ALL.iter().collect());
-    }
-    let find = |name: &String| {
-        let found = ALL.iter().find(|known| known.name == name);
-        found.ok_or_else(|| {
-            let known: Vec<&str> = ALL.iter().map(|known| known.name).collect();
-            format!("unknown mutant {name:?}; valid names are: all, {}", known.join(", "))
-        })
-    };
-    names.iter().map(find).collect()
 }
 
 /// Returns the fault kinds needed to expose a mutant. They are enabled in each of its seeds, in addition to
@@ -218,17 +203,20 @@ fn format_row(result: &MutantResult) -> String {
 
 #[cfg(test)]
 mod tests {
+    use mutant::ALL;
+
     use super::*;
+    use crate::args::find_mutants;
 
     #[test]
     fn mutant_names_are_validated() {
-        assert_eq!(find_by_name(&["all".to_owned()]).map(|all| all.len()), Ok(ALL.len()));
-        let selected = find_by_name(&["skip-fsync".to_owned(), "bad-crc-accepted".to_owned()])
+        assert_eq!(find_mutants(&["all".to_owned()]).map(|all| all.len()), Ok(ALL.len()));
+        let selected = find_mutants(&["skip-fsync".to_owned(), "bad-crc-accepted".to_owned()])
             .expect("both mutants should exist");
         assert_eq!(
             selected.iter().map(|description| description.mutant).collect::<Vec<_>>(),
             [Mutant::SkipFsync, Mutant::BadCrcAccepted]
         );
-        assert!(find_by_name(&["skip".to_owned()]).is_err_and(|message| message.contains("skip-fsync")));
+        assert!(find_mutants(&["skip".to_owned()]).is_err_and(|message| message.contains("skip-fsync")));
     }
 }

@@ -191,7 +191,6 @@ async fn transfer_leadership(
 mod tests {
     use super::*;
 
-
     #[tokio::test(start_paused = true)]
     async fn limiter_wakes_one_group_per_available_slot() {
         let mut limiter = LeaderTransferLimiter::default();

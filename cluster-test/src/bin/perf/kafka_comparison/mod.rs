@@ -14,12 +14,12 @@ use std::process::Command;
 use std::rc::Rc;
 
 use anyhow::{Result, ensure};
+use cluster_test::harness::print_err;
 use tokio::time::Instant;
 
 use super::benchmark_framework::{
     ALTAIR, Benchmark, FSYNC_ALL, Measurements, ResultTableRowSpec, RunOptions, SystemUnderTest,
 };
-use super::result_formatting::print_progress;
 use clients::{KafkaClient, KafkaClients, PARTITIONS, RECORD_BYTES};
 use cluster::BenchmarkCluster;
 
@@ -232,11 +232,11 @@ impl Testbed {
                 }
                 Operation::Read => self.read(client, topics.large, 2 * size.large_batch_records),
             }?;
-            print_progress(&format!("  {label}: {description}: {rate:.1} MB/s, brokers {cpu:.1} CPU-s/GB"));
+            print_err(&format!("  {label}: {description}: {rate:.1} MB/s, brokers {cpu:.1} CPU-s/GB"));
             round.extend(metrics.into_iter().zip([rate, cpu]));
         }
         let jit_percent = 100.0 * (self.jit_seconds()? - jit_before) / started_at.elapsed().as_secs_f64();
-        print_progress(&format!("  {label}: JIT compilers: {jit_percent:.0}% of a CPU"));
+        print_err(&format!("  {label}: JIT compilers: {jit_percent:.0}% of a CPU"));
         round.insert("jit_percent", jit_percent);
         Ok(round)
     }

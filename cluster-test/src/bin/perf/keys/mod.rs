@@ -8,14 +8,13 @@ mod workload;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_test::harness::TestCluster;
+use cluster_test::harness::{TestCluster, find_executable};
 
 use self::altair_table::AltairTable;
 use self::nats_bucket::NatsBucket;
 use super::benchmark_framework::{
     ALTAIR, Benchmark, FSYNC_ALL, Measurements, ResultTableRowSpec, RunOptions, SystemUnderTest,
 };
-use super::find_executable;
 use super::nats_cluster::NatsFsyncPolicy;
 
 const NATS: &str = "NATS KV";
