@@ -375,6 +375,13 @@ fn source_files_stay_within_line_limit() {
 }
 
 #[test]
+fn file_names_have_one_subject() {
+    let mut paths = [".rs", ".go", ".js", ".py"].map(workspace_files).concat();
+    paths.retain(|path| path.contains("_and_"));
+    assert!(paths.is_empty(), "split these files, or name them after their one subject: {paths:#?}");
+}
+
+#[test]
 fn source_tree_has_no_unfinished_work_markers() {
     // The markers are split in two so that this file does not match itself.
     let markers =
