@@ -78,8 +78,10 @@ async fn fetch(
     let results = api.records.fetch(context, request).await?;
     let mut budget = FetchResponseByteBudget::new(max_bytes);
     let partitions = results.into_iter().zip(offsets).map(|(item, offset)| {
-        let (end_offset, tombstones_offset) =
-            item.result.as_ref().map_or((0, 0), |fetched| (fetched.end.0, fetched.tombstone_end.0));
+        let (end_offset, tombstones_offset) = item
+            .result
+            .as_ref()
+            .map_or((0, 0), |fetched| (fetched.high_watermark.0, fetched.tombstone_end.0));
         let fetched = Some(partition_to_proto(item, offset, false, true, &mut budget));
         pb::MirrorFetchedPartition { fetched, end_offset, tombstones_offset }
     });

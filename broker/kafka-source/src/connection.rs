@@ -17,14 +17,14 @@ const PREALLOCATED_BYTES_MAX: u32 = 8 << 20;
 
 /// A connection to a Kafka broker. It must be dropped after an error or a cancelled call, because the
 /// position in the stream is then unknown. The caller applies the deadlines.
-pub(super) struct Connection {
+pub(super) struct KafkaConnection {
     stream: BoxStream,
     address: String,
     broker_versions: Vec<ApiVersion>,
     correlation_id: i32,
 }
 
-impl Connection {
+impl KafkaConnection {
     /// Requests the API versions that the broker supports.
     pub(super) async fn negotiate(stream: BoxStream, address: &str) -> Result<Self, ApiError> {
         let mut connection =

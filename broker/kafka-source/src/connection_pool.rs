@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::connection::Connection;
-use super::connector::Connector;
+use super::connection::KafkaConnection;
+use super::connector::KafkaConnector;
 use super::requests::ClientRequest;
 
 /// Timeout of one request and its response.
@@ -19,12 +19,12 @@ const IDLE_CONNECTIONS_PER_BROKER_MAX: usize = 8;
 
 /// The connections to the brokers of one Kafka cluster. Cancelling a call closes its connection.
 pub(super) struct ConnectionPool {
-    connector: Connector,
-    idle: Mutex<BTreeMap<String, Vec<Connection>>>,
+    connector: KafkaConnector,
+    idle: Mutex<BTreeMap<String, Vec<KafkaConnection>>>,
 }
 
 impl ConnectionPool {
-    pub(super) fn new(connector: Connector) -> Self {
+    pub(super) fn new(connector: KafkaConnector) -> Self {
         Self { connector, idle: Mutex::default() }
     }
 
@@ -81,7 +81,7 @@ impl ConnectionPool {
     async fn exchange<Q: ClientRequest>(
         &self,
         address: &str,
-        mut connection: Connection,
+        mut connection: KafkaConnection,
         request: &Q,
         max_version: i16,
     ) -> Result<Q::Response, ApiError> {
@@ -99,11 +99,11 @@ impl ConnectionPool {
         result
     }
 
-    fn take_idle(&self, address: &str) -> Option<Connection> {
+    fn take_idle(&self, address: &str) -> Option<KafkaConnection> {
         self.lock_idle().get_mut(address)?.pop()
     }
 
-    fn release(&self, address: &str, connection: Connection) {
+    fn release(&self, address: &str, connection: KafkaConnection) {
         let mut idle = self.lock_idle();
         let connections = idle.entry(address.to_owned()).or_default();
         if connections.len() < IDLE_CONNECTIONS_PER_BROKER_MAX {
@@ -111,7 +111,7 @@ impl ConnectionPool {
         }
     }
 
-    fn lock_idle(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Connection>>> {
+    fn lock_idle(&self) -> MutexGuard<'_, BTreeMap<String, Vec<KafkaConnection>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::connection::Connection;
+use super::connection::KafkaConnection;
 use super::sasl::SaslLogin;
 
 /// Timeout of the TCP handshake.
@@ -23,14 +23,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Opens connections with the security settings of one source.
-pub(super) struct Connector {
+pub(super) struct KafkaConnector {
     env: Env,
     /// `None` without TLS. The cell is empty until the system's root certificates have been loaded.
     tls: Option<OnceCell<TlsConnector>>,
     login: Option<SaslLogin>,
 }
 
-impl Connector {
+impl KafkaConnector {
     /// Fails if the CA certificates or the SASL mechanism are invalid.
     pub(super) fn new(config: &SourceConfig, env: &Env) -> Result<Self, ApiError> {
         let tls = match &config.ca_pem {
@@ -52,11 +52,12 @@ impl Connector {
     }
 
     /// Returns an authenticated connection to `address`.
-    pub(super) async fn connect(&self, address: &str) -> Result<Connection, ApiError> {
+    pub(super) async fn connect(&self, address: &str) -> Result<KafkaConnection, ApiError> {
         let setup = async {
             let stream = self.env.net.connect(address, CONNECT_TIMEOUT).await;
             let stream = stream.map_err(|error| connect_error(address, &error))?;
-            let mut connection = Connection::negotiate(self.secure(address, stream).await?, address).await?;
+            let mut connection =
+                KafkaConnection::negotiate(self.secure(address, stream).await?, address).await?;
             if let Some(login) = &self.login {
                 login.authenticate(&mut connection, &self.env).await?;
             }

@@ -14,7 +14,7 @@ use wire::error_code::ErrorCode;
 
 use super::cluster_metadata::{LeaderEpochs, broker_addresses, convert_metadata};
 use super::connection_pool::ConnectionPool;
-use super::connector::Connector;
+use super::connector::KafkaConnector;
 use super::group_offsets::{OFFSETS_TOPIC, read_group_offsets};
 use super::partition_fetch::{FencedPosition, fetch_partitions};
 use super::requests::{ClientRequest, check_error_code};
@@ -34,7 +34,7 @@ const DISCOVERED_BROKERS_MAX: usize = 1_000;
 pub fn open_source(config: &SourceConfig, env: &Env) -> Result<Arc<dyn Source>, ApiError> {
     let known = KnownCluster { addresses: config.addresses.clone(), ..Default::default() };
     Ok(Arc::new(KafkaSource {
-        pool: ConnectionPool::new(Connector::new(config, env)?),
+        pool: ConnectionPool::new(KafkaConnector::new(config, env)?),
         bootstrap: config.addresses.clone(),
         known: Mutex::new(known),
     }))

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::scram;
 
-use super::connection::Connection;
+use super::connection::KafkaConnection;
 use super::requests::quote;
 use kafka_server::apis::sasl_handshake::{OAUTHBEARER, PLAIN};
 use kafka_server::apis::{sasl_authenticate, sasl_handshake};
@@ -53,7 +53,11 @@ impl SaslLogin {
 
     /// Authenticates a new connection. Kafka closes the connection when the session expires, and the caller
     /// then opens another one.
-    pub(super) async fn authenticate(&self, connection: &mut Connection, env: &Env) -> Result<(), ApiError> {
+    pub(super) async fn authenticate(
+        &self,
+        connection: &mut KafkaConnection,
+        env: &Env,
+    ) -> Result<(), ApiError> {
         match self {
             Self::SingleMessage { mechanism, message } => {
                 select_mechanism(connection, mechanism).await?;
@@ -78,7 +82,7 @@ impl SaslLogin {
     }
 }
 
-async fn select_mechanism(connection: &mut Connection, mechanism: &str) -> Result<(), ApiError> {
+async fn select_mechanism(connection: &mut KafkaConnection, mechanism: &str) -> Result<(), ApiError> {
     let response = connection.call(&sasl_handshake::Request { mechanism: mechanism.to_owned() }).await?;
     match response.error_code {
         NONE => Ok(()),
@@ -92,7 +96,7 @@ async fn select_mechanism(connection: &mut Connection, mechanism: &str) -> Resul
     }
 }
 
-async fn send_message(connection: &mut Connection, message: String) -> Result<String, ApiError> {
+async fn send_message(connection: &mut KafkaConnection, message: String) -> Result<String, ApiError> {
     let response = connection.call(&sasl_authenticate::Request { auth_bytes: Bytes::from(message) }).await?;
     if response.error_code != NONE {
         let cause = response.error_message.unwrap_or_else(|| format!("Kafka error {}", response.error_code));

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use broker::node::BrokerStartError;
 use clap::{Args, Subcommand};
 use disk::{DiskError, OsDisk};
-use encryption::{Conversion, EncryptionError, KeySource, generate_key_line, system_random};
+use encryption::{DataDirConversion, EncryptionError, KeySource, generate_key_line, system_random};
 use engine::runtime::Clock;
 use wire::error_code::ErrorCode;
 
@@ -68,7 +68,7 @@ fn convert(args: &ConvertArgs) -> Result<String> {
     };
     let (keys, new_keys) = (load(&args.keys_file)?, load(&args.new_keys_file)?);
     let conversion =
-        Conversion::open(Arc::new(OsDisk::new()), &args.data_dir, keys.as_ref()).map_err(with_code)?;
+        DataDirConversion::open(Arc::new(OsDisk::new()), &args.data_dir, keys.as_ref()).map_err(with_code)?;
     check_key_files_are_outside(args)?;
     create_target(&args.data_dir, &args.to)?;
     let report = conversion

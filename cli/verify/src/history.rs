@@ -48,19 +48,20 @@ mod queue_events;
 mod recorder;
 
 pub use self::event::{
-    AckLevel, CallId, Delay, FaultDescription, FaultOutcome, FinalRead, FinalReadRecord, FinalReadResponse,
-    HistoryEvent, HistoryEventPayload, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse,
-    ObservedTopicMetadata, Op, PartitionLeader, Poll, PollResponse, PolledPartition, Response,
-    RunAssumptions, Seek, SeekTo, Send, SendResponse, StartOrEndOffset, VERSION,
+    AckLevel, CallId, DelayedSendCall, FaultDescription, FaultOutcome, FinalReadCall, FinalReadRecord,
+    FinalReadResponse, HistoryEvent, HistoryEventPayload, ListOffsetsCall, ListOffsetsResponse, MetadataCall,
+    MetadataResponse, ObservedTopicMetadata, Op, PartitionLeader, PollCall, PollResponse, PolledPartition,
+    Response, RunAssumptions, SeekCall, SeekTo, SendCall, SendResponse, StartOrEndOffset, VERSION,
 };
 pub use self::find_files::find_history_files;
 pub use self::group_events::{
-    Assign, Commit, Committed, CommittedOffsetResponse, Drain, PartitionCommit, Release,
+    AssignCall, CommitCall, CommittedOffsetCall, CommittedOffsetResponse, DrainGroupCall, PartitionCommit,
+    ReleaseCall,
 };
 pub use self::loader::{CallOutcome, CallWithOutcome, FaultEvent, History, HistoryError, HistoryPosition};
 pub use self::queue_events::{
-    Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse,
-    ReceivedPartition, ReceivedRecord, Settle, SettleAction,
+    AwaitDelayedRecordsCall, DeadLetter, DeadLettersResponse, DrainQueueCall, ListDeadLettersCall,
+    OpenQueueCall, ReceiveCall, ReceiveResponse, ReceivedPartition, ReceivedRecord, SettleAction, SettleCall,
 };
 pub use self::recorder::{HistoryRecorder, RecorderClockFn};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, ProducerConfig, ProducerRecord};
-use verify::history::{AckLevel, HistoryRecorder, Op, Response, Send, SendResponse, value};
+use verify::history::{AckLevel, HistoryRecorder, Op, Response, SendCall, SendResponse, value};
 use verify::workload::encode_value;
 
 use super::kafka_client::{delete_records, fetch_leaders};
@@ -37,7 +37,7 @@ pub(super) async fn start_mid_batch(
         let (mut sent, mut start_offset) = (Vec::new(), 0);
         for seq in 0..DELETED_RECORDS + RETAINED_RECORDS {
             let number = value(worker, u64::from(partition) * (DELETED_RECORDS + RETAINED_RECORDS) + seq);
-            let send = Send {
+            let send = SendCall {
                 topic: TOPIC.into(),
                 part: partition,
                 producer: u64::from(worker) << 32,

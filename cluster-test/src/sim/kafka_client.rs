@@ -11,7 +11,9 @@ use client::{Client, ClientError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpStream;
-use verify::history::{HistoryRecorder, Op, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo};
+use verify::history::{
+    HistoryRecorder, Op, PollCall, PollResponse, PolledPartition, Response, SeekCall, SeekTo,
+};
 use verify::workload::decode_value;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{decode_records, split_batches};
@@ -176,7 +178,7 @@ impl KafkaConsumer {
             positions: start_offsets.iter().map(initial_position).collect(),
         };
         for partition in start_offsets.keys() {
-            let seek = Seek {
+            let seek = SeekCall {
                 consumer: consumer.consumer_id(),
                 topic: TOPIC.into(),
                 part: *partition,
@@ -198,7 +200,8 @@ impl KafkaConsumer {
         while !stop.is_cancelled() {
             // If the metadata request fails, retry in the next iteration.
             for (partition, (leader, epoch)) in fetch_leaders(&self.client).await.unwrap_or_default() {
-                let call = self.recorder.invoke(self.worker, Op::Poll(Poll { consumer: self.consumer_id() }));
+                let call =
+                    self.recorder.invoke(self.worker, Op::Poll(PollCall { consumer: self.consumer_id() }));
                 match self.poll_partition(partition, leader, epoch).await {
                     Ok(records) => {
                         let topic = Arc::from(TOPIC);

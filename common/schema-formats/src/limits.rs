@@ -29,11 +29,11 @@ pub(crate) const TOO_COMPLEX: &str = "the schemas are too complex to compare";
 pub(crate) const VALUE_COST: usize = 64;
 
 /// Bounds the values that a payload expands to. Without it, a few bytes could claim billions of nulls.
-pub(crate) struct Budget {
+pub(crate) struct ExpansionBudget {
     remaining: usize,
 }
 
-impl Budget {
+impl ExpansionBudget {
     /// For validation, which keeps no values.
     pub(crate) fn for_validating(payload_bytes: usize) -> Self {
         Self { remaining: payload_bytes.saturating_mul(1024).saturating_add(256 << 10) }

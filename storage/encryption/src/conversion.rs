@@ -22,7 +22,7 @@ const CREATE_NEW: OpenOptions =
 
 /// A source directory that is locked and ready to be copied.
 #[derive(Debug)]
-pub struct Conversion {
+pub struct DataDirConversion {
     disk: Arc<dyn Disk>,
     /// The disk that returns the plaintext of the source.
     source: Arc<dyn Disk>,
@@ -43,7 +43,7 @@ pub struct ConversionReport {
     pub unreadable: Vec<PathBuf>,
 }
 
-impl Conversion {
+impl DataDirConversion {
     /// Locks the data directory `root` and opens it. `keys` are required if it is encrypted.
     ///
     /// # Errors
@@ -126,7 +126,7 @@ impl Conversion {
 
 /// Copies files from one disk to another, keeping hard links and holes.
 struct TreeCopier<'a> {
-    conversion: &'a Conversion,
+    conversion: &'a DataDirConversion,
     destination: &'a dyn Disk,
     /// The first copy of each source file that has several links, by file ID.
     copies: BTreeMap<u128, PathBuf>,

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`unlock_data_dir`] returns an [`EncryptedDisk`], which wraps any `Disk`, so the code that stores data
-//! needs no knowledge of encryption. [`Conversion`] copies a data directory into or out of this format, and
+//! needs no knowledge of encryption. [`DataDirConversion`] copies a data directory into or out of this format, and
 //! [`sealed`] encrypts objects that are written once, such as backup files. All ciphers come from aws-lc.
 //!
 //! **Invariants:** a data key is never removed, and is used only once the keyring is durable. The header of a
@@ -26,7 +26,7 @@ mod root_key;
 pub mod sealed;
 mod xts;
 
-pub use conversion::{Conversion, ConversionReport};
+pub use conversion::{ConversionReport, DataDirConversion};
 pub use data_dir::{check_data_dir, read_data_dir, unlock_data_dir};
 pub use encrypted_disk::{EncryptedDisk, KeyStatus};
 pub use error::EncryptionError;

@@ -16,7 +16,7 @@ use disk::{Disk, locked};
 use crate::bucket::{ENTRY_LEN, Entry, bucket_for, decode_bucket};
 use crate::bucket_store::{BucketStore, MemoryBucketStore, SledBucketStore};
 use crate::error::KeyIndexError;
-use crate::marker::{MAGIC, Marker, MisplacedKeys, ReplicaKey, Table, TableId, VERSION};
+use crate::marker::{IndexMarker, MAGIC, MisplacedKeys, ReplicaKey, Table, TableId, VERSION};
 
 const DATABASE_DIR: &str = "db";
 const MARKER_FILE: &str = "marker";
@@ -86,7 +86,7 @@ pub struct KeyIndex {
 
 struct OpenIndex {
     store: Box<dyn BucketStore>,
-    marker: Marker,
+    marker: IndexMarker,
     /// The table and the new offset of each changed hash.
     buffer: BTreeMap<u128, (TableId, u64)>,
     disk_bytes: u64,
@@ -100,7 +100,7 @@ impl KeyIndex {
     /// Fails if an empty index cannot be created.
     pub fn open(config: KeyIndexConfig, new_secret: [u8; 32]) -> Result<Self, KeyIndexError> {
         let mut open = match &config.location {
-            None => OpenIndex::new(Box::<MemoryBucketStore>::default(), Marker::new(new_secret)),
+            None => OpenIndex::new(Box::<MemoryBucketStore>::default(), IndexMarker::new(new_secret)),
             Some(location) => match reopen(location, config.cache_bytes) {
                 Ok(open) => open,
                 Err(error) => {
@@ -109,7 +109,7 @@ impl KeyIndex {
                     }
                     location.disk.remove_dir_all(&location.dir)?;
                     let store = SledBucketStore::open(&location.dir.join(DATABASE_DIR), config.cache_bytes)?;
-                    OpenIndex::new(Box::new(store), Marker::new(new_secret))
+                    OpenIndex::new(Box::new(store), IndexMarker::new(new_secret))
                 }
             },
         };
@@ -332,7 +332,7 @@ impl KeyChanges<'_> {
 }
 
 impl OpenIndex {
-    fn new(store: Box<dyn BucketStore>, marker: Marker) -> Self {
+    fn new(store: Box<dyn BucketStore>, marker: IndexMarker) -> Self {
         Self { store, marker, buffer: BTreeMap::new(), disk_bytes: 0 }
     }
 
@@ -342,7 +342,7 @@ impl OpenIndex {
 
     /// Rewrites every bucket that has a buffered change, without its obsolete entries, until `stop` is set.
     /// Returns the new marker and the size of the files.
-    fn merge(&self, stop: &AtomicBool) -> Result<(Marker, u64), KeyIndexError> {
+    fn merge(&self, stop: &AtomicBool) -> Result<(IndexMarker, u64), KeyIndexError> {
         let is_live = |entry: &Entry| {
             let table = self.marker.tables.get(&TableId(entry.table));
             entry.offset != DELETED && table.is_some_and(|table| entry.offset >= table.start_offset)
@@ -386,7 +386,7 @@ fn reopen(
         .filter(|(version, _)| *version == VERSION)
         .ok_or(KeyIndexError::Corrupt("there is no valid marker of a clean shutdown"))?;
     let mut rest = &payload[..];
-    let marker = Marker::decode(&mut rest).ok_or(KeyIndexError::Corrupt("the marker is truncated"))?;
+    let marker = IndexMarker::decode(&mut rest).ok_or(KeyIndexError::Corrupt("the marker is truncated"))?;
     let buffer =
         decode_bucket(rest)?.map(|entry| (entry.hash, (TableId(entry.table), entry.offset))).collect();
     disk.remove(&path)?;

@@ -66,14 +66,14 @@ impl MisplacedKeys {
 ///
 /// The rest of the payload is the write buffer, encoded like a bucket.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Marker {
+pub(crate) struct IndexMarker {
     pub(crate) secret: [u8; 32],
     pub(crate) digest: ContentDigest,
     pub(crate) next_table: u32,
     pub(crate) tables: BTreeMap<TableId, Table>,
 }
 
-impl Marker {
+impl IndexMarker {
     /// Creates the state of an empty index.
     pub(crate) fn new(secret: [u8; 32]) -> Self {
         Self { secret, digest: ContentDigest::default(), next_table: 0, tables: BTreeMap::new() }
@@ -143,7 +143,7 @@ mod tests {
             entries: 11,
             misplaced: MisplacedKeys { count: 12, end_offset: 13 },
         };
-        let marker = Marker {
+        let marker = IndexMarker {
             secret: [9; 32],
             digest: ContentDigest { entries: 1, checksum: 2 },
             next_table: 4,
@@ -155,7 +155,7 @@ mod tests {
             golden.extend([value].into_iter().chain(std::iter::repeat_n(0, len - 1)));
         }
         assert_eq!(marker.encode(), golden);
-        assert!(Marker::decode(&mut &golden[..]) == Some(marker));
-        assert!((0..golden.len()).all(|len| Marker::decode(&mut &golden[..len]).is_none()));
+        assert!(IndexMarker::decode(&mut &golden[..]) == Some(marker));
+        assert!((0..golden.len()).all(|len| IndexMarker::decode(&mut &golden[..len]).is_none()));
     }
 }

@@ -51,8 +51,8 @@ pub struct ReplicaDescription {
     pub voters: Vec<ReplicaId>,
     /// The log start offset: the first offset that the replica stores.
     pub log_start: Offset,
-    /// The high watermark: the first offset that is not readable yet.
-    pub high_watermark: Offset,
+    /// The first offset that is not readable yet.
+    pub last_stable_offset: Offset,
     /// Total size of the replica's segments, in bytes.
     pub size_bytes: u64,
     /// Number of segments.
@@ -245,7 +245,8 @@ impl Api {
                 }
                 if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {
                     let log = replica.status();
-                    (description.log_start, description.high_watermark) = (log.log_start, log.high_watermark);
+                    (description.log_start, description.last_stable_offset) =
+                        (log.log_start, log.last_stable_offset);
                     (description.size_bytes, description.segments) = (log.size_bytes, count(log.segments));
                     let compaction = replica.compaction_status();
                     (description.compacted_to, description.dirty_bytes) =
@@ -357,7 +358,7 @@ fn placeholder_description(topic: &Topic, partition: &Partition, replica: Replic
         raft: RaftTermAndIndexes::default(),
         voters: Vec::new(),
         log_start: Offset(0),
-        high_watermark: Offset(0),
+        last_stable_offset: Offset(0),
         size_bytes: 0,
         compacted_to: Offset(0),
         dirty_bytes: 0,

@@ -261,7 +261,7 @@ fn plan_partition_recovery(
     let outcome = PartitionRecoveryOutcome {
         survivor: survivor.broker,
         fenced_brokers: abandoned.map(|replica| replica.broker).collect(),
-        end: survivor.high_watermark,
+        end: survivor.last_stable_offset,
         unapplied_entries: survivor.raft.last_log_index.saturating_sub(survivor.raft.applied),
         loss,
         epoch: None,
@@ -349,7 +349,7 @@ mod tests {
             },
             voters: [1, 2, 3].map(ReplicaId).to_vec(),
             log_start: Offset(0),
-            high_watermark: Offset(10),
+            last_stable_offset: Offset(10),
             size_bytes: 0,
             compacted_to: Offset(0),
             dirty_bytes: 0,

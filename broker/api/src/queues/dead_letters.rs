@@ -396,7 +396,7 @@ impl QueueLayer {
                 continue;
             };
             let mut next = 0;
-            while next < status.high_watermark && Instant::now() < deadline {
+            while next < status.last_stable_offset && Instant::now() < deadline {
                 let (records, next_offset) =
                     self.read_unacked(&dlq_tp, next, &OffsetRanges::default(), deadline).await.ok()?;
                 let letters = records
@@ -676,7 +676,7 @@ impl QueueLayer {
                 return Err(ApiError::new(ErrorCode::Unavailable, message).retry_after_ms(200));
             };
             let mut next = if partition == from.0 { from.1.max(status.floor) } else { status.floor };
-            while next < status.high_watermark {
+            while next < status.last_stable_offset {
                 let (records, next_offset) = self.read_unacked(&tp, next, acked, deadline).await?;
                 for record in records {
                     if letters.len() == limit || bytes >= MAX_RESPONSE_BYTES {

@@ -101,7 +101,7 @@ impl QueueLayer {
             &self.groups,
             &replica,
             Offset(offset).max(replica.log_start()),
-            replica.high_watermark(),
+            replica.last_stable_offset(),
         )
         .await
         .ok()?

@@ -162,8 +162,8 @@ pub struct QueuePartitionDescription {
 pub struct QueuePartitionStatus {
     /// The ack floor: all records below this offset are acknowledged.
     pub floor: u64,
-    /// The offset after the last committed record.
-    pub high_watermark: u64,
+    /// The first offset that is not readable yet.
+    pub last_stable_offset: u64,
     /// Number of unacknowledged records.
     pub backlog: u64,
     /// Number of records currently leased to workers.

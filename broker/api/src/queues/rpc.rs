@@ -423,7 +423,7 @@ fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse
             topic: tp.topic,
             partition: tp.partition.0,
             floor: status.floor,
-            high_watermark: status.high_watermark,
+            high_watermark: status.last_stable_offset,
             open: status.backlog,
             leased: status.leased,
             waiting: status.waiting,
@@ -452,7 +452,7 @@ fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueRe
     let partition = |partition: internal::QueueStanding| {
         let status = QueuePartitionStatus {
             floor: partition.floor,
-            high_watermark: partition.high_watermark,
+            last_stable_offset: partition.high_watermark,
             backlog: partition.open,
             leased: partition.leased,
             waiting: partition.waiting,

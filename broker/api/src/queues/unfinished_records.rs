@@ -35,7 +35,7 @@ pub(super) fn export(
 
 /// The first offset that may have been appended after `cutoff_ms`.
 fn first_appended_after(replica: &Replica, cutoff_ms: i64) -> u64 {
-    let (mut low, mut high) = (replica.log_start().0, replica.high_watermark().0);
+    let (mut low, mut high) = (replica.log_start().0, replica.last_stable_offset().0);
     while low < high {
         let middle = low.midpoint(high);
         if replica.append_time_ms(Offset(middle), i64::MAX) <= cutoff_ms {

@@ -117,14 +117,14 @@ impl LongPollPartitionState {
     /// Returns true if the filter dropped every record so far and the log has more to scan.
     fn has_more_to_scan(&self, item: &PartitionFetchRequest) -> bool {
         self.is_all_filtered(item)
-            && self.result.as_ref().is_ok_and(|fetched| self.scan_offset < fetched.high_watermark)
+            && self.result.as_ref().is_ok_and(|fetched| self.scan_offset < fetched.readable_end)
     }
 
     /// Returns true if a size limit excluded available records, so waiting longer would not add any.
     fn is_truncated(&self, item: &PartitionFetchRequest) -> bool {
         let Ok(fetched) = &self.result else { return false };
         let last = fetched.batches.last().and_then(|batch| BatchHeader::parse(batch).ok());
-        last.map_or(item.offset, |last| last.next_offset()) < fetched.high_watermark
+        last.map_or(item.offset, |last| last.next_offset()) < fetched.readable_end
     }
 
     /// Returns true if reading from `replica` again would give the same result.
@@ -132,7 +132,7 @@ impl LongPollPartitionState {
         let is_same = self.replica.as_ref().is_some_and(|previous| Arc::ptr_eq(previous, replica));
         is_same
             && self.result.as_ref().is_ok_and(|fetched| {
-                fetched.high_watermark == replica.readable_end(isolation)
+                fetched.readable_end == replica.readable_end(isolation)
                     && fetched.log_start == replica.log_start()
                     && fetched.leader_epoch == replica.leader_epoch()
             })
@@ -338,7 +338,7 @@ impl RecordsLayer {
     async fn wait_for_more(&self, reads: &[LongPollPartitionState], isolation: Isolation, until: Instant) {
         let waits = reads.iter().filter_map(|read| {
             let (replica, fetched) = (read.replica.as_ref()?, read.result.as_ref().ok()?);
-            Some(replica.wait_readable_isolated(fetched.high_watermark, isolation))
+            Some(replica.wait_readable_isolated(fetched.readable_end, isolation))
         });
         let mut waits: FuturesUnordered<_> = waits.collect();
         tokio::select! {

@@ -157,9 +157,9 @@ impl RecordsLayer {
                 let message =
                     format!("offset {offset} of {} is not visible to consumers yet", replica.name());
                 ApiError::new(ErrorCode::NotReady, message)
-                    .reason(format!("the high watermark is {}", replica.high_watermark()))
+                    .reason(format!("the high watermark is {}", replica.last_stable_offset()))
             })?;
-            end = end.max(replica.high_watermark());
+            end = end.max(replica.last_stable_offset());
         }
         if replica.is_indexing() {
             let delegated = PartitionKeyQuery { confirmed_end: Some(end), ..query.clone() };

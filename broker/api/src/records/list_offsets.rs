@@ -121,7 +121,7 @@ impl RecordsLayer {
         match (query.spec, linearizable) {
             // Respond from local state, without contacting other replicas.
             (OffsetSpec::Latest, false) => {
-                let (offset, leader_epoch) = (replica.high_watermark(), replica.leader_epoch());
+                let (offset, leader_epoch) = (replica.last_stable_offset(), replica.leader_epoch());
                 return Ok(FoundOffset { offset, timestamp_ms: None, leader_epoch });
             }
             // No read index is needed here: either the query is not linearizable, or `list_offset` obtains
@@ -133,7 +133,7 @@ impl RecordsLayer {
         }
         let listed = replica.list_offset(query.spec, deadline).await?;
         Ok(FoundOffset {
-            offset: listed.offset.unwrap_or_else(|| replica.high_watermark()),
+            offset: listed.offset.unwrap_or_else(|| replica.last_stable_offset()),
             timestamp_ms: listed.timestamp_ms,
             leader_epoch: listed.leader_epoch,
         })

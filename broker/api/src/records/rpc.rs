@@ -411,7 +411,7 @@ fn fetch_response_to_proto(fetched: Vec<PartitionFetchResult>) -> pb::FetchRespo
         let base = pb::PartitionFetched { partition: item.partition.0, ..Default::default() };
         match item.result {
             Ok(fetched) => pb::PartitionFetched {
-                high_watermark: fetched.high_watermark.0,
+                high_watermark: fetched.readable_end.0,
                 log_start_offset: fetched.log_start.0,
                 leader_epoch: fetched.leader_epoch.0,
                 batches: fetched.batches.to_contiguous(),
@@ -431,8 +431,8 @@ fn fetched_from_proto(response: pb::PartitionFetched) -> Result<FetchResult, Api
     Ok(FetchResult {
         batches: BufferBackedBatches::from_buffer(response.batches, batches.collect::<Result<_, _>>()?),
         aborted: Vec::new(),
+        readable_end: Offset(response.high_watermark),
         high_watermark: Offset(response.high_watermark),
-        end: Offset(response.high_watermark),
         log_start: Offset(response.log_start_offset),
         leader_epoch: LeaderEpoch(response.leader_epoch),
         tombstone_end: Offset(0),
@@ -591,8 +591,8 @@ mod tests {
         let fetched = FetchResult {
             batches: vec![batch("a"), batch("bc")].into(),
             aborted: Vec::new(),
+            readable_end: Offset(9),
             high_watermark: Offset(9),
-            end: Offset(9),
             tombstone_end: Offset(0),
             log_start: Offset(2),
             leader_epoch: LeaderEpoch(4),

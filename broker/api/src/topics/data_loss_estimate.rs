@@ -135,7 +135,7 @@ impl TopicLayer {
         let mut total = CountExpiredResponse::default();
         for partition in &request.partitions {
             let replica = self.routing.replica(&image, topic, PartitionIndex(*partition))?;
-            let offsets = (replica.log_start().0, replica.high_watermark().0);
+            let offsets = (replica.log_start().0, replica.last_stable_offset().0);
             let stored = offsets.1.saturating_sub(offsets.0);
             let by_time =
                 request.retention_ms.map(|ms| expired_by_time(&replica, offsets, ms, self.access.now_ms()));

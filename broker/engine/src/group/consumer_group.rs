@@ -10,7 +10,7 @@ use super::assignor::{Assignor, AssignorInput};
 use super::command::{GroupReply, JoinCommand};
 use super::error::GroupError;
 use super::member::{Member, Subscription};
-use super::partition_ownership::{GroupAssignment, PartitionOwner, PartitionOwnership};
+use super::partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 use super::rebalance_reason::RebalanceReason;
 use super::topic_catalog::TopicCatalog;
 use super::{MEMBERS_MAX, SUBSCRIPTION_BYTES_MAX, SUBSCRIPTIONS_MAX};
@@ -304,7 +304,7 @@ impl Group {
         let is_member = |id: MemberId| self.members.contains_key(&id);
         for PartitionOwnership { owner, target } in self.assignment.slots().values() {
             assert!(target.is_none_or(is_member), "a partition's target must be a member");
-            let Some(PartitionOwner { member, assigned_epoch, revoke_epoch }) = *owner else { continue };
+            let Some(OwningGroupMember { member, assigned_epoch, revoke_epoch }) = *owner else { continue };
             assert!(is_member(member), "a partition's owner must be a member (I12)");
             assert!(assigned_epoch <= self.epoch, "an assignment epoch must not exceed the group epoch");
             assert!(

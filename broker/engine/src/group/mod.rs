@@ -40,7 +40,7 @@ pub use committed_offsets::{OffsetAndMetadata, TopicOffsets};
 pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;
 pub use member::{Member, Subscription};
-pub use partition_ownership::{GroupAssignment, PartitionOwner, PartitionOwnership};
+pub use partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 pub use rebalance_reason::RebalanceReason;
 pub use record_loss::{RecordLossByPartition, UnconsumedRecordLoss};
 pub use registry::{ConsumerGroupRegistry, GroupWithOffsets};

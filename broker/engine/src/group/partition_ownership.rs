@@ -8,7 +8,7 @@ use wire::ids::{MemberEpoch, MemberId, PartitionIndex, TopicId, TopicIdPartition
 
 /// The member that currently owns a partition and may read it. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionOwner {
+pub struct OwningGroupMember {
     /// The ID of the owning member.
     pub member: MemberId,
     /// The epoch at which the partition was assigned to the member. The member may commit only after it has
@@ -23,7 +23,7 @@ pub struct PartitionOwner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PartitionOwnership {
     /// Current owner.
-    pub owner: Option<PartitionOwner>,
+    pub owner: Option<OwningGroupMember>,
     /// Intended owner, or `None` if no member subscribes to the partition's topic.
     pub target: Option<MemberId>,
 }
@@ -42,7 +42,7 @@ impl GroupAssignment {
     }
 
     /// Returns the current owner of a partition.
-    pub fn owner(&self, tp: TopicIdPartition) -> Option<&PartitionOwner> {
+    pub fn owner(&self, tp: TopicIdPartition) -> Option<&OwningGroupMember> {
         self.slots.get(&tp)?.owner.as_ref()
     }
 
@@ -53,7 +53,7 @@ impl GroupAssignment {
     }
 
     /// Returns the partitions that a member owns, including those that it has been asked to release.
-    pub fn owned_by(&self, member: MemberId) -> impl Iterator<Item = (TopicIdPartition, &PartitionOwner)> {
+    pub fn owned_by(&self, member: MemberId) -> impl Iterator<Item = (TopicIdPartition, &OwningGroupMember)> {
         self.slots.iter().filter_map(move |(tp, slot)| {
             Some((*tp, slot.owner.as_ref().filter(|owner| owner.member == member)?))
         })
@@ -141,7 +141,7 @@ impl GroupAssignment {
         for slot in self.slots.values_mut() {
             if let Some(owner) = slot.owner.as_mut().filter(|owner| owner.member == old) {
                 // The old ID has stopped reading, but the new member must still confirm a pending release.
-                *owner = PartitionOwner {
+                *owner = OwningGroupMember {
                     member: new,
                     assigned_epoch: epoch,
                     revoke_epoch: owner.revoke_epoch.map(|_| epoch),
@@ -170,14 +170,14 @@ impl PartitionOwnership {
             (None, None) => None,
             (None, Some(target)) => {
                 self.owner =
-                    Some(PartitionOwner { member: target, assigned_epoch: epoch, revoke_epoch: None });
+                    Some(OwningGroupMember { member: target, assigned_epoch: epoch, revoke_epoch: None });
                 Some(target)
             }
             (Some(owner), target) if target == Some(owner.member) => {
                 owner.revoke_epoch.take().map(|_| owner.member)
             }
             (Some(owner), Some(target)) if mutant::is_active(Mutant::GrantBeforeRelease) => {
-                *owner = PartitionOwner { member: target, assigned_epoch: epoch, revoke_epoch: None };
+                *owner = OwningGroupMember { member: target, assigned_epoch: epoch, revoke_epoch: None };
                 Some(target)
             }
             (Some(owner), _) if owner.revoke_epoch.is_none() => {

@@ -39,7 +39,7 @@ pub(crate) mod transaction;
 pub use apply::command::{Command, CommandDecodeError, IdleProducerAction};
 pub use apply::state_machine::{LastFlushedSnapshotProvider, PartitionStateMachine};
 pub use fetch::client_fetch_stats::{CompletedFetchSample, FetchClientStats, FetchClientTracker};
-pub use fetch::high_watermark::HighWatermark;
+pub use fetch::high_watermark::OffsetWatermark;
 pub use fetch::log_requests::ProducerDescription;
 pub use fetch::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 pub use keys::index_state::KeyIndexStats;

@@ -104,10 +104,10 @@ impl Replica {
         self.core.restoring.load(Ordering::Relaxed)
     }
 
-    /// First offset that is not yet readable on this replica.
+    /// First offset that is not yet readable on this replica. An open transaction holds it back.
     #[must_use]
-    pub fn high_watermark(&self) -> Offset {
-        self.core.log.high_watermark.get()
+    pub fn last_stable_offset(&self) -> Offset {
+        self.core.log.last_stable_offset.get()
     }
 
     /// First offset that is still stored.

@@ -27,7 +27,7 @@ pub struct ReplicaStatus {
     /// First offset stored.
     pub log_start: Offset,
     /// First offset that is not readable.
-    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
     /// Size of the segments.
     pub size_bytes: u64,
     /// Number of segments.
@@ -70,7 +70,7 @@ impl Replica {
             leader: raft.as_ref().and_then(|raft| raft.leader),
             leader_epoch: core.epoch(),
             log_start: core.log.log_start(),
-            high_watermark: core.log.high_watermark.get(),
+            last_stable_offset: core.log.last_stable_offset.get(),
             size_bytes,
             segments,
             in_sync: core.in_sync.load(std::sync::atomic::Ordering::Relaxed),

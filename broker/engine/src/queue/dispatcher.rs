@@ -49,7 +49,7 @@ const ONE_PER_KEY_FLAG: u64 = 1 << 31;
 
 /// Tracks the unacknowledged records of one queue in one partition and leases them to workers.
 #[derive(Debug)]
-pub struct Dispatcher {
+pub struct QueueDispatcher {
     policy: DeliveryPolicy,
     /// Lease numbers up to and including this one were issued by earlier dispatchers.
     inherited_lease: u64,
@@ -89,7 +89,7 @@ pub struct Dispatcher {
     cached_bytes: usize,
 }
 
-impl Dispatcher {
+impl QueueDispatcher {
     /// Creates a dispatcher from an ack state that includes everything that earlier dispatchers confirmed.
     /// `last_lease` must be at least as high as every lease they issued; its upper 32 bits hold the leader
     /// epoch.
@@ -161,7 +161,7 @@ impl Dispatcher {
         self.acked_unread = self.acked_unread.split_off(&self.next_offset);
     }
 
-    /// Offsets from [`Dispatcher::next_offset`] up to `end` that an earlier dispatcher chose to dead-letter
+    /// Offsets from [`QueueDispatcher::next_offset`] up to `end` that an earlier dispatcher chose to dead-letter
     /// but did not acknowledge.
     #[must_use]
     pub fn pending_dead_letters(&self, end: u64) -> Vec<u64> {
@@ -296,7 +296,7 @@ impl Dispatcher {
         self.last_lease
     }
 
-    /// The next time at which [`Dispatcher::tick`] has work to do.
+    /// The next time at which [`QueueDispatcher::tick`] has work to do.
     #[must_use]
     pub fn next_event_ms(&self) -> Option<i64> {
         let first = |set: &BTreeSet<(i64, u64)>| set.first().map(|(time_ms, _)| *time_ms);

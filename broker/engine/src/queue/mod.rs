@@ -4,7 +4,7 @@
 //! A group in one of the [`QueueMode`]s distributes individual records among workers instead of assigning
 //! partitions. Durable state is stored in each partition's [`AckState`], which is replicated with its
 //! records. Volatile state, mainly the current leases, is held in the partition leader's in-memory
-//! [`Dispatcher`].
+//! [`QueueDispatcher`].
 //!
 //! **Invariant:** a record that is acknowledged in the ack state is never delivered again, and an
 //! unacknowledged record is never forgotten.
@@ -27,7 +27,7 @@ mod topic_cycle_detection;
 
 pub use ack_change::{AckChange, RecordRetryState, decode_changes, encode_changes};
 pub use ack_state::{AckState, QueueAckStates};
-pub use dispatcher::Dispatcher;
+pub use dispatcher::QueueDispatcher;
 pub use dispatcher_types::{
     DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
     LeaseRequestOptions, PendingDeadLetter,

@@ -55,7 +55,7 @@ struct SimulatedPartition {
     ack_states: QueueAckStates,
     uncommitted: Vec<AckChange>,
     completing: Vec<u64>,
-    dispatcher: Dispatcher,
+    dispatcher: QueueDispatcher,
     policy: DeliveryPolicy,
     epoch: u64,
     now_ms: i64,
@@ -75,7 +75,7 @@ impl SimulatedPartition {
     fn new(policy: DeliveryPolicy) -> Self {
         let mut ack_states = QueueAckStates::default();
         ack_states.apply(QUEUE, &AckChange::Open { metadata_version: 1, start_offset: 0 });
-        let dispatcher = Dispatcher::new(ack_states.get(QUEUE).unwrap(), policy, 1 << 32);
+        let dispatcher = QueueDispatcher::new(ack_states.get(QUEUE).unwrap(), policy, 1 << 32);
         Self {
             keys: Vec::new(),
             log_start: 0,
@@ -141,7 +141,7 @@ impl SimulatedPartition {
                 self.rejecting.clear();
                 self.epoch += 1;
                 self.dispatcher =
-                    Dispatcher::new(self.ack_states.get(QUEUE).unwrap(), self.policy, self.epoch << 32);
+                    QueueDispatcher::new(self.ack_states.get(QUEUE).unwrap(), self.policy, self.epoch << 32);
             }
         }
     }
@@ -437,7 +437,7 @@ fn lease_with_one_record_per_key_survives_failover() {
 fn lease_numbers_match_golden_values_and_unflagged_keyed_leases_expire() {
     let numbers = |keyed, last_lease| {
         let mut dispatcher =
-            Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed, max_attempts: 0 }, last_lease);
+            QueueDispatcher::new(&AckState::default(), DeliveryPolicy { keyed, max_attempts: 0 }, last_lease);
         for (offset, key) in (0..).zip([7, 8, 8].map(Some)) {
             dispatcher.add_record(
                 DispatcherInputRecord {
@@ -464,7 +464,7 @@ fn lease_numbers_match_golden_values_and_unflagged_keyed_leases_expire() {
     assert_eq!(numbers(true, 0x5_7fff_fffe), [0x5_ffff_ffff, 0x6_0000_0000]);
 
     let dispatcher =
-        Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed: true, max_attempts: 0 }, 6 << 32);
+        QueueDispatcher::new(&AckState::default(), DeliveryPolicy { keyed: true, max_attempts: 0 }, 6 << 32);
     for lease in [0x5_0000_0001, 0x5_0000_0002] {
         assert_eq!(dispatcher.check_lease(0, lease), Err(LeaseError::Expired));
     }
@@ -494,7 +494,7 @@ fn seek_expires_leases() {
 #[test]
 fn delayed_record_is_cancellable_until_it_is_due_or_fails() {
     let policy = DeliveryPolicy { keyed: false, max_attempts: 0 };
-    let mut dispatcher = Dispatcher::new(&AckState::default(), policy, 0);
+    let mut dispatcher = QueueDispatcher::new(&AckState::default(), policy, 0);
     assert_eq!(dispatcher.is_cancellable(0), None, "the record has not been read yet");
     for offset in 0..3 {
         let incoming = DispatcherInputRecord {
@@ -507,7 +507,7 @@ fn delayed_record_is_cancellable_until_it_is_due_or_fails() {
         };
         dispatcher.add_record(incoming, 0);
     }
-    let cancellable = |dispatcher: &Dispatcher| {
+    let cancellable = |dispatcher: &QueueDispatcher| {
         (0..3).map(|offset| dispatcher.is_cancellable(offset) == Some(true)).collect::<Vec<_>>()
     };
     assert_eq!(cancellable(&dispatcher), [true; 3]);
@@ -528,7 +528,7 @@ fn delayed_record_is_cancellable_until_it_is_due_or_fails() {
 #[test]
 fn parked_records_do_not_block_other_records() {
     let mut dispatcher =
-        Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
+        QueueDispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
     let deleted_topic = TopicId(Uuid::from_u128(1));
     let options =
         LeaseRequestOptions { max_records: 1_000, max_bytes: usize::MAX, lease_ms: 1_000, in_order: false };
@@ -591,7 +591,7 @@ fn seek_makes_all_later_records_unacknowledged() {
 #[test]
 fn records_removed_before_acknowledgement_count_as_lost() {
     let mut dispatcher =
-        Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
+        QueueDispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
     for offset in 0..10 {
         dispatcher.add_record(
             DispatcherInputRecord {

@@ -81,7 +81,7 @@ pub(crate) fn partition_to_proto(
         Err(error) => return pb::PartitionFetched { error: Some(error.into()), ..base },
     };
     let with_offsets = pb::PartitionFetched {
-        high_watermark: fetched.high_watermark.0,
+        high_watermark: fetched.readable_end.0,
         log_start_offset: fetched.log_start.0,
         leader_epoch: fetched.leader_epoch.0,
         ..base

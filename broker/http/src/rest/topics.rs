@@ -174,7 +174,7 @@ impl TopicDocument {
             };
             if let Some(leader) = replicas.iter().find(is_leader) {
                 partition.log_start_offset = Some(leader.log_start.0);
-                partition.high_watermark = Some(leader.high_watermark.0);
+                partition.high_watermark = Some(leader.last_stable_offset.0);
                 partition.size_bytes = Some(leader.size_bytes);
             }
         }

@@ -16,7 +16,7 @@ use crate::request_context::{
 use crate::shared_structs::{PartitionResult, TopicWithPartitions};
 
 messages! {
-    struct DescribeRequest {
+    struct DescribeShareOffsetsRequest {
         groups: Vec<RequestedGroup> = ..;
     }
 
@@ -25,7 +25,7 @@ messages! {
         topics: Option<Vec<TopicWithPartitions<i32>>> = ..;
     }
 
-    struct DescribeResponse {
+    struct DescribeShareOffsetsResponse {
         throttle_time_ms: i32 = ..;
         groups: Vec<DescribedGroup> = ..;
     }
@@ -52,7 +52,7 @@ messages! {
         error_message: Option<String> = ..;
     }
 
-    struct AlterRequest {
+    struct AlterShareOffsetsRequest {
         group_id: String = ..;
         topics: Vec<TopicWithPartitions<PartitionOffset>> = ..;
     }
@@ -62,23 +62,23 @@ messages! {
         start_offset: i64 = ..;
     }
 
-    struct DeleteRequest {
+    struct DeleteShareOffsetsRequest {
         group_id: String = ..;
-        topics: Vec<DeletedTopic> = ..;
+        topics: Vec<DeleteShareOffsetsTopic> = ..;
     }
 
-    struct DeletedTopic {
+    struct DeleteShareOffsetsTopic {
         topic_name: String = ..;
     }
 
-    struct DeleteResult {
+    struct DeleteShareOffsetsResult {
         topic_name: String = ..;
         topic_id: Uuid = ..;
         error_code: i16 = ..;
         error_message: Option<String> = ..;
     }
 
-    struct ChangeResponse<T> {
+    struct ChangeShareOffsetsResponse<T> {
         throttle_time_ms: i32 = ..;
         error_code: i16 = ..;
         error_message: Option<String> = ..;
@@ -88,8 +88,8 @@ messages! {
 
 pub(super) async fn handle_describe(
     call: KafkaRequestContext,
-    mut request: DescribeRequest,
-) -> DescribeResponse {
+    mut request: DescribeShareOffsetsRequest,
+) -> DescribeShareOffsetsResponse {
     let mut seen = BTreeSet::new();
     request.groups.retain(|group| seen.insert(group.group_id.clone()));
     let groups =
@@ -102,7 +102,7 @@ pub(super) async fn handle_describe(
                 }
             }
         });
-    DescribeResponse { groups: run_concurrently(groups).await, ..Default::default() }
+    DescribeShareOffsetsResponse { groups: run_concurrently(groups).await, ..Default::default() }
 }
 
 /// Describes the requested partitions, or all that the group reads and the caller may describe.
@@ -155,8 +155,8 @@ async fn describe(
 
 pub(super) async fn handle_alter(
     call: KafkaRequestContext,
-    request: AlterRequest,
-) -> ChangeResponse<TopicResults<PartitionResult>> {
+    request: AlterShareOffsetsRequest,
+) -> ChangeShareOffsetsResponse<TopicResults<PartitionResult>> {
     let mut offsets = BTreeMap::new();
     for topic in request.topics {
         for PartitionOffset { partition_index, start_offset } in topic.partitions {
@@ -186,13 +186,13 @@ pub(super) async fn handle_alter(
         topic_name,
         partitions,
     });
-    ChangeResponse { responses: responses.collect(), ..Default::default() }
+    ChangeShareOffsetsResponse { responses: responses.collect(), ..Default::default() }
 }
 
 pub(super) async fn handle_delete(
     call: KafkaRequestContext,
-    request: DeleteRequest,
-) -> ChangeResponse<DeleteResult> {
+    request: DeleteShareOffsetsRequest,
+) -> ChangeShareOffsetsResponse<DeleteShareOffsetsResult> {
     let topics: Vec<String> = deduplicate(request.topics.into_iter().map(|topic| topic.topic_name).collect());
     let results = match call
         .api
@@ -205,19 +205,19 @@ pub(super) async fn handle_delete(
     };
     let responses = topics.into_iter().zip(results).map(|(topic_name, result)| {
         let (error_code, error_message) = code_and_message(&result);
-        DeleteResult {
+        DeleteShareOffsetsResult {
             topic_id: topic_id(&call, &topic_name).unwrap_or_default(),
             topic_name,
             error_code,
             error_message,
         }
     });
-    ChangeResponse { responses: responses.collect(), ..Default::default() }
+    ChangeShareOffsetsResponse { responses: responses.collect(), ..Default::default() }
 }
 
-fn failed<T>(error: &ApiError) -> ChangeResponse<T> {
+fn failed<T>(error: &ApiError) -> ChangeShareOffsetsResponse<T> {
     let (error_code, error_message) = share_group_error(error);
-    ChangeResponse { error_code, error_message, ..Default::default() }
+    ChangeShareOffsetsResponse { error_code, error_message, ..Default::default() }
 }
 
 /// Looks up the id of a topic that the caller may describe.

@@ -3,7 +3,7 @@
 
 use super::findings::Anomaly;
 use super::indexed_history::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
-use crate::history::{CallOutcome, Delay, HistoryPosition, Op};
+use crate::history::{CallOutcome, DelayedSendCall, HistoryPosition, Op};
 
 /// Maximum clock skew between brokers, in milliseconds.
 const MAX_CLOCK_SKEW_MS: u64 = 100;
@@ -36,7 +36,7 @@ fn check_not_early(
     partition_id: &TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
     index: usize,
-    delay: &Delay,
+    delay: &DelayedSendCall,
 ) {
     let has_clock_jumps = context.history.faults.iter().any(|at| at.fault.kind == CLOCK_JUMP_FAULT);
     let skew_ms = if has_clock_jumps { MAX_CLOCK_SKEW_WITH_JUMPS_MS } else { MAX_CLOCK_SKEW_MS };
@@ -66,7 +66,7 @@ fn check_delivered(
     partition_id: &TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
     index: usize,
-    delay: &Delay,
+    delay: &DelayedSendCall,
     all_delivered: Option<HistoryPosition>,
 ) {
     let call = context.call(index);

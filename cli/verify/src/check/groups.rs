@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::findings::Anomaly;
 use super::indexed_history::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef};
-use crate::history::{Assign, CallOutcome, Commit, HistoryPosition, Op, PolledPartition, Response};
+use crate::history::{AssignCall, CallOutcome, CommitCall, HistoryPosition, Op, PolledPartition, Response};
 
 /// A period in which one member owned a partition.
 struct PartitionOwnershipPeriod {
@@ -86,7 +86,7 @@ pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
 }
 
 impl<'h> GroupChecker<'h> {
-    fn assign(&mut self, context: &IndexedHistoryAndFindings<'h>, call: usize, assign: &'h Assign) {
+    fn assign(&mut self, context: &IndexedHistoryAndFindings<'h>, call: usize, assign: &'h AssignCall) {
         let partition_id = TopicPartitionRef { topic: &assign.topic, part: assign.part };
         self.group_by_consumer.insert(assign.consumer, &assign.group);
         self.assignments.insert((assign.consumer, partition_id), (assign.since, false));
@@ -144,7 +144,7 @@ impl<'h> GroupChecker<'h> {
         }
     }
 
-    fn commit(&mut self, context: &IndexedHistoryAndFindings<'h>, call: usize, commit: &'h Commit) {
+    fn commit(&mut self, context: &IndexedHistoryAndFindings<'h>, call: usize, commit: &'h CommitCall) {
         for part in &commit.parts {
             let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
             let epoch = self.assignments.get(&(commit.consumer, partition_id)).map(|(epoch, _)| *epoch);

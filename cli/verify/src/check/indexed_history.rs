@@ -9,7 +9,7 @@ use super::RunAssumptions;
 use super::findings::{Anomaly, CheckResult, FindingCollector};
 use crate::history::{
     AckLevel, CallOutcome, CallWithOutcome, FOREIGN, FinalReadResponse, History, HistoryPosition, Op,
-    PollResponse, ReceiveResponse, Response, Send, StartOrEndOffset, value_parts,
+    PollResponse, ReceiveResponse, Response, SendCall, StartOrEndOffset, value_parts,
 };
 
 /// A topic name and a partition number.
@@ -207,13 +207,13 @@ impl<'h> IndexedHistoryAndFindings<'h> {
     }
 
     /// Returns the send at an index taken from [`PartitionHistory::sends`] or [`sender`](Self::sender).
-    pub(super) fn send(&self, index: usize) -> Option<(&'h CallWithOutcome, &'h Send)> {
+    pub(super) fn send(&self, index: usize) -> Option<(&'h CallWithOutcome, &'h SendCall)> {
         let call = self.call(index);
         Some((call, call.op.as_send()?))
     }
 
     /// Returns the call that sent `value`, if any.
-    pub(super) fn sender(&self, value: u64) -> Option<(&'h CallWithOutcome, &'h Send)> {
+    pub(super) fn sender(&self, value: u64) -> Option<(&'h CallWithOutcome, &'h SendCall)> {
         self.senders.get(&value).and_then(|index| self.send(*index))
     }
 

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use super::findings::Anomaly;
 use super::indexed_history::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef, format_value};
 use crate::history::{
-    CallOutcome, DeadLetter, HistoryPosition, Op, OpenQueue, ReceiveResponse, Response, Settle, SettleAction,
+    CallOutcome, DeadLetter, HistoryPosition, Op, OpenQueueCall, ReceiveResponse, Response, SettleAction,
+    SettleCall,
 };
 
 /// The relevant time of a call (its invocation or its completion), and the call's index.
@@ -37,7 +38,7 @@ struct RecordDeliveryHistory<'h> {
 /// The settings and record histories of one queue.
 #[derive(Default)]
 struct QueueHistory<'h> {
-    settings: Option<&'h OpenQueue>,
+    settings: Option<&'h OpenQueueCall>,
     /// Index of the call that listed the queue's dead letters.
     dead_letters_call: Option<usize>,
     records: BTreeMap<(TopicPartitionRef<'h>, u64), RecordDeliveryHistory<'h>>,
@@ -131,7 +132,7 @@ impl<'h> QueueHistory<'h> {
         }
     }
 
-    fn settle(&mut self, context: &IndexedHistoryAndFindings<'h>, index: usize, settle: &'h Settle) {
+    fn settle(&mut self, context: &IndexedHistoryAndFindings<'h>, index: usize, settle: &'h SettleCall) {
         if !settle.action.is_terminal() {
             return;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::findings::Anomaly;
 use super::indexed_history::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use super::max_offset_tracker::{MonotonicityEvent, ObservedOffset, find_regressions};
-use crate::history::{CallOutcome, Op, Response, Send};
+use crate::history::{CallOutcome, Op, Response, SendCall};
 
 pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     for (partition_id, partition) in &context.partitions {
@@ -47,7 +47,7 @@ fn check_real_time_order(
 }
 
 /// Returns the lowest offset at which any value of `send` was observed.
-fn lowest_offset(partition: &PartitionHistory<'_>, send: &Send) -> Option<u64> {
+fn lowest_offset(partition: &PartitionHistory<'_>, send: &SendCall) -> Option<u64> {
     send.vals.iter().filter_map(|value| partition.offset_of(*value)).min()
 }
 

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::group_events::{Assign, Commit, Committed, CommittedOffsetResponse, Drain, Release};
+use super::group_events::{
+    AssignCall, CommitCall, CommittedOffsetCall, CommittedOffsetResponse, DrainGroupCall, ReleaseCall,
+};
 use super::queue_events::{
-    Arrive, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse, Settle,
+    AwaitDelayedRecordsCall, DeadLettersResponse, DrainQueueCall, ListDeadLettersCall, OpenQueueCall,
+    ReceiveCall, ReceiveResponse, SettleCall,
 };
 
 /// The history format version that this code reads and writes. Increment it when the meaning of an event
@@ -114,15 +117,15 @@ pub(super) fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, St
     serde_json::from_slice(line).map_err(|error| error.to_string())
 }
 
-/// Declares the call types. Each has a request type with the same name as its variant and, if the response
-/// carries data, a response type.
+/// Declares the call types. Each has a name that histories store, a request type and, if the response carries
+/// data, a response type.
 macro_rules! calls {
-    ($($(#[$doc:meta])+ $name:ident $(-> $response:ident)?,)+) => {
+    ($($(#[$doc:meta])+ $name:ident($request:ident) $(-> $response:ident)?,)+) => {
         /// A request to the cluster.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(tag = "op", rename_all = "snake_case")]
         pub enum Op {
-            $($(#[$doc])+ $name($name),)+
+            $($(#[$doc])+ $name($request),)+
         }
 
         /// The response to a call. Its variant matches that of the call's [`Op`].
@@ -175,41 +178,41 @@ macro_rules! calls {
 
 calls! {
     /// Produces records to one partition at the requested `acks` level.
-    Send -> SendResponse,
+    Send(SendCall) -> SendResponse,
     /// A consumer polls for records. The result may be empty.
-    Poll -> PollResponse,
+    Poll(PollCall) -> PollResponse,
     /// Sets a consumer's position.
-    Seek,
+    Seek(SeekCall),
     /// Queries the start or end offset of a partition.
-    ListOffsets -> ListOffsetsResponse,
+    ListOffsets(ListOffsetsCall) -> ListOffsetsResponse,
     /// Queries one broker for topics, partitions and leaders.
-    Metadata -> MetadataResponse,
+    Metadata(MetadataCall) -> MetadataResponse,
     /// Reads one replica of a partition in full at the end of a run.
-    FinalRead -> FinalReadResponse,
+    FinalRead(FinalReadCall) -> FinalReadResponse,
     /// A partition is assigned to a group member.
-    Assign,
+    Assign(AssignCall),
     /// A group member releases a partition.
-    Release,
+    Release(ReleaseCall),
     /// A group member commits offsets. The outcome applies to all of them.
-    Commit,
+    Commit(CommitCall),
     /// Fetches a committed offset.
-    Committed -> CommittedOffsetResponse,
+    Committed(CommittedOffsetCall) -> CommittedOffsetResponse,
     /// A group consumes and commits all remaining records.
-    Drain,
+    Drain(DrainGroupCall),
     /// Creates a queue.
-    OpenQueue,
+    OpenQueue(OpenQueueCall),
     /// A worker receives records from a queue. The result may be empty.
-    Receive -> ReceiveResponse,
+    Receive(ReceiveCall) -> ReceiveResponse,
     /// A worker settles records that it received.
-    Settle,
+    Settle(SettleCall),
     /// Drains a queue until every record is acknowledged or dead-lettered.
-    Empty,
+    Empty(DrainQueueCall),
     /// Lists the dead letters of a queue.
-    Letters -> DeadLettersResponse,
+    Letters(ListDeadLettersCall) -> DeadLettersResponse,
     /// Produces a delayed record. Success means that the record is scheduled.
-    Delay,
+    Delay(DelayedSendCall),
     /// Waits until all delayed records have been delivered to their topics.
-    Arrive,
+    Arrive(AwaitDelayedRecordsCall),
 }
 
 /// The `acks` level of a send, which determines its durability guarantee.
@@ -236,7 +239,7 @@ impl From<client::Acks> for AckLevel {
 
 /// A send of one record, or of one batch that is written atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Send {
+pub struct SendCall {
     /// Topic.
     pub topic: Arc<str>,
     /// Partition.
@@ -274,7 +277,7 @@ pub struct SendResponse {
 
 /// A poll by a consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Poll {
+pub struct PollCall {
     /// A consumer number that is unique within the run. A recreated consumer gets a new number.
     pub consumer: u64,
 }
@@ -308,7 +311,7 @@ pub struct PolledPartition {
 /// Without a seek, a consumer's first record may have any offset. After a seek, the checker can detect
 /// records skipped before the first one returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seek {
+pub struct SeekCall {
     /// The consumer.
     pub consumer: u64,
     /// Topic.
@@ -334,7 +337,7 @@ pub enum SeekTo {
 
 /// A query for the start or end offset of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListOffsets {
+pub struct ListOffsetsCall {
     /// Topic.
     pub topic: Arc<str>,
     /// Partition.
@@ -365,7 +368,7 @@ pub struct ListOffsetsResponse {
 
 /// A query for the cluster's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Metadata {
+pub struct MetadataCall {
     /// ID of the queried broker, or 0 if any broker may respond.
     #[serde(default)]
     pub broker: u32,
@@ -402,7 +405,7 @@ pub struct PartitionLeader {
 ///
 /// It runs after all faults are healed and the replicas have caught up. A single call reads the entire log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FinalRead {
+pub struct FinalReadCall {
     /// Topic.
     pub topic: Arc<str>,
     /// Partition.
@@ -483,7 +486,7 @@ impl FaultOutcome {
 impl Op {
     /// Returns the send of an immediate or delayed write, or `None` for other calls.
     #[must_use]
-    pub const fn as_send(&self) -> Option<&Send> {
+    pub const fn as_send(&self) -> Option<&SendCall> {
         match self {
             Self::Send(send) => Some(send),
             Self::Delay(delay) => Some(&delay.send),
@@ -494,10 +497,10 @@ impl Op {
 
 /// A send of a delayed record, which appears in its topic later. Its receipt has no offset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Delay {
+pub struct DelayedSendCall {
     /// The record. It has no ordering guarantee relative to other records.
     #[serde(flatten)]
-    pub send: Send,
+    pub send: SendCall,
     /// The delay in milliseconds.
     pub delay_ms: u64,
 }

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 /// A partition is assigned to a group member.
 ///
-/// The member's polls may return records from the partition until the matching [`Release`]. A recreated
+/// The member's polls may return records from the partition until the matching [`ReleaseCall`]. A recreated
 /// member has a new consumer number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Assign {
+pub struct AssignCall {
     /// The consumer number, as used in the member's polls.
     pub consumer: u64,
     /// The group.
@@ -29,7 +29,7 @@ pub struct Assign {
 
 /// A group member releases a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Release {
+pub struct ReleaseCall {
     /// The consumer.
     pub consumer: u64,
     /// The group.
@@ -42,7 +42,7 @@ pub struct Release {
 
 /// A member commits offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Commit {
+pub struct CommitCall {
     /// The consumer.
     pub consumer: u64,
     /// The group.
@@ -65,7 +65,7 @@ pub struct PartitionCommit {
 /// A query for the committed offset of one partition. The response must reflect every commit acknowledged
 /// before the call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Committed {
+pub struct CommittedOffsetCall {
     /// The group.
     pub group: Arc<str>,
     /// Topic.
@@ -85,7 +85,7 @@ pub struct CommittedOffsetResponse {
 /// A final group member consumes and commits all remaining records. The outcome is `ok` if it reached the end
 /// of every partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Drain {
+pub struct DrainGroupCall {
     /// The group.
     pub group: Arc<str>,
     /// The topics that the group consumes.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The creation of a queue, with the settings that determine its guarantees.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OpenQueue {
+pub struct OpenQueueCall {
     /// The queue name.
     pub queue: Arc<str>,
     /// The topics that the queue consumes from the beginning.
@@ -21,7 +21,7 @@ pub struct OpenQueue {
 
 /// A worker's request to receive records from a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receive {
+pub struct ReceiveCall {
     /// The queue.
     pub queue: Arc<str>,
     /// True if the worker processes records with the same key in order, so it may receive several of them at
@@ -104,7 +104,7 @@ impl SettleAction {
 
 /// A worker settles a range of records that it received together from one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settle {
+pub struct SettleCall {
     /// The queue.
     pub queue: Arc<str>,
     /// Topic.
@@ -122,14 +122,14 @@ pub struct Settle {
 
 /// Drains a queue until it has no unsettled records. The outcome is `ok` if the queue became empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Empty {
+pub struct DrainQueueCall {
     /// The queue.
     pub queue: Arc<str>,
 }
 
 /// Lists all dead letters of a queue after it was drained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Letters {
+pub struct ListDeadLettersCall {
     /// The queue.
     pub queue: Arc<str>,
 }
@@ -158,4 +158,4 @@ pub struct DeadLetter {
 
 /// Waits until no delayed records are pending. The outcome is `ok` if all of them were delivered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arrive {}
+pub struct AwaitDelayedRecordsCall {}

@@ -13,7 +13,7 @@ use super::event::{
 use super::loader::{History, HistoryError};
 
 /// Returns the time in nanoseconds since the harness started. All recorders of a run share one clock.
-pub type RecorderClockFn = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;
+pub type RecorderClockFn = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Records the calls of any number of workers. Cloning is cheap, and all clones write to the same sink.
 ///
@@ -39,7 +39,7 @@ struct RecorderState {
 
 enum HistoryEventSink {
     Memory(Vec<HistoryEvent>),
-    Writer(Box<dyn Write + std::marker::Send>),
+    Writer(Box<dyn Write + Send>),
 }
 
 impl fmt::Debug for HistoryRecorder {
@@ -69,7 +69,7 @@ impl HistoryRecorder {
     }
 
     /// Creates a recorder that writes the history to `writer` through a buffer.
-    pub fn writer(clock: RecorderClockFn, writer: Box<dyn Write + std::marker::Send>) -> Self {
+    pub fn writer(clock: RecorderClockFn, writer: Box<dyn Write + Send>) -> Self {
         Self::new(clock, HistoryEventSink::Writer(Box::new(BufWriter::with_capacity(BUFFER_BYTES, writer))))
     }
 

@@ -14,7 +14,7 @@ fn ticking_clock() -> RecorderClockFn {
 
 fn send(vals: Vec<u64>) -> Op {
     let seq = vals[0];
-    Op::Send(Send { topic: "t".into(), part: 3, producer: 7, idem: true, acks: AckLevel::All, seq, vals })
+    Op::Send(SendCall { topic: "t".into(), part: 3, producer: 7, idem: true, acks: AckLevel::All, seq, vals })
 }
 
 fn receipt(off: Vec<u64>) -> Response {
@@ -27,7 +27,7 @@ fn record_all(recorder: &HistoryRecorder) {
     recorder.ok(id, receipt(vec![5, 6]));
     let id = recorder.invoke(7, send(vec![value(7, 2)]));
     recorder.fail(id, "NotEnoughReplicas");
-    let id = recorder.invoke(8, Op::Poll(Poll { consumer: 8 }));
+    let id = recorder.invoke(8, Op::Poll(PollCall { consumer: 8 }));
     let polled = PolledPartition {
         topic: "t".into(),
         part: 3,
@@ -37,23 +37,23 @@ fn record_all(recorder: &HistoryRecorder) {
     };
     recorder.ok(id, Response::Poll(PollResponse { parts: vec![polled] }));
     for to in [SeekTo::Earliest, SeekTo::Latest, SeekTo::Offset(5)] {
-        let id = recorder.invoke(8, Op::Seek(Seek { consumer: 8, topic: "t".into(), part: 3, to }));
+        let id = recorder.invoke(8, Op::Seek(SeekCall { consumer: 8, topic: "t".into(), part: 3, to }));
         recorder.ok(id, Response::Seek);
     }
     for kind in [StartOrEndOffset::Start, StartOrEndOffset::End] {
-        let query = ListOffsets { topic: "t".into(), part: 3, kind, linearizable: true };
+        let query = ListOffsetsCall { topic: "t".into(), part: 3, kind, linearizable: true };
         let id = recorder.invoke(8, Op::ListOffsets(query));
         recorder.ok(id, Response::ListOffsets(ListOffsetsResponse { off: 7 }));
     }
     recorder.fault("kill", "broker 2", FaultOutcome::Indeterminate, "pid 17");
-    let id = recorder.invoke(9, Op::Metadata(Metadata { broker: 2 }));
+    let id = recorder.invoke(9, Op::Metadata(MetadataCall { broker: 2 }));
     let topic = ObservedTopicMetadata {
         topic: "t".into(),
         id: "1f".into(),
         parts: vec![PartitionLeader { leader: Some(1), epoch: 4 }, PartitionLeader::default()],
     };
     recorder.ok(id, Response::Metadata(MetadataResponse { topics: vec![topic] }));
-    let id = recorder.invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 3, replica: 2 }));
+    let id = recorder.invoke(9, Op::FinalRead(FinalReadCall { topic: "t".into(), part: 3, replica: 2 }));
     let recs = vec![FinalReadRecord { off: 5, val: value(7, 0), epoch: 9, sum: 77 }];
     recorder.ok(id, Response::FinalRead(FinalReadResponse { start: 5, hw: 6, recs }));
     record_group(recorder);
@@ -67,22 +67,22 @@ fn record_group(recorder: &HistoryRecorder) {
     let (group, topic): (Arc<str>, Arc<str>) = ("g".into(), "t".into());
     for from in [None, Some(5)] {
         let (group, topic) = (group.clone(), topic.clone());
-        let op = Op::Assign(Assign { consumer: 8, group, topic, part: 3, since: 12, from });
+        let op = Op::Assign(AssignCall { consumer: 8, group, topic, part: 3, since: 12, from });
         let id = recorder.invoke(8, op);
         recorder.ok(id, Response::Assign);
     }
     let parts = vec![PartitionCommit { topic: topic.clone(), part: 3, off: 6 }];
-    let id = recorder.invoke(8, Op::Commit(Commit { consumer: 8, group: group.clone(), parts }));
+    let id = recorder.invoke(8, Op::Commit(CommitCall { consumer: 8, group: group.clone(), parts }));
     recorder.ok(id, Response::Commit);
-    let op = Op::Release(Release { consumer: 8, group: group.clone(), topic: topic.clone(), part: 3 });
+    let op = Op::Release(ReleaseCall { consumer: 8, group: group.clone(), topic: topic.clone(), part: 3 });
     let id = recorder.invoke(8, op);
     recorder.ok(id, Response::Release);
     for off in [None, Some(6)] {
-        let query = Committed { group: group.clone(), topic: topic.clone(), part: 3 };
+        let query = CommittedOffsetCall { group: group.clone(), topic: topic.clone(), part: 3 };
         let id = recorder.invoke(8, Op::Committed(query));
         recorder.ok(id, Response::Committed(CommittedOffsetResponse { off }));
     }
-    let id = recorder.invoke(8, Op::Drain(Drain { group, topics: vec![topic] }));
+    let id = recorder.invoke(8, Op::Drain(DrainGroupCall { group, topics: vec![topic] }));
     recorder.ok(id, Response::Drain);
 }
 
@@ -90,10 +90,10 @@ fn record_queue(recorder: &HistoryRecorder) {
     let (queue, topic): (Arc<str>, Arc<str>) = ("q".into(), "t".into());
     let topics = vec![topic.clone()];
     let open =
-        OpenQueue { queue: queue.clone(), topics, keyed: true, dead_letter_topic: Some("q.dlq".into()) };
+        OpenQueueCall { queue: queue.clone(), topics, keyed: true, dead_letter_topic: Some("q.dlq".into()) };
     let id = recorder.invoke(9, Op::OpenQueue(open));
     recorder.ok(id, Response::OpenQueue);
-    let id = recorder.invoke(9, Op::Receive(Receive { queue: queue.clone(), in_order: false }));
+    let id = recorder.invoke(9, Op::Receive(ReceiveCall { queue: queue.clone(), in_order: false }));
     let received = |off, key: Option<&str>| ReceivedRecord {
         off,
         val: value(7, 0),
@@ -104,21 +104,22 @@ fn record_queue(recorder: &HistoryRecorder) {
     let parts = vec![ReceivedPartition { topic: topic.clone(), part: 3, recs }];
     recorder.ok(id, Response::Receive(ReceiveResponse { parts }));
     for action in [SettleAction::Done, SettleAction::Reject, SettleAction::Fail, SettleAction::Release] {
-        let settle = Settle { queue: queue.clone(), topic: topic.clone(), part: 3, off: 5, last: 6, action };
+        let settle =
+            SettleCall { queue: queue.clone(), topic: topic.clone(), part: 3, off: 5, last: 6, action };
         let id = recorder.invoke(9, Op::Settle(settle));
         recorder.ok(id, Response::Settle);
     }
-    let id = recorder.invoke(9, Op::Empty(Empty { queue: queue.clone() }));
+    let id = recorder.invoke(9, Op::Empty(DrainQueueCall { queue: queue.clone() }));
     recorder.ok(id, Response::Empty);
-    let id = recorder.invoke(9, Op::Letters(Letters { queue }));
+    let id = recorder.invoke(9, Op::Letters(ListDeadLettersCall { queue }));
     let dead_letter =
         DeadLetter { topic: topic.clone(), part: 3, off: 5, val: value(7, 0), reason: "rejected".into() };
     recorder.ok(id, Response::Letters(DeadLettersResponse { letters: vec![dead_letter] }));
     let vals = vec![value(10, 0)];
-    let send = Send { topic, part: 3, producer: 10, idem: true, acks: AckLevel::All, seq: 0, vals };
-    let id = recorder.invoke(10, Op::Delay(Delay { send, delay_ms: 700 }));
+    let send = SendCall { topic, part: 3, producer: 10, idem: true, acks: AckLevel::All, seq: 0, vals };
+    let id = recorder.invoke(10, Op::Delay(DelayedSendCall { send, delay_ms: 700 }));
     recorder.ok(id, Response::Delay);
-    let id = recorder.invoke(9, Op::Arrive(Arrive {}));
+    let id = recorder.invoke(9, Op::Arrive(AwaitDelayedRecordsCall {}));
     recorder.ok(id, Response::Arrive);
 }
 

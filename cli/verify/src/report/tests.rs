@@ -3,8 +3,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::history::{
-    AckLevel, CallId, FaultOutcome, FinalRead, FinalReadRecord, FinalReadResponse, HistoryRecorder, Op, Poll,
-    PollResponse, PolledPartition, Response, Send, SendResponse, value,
+    AckLevel, CallId, FaultOutcome, FinalReadCall, FinalReadRecord, FinalReadResponse, HistoryRecorder, Op,
+    PollCall, PollResponse, PolledPartition, Response, SendCall, SendResponse, value,
 };
 
 /// A recorder with a manual clock that the test sets in milliseconds.
@@ -31,7 +31,7 @@ impl HistoryBuilder {
     fn send(&self, ms: u64, part: u32, acks: AckLevel) -> CallId {
         let n = self.sent.fetch_add(1, Ordering::Relaxed);
         let (topic, vals) = ("t".into(), vec![value(7, n)]);
-        let send = Send { topic, part, producer: 7, idem: acks == AckLevel::All, acks, seq: n, vals };
+        let send = SendCall { topic, part, producer: 7, idem: acks == AckLevel::All, acks, seq: n, vals };
         self.at(ms).invoke(7, Op::Send(send))
     }
 
@@ -41,7 +41,8 @@ impl HistoryBuilder {
     }
 
     fn final_read(&self, ms: u64, replica: u32, recs: Vec<(u64, u64)>) {
-        let call = self.at(ms).invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 0, replica }));
+        let call =
+            self.at(ms).invoke(9, Op::FinalRead(FinalReadCall { topic: "t".into(), part: 0, replica }));
         let hw = recs.last().map_or(0, |(off, _)| off + 1);
         let recs =
             recs.into_iter().map(|(off, val)| FinalReadRecord { off, val, epoch: 1, sum: 1 }).collect();
@@ -69,7 +70,7 @@ fn report_with_lost_records(lost: usize) -> Report {
     builder.ack(1_710, third, 2);
     let leader_acks_send = builder.send(1_720, 1, AckLevel::Leader);
     builder.at(1_730).info(leader_acks_send, "RequestTimedOut");
-    let poll = builder.at(1_800).invoke(8, Op::Poll(Poll { consumer: 8 }));
+    let poll = builder.at(1_800).invoke(8, Op::Poll(PollCall { consumer: 8 }));
     let recs = vec![(0, value(7, 0))];
     let part = PolledPartition { topic: "t".into(), part: 0, recs, hw: None, start: None };
     builder.recorder.ok(poll, Response::Poll(PollResponse { parts: vec![part] }));

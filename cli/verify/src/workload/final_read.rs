@@ -14,7 +14,7 @@ use wire::pb;
 use super::common_worker_state::WorkloadPartition;
 use super::replica_reader;
 use super::spec::WorkloadTopic;
-use crate::history::{FinalRead, HistoryRecorder, Op, Response};
+use crate::history::{FinalReadCall, HistoryRecorder, Op, Response};
 
 /// Interval between checks of replicas that have not caught up, and between read attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -230,7 +230,7 @@ async fn read_replica(
     let to_problem = |reason: String| new_problem(target, Some((broker, in_sync)), &reason);
     let deadline = Instant::now() + spec.read_timeout;
     loop {
-        let op = FinalRead { topic: target.topic.clone(), part: target.part, replica: broker };
+        let op = FinalReadCall { topic: target.topic.clone(), part: target.part, replica: broker };
         let call = recorder.invoke(spec.worker, Op::FinalRead(op));
         let error = match tokio::time::timeout_at(deadline, replica_reader::read_all(&pinned, target)).await {
             // The replica had reached the end offset a moment ago, so it must have been replaced by a new

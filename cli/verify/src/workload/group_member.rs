@@ -16,8 +16,8 @@ use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
 use super::reader::{group_by_partition, sleep_or_stop};
 use super::spec::{GroupDrainSpec, GroupMemberSpec};
 use crate::history::{
-    Assign, CallId, Commit, Committed, CommittedOffsetResponse, Drain, HistoryRecorder, Op, PartitionCommit,
-    Poll, PollResponse, Release, Response,
+    AssignCall, CallId, CommitCall, CommittedOffsetCall, CommittedOffsetResponse, DrainGroupCall,
+    HistoryRecorder, Op, PartitionCommit, PollCall, PollResponse, ReleaseCall, Response,
 };
 
 /// Backoff after a failed poll, so that a permanent error does not flood the history.
@@ -145,7 +145,7 @@ impl GroupMember {
     }
 
     fn begin_poll(&self) -> CallId {
-        self.worker.begin_call(Op::Poll(Poll { consumer: self.consumer_id() }))
+        self.worker.begin_call(Op::Poll(PollCall { consumer: self.consumer_id() }))
     }
 
     /// Records the assignment changes that happened during a poll. They must precede the poll's records in
@@ -169,7 +169,7 @@ impl GroupMember {
         }
         for owned in current {
             if self.owned.insert(owned.at.clone(), owned.since).is_none() {
-                let op = Op::Assign(Assign {
+                let op = Op::Assign(AssignCall {
                     consumer: self.consumer_id(),
                     group: Arc::clone(&self.group),
                     topic: owned.at.topic.as_str().into(),
@@ -192,8 +192,10 @@ impl GroupMember {
         self.owned.remove(partition);
         let (consumer, group) = (self.consumer_id(), Arc::clone(&self.group));
         let (topic, part) = (partition.topic.as_str().into(), partition.partition.0);
-        self.worker
-            .record_completed_call(Op::Release(Release { consumer, group, topic, part }), Response::Release);
+        self.worker.record_completed_call(
+            Op::Release(ReleaseCall { consumer, group, topic, part }),
+            Response::Release,
+        );
     }
 
     /// Records the result of a poll and commits its offsets. Returns one of the committed partitions, if any.
@@ -228,7 +230,7 @@ impl GroupMember {
         let offsets: Vec<OffsetCommit> = offsets.collect();
         let (is_single_partition, first) = (offsets.len() == 1, offsets.first()?.at.clone());
         let (consumer, group) = (self.consumer_id(), Arc::clone(&self.group));
-        let call = self.worker.begin_call(Op::Commit(Commit { consumer, group, parts }));
+        let call = self.worker.begin_call(Op::Commit(CommitCall { consumer, group, parts }));
         match committer.commit(offsets).await {
             Ok(()) => self.worker.recorder.ok(call, Response::Commit),
             Err(ClientError::Failed(error)) if is_single_partition => {
@@ -243,8 +245,11 @@ impl GroupMember {
     /// Fetches a committed offset and records the response.
     async fn fetch_committed(&self, client: &Client, partition: &TopicPartition) -> Option<u64> {
         let (topic, part) = (partition.topic.as_str().into(), partition.partition.0);
-        let call =
-            self.worker.begin_call(Op::Committed(Committed { group: Arc::clone(&self.group), topic, part }));
+        let call = self.worker.begin_call(Op::Committed(CommittedOffsetCall {
+            group: Arc::clone(&self.group),
+            topic,
+            part,
+        }));
         let request = pb::FetchOffsetsRequest {
             group_id: self.group.to_string(),
             partitions: vec![pb::PartitionRef { topic: partition.topic.clone(), partition: part }],
@@ -319,7 +324,7 @@ pub async fn drain_group(
     let mut member =
         GroupMember::new(worker, GroupMemberSpec { group: spec.group.clone(), ..GroupMemberSpec::default() });
     let (group, topics) = (Arc::clone(&member.group), member.worker.topics());
-    let call = member.worker.begin_call(Op::Drain(Drain { group, topics }));
+    let call = member.worker.begin_call(Op::Drain(DrainGroupCall { group, topics }));
     let reason = match tokio::time::timeout(spec.timeout, member.consume_to_end()).await {
         Ok(Ok(())) => {
             recorder.ok(call, Response::Drain);

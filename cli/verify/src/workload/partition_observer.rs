@@ -10,7 +10,7 @@ use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
 use super::reader::sleep_or_stop;
 use super::spec::ObserverSpec;
 use crate::history::{
-    CallId, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, ObservedTopicMetadata, Op,
+    CallId, ListOffsetsCall, ListOffsetsResponse, MetadataCall, MetadataResponse, ObservedTopicMetadata, Op,
     PartitionLeader, Response, StartOrEndOffset,
 };
 
@@ -56,7 +56,7 @@ impl OffsetAndLeaderObserver {
         // The SDK uses a read index for the end offset, but only asks the leader for the start offset.
         let linearizable = kind == StartOrEndOffset::End;
         let (topic, part) = (Arc::clone(&partition.topic), partition.part);
-        let op = Op::ListOffsets(ListOffsets { topic, part, kind, linearizable });
+        let op = Op::ListOffsets(ListOffsetsCall { topic, part, kind, linearizable });
         let call = self.worker.begin_call(op);
         let request = async {
             let offsets = match kind {
@@ -75,7 +75,7 @@ impl OffsetAndLeaderObserver {
     async fn query_metadata(&mut self, client: &Client, stop: &CancellationToken) {
         let brokers = client.brokers();
         let broker = self.worker.rng.choose(&brokers);
-        let op = Op::Metadata(Metadata { broker: broker.map_or(0, |broker| broker.id) });
+        let op = Op::Metadata(MetadataCall { broker: broker.map_or(0, |broker| broker.id) });
         let call = self.worker.begin_call(op);
         let topics = self.worker.topics().iter().map(ToString::to_string).collect();
         let request = async {

@@ -14,7 +14,8 @@ use super::queue_worker::{begin_receive, complete_receive, receive, settle};
 use super::spec::{QueueDrainSpec, QueueSpec, WorkloadTopic};
 use super::value_encoding;
 use crate::history::{
-    Arrive, DeadLetter, DeadLettersResponse, Empty, HistoryRecorder, Letters, Op, OpenQueue, Response,
+    AwaitDelayedRecordsCall, DeadLetter, DeadLettersResponse, DrainQueueCall, HistoryRecorder,
+    ListDeadLettersCall, Op, OpenQueueCall, Response,
 };
 
 /// Interval between retries and status checks.
@@ -43,7 +44,7 @@ pub async fn create_queue(
 ) -> Result<(), ClientError> {
     let call = recorder.invoke(
         worker,
-        Op::OpenQueue(OpenQueue {
+        Op::OpenQueue(OpenQueueCall {
             queue: queue.name.as_str().into(),
             topics: topics.iter().map(|topic| topic.name.as_str().into()).collect(),
             keyed: queue.keyed,
@@ -151,7 +152,7 @@ async fn wait_for_delayed_records(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    worker.record_completed_call(Op::Arrive(Arrive {}), Response::Arrive);
+    worker.record_completed_call(Op::Arrive(AwaitDelayedRecordsCall {}), Response::Arrive);
     Ok(())
 }
 
@@ -163,7 +164,7 @@ async fn ack_remaining_records(
     deadline: Instant,
 ) -> Result<(), String> {
     let name: Arc<str> = queue.name.as_str().into();
-    let drain_call = worker.begin_call(Op::Empty(Empty { queue: Arc::clone(&name) }));
+    let drain_call = worker.begin_call(Op::Empty(DrainQueueCall { queue: Arc::clone(&name) }));
     loop {
         let call = begin_receive(worker, &name);
         match receive(client, &name, BATCH_SIZE, RECEIVE_WAIT).await {
@@ -198,7 +199,7 @@ async fn record_dead_letters(
     let Some(topic) = &queue.dead_letter_topic else { return Ok(()) };
     let recorder = &worker.recorder;
     loop {
-        let call = worker.begin_call(Op::Letters(Letters { queue: queue.name.as_str().into() }));
+        let call = worker.begin_call(Op::Letters(ListDeadLettersCall { queue: queue.name.as_str().into() }));
         match list_all_dead_letters(client, topic).await {
             Ok(dead_letters) => {
                 recorder.ok(call, Response::Letters(DeadLettersResponse { letters: dead_letters }));

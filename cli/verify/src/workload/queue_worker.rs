@@ -14,7 +14,8 @@ use super::reader::sleep_or_stop;
 use super::spec::QueueWorkerSpec;
 use super::value_encoding;
 use crate::history::{
-    CallId, Op, Receive, ReceiveResponse, ReceivedPartition, ReceivedRecord, Response, Settle, SettleAction,
+    CallId, Op, ReceiveCall, ReceiveResponse, ReceivedPartition, ReceivedRecord, Response, SettleAction,
+    SettleCall,
 };
 
 /// Backoff after a failed call, so that a permanent error does not flood the history.
@@ -152,7 +153,7 @@ impl QueueWorker {
 
 /// Records the start of a receive.
 pub(super) fn begin_receive(worker: &CommonWorkerState, queue: &Arc<str>) -> CallId {
-    worker.begin_call(Op::Receive(Receive { queue: Arc::clone(queue), in_order: true }))
+    worker.begin_call(Op::Receive(ReceiveCall { queue: Arc::clone(queue), in_order: true }))
 }
 
 /// Records the result of a successful receive.
@@ -224,7 +225,7 @@ pub(super) async fn settle(
         let (topic, queue) = (Arc::clone(&range.topic), Arc::clone(queue));
         let SettleRange { part, off, last, .. } = *range;
         let action = to_settle_action(&range.outcome);
-        worker.begin_call(Op::Settle(Settle { queue, topic, part, off, last, action }))
+        worker.begin_call(Op::Settle(SettleCall { queue, topic, part, off, last, action }))
     };
     let calls: Vec<CallId> = ranges.iter().map(begin_settle).collect();
     let settlements = ranges

@@ -18,7 +18,7 @@ use super::common_worker_state::{CommonWorkerState, WorkloadPartition};
 use super::reader::sleep_or_stop;
 use super::spec::RawWriterSpec;
 use super::value_encoding;
-use crate::history::{AckLevel, CallId, Op, Response, Send, SendResponse, value as value_of};
+use crate::history::{AckLevel, CallId, Op, Response, SendCall, SendResponse, value as value_of};
 
 /// Error name recorded for a batch that was never sent.
 const NOT_SENT: &str = "not_sent";
@@ -176,7 +176,7 @@ impl RawProduceRpcWriter {
         let (worker_id, sequence) = (self.worker.number, producer.next_sequence + nth);
         let value = value_of(worker_id, self.values_sent);
         self.values_sent += 1;
-        let send = Send {
+        let send = SendCall {
             topic: Arc::clone(&target.topic),
             part: target.part,
             producer: producer.session,

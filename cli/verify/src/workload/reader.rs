@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
 use super::spec::ReaderSpec;
 use super::value_encoding;
-use crate::history::{Op, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo};
+use crate::history::{Op, PollCall, PollResponse, PolledPartition, Response, SeekCall, SeekTo};
 
 /// Backoff after a failed poll or assignment, so that a permanent error does not flood the history.
 const ERROR_BACKOFF: Duration = Duration::from_millis(200);
@@ -86,7 +86,7 @@ impl PollingReaderWorker {
                 self.seek_randomly(&mut consumer);
                 seek_at = self.next_seek_time();
             }
-            let call = self.worker.begin_call(Op::Poll(Poll { consumer: self.consumer_id() }));
+            let call = self.worker.begin_call(Op::Poll(PollCall { consumer: self.consumer_id() }));
             let polled = tokio::select! {
                 biased;
                 () = stop.cancelled() => None,
@@ -193,7 +193,7 @@ impl PollingReaderWorker {
 
     fn record_seek(&self, partition: &WorkloadPartition, to: SeekTo) {
         let (topic, part) = (Arc::clone(&partition.topic), partition.part);
-        let seek = Seek { consumer: self.consumer_id(), topic, part, to };
+        let seek = SeekCall { consumer: self.consumer_id(), topic, part, to };
         self.worker.record_completed_call(Op::Seek(seek), Response::Seek);
     }
 

@@ -14,7 +14,9 @@ use wire::murmur2::partition_for_key;
 use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
 use super::spec::{PartitioningStrategy, WriterSpec};
 use super::value_encoding;
-use crate::history::{AckLevel, CallId, Delay, Op, Response, Send, SendResponse, value as value_of};
+use crate::history::{
+    AckLevel, CallId, DelayedSendCall, Op, Response, SendCall, SendResponse, value as value_of,
+};
 
 /// Backoff after the SDK fails to create a producer, which happens only with an invalid configuration.
 const CREATE_RETRY_BACKOFF: Duration = Duration::from_secs(1);
@@ -105,7 +107,7 @@ impl SdkWriterWorker {
         let worker_id = self.worker.number;
         let value = value_of(worker_id, self.values_sent);
         let (partition, mut record) = self.next_record(value);
-        let send = Send {
+        let send = SendCall {
             topic: partition.topic.clone(),
             part: partition.part,
             producer: self.worker.session_id(self.producers_created),
@@ -119,7 +121,10 @@ impl SdkWriterWorker {
         } else {
             let delay = self.worker.rng.jitter(self.spec.delay * 2 / 3);
             record = record.delay(delay);
-            Op::Delay(Delay { send, delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX) })
+            Op::Delay(DelayedSendCall {
+                send,
+                delay_ms: u64::try_from(delay.as_millis()).unwrap_or(u64::MAX),
+            })
         };
         let call = self.worker.begin_call(op);
         self.values_sent += 1;

@@ -128,7 +128,7 @@ impl MinoritySideWriteFilter {
 
 #[cfg(test)]
 mod tests {
-    use verify::history::{AckLevel, Response, Send, SendResponse, value};
+    use verify::history::{AckLevel, Response, SendCall, SendResponse, value};
 
     use super::*;
 
@@ -139,7 +139,7 @@ mod tests {
         let recorder =
             HistoryRecorder::memory(Arc::new(move || clock.load(std::sync::atomic::Ordering::Relaxed)));
         let (producer, vals) = (u64::from(worker), vec![value(worker, 0)]);
-        let send = Send {
+        let send = SendCall {
             topic: "t".into(),
             part: partition,
             producer,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
 use client::{Client, ClientError};
-use verify::history::{FinalRead, FinalReadRecord, FinalReadResponse, HistoryRecorder, Op, Response};
+use verify::history::{FinalReadCall, FinalReadRecord, FinalReadResponse, HistoryRecorder, Op, Response};
 use verify::workload::decode_value;
 use wire::pb;
 
@@ -71,7 +71,7 @@ impl FinalLog {
     /// Adds the log to a history, in which both clusters count as replicas of one partition.
     pub(super) fn record(&self, recorder: &HistoryRecorder) {
         let replica = self.broker + if self.cluster == SimCluster::Standby { BROKERS } else { 0 };
-        let read = FinalRead { topic: self.topic.as_str().into(), part: self.partition, replica };
+        let read = FinalReadCall { topic: self.topic.as_str().into(), part: self.partition, replica };
         let call = recorder.invoke(FINAL_READ_WORKER, Op::FinalRead(read));
         // Leader epochs and checksums differ between the clusters, so they are recorded as unknown.
         let recs = self.records.iter().map(|(offset, content)| FinalReadRecord {

@@ -3,22 +3,22 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::mem::discriminant;
 
-use super::types::{Field, Type, TypeId, TypeName, Types};
+use super::types::{AvroTypeTable, Field, Type, TypeId, TypeName};
 use crate::limits::{MAX_COMPARISON_STEPS, MAX_REASONS, TOO_COMPLEX};
 
 /// The reader's record and field in which two types are compared. `None` is the top level.
 type Location<'a> = Option<(&'a TypeName, &'a Field)>;
 
 struct Comparison<'a> {
-    reader: &'a Types,
-    writer: &'a Types,
+    reader: &'a AvroTypeTable,
+    writer: &'a AvroTypeTable,
     /// Pairs of a reader's and a writer's type. A queue instead of recursion, because types can form long chains.
     pending: VecDeque<(TypeId, TypeId, Location<'a>)>,
     steps: usize,
     reasons: Vec<String>,
 }
 
-pub(super) fn compare(reader: (&Types, TypeId), writer: (&Types, TypeId)) -> Vec<String> {
+pub(super) fn compare(reader: (&AvroTypeTable, TypeId), writer: (&AvroTypeTable, TypeId)) -> Vec<String> {
     let pending = VecDeque::from([(reader.1, writer.1, None)]);
     let mut comparison =
         Comparison { reader: reader.0, writer: writer.0, pending, steps: 0, reasons: Vec::new() };

@@ -4,26 +4,26 @@ use apache_avro::BigDecimal;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value};
 
-use super::types::{Decimal, Field, MAX_DECIMAL_DIGITS, Type, TypeId, Types};
+use super::types::{AvroTypeTable, Decimal, Field, MAX_DECIMAL_DIGITS, Type, TypeId};
 use crate::error::PayloadError;
 use crate::frame::{as_utf8, read_bytes, read_zigzag};
-use crate::limits::{Budget, VALUE_COST, descend};
+use crate::limits::{ExpansionBudget, VALUE_COST, descend};
 
 pub(super) struct Decoder<'a> {
-    types: &'a Types,
+    types: &'a AvroTypeTable,
     input: &'a [u8],
-    budget: Budget,
+    budget: ExpansionBudget,
     /// If false, the decoder only validates, allocates nothing and returns placeholders.
     keeps_values: bool,
 }
 
 impl<'a> Decoder<'a> {
-    pub(super) fn for_validating(types: &'a Types, input: &'a [u8]) -> Self {
-        Self { types, input, budget: Budget::for_validating(input.len()), keeps_values: false }
+    pub(super) fn for_validating(types: &'a AvroTypeTable, input: &'a [u8]) -> Self {
+        Self { types, input, budget: ExpansionBudget::for_validating(input.len()), keeps_values: false }
     }
 
-    pub(super) fn for_decoding(types: &'a Types, input: &'a [u8]) -> Self {
-        Self { types, input, budget: Budget::for_converting(input.len()), keeps_values: true }
+    pub(super) fn for_decoding(types: &'a AvroTypeTable, input: &'a [u8]) -> Self {
+        Self { types, input, budget: ExpansionBudget::for_converting(input.len()), keeps_values: true }
     }
 
     pub(super) fn read_to_end(mut self, root: TypeId) -> Result<Value, PayloadError> {

@@ -6,10 +6,10 @@ use apache_avro::BigDecimal;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value};
 
-use super::types::{Decimal, Field, MAX_DECIMAL_DIGITS, Type, TypeId, Types};
+use super::types::{AvroTypeTable, Decimal, Field, MAX_DECIMAL_DIGITS, Type, TypeId};
 use crate::error::PayloadError;
 use crate::frame::{write_length, write_zigzag};
-use crate::limits::{Budget, VALUE_COST, descend};
+use crate::limits::{ExpansionBudget, VALUE_COST, descend};
 
 type Outcome = Result<(), PayloadError>;
 
@@ -17,14 +17,14 @@ type Outcome = Result<(), PayloadError>;
 const MAX_EXACT_FLOAT_DIGITS: u64 = 15;
 
 pub(super) struct Encoder<'a> {
-    types: &'a Types,
-    budget: Budget,
+    types: &'a AvroTypeTable,
+    budget: ExpansionBudget,
     /// Whether the value is a default from the schema, in which each character of a string stands for a byte.
     in_default: bool,
 }
 
 impl<'a> Encoder<'a> {
-    pub(super) fn new(types: &'a Types, budget: Budget) -> Self {
+    pub(super) fn new(types: &'a AvroTypeTable, budget: ExpansionBudget) -> Self {
         Self { types, budget, in_default: false }
     }
 

@@ -16,12 +16,12 @@ use self::decoder::Decoder;
 use self::encoder::Encoder;
 use self::normalizer::{Document, Normalizer, redefined_type, undefined_type};
 pub(crate) use self::rewriter::remove_java_extensions;
-use self::types::{Type, TypeId, Types};
+use self::types::{AvroTypeTable, Type, TypeId};
 use crate::error::{PayloadError, SchemaError};
-use crate::limits::{Budget, MAX_TOTAL_BYTES};
+use crate::limits::{ExpansionBudget, MAX_TOTAL_BYTES};
 
 pub(crate) struct AvroSchema {
-    types: Types,
+    types: AvroTypeTable,
     root: TypeId,
     /// The text with its references inlined, and the normal form of that text. `None` without references.
     pub(crate) resolved: Option<(String, String)>,
@@ -41,7 +41,7 @@ impl AvroSchema {
         let dependencies =
             dependencies.values().map(|text| normalizer.normalize(text)).collect::<Result<_, _>>()?;
         let documents = sort_by_dependency(dependencies, root);
-        let (types, root, definitions) = Types::from_documents(&documents)?;
+        let (types, root, definitions) = AvroTypeTable::from_documents(&documents)?;
         let resolved = documents.last().filter(|_| documents.len() > 1).and_then(|root| {
             let text = rewriter::inline_references(&root.schema, &definitions)?;
             let normal_form = Normalizer::default().normalize(&text).ok()?.schema.to_string();
@@ -53,7 +53,7 @@ impl AvroSchema {
     }
 
     fn check_defaults(&self) -> Result<(), SchemaError> {
-        let mut encoder = Encoder::new(&self.types, Budget::for_converting(MAX_TOTAL_BYTES));
+        let mut encoder = Encoder::new(&self.types, ExpansionBudget::for_converting(MAX_TOTAL_BYTES));
         for ty in self.types.iter() {
             let Type::Record(name, fields) = ty else { continue };
             for field in fields {
@@ -90,7 +90,7 @@ impl AvroSchema {
     /// `size` is the size of `value` as text.
     pub(crate) fn encode(&self, value: &Value, size: usize, out: &mut Vec<u8>) -> Result<(), PayloadError> {
         // Defaults can add far more values than the input has, and the output stays in memory.
-        let budget = Budget::for_converting(size + self.types.iter().len());
+        let budget = ExpansionBudget::for_converting(size + self.types.iter().len());
         Encoder::new(&self.types, budget).write(self.root, value, 0, out)
     }
 }

@@ -50,14 +50,14 @@ pub(super) struct Field {
     pub(super) default: Option<Value>,
 }
 
-pub(super) struct Types {
+pub(super) struct AvroTypeTable {
     types: Vec<Type>,
 }
 
 /// The definitions of the named types in normal form, by full name.
 pub(super) type Definitions<'a> = HashMap<&'a str, &'a Value>;
 
-impl Types {
+impl AvroTypeTable {
     /// Converts documents, and also returns the type of the last one. Only their structure is checked, because
     /// names and defaults do not affect the binary encoding.
     pub(super) fn from_documents(
@@ -215,7 +215,7 @@ pub(super) fn short_name(full: &str) -> &str {
     full.rsplit_once('.').map_or(full, |(_, short)| short)
 }
 
-impl Index<TypeId> for Types {
+impl Index<TypeId> for AvroTypeTable {
     type Output = Type;
 
     fn index(&self, id: TypeId) -> &Type {

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use jsonschema::{PatternOptions, Validator};
 use serde_json::json;
 
-use super::graph::{DESCENDING, Graph, Node, NodeId, index_key};
+use super::graph::{DESCENDING, Node, NodeId, SchemaGraph, index_key};
 use super::value_sets::{
     ALL_TYPES, ARRAY, OBJECT, TypeSet, allowed_types, allowed_values, required_names, violations,
 };
@@ -46,8 +46,8 @@ struct Written {
 type Reasons = Vec<(String, String)>;
 
 struct Comparison<'a> {
-    reader: &'a Graph,
-    writer: &'a Graph,
+    reader: &'a SchemaGraph,
+    writer: &'a SchemaGraph,
     policy: Policy,
     /// The result for each pair. A pair that is being compared counts as compatible, which ends recursion.
     results: HashMap<(NodeId, Written), Reasons>,
@@ -58,7 +58,7 @@ struct Comparison<'a> {
     depth: usize,
 }
 
-pub(super) fn compare(reader: &Graph, writer: &Graph, policy: Policy) -> Vec<String> {
+pub(super) fn compare(reader: &SchemaGraph, writer: &SchemaGraph, policy: Policy) -> Vec<String> {
     let mut comparison = Comparison::new(reader, writer, policy);
     let reasons = comparison.check_child(0, [0], "");
     if comparison.steps > MAX_COMPARISON_STEPS {
@@ -72,7 +72,7 @@ pub(super) fn compare(reader: &Graph, writer: &Graph, policy: Policy) -> Vec<Str
 }
 
 impl<'a> Comparison<'a> {
-    fn new(reader: &'a Graph, writer: &'a Graph, policy: Policy) -> Self {
+    fn new(reader: &'a SchemaGraph, writer: &'a SchemaGraph, policy: Policy) -> Self {
         let (results, assumed, patterns) = Default::default();
         Self { reader, writer, policy, results, assumed, patterns, steps: 0, depth: 0 }
     }
@@ -101,7 +101,7 @@ impl<'a> Comparison<'a> {
         written
     }
 
-    fn conjuncts(&mut self, graph: &Graph, ids: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
+    fn conjuncts(&mut self, graph: &SchemaGraph, ids: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let (mut pending, mut all) = (Vec::from_iter(ids), BTreeSet::new());
         while let Some(id) = pending.pop() {
             let node = &graph.nodes[id];
@@ -480,7 +480,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// The subschemas of `nodes` that apply to the property `name`.
-    fn property_schemas(&mut self, graph: &Graph, nodes: &[&'a Node], name: &str) -> Vec<NodeId> {
+    fn property_schemas(&mut self, graph: &SchemaGraph, nodes: &[&'a Node], name: &str) -> Vec<NodeId> {
         let mut schemas = Vec::new();
         for node in nodes {
             self.steps += 1 + node.named("patternProperties").count();

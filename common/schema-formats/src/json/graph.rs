@@ -115,7 +115,7 @@ pub(super) fn index_key(index: usize) -> String {
 }
 
 /// Node 0 is the root.
-pub(super) struct Graph {
+pub(super) struct SchemaGraph {
     pub(super) nodes: Vec<Node>,
     /// The memory that one compiled pattern may use.
     pub(super) pattern_size_limit: usize,
@@ -130,7 +130,7 @@ struct Builder<'a> {
     discovered: Vec<(NodeId, &'a Value)>,
 }
 
-impl Graph {
+impl SchemaGraph {
     /// Builds the graph of the document at [`BASE_URI`], and rejects it if validation could be unbounded.
     pub(super) fn build(registry: &Registry<'_>) -> Result<Self, SchemaError> {
         let invalid = |error: jsonschema::ReferencingError| {

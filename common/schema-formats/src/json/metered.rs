@@ -42,7 +42,7 @@ fn stack_address() -> usize {
     std::ptr::from_ref(std::hint::black_box(&marker)).addr()
 }
 
-pub(super) struct Metered;
+pub(super) struct MeteredJson;
 
 #[derive(Clone, Copy)]
 pub(super) struct MeteredValue<'a>(pub(super) &'a Value);
@@ -51,7 +51,7 @@ pub(super) struct MeteredObject<'a>(&'a Map<String, Value>);
 
 pub(super) struct MeteredArray<'a>(&'a [Value]);
 
-impl Json for Metered {
+impl Json for MeteredJson {
     type Node<'a> = MeteredValue<'a>;
     type PreparedKey = String;
     type StringBuffer = Value;
@@ -73,7 +73,7 @@ impl<'a> MeteredValue<'a> {
     }
 }
 
-impl<'a> Node<'a, Metered> for MeteredValue<'a> {
+impl<'a> Node<'a, MeteredJson> for MeteredValue<'a> {
     type Object = MeteredObject<'a>;
     type Array = MeteredArray<'a>;
     type Number = <&'a Value as Node<'a, SerdeJson>>::Number;
@@ -121,7 +121,7 @@ impl<'a> Node<'a, Metered> for MeteredValue<'a> {
     }
 }
 
-impl<'a> Object<'a, Metered> for MeteredObject<'a> {
+impl<'a> Object<'a, MeteredJson> for MeteredObject<'a> {
     type Node = MeteredValue<'a>;
     type MemberName = &'a str;
     type MembersIter =
@@ -144,7 +144,7 @@ impl<'a> Object<'a, Metered> for MeteredObject<'a> {
     }
 }
 
-impl<'a> Array<'a, Metered> for MeteredArray<'a> {
+impl<'a> Array<'a, MeteredJson> for MeteredArray<'a> {
     type Node = MeteredValue<'a>;
     type ElementsIter = std::iter::Map<std::slice::Iter<'a, Value>, fn(&'a Value) -> Self::Node>;
 

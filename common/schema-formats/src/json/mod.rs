@@ -13,8 +13,8 @@ use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Draft, PatternOptions, Registry, Retrieve, Uri, ValidationError, Validator};
 use serde_json::Value;
 
-use self::graph::{BASE_URI, Graph};
-use self::metered::{Metered, MeteredValue};
+use self::graph::{BASE_URI, SchemaGraph};
+use self::metered::{MeteredJson, MeteredValue};
 use crate::error::{PayloadError, SchemaError};
 use crate::limits::{MAX_TOTAL_BYTES, measure};
 use crate::policy::Policy;
@@ -26,8 +26,8 @@ const MAX_LOCATION_BYTES_PER_BYTE: usize = 100;
 
 pub(crate) struct JsonSchema {
     /// An imported schema that does not compile can still be compared.
-    validator: Result<Validator<Metered>, SchemaError>,
-    graph: Graph,
+    validator: Result<Validator<MeteredJson>, SchemaError>,
+    graph: SchemaGraph,
     /// True if the schema compiles only after [`dialect::standardize`].
     pub(crate) is_nonstandard: bool,
 }
@@ -71,9 +71,9 @@ impl JsonSchema {
             .add(BASE_URI, draft.create_resource_ref(root))
             .and_then(|builder| builder.prepare())
             .map_err(|error| SchemaError::invalid(error.to_string().replace(BASE_URI, "")))?;
-        let graph = Graph::build(&registry)?;
+        let graph = SchemaGraph::build(&registry)?;
         let size_limit = graph.pattern_size_limit;
-        let validator = jsonschema::options_for::<Metered>()
+        let validator = jsonschema::options_for::<MeteredJson>()
             .offline()
             .with_draft(draft)
             .with_base_uri(BASE_URI)

@@ -18,7 +18,7 @@ use self::linker::Linker;
 pub use self::map_entries::{declare_map_entries, declare_map_entries_last, move_map_entries_last};
 use crate::error::{PayloadError, SchemaError};
 use crate::frame::{Frame, write_message_indexes};
-use crate::limits::{Budget, MAX_SCHEMA_BYTES};
+use crate::limits::{ExpansionBudget, MAX_SCHEMA_BYTES};
 use crate::policy::Policy;
 
 pub(crate) struct ProtobufSchema {
@@ -76,7 +76,11 @@ impl ProtobufSchema {
 
     pub(crate) fn validate(&self, frame: &Frame<'_>) -> Result<(), PayloadError> {
         let (indexes, payload) = frame.split_message_indexes()?;
-        validator::validate(&self.message_at(&indexes)?, payload, Budget::for_validating(payload.len()))
+        validator::validate(
+            &self.message_at(&indexes)?,
+            payload,
+            ExpansionBudget::for_validating(payload.len()),
+        )
     }
 
     /// True if two fields of a message use their own names in JSON because their default JSON names are equal.
@@ -98,7 +102,7 @@ impl ProtobufSchema {
         let (indexes, payload) = frame.split_message_indexes()?;
         let descriptor = self.message_at(&indexes)?;
         // The library bounds neither its memory nor the nesting of `Any`.
-        validator::validate(&descriptor, payload, Budget::for_converting(payload.len()))?;
+        validator::validate(&descriptor, payload, ExpansionBudget::for_converting(payload.len()))?;
         let options = SerializeOptions::new().use_proto_field_name(true);
         let message = DynamicMessage::decode(descriptor, payload).map_err(PayloadError::new)?;
         message.serialize_with_options(serde_json::value::Serializer, &options).map_err(PayloadError::new)
@@ -117,7 +121,7 @@ impl ProtobufSchema {
             .map_err(|error| PayloadError::new(error).in_field(track.path().to_string().trim_matches('.')))?;
         let payload = message.encode_to_vec();
         // The library does not check required fields.
-        validator::validate(&descriptor, &payload, Budget::for_validating(payload.len()))?;
+        validator::validate(&descriptor, &payload, ExpansionBudget::for_validating(payload.len()))?;
         // A descriptor's path alternates between a field number and an index.
         let indexes: Vec<i64> =
             descriptor.path().iter().skip(1).step_by(2).map(|&index| index.into()).collect();

@@ -9,12 +9,12 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use super::printer::type_name;
 use crate::error::PayloadError;
 use crate::frame::{as_utf8, read_bytes, read_varint};
-use crate::limits::{Budget, VALUE_COST, descend};
+use crate::limits::{ExpansionBudget, VALUE_COST, descend};
 
 type Outcome = Result<(), PayloadError>;
 
 struct Validator {
-    budget: Budget,
+    budget: ExpansionBudget,
     /// The required fields of each message type that was seen, by its full name.
     required: HashMap<String, Vec<FieldDescriptor>>,
     /// Whether a singular message occurred twice, so that decoders merge the occurrences.
@@ -31,7 +31,7 @@ struct Occurrences<'a> {
     any: [&'a [u8]; 2],
 }
 
-pub(super) fn validate(message: &MessageDescriptor, mut payload: &[u8], budget: Budget) -> Outcome {
+pub(super) fn validate(message: &MessageDescriptor, mut payload: &[u8], budget: ExpansionBudget) -> Outcome {
     let mut validator = Validator { budget, required: HashMap::new(), has_merge: false, has_any: false };
     validator.read_message(Some(message), &mut payload, None, 0)?;
     // Merging could pair the type of one `Any` with the payload of another, which was not checked as that type.

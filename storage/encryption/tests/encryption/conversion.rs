@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use disk::faulty::FaultyDisk;
 use disk::{Disk, DiskError};
-use encryption::{Conversion, ConversionReport, EncryptionError, read_data_dir, system_random};
+use encryption::{ConversionReport, DataDirConversion, EncryptionError, read_data_dir, system_random};
 use raft_store::NodeIdentity;
 
 use crate::support::{
@@ -46,7 +46,7 @@ fn convert(
     [key, new_key]: [Option<u8>; 2],
 ) -> Result<ConversionReport, EncryptionError> {
     let [key, new_key] = [key, new_key].map(|key| key.map(|key| keys(&[key])));
-    let conversion = Conversion::open(Arc::new(raw.clone()), Path::new(from), key.as_ref())?;
+    let conversion = DataDirConversion::open(Arc::new(raw.clone()), Path::new(from), key.as_ref())?;
     conversion.copy_to(Path::new(to), new_key.as_ref(), system_random(), 1)
 }
 

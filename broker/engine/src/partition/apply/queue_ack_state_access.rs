@@ -54,7 +54,7 @@ impl Replica {
     #[must_use]
     pub fn queue_backlog(&self, queue: QueueId) -> Option<u64> {
         let inner = self.core().log.lock();
-        let end = self.core().log.high_watermark.get().0;
+        let end = self.core().log.last_stable_offset.get().0;
         inner.ack_states.get(queue).map(|ack_state| ack_state.backlog_until(end))
     }
 

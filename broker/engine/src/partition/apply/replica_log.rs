@@ -16,7 +16,7 @@ use wire::ids::{Offset, RaftGroupId, ReplicaId};
 use wire::record::{BatchHeader, ProducerStamp};
 
 use crate::metadata::Metadata;
-use crate::partition::fetch::high_watermark::HighWatermark;
+use crate::partition::fetch::high_watermark::OffsetWatermark;
 use crate::partition::mirror::write_mode::WriteModeState;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::replication::learner_disk_full::LearnerDiskFullTracker;
@@ -214,10 +214,10 @@ pub(crate) struct ReplicaLog {
     pub env: ReplicaLogEnv,
     inner: Mutex<AppliedReplicaState>,
     reader: ArcSwap<LogReader>,
-    /// Records below this offset are readable and belong to no open transaction (Kafka's last stable offset).
-    pub high_watermark: HighWatermark,
-    /// The end of the applied records. Differs from `high_watermark` only while a transaction is open.
-    pub end: HighWatermark,
+    /// Records below this offset are readable and belong to no open transaction.
+    pub last_stable_offset: OffsetWatermark,
+    /// The end of the applied records. Differs from `last_stable_offset` only while a transaction is open.
+    pub high_watermark: OffsetWatermark,
     aborted: ArcSwap<AbortedRanges>,
     /// Term of the last applied entry. A leader knows the true high watermark once an entry of its own term
     /// is applied.
@@ -250,8 +250,8 @@ impl ReplicaLog {
     ) -> Self {
         let log = Self {
             reader: ArcSwap::from_pointee(inner.log.reader()),
-            high_watermark: HighWatermark::new(inner.stable_offset()),
-            end: HighWatermark::new(inner.log.next_offset()),
+            last_stable_offset: OffsetWatermark::new(inner.stable_offset()),
+            high_watermark: OffsetWatermark::new(inner.log.next_offset()),
             aborted: ArcSwap::new(inner.transactions.aborted().clone()),
             applied_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
@@ -290,7 +290,7 @@ impl ReplicaLog {
         self.reader.load().log_start()
     }
 
-    /// Returns the aborted transactions. The list is complete up to any high watermark read before this call.
+    /// Returns the aborted transactions. The list is complete up to any last stable offset read earlier.
     pub(crate) fn aborted(&self) -> Arc<AbortedRanges> {
         self.aborted.load_full()
     }
@@ -334,14 +334,14 @@ impl ReplicaLog {
         self.update_needs_compaction(&inner);
         self.update_tombstone_end(&inner);
         drop(inner);
-        assert!(self.end.get() <= end, "published end offset must not exceed the log end");
-        assert!(self.high_watermark.get() <= stable, "high watermark must not decrease");
+        assert!(self.high_watermark.get() <= end, "high watermark must not exceed the log end");
+        assert!(self.last_stable_offset.get() <= stable, "last stable offset must not decrease");
         assert!(self.applied_index() <= index, "applied index must not decrease");
-        self.end.advance(end);
-        self.high_watermark.advance(stable);
+        self.high_watermark.advance(end);
+        self.last_stable_offset.advance(stable);
         self.env
             .probe
-            .emit(|of| InternalBrokerEvent::Watermark { replica: of, to: self.high_watermark.get().0 });
+            .emit(|of| InternalBrokerEvent::Watermark { replica: of, to: self.last_stable_offset.get().0 });
         self.applied_index.store(index, Ordering::Release);
         self.applied_term.store(term, Ordering::Release);
     }

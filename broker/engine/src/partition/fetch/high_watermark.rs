@@ -1,24 +1,24 @@
-//! The high watermark of one replica: the end of its applied records. Tasks can wait for it to advance.
+//! The high watermark or the last stable offset of one replica. Tasks can wait for it to advance.
 //!
 //! **Invariant (I5):** the high watermark never decreases, and consumers see nothing at or above it.
 
 use tokio::sync::watch;
 use wire::ids::Offset;
 
-/// A high watermark that tasks can wait on. Cheap to read, and advanced once per batch of applied entries.
+/// An increasing offset that tasks can wait on. Cheap to read, and advanced once per batch of applied entries.
 #[derive(Debug)]
-pub struct HighWatermark {
+pub struct OffsetWatermark {
     value: watch::Sender<u64>,
 }
 
-impl HighWatermark {
+impl OffsetWatermark {
     /// Creates a watermark at `start`.
     #[must_use]
     pub fn new(start: Offset) -> Self {
         Self { value: watch::Sender::new(start.0) }
     }
 
-    /// First offset that is not yet committed on this replica.
+    /// Returns the current offset.
     #[must_use]
     pub fn get(&self) -> Offset {
         Offset(*self.value.borrow())
@@ -58,7 +58,7 @@ mod tests {
 
     #[tokio::test]
     async fn watermark_never_decreases() {
-        let watermark = HighWatermark::new(Offset(5));
+        let watermark = OffsetWatermark::new(Offset(5));
         watermark.advance(Offset(3));
         assert_eq!(watermark.get(), Offset(5));
         watermark.advance(Offset(9));
@@ -67,7 +67,7 @@ mod tests {
 
     #[tokio::test]
     async fn waiter_wakes_when_watermark_passes_its_offset() {
-        let watermark = HighWatermark::new(Offset(5));
+        let watermark = OffsetWatermark::new(Offset(5));
         let mut waiter = pin!(watermark.wait_past(Offset(5)));
         assert!(futures::poll!(&mut waiter).is_pending());
         watermark.advance(Offset(6));

@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, filler_for_skipped, is_outside_transactions, settled};
 
-use super::high_watermark::HighWatermark;
+use super::high_watermark::OffsetWatermark;
 use super::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 use crate::partition::replica::Replica;
 use crate::partition::transaction::state::{AbortedRanges, aborted_between};
@@ -53,11 +53,11 @@ impl Replica {
         isolation: Isolation,
     ) -> Result<FetchResult, ApiError> {
         let log = &self.core().log;
-        let mut high_watermark = self.readable_end(isolation);
-        if offset > high_watermark {
-            self.check_beyond_watermark(offset, high_watermark, isolation).await?;
-            high_watermark = self.readable_end(isolation);
-            if offset > high_watermark {
+        let mut readable_end = self.readable_end(isolation);
+        if offset > readable_end {
+            self.check_beyond_watermark(offset, readable_end, isolation).await?;
+            readable_end = self.readable_end(isolation);
+            if offset > readable_end {
                 // The offset is beyond the last stable offset. Return no records until the open transactions
                 // end.
                 let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
@@ -65,19 +65,19 @@ impl Replica {
                 return Ok(FetchResult {
                     batches,
                     aborted,
-                    high_watermark,
-                    end: log.end.get(),
+                    readable_end,
+                    high_watermark: log.high_watermark.get(),
                     tombstone_end: log.tombstone_end(),
                     log_start,
                     leader_epoch,
                 });
             }
         }
-        assert!(offset <= high_watermark, "offsets beyond the high watermark were handled above");
-        // This snapshot of the aborted transactions is complete up to the high watermark, and concurrent
+        assert!(offset <= readable_end, "offsets beyond the readable end were handled above");
+        // This snapshot of the aborted transactions is complete up to the readable end, and concurrent
         // retention does not affect it.
         let aborted = log.aborted();
-        self.check_log_start(offset, high_watermark)?;
+        self.check_log_start(offset, readable_end)?;
         if log.needs_compaction() {
             return Err(ApiError::new(
                 ErrorCode::NotReady,
@@ -92,9 +92,9 @@ impl Replica {
         let batches = match max_bytes {
             0 => BufferBackedBatches::default(),
             _ if isolation == Isolation::Committed => {
-                self.read_committed(&aborted, offset, high_watermark, max_bytes).await?
+                self.read_committed(&aborted, offset, readable_end, max_bytes).await?
             }
-            _ => self.read(offset, high_watermark, max_bytes).await?,
+            _ => self.read(offset, readable_end, max_bytes).await?,
         };
         let aborted = match (isolation, batches.last()) {
             (Isolation::Stable, Some(last)) => {
@@ -106,8 +106,8 @@ impl Replica {
         Ok(FetchResult {
             batches,
             aborted,
-            high_watermark,
-            end: log.end.get(),
+            readable_end,
+            high_watermark: log.high_watermark.get(),
             log_start,
             tombstone_end: log.tombstone_end(),
             leader_epoch,
@@ -120,10 +120,10 @@ impl Replica {
         self.watermark_for(isolation).get()
     }
 
-    fn watermark_for(&self, isolation: Isolation) -> &HighWatermark {
+    fn watermark_for(&self, isolation: Isolation) -> &OffsetWatermark {
         match isolation {
-            Isolation::Uncommitted => &self.core().log.end,
-            Isolation::Committed | Isolation::Stable => &self.core().log.high_watermark,
+            Isolation::Uncommitted => &self.core().log.high_watermark,
+            Isolation::Committed | Isolation::Stable => &self.core().log.last_stable_offset,
         }
     }
 
@@ -199,7 +199,7 @@ impl Replica {
             OffsetSpec::Latest => Ok(listed(Some(self.read_index(deadline).await?), None)),
             OffsetSpec::End => {
                 self.read_index(deadline).await?;
-                Ok(listed(Some(core.log.end.get()), None))
+                Ok(listed(Some(core.log.high_watermark.get()), None))
             }
             OffsetSpec::Timestamp(at_ms) | OffsetSpec::UncommittedTimestamp(at_ms) => {
                 let is_committed = matches!(spec, OffsetSpec::Timestamp(_));
@@ -249,7 +249,7 @@ impl Replica {
     pub async fn read_index(&self, deadline: Instant) -> Result<Offset, ApiError> {
         let core = self.core();
         if mutant::is_active(Mutant::StaleLeaderReads) && core.is_leader() {
-            return Ok(core.log.high_watermark.get());
+            return Ok(core.log.last_stable_offset.get());
         }
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let confirm_leader = async || {
@@ -271,7 +271,7 @@ impl Replica {
             }
         };
         self.wait_until_applied(deadline, confirm_leader).await?;
-        Ok(core.log.high_watermark.get())
+        Ok(core.log.last_stable_offset.get())
     }
 
     /// Waits until this leader has applied everything that was committed before the call. `after_read_index`
@@ -325,18 +325,18 @@ impl Replica {
     async fn check_beyond_watermark(
         &self,
         offset: Offset,
-        high_watermark: Offset,
+        readable_end: Offset,
         isolation: Isolation,
     ) -> Result<(), ApiError> {
-        if isolation != Isolation::Uncommitted && offset <= self.core().log.end.get() {
+        if isolation != Isolation::Uncommitted && offset <= self.core().log.high_watermark.get() {
             return Ok(());
         }
         if mutant::is_active(Mutant::LaggingOutOfRange) {
-            return Err(self.out_of_range(offset, high_watermark));
+            return Err(self.out_of_range(offset, readable_end));
         }
         if self.core().is_leader() {
             self.read_index(Instant::now() + READ_INDEX_TIMEOUT).await?;
-            let confirmed_end = self.core().log.end.get();
+            let confirmed_end = self.core().log.high_watermark.get();
             return if offset <= confirmed_end {
                 Ok(())
             } else {
@@ -347,23 +347,23 @@ impl Replica {
             ErrorCode::NotReady,
             format!("this replica of {} has not caught up yet", self.name()),
         )
-        .reason(format!("requested offset {offset}, but the replica is at offset {high_watermark}"))
+        .reason(format!("requested offset {offset}, but the replica is at offset {readable_end}"))
         .retry_after_ms(RETRY_AFTER_MS))
     }
 
-    fn check_log_start(&self, offset: Offset, high_watermark: Offset) -> Result<(), ApiError> {
+    fn check_log_start(&self, offset: Offset, readable_end: Offset) -> Result<(), ApiError> {
         if offset < self.core().log.log_start() {
-            return Err(self.out_of_range(offset, high_watermark));
+            return Err(self.out_of_range(offset, readable_end));
         }
         Ok(())
     }
 
-    fn out_of_range(&self, offset: Offset, high_watermark: Offset) -> ApiError {
+    fn out_of_range(&self, offset: Offset, readable_end: Offset) -> ApiError {
         let log_start = self.core().log.log_start();
-        let contents = match high_watermark.0.saturating_sub(log_start.0) {
-            0 => format!("is empty, and its next offset is {high_watermark}"),
+        let contents = match readable_end.0.saturating_sub(log_start.0) {
+            0 => format!("is empty, and its next offset is {readable_end}"),
             1 => format!("holds only offset {log_start}"),
-            _ => format!("holds offsets {log_start} to {}", high_watermark.0 - 1),
+            _ => format!("holds offsets {log_start} to {}", readable_end.0 - 1),
         };
         ApiError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is out of range"))
             .reason(format!("{} {contents}", self.name()))

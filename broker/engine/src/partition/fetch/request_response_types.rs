@@ -22,12 +22,13 @@ pub enum Isolation {
 /// Result of a fetch: the batches, and the replica's offsets at the time of the read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchResult {
-    /// Complete batches in offset order, all below the high watermark; empty if there are none yet.
+    /// Complete batches in offset order, all below `readable_end`; empty if there are none yet.
     pub batches: BufferBackedBatches,
-    /// First offset that is not yet readable.
-    pub high_watermark: Offset,
+    /// First offset that is not yet readable: the last stable offset, or the high watermark with
+    /// [`Isolation::Uncommitted`].
+    pub readable_end: Offset,
     /// Offset after the last record, including records of open transactions.
-    pub end: Offset,
+    pub high_watermark: Offset,
     /// Aborted transactions that overlap `batches`. Set only with [`Isolation::Stable`].
     pub aborted: Vec<AbortedRange>,
     /// First offset that is still stored.

@@ -77,7 +77,8 @@ pub(crate) async fn close(shared: &PartitionManagerContext) {
 
 pub(crate) fn collect_stats(shared: &PartitionManagerContext) -> KeyIndexStats {
     let size = shared.key_index.get().map(|index| index.size()).unwrap_or_default();
-    let lag = |replica: &Arc<Replica>| replica.high_watermark().0.saturating_sub(unindexed_start(replica).0);
+    let lag =
+        |replica: &Arc<Replica>| replica.last_stable_offset().0.saturating_sub(unindexed_start(replica).0);
     KeyIndexStats {
         entries: size.entries,
         disk_bytes: size.disk_bytes,
@@ -183,7 +184,7 @@ async fn assign_tables(
 ) -> Result<Vec<Arc<Replica>>, KeyIndexError> {
     let replicas = indexed_replicas(shared);
     let ends: BTreeMap<ReplicaKey, u64> =
-        replicas.iter().map(|(key, replica)| (*key, replica.high_watermark().0)).collect();
+        replicas.iter().map(|(key, replica)| (*key, replica.last_stable_offset().0)).collect();
     // The index's lock waits for lookups that are reading from the disk.
     let task_index = index.clone();
     let tables = shared.env.io.run(move || task_index.assign_tables(&ends)).await?;
@@ -221,7 +222,7 @@ async fn index_round(
             let index = index.clone();
             shared.env.io.run(move || index.merge_buffer()).await?;
         }
-        let committed_end = replica.high_watermark();
+        let committed_end = replica.last_stable_offset();
         if unindexed_start(replica) < committed_end {
             match index_step(replica).await {
                 Ok(()) => has_progress = true,

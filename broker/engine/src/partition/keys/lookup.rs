@@ -55,7 +55,7 @@ impl Replica {
         deadline: Instant,
     ) -> Result<Option<OwnedRecord>, ApiError> {
         if let Some(last) = min_end.0.checked_sub(1) {
-            let reached = timeout_at(deadline, self.core().log.end.wait_past(Offset(last))).await;
+            let reached = timeout_at(deadline, self.core().log.high_watermark.wait_past(Offset(last))).await;
             reached.map_err(|_| self.not_ready_error("the replica has not caught up with its leader"))?;
         }
         loop {
@@ -101,7 +101,7 @@ impl Replica {
     }
 
     fn describe_index_lag(&self, unindexed_start: Offset) -> &'static str {
-        if unindexed_start >= self.high_watermark() {
+        if unindexed_start >= self.last_stable_offset() {
             "the newest records cannot be indexed until an open transaction ends"
         } else if self.core().disk_guard.rejects_produce() {
             "the broker has too little disk space to build the key index"
@@ -133,7 +133,7 @@ impl Replica {
             return Err(self.not_ready_error("a transaction that wrote the key has not completed"));
         }
         // The sleep limits the rate of searches while the partition has many other writes.
-        let appended = timeout(RECHECK_INTERVAL, self.core().log.end.wait_past(end));
+        let appended = timeout(RECHECK_INTERVAL, self.core().log.high_watermark.wait_past(end));
         let _ = tokio::join!(appended, tokio::time::sleep(RECHECK_INTERVAL / 20));
         Ok(())
     }

@@ -39,7 +39,7 @@ impl KeyIndexWriteThrottle {
         let indexed_end = core.indexed.borrow().as_ref()?.end;
         // Records behind an open transaction do not count, because waiting cannot get them indexed.
         let lag_bytes = bytes_to_end(core, indexed_end.max(core.log.log_start()))
-            .saturating_sub(bytes_to_end(core, core.log.high_watermark.get()));
+            .saturating_sub(bytes_to_end(core, core.log.last_stable_offset.get()));
         THROTTLED_LAG_BYTES.contains(&lag_bytes).then(|| remaining.min(RECHECK_INTERVAL))
     }
 }

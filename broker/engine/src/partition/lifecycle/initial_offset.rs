@@ -73,7 +73,7 @@ impl Replica {
     /// Succeeds if the partition is empty and starts at `offset`, which happens when the response to an
     /// earlier attempt was lost.
     fn check_initial_offset(&self, offset: Offset) -> Result<(), ApiError> {
-        let (start, end) = (self.log_start(), self.high_watermark());
+        let (start, end) = (self.log_start(), self.last_stable_offset());
         if start == offset && end == offset {
             return Ok(());
         }

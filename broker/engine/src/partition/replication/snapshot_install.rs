@@ -75,7 +75,7 @@ pub(crate) async fn install(
     }
     report_installed(log, upto);
     log.publish_installed(manifest);
-    tracing::info!(raft_group = %log.group(), end = %log.high_watermark.get(), "installed snapshot");
+    tracing::info!(raft_group = %log.group(), end = %log.last_stable_offset.get(), "installed snapshot");
     Ok(())
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn install(
 /// divergent history, because a broker was started from an old copy of its data. The local data is left
 /// unchanged.
 fn check_history(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> io::Result<()> {
-    let (committed_end, end) = (log.high_watermark.get(), manifest.state.next_offset);
+    let (committed_end, end) = (log.last_stable_offset.get(), manifest.state.next_offset);
     if committed_end <= end {
         return Ok(());
     }

@@ -82,7 +82,7 @@ async fn leader_with_corrupt_segment_is_replaced_without_data_loss() {
     brokers.push(restarted);
     produce_all(&brokers, 20..25).await;
     wait_until("every replica has caught up", || {
-        brokers.iter().all(|b| b.replica().is_some_and(|replica| replica.high_watermark() == Offset(25)))
+        brokers.iter().all(|b| b.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(25)))
     })
     .await;
     for broker in &brokers {
@@ -177,7 +177,7 @@ async fn corrupt_leader_steps_down_before_it_can_be_replaced() {
     .await;
     for broker in &brokers {
         wait_until("the replica has caught up", || {
-            broker.replica().is_some_and(|replica| replica.high_watermark() == Offset(20))
+            broker.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(20))
         })
         .await;
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected_values(0..20));

@@ -318,7 +318,7 @@ pub(super) async fn produce_to_leader(
 pub(super) async fn read_all(replica: &Replica) -> Vec<OwnedRecord> {
     let mut offset = replica.log_start();
     let mut records: Vec<OwnedRecord> = Vec::new();
-    while offset < replica.high_watermark() {
+    while offset < replica.last_stable_offset() {
         let fetched = replica.fetch(offset, 1 << 20).await.unwrap();
         for batch in &fetched.batches {
             let decoded = decode_records(batch, 16 << 20).unwrap();

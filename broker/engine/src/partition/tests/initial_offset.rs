@@ -16,7 +16,7 @@ async fn initial_offset_can_be_set_only_on_empty_partition() {
         replica.set_initial_offset(Offset(6_000), test_deadline()).await.unwrap_err().code,
         ErrorCode::Conflict
     );
-    assert_eq!((replica.log_start(), replica.high_watermark()), (Offset(5_000), Offset(5_000)));
+    assert_eq!((replica.log_start(), replica.last_stable_offset()), (Offset(5_000), Offset(5_000)));
     drop(replica);
     broker.kill().await;
 
@@ -25,7 +25,7 @@ async fn initial_offset_can_be_set_only_on_empty_partition() {
         let broker = start_single_broker(&disk).await;
         wait_until("the partition has a leader again", || broker.is_leader()).await;
         let replica = broker.replica().unwrap();
-        wait_until("all entries are replayed", || replica.high_watermark() == Offset(5_000)).await;
+        wait_until("all entries are replayed", || replica.last_stable_offset() == Offset(5_000)).await;
         assert_eq!(replica.log_start(), Offset(5_000));
         drop(replica);
         if flushes {
@@ -43,6 +43,6 @@ async fn initial_offset_can_be_set_only_on_empty_partition() {
         replica.set_initial_offset(Offset(5_000), test_deadline()).await.unwrap_err().code,
         ErrorCode::Conflict
     );
-    assert_eq!(replica.high_watermark(), Offset(5_003));
+    assert_eq!(replica.last_stable_offset(), Offset(5_003));
     broker.stop().await;
 }

@@ -97,7 +97,7 @@ async fn broker_with_lost_disk_is_rebuilt_with_new_replica_ids() {
     })
     .await;
     wait_until("the new replica has caught up", || {
-        brokers[2].replica().is_some_and(|replica| replica.high_watermark() == Offset(20))
+        brokers[2].replica().is_some_and(|replica| replica.last_stable_offset() == Offset(20))
     })
     .await;
     assert_eq!(values(&read_all(&brokers[2].replica().unwrap()).await), expected_values(0..20));
@@ -107,7 +107,7 @@ async fn broker_with_lost_disk_is_rebuilt_with_new_replica_ids() {
     brokers.remove(0).kill().await;
     produce_all(&brokers, 20..25).await;
     wait_until("both remaining brokers have caught up", || {
-        brokers.iter().all(|b| b.replica().is_some_and(|replica| replica.high_watermark() == Offset(25)))
+        brokers.iter().all(|b| b.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(25)))
     })
     .await;
     for broker in brokers {

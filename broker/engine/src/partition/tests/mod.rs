@@ -103,7 +103,7 @@ async fn fetch_waits_for_records_and_rejects_offsets_beyond_watermark() {
     });
     assert_eq!(fetch(0, 1).await.unwrap().batches.len(), 1);
     let state = fetch(0, 0).await.unwrap();
-    assert_eq!((state.batches.len(), state.high_watermark), (0, Offset(1)));
+    assert_eq!((state.batches.len(), state.readable_end), (0, Offset(1)));
     let beyond = fetch(2, 1).await.unwrap_err();
     assert_eq!(beyond.code, ErrorCode::OffsetOutOfRange);
     let latest = replica.list_offset(OffsetSpec::Latest, test_deadline()).await.unwrap();
@@ -136,7 +136,7 @@ async fn killed_broker_recovers_records_and_producer_state() {
     let broker = start_single_broker(&disk).await;
     wait_until("the partition has a leader again", || broker.is_leader()).await;
     let replica = broker.replica().unwrap();
-    wait_until("all entries are replayed", || replica.high_watermark() == Offset(100)).await;
+    wait_until("all entries are replayed", || replica.last_stable_offset() == Offset(100)).await;
     assert_eq!(read_all(&replica).await, before);
     let retry = produce(&replica, batch(98, 2, Some((7, 98))), Acks::All).await.unwrap();
     assert!(retry.duplicate, "producer state should be recovered");
@@ -163,7 +163,7 @@ async fn power_failure_loses_no_acknowledged_records() {
         })
         .await;
         let replica = broker.replica().unwrap();
-        wait_until("all entries are replayed", || replica.high_watermark() >= Offset(40)).await;
+        wait_until("all entries are replayed", || replica.last_stable_offset() >= Offset(40)).await;
         assert_eq!(values(&read_all(&replica).await), expected_values(0..40), "seed {seed}");
         broker.stop().await;
     }
@@ -287,7 +287,7 @@ async fn leader_failover_causes_no_loss_or_duplicates() {
     brokers.push(restarted);
     for broker in &brokers {
         wait_until("every replica has caught up", || {
-            broker.replica().is_some_and(|replica| replica.high_watermark() == Offset(40))
+            broker.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(40))
         })
         .await;
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected_values(0..40));
@@ -322,14 +322,14 @@ async fn replica_behind_purged_log_catches_up_from_snapshot() {
     let restarted = start(&specs[offline]).await;
     restarted.wait_joined().await;
     wait_until("the replica has caught up", || {
-        restarted.replica().is_some_and(|replica| replica.high_watermark() == Offset(total))
+        restarted.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(total))
     })
     .await;
     assert_eq!(values(&read_all(&restarted.replica().unwrap()).await), expected_values(0..total));
     restarted.kill().await;
     let restarted = start(&specs[offline]).await;
     wait_until("the pulled segments are recovered after a restart", || {
-        restarted.replica().is_some_and(|replica| replica.high_watermark() == Offset(total))
+        restarted.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(total))
     })
     .await;
     restarted.stop().await;
@@ -408,7 +408,7 @@ async fn reassignment_moves_replica_and_deletes_old_files() {
     let replace = Command::ReplaceReplica { group, old, to: target };
     brokers[0].metadata.propose(replace, Duration::from_secs(10)).await.unwrap();
     wait_until("the new replica has caught up", || {
-        to.replica().is_some_and(|replica| replica.high_watermark() == Offset(30))
+        to.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(30))
     })
     .await;
     assert_eq!(values(&read_all(&to.replica().unwrap()).await), expected_values(0..30));
@@ -465,7 +465,7 @@ async fn cluster_wide_power_failure_loses_no_acknowledged_records() {
     }
     for broker in &brokers {
         wait_until("every replica has caught up", || {
-            broker.replica().is_some_and(|replica| replica.high_watermark() == Offset(50))
+            broker.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(50))
         })
         .await;
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected_values(0..50));
@@ -503,7 +503,7 @@ async fn replica_with_corrupt_state_file_is_replaced() {
     wait_until("the replacement replica has caught up", || {
         restarted
             .replica()
-            .is_some_and(|replica| replica.id() != old && replica.high_watermark() == Offset(20))
+            .is_some_and(|replica| replica.id() != old && replica.last_stable_offset() == Offset(20))
     })
     .await;
     assert_eq!(values(&read_all(&restarted.replica().unwrap()).await), expected_values(0..20));

@@ -60,10 +60,10 @@ async fn full_follower_keeps_reserve_and_catches_up_when_space_is_freed() {
     wait_until("the replica is open", || restarted.replica().is_some()).await;
     produce(&leader_replica, large_batch(100), Acks::All).await.unwrap();
     assert!(restarted.fatal.reason().is_none() && free() >= MIB);
-    assert!(restarted.replica().unwrap().high_watermark() < leader_replica.high_watermark());
+    assert!(restarted.replica().unwrap().last_stable_offset() < leader_replica.last_stable_offset());
     disk.set_capacity(1 << 30);
     wait_until("the follower has caught up", || {
-        restarted.replica().unwrap().high_watermark() == leader_replica.high_watermark()
+        restarted.replica().unwrap().last_stable_offset() == leader_replica.last_stable_offset()
     })
     .await;
     wait_until("the disk problem clears", || restarted.partitions.disk_guard().problem().is_none()).await;
@@ -126,7 +126,8 @@ async fn full_follower_drops_records_already_deleted_by_leader() {
     first.partitions.flush_now(true).await.unwrap();
     let follower = brokers[small].replica().unwrap();
     wait_until("the follower's offsets match the leader's", || {
-        (follower.log_start(), follower.high_watermark()) == (log_start, leader_replica.high_watermark())
+        (follower.log_start(), follower.last_stable_offset())
+            == (log_start, leader_replica.last_stable_offset())
     })
     .await;
     assert_eq!(brokers[small].fatal.reason(), None);
@@ -185,8 +186,10 @@ async fn interrupted_entry_is_applied_exactly_once() {
         disk.crash();
         let broker = start_single_broker(&disk).await;
         wait_until("the partition has a leader again", || broker.is_leader()).await;
-        wait_until("all records are recovered", || broker.replica().unwrap().high_watermark() == Offset(6))
-            .await;
+        wait_until("all records are recovered", || {
+            broker.replica().unwrap().last_stable_offset() == Offset(6)
+        })
+        .await;
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected_values(0..6));
         broker.stop().await;
     }
@@ -244,7 +247,9 @@ async fn snapshot_installation_waits_for_disk_space() {
     wait_until("the installation is stalled again", || attempts.load(Ordering::SeqCst) > before + 3).await;
     disk.clear_hook();
     wait_until("the replica has caught up", || {
-        restarted.replica().is_some_and(|replica| replica.high_watermark() == leader_replica.high_watermark())
+        restarted
+            .replica()
+            .is_some_and(|replica| replica.last_stable_offset() == leader_replica.last_stable_offset())
     })
     .await;
     wait_until("all problems have cleared", || {

@@ -40,9 +40,9 @@ impl ClusterWithLaggingBroker {
             .await;
         produce_batch(&running, 0).await;
         wait_until("every replica has the first batch", || {
-            running
-                .iter()
-                .all(|broker| broker.replica().is_some_and(|replica| replica.high_watermark() > Offset(0)))
+            running.iter().all(|broker| {
+                broker.replica().is_some_and(|replica| replica.last_stable_offset() > Offset(0))
+            })
         })
         .await;
         let lagging = running.iter().position(|broker| !broker.is_leader()).unwrap();
@@ -56,7 +56,7 @@ impl ClusterWithLaggingBroker {
         for broker in &running {
             let replica = broker.replica().unwrap();
             wait_until("all entries are applied", || {
-                (replica.log_start(), replica.high_watermark().0) == (log_start, END)
+                (replica.log_start(), replica.last_stable_offset().0) == (log_start, END)
             })
             .await;
             let deadline = test_deadline();
@@ -174,7 +174,7 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
 
     cluster.running.push(start(&cluster.specs[intact_plan]).await);
     wait_until("the follower has caught up from the intact copy", || {
-        lagging.replica().is_some_and(|replica| replica.high_watermark() == Offset(END))
+        lagging.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(END))
     })
     .await;
     assert_eq!(values(&read_all(&lagging.replica().unwrap()).await), expected_values(0..END));

@@ -74,7 +74,7 @@ async fn stale_data_directory_never_votes_and_is_rebuilt() {
         image.topic("orders").is_some_and(|topic| is_fully_replicated(&brokers, &topic.partitions[0]))
             && brokers
                 .iter()
-                .all(|b| b.replica().is_some_and(|replica| replica.high_watermark() == Offset(20)))
+                .all(|b| b.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(20)))
     })
     .await;
     for broker in &brokers {
@@ -119,13 +119,15 @@ async fn copied_directories_form_cluster_separate_from_survivor() {
         broker.wait_joined().await;
     }
     wait_until("the copies have recovered the records", || {
-        copies.iter().all(|copy| copy.replica().is_some_and(|replica| replica.high_watermark() == Offset(5)))
+        copies
+            .iter()
+            .all(|copy| copy.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(5)))
     })
     .await;
     produce_to_leader(&copies.iter().collect::<Vec<_>>(), batch(5, 1, Some((7, 5)))).await;
     assert!(copies.iter().chain([&survivor]).all(|broker| broker.fatal.reason().is_none()));
     assert_eq!(
-        survivor.replica().unwrap().high_watermark(),
+        survivor.replica().unwrap().last_stable_offset(),
         Offset(5),
         "the survivor must not replicate from the copies"
     );

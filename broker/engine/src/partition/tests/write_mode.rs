@@ -68,8 +68,10 @@ async fn copy_keeps_offsets_and_counts_lost_records_across_restarts() {
         let broker = start_single_broker(&disk).await;
         let is_restored = || broker.replica().is_some_and(|replica| replica.write_mode_status() == status);
         wait_until("the state is restored", is_restored).await;
-        wait_until("the records are readable", || broker.replica().unwrap().high_watermark() == status.end)
-            .await;
+        wait_until("the records are readable", || {
+            broker.replica().unwrap().last_stable_offset() == status.end
+        })
+        .await;
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected_values(111..114));
         broker.partitions.flush_now(true).await.unwrap();
         broker.kill().await;

@@ -2,9 +2,9 @@
 //! has caught up again, which can take days.
 
 use super::parked_records::PARKED_DUE_MS;
-use super::{BlockedRecordAckState, Dispatcher, RecordDeliveryState, RecordRetryState};
+use super::{BlockedRecordAckState, QueueDispatcher, RecordDeliveryState, RecordRetryState};
 
-impl Dispatcher {
+impl QueueDispatcher {
     /// Moves every lease expiry and retry `step_ms` earlier, after the time was set back by that much to `now_ms`.
     /// Delayed records keep their due time, because they are not in `pending` before their first delivery.
     /// Returns the retry state to write to the ack state.
@@ -50,7 +50,7 @@ mod tests {
 
     const STEP_MS: i64 = 1_000_000;
 
-    fn lease(dispatcher: &mut Dispatcher, now_ms: i64) -> Vec<u64> {
+    fn lease(dispatcher: &mut QueueDispatcher, now_ms: i64) -> Vec<u64> {
         dispatcher.tick(now_ms);
         let options = LeaseRequestOptions { max_records: 9, max_bytes: 9, lease_ms: 500, in_order: false };
         dispatcher.lease_records(options, now_ms).iter().map(|record| record.offset).collect()
@@ -60,7 +60,7 @@ mod tests {
     fn leases_and_backoffs_keep_their_length_and_delayed_records_their_due_time() {
         for keyed in [false, true] {
             let mut dispatcher =
-                Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed, max_attempts: 0 }, 0);
+                QueueDispatcher::new(&AckState::default(), DeliveryPolicy { keyed, max_attempts: 0 }, 0);
             for (offset, key, due_ms) in [(0, Some(0), 0), (1, Some(1), 0), (2, None, STEP_MS + 1)] {
                 let record = DispatcherInputRecord {
                     offset,

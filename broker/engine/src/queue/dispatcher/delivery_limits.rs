@@ -1,8 +1,8 @@
 //! Limits how many records the dispatcher leases.
 
-use super::Dispatcher;
+use super::QueueDispatcher;
 
-impl Dispatcher {
+impl QueueDispatcher {
     /// Limits the number of records that are leased at the same time. Existing leases stay valid.
     pub fn set_max_leased(&mut self, max_leased: usize) {
         self.max_leased = max_leased;

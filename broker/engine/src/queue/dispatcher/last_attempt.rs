@@ -1,9 +1,9 @@
 //! Finds the records that are on their last attempt, so that each can be delivered alone. Otherwise a record
 //! that crashes its worker would exhaust the attempts of every record in its batch.
 
-use super::Dispatcher;
+use super::QueueDispatcher;
 
-impl Dispatcher {
+impl QueueDispatcher {
     /// The number of deliverable records, up to `limit`, that precede the first ready record that has failed
     /// before and has only one attempt left.
     #[must_use]

@@ -4,12 +4,12 @@
 
 use wire::ids::TopicId;
 
-use super::{Dispatcher, RecordDeliveryState};
+use super::{QueueDispatcher, RecordDeliveryState};
 
 /// Due time of a parked record: so far in the future that it never becomes due on its own.
 pub(super) const PARKED_DUE_MS: i64 = i64::MAX / 1_000_000;
 
-impl Dispatcher {
+impl QueueDispatcher {
     /// Parks a leased record until `topic` is restored or purged. Only for queues that are not keyed.
     pub fn park(&mut self, offset: u64, lease: u64, topic: TopicId) {
         let Some(entry) = self.pending.get_mut(&offset) else { return };

@@ -47,7 +47,7 @@ fn partition(
         Err(error) => pb::QueuePartition { error: Some(error.into()), ..base },
         Ok(status) => pb::QueuePartition {
             floor: status.floor,
-            high_watermark: status.high_watermark,
+            high_watermark: status.last_stable_offset,
             open: status.backlog,
             leased: status.leased,
             waiting: status.waiting,

@@ -70,7 +70,7 @@ impl PartitionReadState {
         fetched: &FetchResult,
         budget: &mut usize,
     ) -> Result<Vec<RecordWithTopicPartition>, ApiError> {
-        self.known_end = self.known_end.max(Some(fetched.high_watermark.0));
+        self.known_end = self.known_end.max(Some(fetched.readable_end.0));
         self.is_contiguous = true;
         let topic: Arc<str> = Arc::from(tp.topic.as_str());
         let mut records: Vec<RecordWithTopicPartition> = Vec::new();
@@ -161,7 +161,7 @@ mod tests {
                 batches: batches.into(),
                 aborted: Vec::new(),
                 high_watermark,
-                end: high_watermark,
+                readable_end: high_watermark,
                 tombstone_end: Offset(0),
                 log_start,
                 leader_epoch,

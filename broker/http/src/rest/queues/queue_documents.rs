@@ -122,7 +122,7 @@ document! {
         /// All records before this offset are acknowledged. Null if the leader did not respond.
         committed_offset: Option<u64> = standing.map(|standing| standing.floor),
         /// The offset after the last record.
-        high_watermark: Option<u64> = standing.map(|standing| standing.high_watermark),
+        high_watermark: Option<u64> = standing.map(|standing| standing.last_stable_offset),
         /// Number of unacknowledged records.
         lag_records: Option<u64> = standing.map(|standing| standing.backlog),
         /// Age of the oldest unacknowledged record in milliseconds, or 0 if there is none.

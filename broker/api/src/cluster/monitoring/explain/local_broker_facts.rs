@@ -243,7 +243,7 @@ fn reader(reader: &FetchClientStats, (now_ms, now): (i64, Instant)) -> diagnosti
 
 /// Samples records starting at `from` (by default the newest ones) and returns their most frequent keys.
 async fn sample_keys(replica: &Replica, from: Option<u64>) -> Vec<KeyShare> {
-    let (start, end) = (replica.log_start(), replica.high_watermark());
+    let (start, end) = (replica.log_start(), replica.last_stable_offset());
     let newest = Offset(end.0.saturating_sub(1_000));
     let from = from.map_or(newest, Offset).clamp(start.min(end), end);
     let Ok(fetched) = replica.fetch_isolated(from, KEY_SAMPLE_BYTES, Isolation::Committed).await else {

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use engine::metadata::group_config::SHARE_MAX_RECORD_LOCKS;
 use engine::queue::{
-    AckState, DeliveryPolicy, Dispatcher, Filter, LeaseRequestOptions, OffsetRanges, PendingDeadLetter,
-    QueueDefinition,
+    AckState, DeliveryPolicy, Filter, LeaseRequestOptions, OffsetRanges, PendingDeadLetter, QueueDefinition,
+    QueueDispatcher,
 };
 use engine::raft::ClusterTimeSample;
 use futures::StreamExt as _;
@@ -253,7 +253,7 @@ impl QueueTask {
                     response.complete(Err(not_leader_error()))
                 }
                 // The dispatcher is full, and it is unknown when it will resume reading.
-                None if partition.dispatcher.as_ref().is_some_and(Dispatcher::is_full) => {
+                None if partition.dispatcher.as_ref().is_some_and(QueueDispatcher::is_full) => {
                     response.complete(Err(schedule_backlog_error()))
                 }
                 None => self.cancels.push((tp, offsets, response)),
@@ -337,10 +337,10 @@ impl QueueTask {
 
     fn statuses(&self, with_acked: bool) -> QueueStatusByPartition {
         let status_of = |partition: &QueuePartitionLeaderState| {
-            let high_watermark = partition.replica.high_watermark().0;
+            let last_stable_offset = partition.replica.last_stable_offset().0;
             let read = |state: &AckState| {
                 let acked = if with_acked { state.done.clone() } else { OffsetRanges::default() };
-                (state.floor, state.backlog_until(high_watermark), state.retries.len(), acked)
+                (state.floor, state.backlog_until(last_stable_offset), state.retries.len(), acked)
             };
             let state = partition.replica.with_ack_state(self.queue.id, read);
             let is_initialized = state.is_some();
@@ -351,13 +351,13 @@ impl QueueTask {
                 .map_or((0, retries), |dispatcher| (dispatcher.leased_count(), dispatcher.delayed_count()));
             let status = QueuePartitionStatus {
                 floor,
-                high_watermark,
+                last_stable_offset,
                 backlog,
                 leased: u64::try_from(leased).unwrap_or(u64::MAX),
                 waiting: u64::try_from(waiting).unwrap_or(u64::MAX),
                 oldest_ms: 0,
-                lost: partition.dispatcher.as_ref().map_or(0, Dispatcher::lost_count),
-                lost_ms: partition.dispatcher.as_ref().map_or(0, Dispatcher::lost_ms),
+                lost: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_count),
+                lost_ms: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_ms),
                 is_initialized,
             };
             let tp = TopicPartition { topic: partition.topic.to_string(), partition: partition.id.partition };
@@ -379,7 +379,7 @@ impl QueueTask {
                         (partition.epoch, partition.seeks) = (epoch, state.seeks);
                         let issued = partition.replica.last_lease.load(Ordering::Relaxed);
                         let last_lease = issued.max(u64::from(epoch.0) << 32);
-                        let mut dispatcher = Dispatcher::new(&state, policy, last_lease);
+                        let mut dispatcher = QueueDispatcher::new(&state, policy, last_lease);
                         // Cancellations that are still in the outbox are not in the ack state yet, so apply
                         // them to the new dispatcher.
                         let cancelled = partition.outbox.acked.iter().flat_map(|(first, end)| first..end);
@@ -565,7 +565,7 @@ impl QueueTask {
             self.partitions
                 .values_mut()
                 .filter_map(|partition| partition.dispatcher.as_mut())
-                .for_each(Dispatcher::clear_cache);
+                .for_each(QueueDispatcher::clear_cache);
         }
         let now = Instant::now();
         let (id, ops, version) = (self.queue.id, &self.ops, self.api.metadata_version());
@@ -608,7 +608,7 @@ impl QueueTask {
     fn serve_waiters(&mut self, now_ms: i64) {
         let is_ready = |partition: &QueuePartitionLeaderState| {
             !partition.replica.is_restoring()
-                && partition.dispatcher.as_ref().is_some_and(Dispatcher::is_ready)
+                && partition.dispatcher.as_ref().is_some_and(QueueDispatcher::is_ready)
         };
         // Share consumers that do not read the ready partitions keep their place in the order.
         let mut skipped = Vec::new();
@@ -700,7 +700,7 @@ impl QueueTask {
     fn next_wakeup(&self) -> Option<Instant> {
         let (ClusterTimeSample { now_ms, .. }, now) = self.last_time;
         let dispatchers = self.partitions.values().filter_map(|partition| partition.dispatcher.as_ref());
-        let event = dispatchers.filter_map(Dispatcher::next_event_ms).min();
+        let event = dispatchers.filter_map(QueueDispatcher::next_event_ms).min();
         let event =
             event.map(|at_ms| now + Duration::from_millis(u64::try_from(at_ms - now_ms).unwrap_or(0).max(1)));
         let backoffs = self
@@ -739,8 +739,9 @@ fn is_exhausted(partition: &QueuePartitionLeaderState) -> bool {
 
 /// True if the dispatcher has read everything that it currently can.
 fn is_caught_up(partition: &QueuePartitionLeaderState) -> bool {
-    let end = partition.replica.high_watermark().0;
-    let has_read = |dispatcher: &Dispatcher| dispatcher.next_read_offset().is_none_or(|from| from >= end);
+    let end = partition.replica.last_stable_offset().0;
+    let has_read =
+        |dispatcher: &QueueDispatcher| dispatcher.next_read_offset().is_none_or(|from| from >= end);
     partition.init_failed
         || partition.backoff_until.is_some()
         || !partition.in_flight.reading && partition.dispatcher.as_ref().is_some_and(has_read)

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use engine::partition::Replica;
 use engine::queue::{
-    AckChange, Dispatcher, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
-    QueueId, QueueStartPosition, key_hash,
+    AckChange, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
+    QueueDispatcher, QueueId, QueueStartPosition, key_hash,
 };
 use engine::raft::ClusterTimeSample;
 use mutant::Mutant;
@@ -131,7 +131,7 @@ pub(crate) fn add_chunk(
 
 /// Acknowledges the offsets before `end`, since the log has no records there. Offsets that still need a dead
 /// letter get it first.
-fn skip_gap(dispatcher: &mut Dispatcher, acked: &mut OffsetRanges, end: u64, now_ms: i64) {
+fn skip_gap(dispatcher: &mut QueueDispatcher, acked: &mut OffsetRanges, end: u64, now_ms: i64) {
     for offset in dispatcher.pending_dead_letters(end) {
         acked.add(dispatcher.next_offset(), offset);
         let removed = DispatcherInputRecord {
@@ -165,12 +165,14 @@ fn expires_ms(record: &OwnedRecord, topic: &str, replica: &Replica, ttl_ms: Opti
 
 /// Starts the next read, or waits for new records if the dispatcher has reached the high watermark.
 pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlightOps) {
-    let Some(from) = partition.dispatcher.as_ref().and_then(Dispatcher::next_read_offset) else { return };
+    let Some(from) = partition.dispatcher.as_ref().and_then(QueueDispatcher::next_read_offset) else {
+        return;
+    };
     if partition.in_flight.reading {
         return;
     }
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
-    if from < replica.high_watermark().0 {
+    if from < replica.last_stable_offset().0 {
         partition.in_flight.reading = true;
         ops.push(Box::pin(async move {
             QueueIoCompletion::Read(id, generation, read_chunk(&replica, from).await)

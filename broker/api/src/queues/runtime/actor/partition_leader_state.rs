@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use engine::partition::Replica;
 use engine::queue::{
-    AckChange, AckState, Dispatcher, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueId,
+    AckChange, AckState, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueDispatcher, QueueId,
     RecordRetryState,
 };
 use mutant::Mutant;
@@ -41,7 +41,7 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) leader_check: Arc<SharedLeadershipCheck>,
     /// `None` until the ack state has been loaded, and again after any failure that leaves the ack state
     /// uncertain.
-    pub(crate) dispatcher: Option<Dispatcher>,
+    pub(crate) dispatcher: Option<QueueDispatcher>,
     /// Generation of the dispatcher. Results of operations that started in an earlier generation are
     /// discarded.
     pub(crate) generation: u64,
@@ -76,7 +76,7 @@ impl QueuePartitionLeaderState {
     pub(crate) fn is_unacked(&self, queue: QueueId, offset: u64) -> bool {
         let is_acked =
             self.replica.with_ack_state(queue, |ack_state| ack_state.is_acked(offset)).unwrap_or(false);
-        !is_acked && (self.replica.log_start().0..self.replica.high_watermark().0).contains(&offset)
+        !is_acked && (self.replica.log_start().0..self.replica.last_stable_offset().0).contains(&offset)
     }
 
     /// The status of a record from the dispatcher, or from the ack state if the dispatcher has not read the
@@ -298,7 +298,7 @@ impl QueuePartitionLeaderState {
 
     /// Updates the read-ahead budget with the dispatcher's current cache size.
     pub(crate) fn update_budget(&mut self, budget: &BrokerReadAheadBudget) {
-        let cached = self.dispatcher.as_ref().map_or(0, Dispatcher::cached_bytes);
+        let cached = self.dispatcher.as_ref().map_or(0, QueueDispatcher::cached_bytes);
         budget.used.fetch_add(cached, Ordering::Relaxed);
         budget.used.fetch_sub(std::mem::replace(&mut self.charged_bytes, cached), Ordering::Relaxed);
     }

@@ -1,6 +1,6 @@
 //! Applies a worker's settlement on the partition leader.
 
-use engine::queue::{Dispatcher, LeaseError, QueueDefinition};
+use engine::queue::{LeaseError, QueueDefinition, QueueDispatcher};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -32,7 +32,8 @@ pub(crate) fn apply_settlement(
     let Some(dispatcher) = &mut partition.dispatcher else {
         return SettlementWriteStatus::Finished(Err(not_leader_error()));
     };
-    if !lease.is_issued_by(queue.id, partition.id.topic) || lease.last >= partition.replica.high_watermark().0
+    if !lease.is_issued_by(queue.id, partition.id.topic)
+        || lease.last >= partition.replica.last_stable_offset().0
     {
         return SettlementWriteStatus::Finished(Err(lease_error(lease, LeaseError::Unknown)));
     }
@@ -112,7 +113,7 @@ pub(crate) fn apply_settlement(
 
 /// Returns the reason why the lease does not permit this outcome for the record, if any.
 fn check_settlement(
-    dispatcher: &Dispatcher,
+    dispatcher: &QueueDispatcher,
     offset: u64,
     lease: &LeaseToken,
     outcome: &RequestedSettlement,
