@@ -3,6 +3,7 @@
 //! Each format is a parser function that reads an [`ParserInputAndSink`] to its end and emits records to it. The
 //! parser runs on a dedicated thread, so it may block on input.
 
+pub(crate) mod charset_reader;
 pub(crate) mod csv;
 pub(crate) mod csv_column_mapping;
 pub(crate) mod delimiter_splitter;
@@ -251,9 +252,9 @@ impl ParserInputAndSink {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use super::charset_reader::CharsetDecodingReader;
     use super::csv::CsvParser;
     use super::delimiter_splitter::DelimiterSplitter;
-    use super::text_lines::CharsetDecodingReader;
     use super::*;
 
     /// A reader that returns at most the given number of bytes per read.

@@ -13,9 +13,9 @@ use text_encoding::TextPosition;
 use wire::limits::BATCH_BYTES_MAX;
 
 use super::ParseStopReason;
+use super::charset_reader::CharsetDecodingReader;
 use super::csv_column_mapping::{CsvColumnArgs, CsvColumnIndexes};
 use super::input_record::{InputError, RecordContent};
-use super::text_lines::CharsetDecodingReader;
 
 /// The separators that are detected automatically.
 const SEPARATORS: [char; 3] = [',', ';', '\t'];

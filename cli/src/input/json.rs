@@ -13,8 +13,8 @@ use wire::limits::BATCH_BYTES_MAX;
 use wire::record::null;
 
 use super::ParseStopReason;
+use super::charset_reader::CharsetDecodingReader;
 use super::input_record::{InputError, RecordContent, StructuredRecordFields};
-use super::text_lines::CharsetDecodingReader;
 
 /// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
 const MAX_OBJECT_BYTES: usize = 6 * BATCH_BYTES_MAX + (1 << 20);

@@ -8,11 +8,12 @@ use text_encoding::CharsetDecoder;
 use super::record_args::{InputFormat, InputFormatArgs};
 use crate::args::ProduceArgs;
 use crate::exit_codes::CommandFailure;
+use crate::input::charset_reader::CharsetDecodingReader;
 use crate::input::csv::CsvParser;
 use crate::input::csv_column_mapping::CsvColumnArgs;
 use crate::input::delimiter_splitter::DelimiterSplitter;
 use crate::input::input_record::InputError;
-use crate::input::text_lines::{CharsetDecodingReader, LineParser, parse_default_format};
+use crate::input::text_lines::{LineParser, parse_default_format};
 use crate::input::{InputParser, json};
 use crate::value_syntax::value_name;
 
