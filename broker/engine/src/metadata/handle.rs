@@ -219,11 +219,6 @@ impl Metadata {
         self.core.shared.topology.subscribe()
     }
 
-    /// Subscribes to images that change topics or consumer groups, ignoring offset commits.
-    pub fn watch_groups(&self) -> watch::Receiver<Arc<MetadataImage>> {
-        self.core.shared.groups.subscribe()
-    }
-
     /// Subscribes to all new images, including offset commits. Images may be skipped but are never reordered.
     pub fn watch(&self) -> watch::Receiver<Arc<MetadataImage>> {
         let mut images = self.core.image.clone();

@@ -49,15 +49,6 @@ impl Replica {
         inner.ack_states.iter().map(|(queue, ack_state)| (queue, ack_state.metadata_version)).collect()
     }
 
-    /// Returns the number of records that a queue has not yet settled on this partition, or `None` if it has
-    /// no ack state yet.
-    #[must_use]
-    pub fn queue_backlog(&self, queue: QueueId) -> Option<u64> {
-        let inner = self.core().log.lock();
-        let end = self.core().log.last_stable_offset.get().0;
-        inner.ack_states.get(queue).map(|ack_state| ack_state.backlog_until(end))
-    }
-
     /// Confirms with a quorum that this replica is still the leader. A deposed leader would miss changes that
     /// its successor has confirmed.
     ///
