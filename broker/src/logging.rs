@@ -342,7 +342,10 @@ mod tests {
             "info,engine::partition::flush=debug,engine::partition::storage::flush=debug"
         );
         assert!(expand_moved_targets("broker::partition::flush=debug").ends_with("storage::flush=debug"));
-        assert!(expand_moved_targets("engine::metadata::storage::snapshot_and_purge=debug").ends_with("log_compaction=debug"));
+        assert!(
+            expand_moved_targets("engine::metadata::storage::snapshot_and_purge=debug")
+                .ends_with("log_compaction=debug")
+        );
         assert_eq!(expand_moved_targets("engine::partition=debug"), "engine::partition=debug");
     }
 

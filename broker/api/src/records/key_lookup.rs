@@ -157,7 +157,7 @@ impl RecordsLayer {
                 let message =
                     format!("offset {offset} of {} is not visible to consumers yet", replica.name());
                 ApiError::new(ErrorCode::NotReady, message)
-                    .reason(format!("the high watermark is {}", replica.last_stable_offset()))
+                    .reason(format!("the last stable offset is {}", replica.last_stable_offset()))
             })?;
             end = end.max(replica.last_stable_offset());
         }
