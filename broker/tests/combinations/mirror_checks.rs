@@ -237,6 +237,7 @@ async fn mirror_failback_keeps_records_that_only_the_old_cluster_had() {
     join(us.expect_values("orders", 0, "ab"), us.expect_values("idle", 0, "ab")).await;
     us.pause(&eu, "orders").await;
     let status = us.api().mirrors.failover_mirror(&context(), MIRROR.to_owned()).await.unwrap();
+    assert!(status.topics.iter().all(|topic| topic.lag_unknown));
     assert_eq!(status.topics.iter().map(|topic| topic.lag_records).sum::<u64>(), 1);
     join(us.write("orders", "c"), us.write("idle", "c")).await;
 

@@ -110,7 +110,9 @@ impl MirrorLayer {
             let mirror = self.latest(mirror.id)?;
             self.wait_until_writable(&mirror, deadline).await;
             let mut status = self.describe(&mirror, deadline).await;
-            for old in before.topics {
+            for mut old in before.topics {
+                // The source may have accepted writes since its last response, however recent that was.
+                old.lag_unknown |= before.state != MirrorState::Promoted;
                 match status.topics.binary_search_by(|topic| topic.topic.cmp(&old.topic)) {
                     Ok(index) => {
                         status.topics[index] = MirrorTopicStatus { state: status.topics[index].state, ..old }
