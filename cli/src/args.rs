@@ -554,7 +554,7 @@ Examples:\n  \
     altair-cli produce users --format csv --key-column id --value-column name --file users.csv\n  \
     altair-cli consume a -o json | altair-cli produce b --format json\n  \
     altair-cli produce reminders --delay 10m 'call back'\n  \
-    apt-cache dumpavail | altair-cli produce packages --delimiter '\\n\\n' --key-field Package \
+    apt-cache dumpavail | altair-cli produce packages --delimiter '\\n\\n' --key-field Package \\\n    \
     --compression zstd")]
 pub(crate) struct ProduceArgs {
     /// Topic to write to

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+/// The width at which help is wrapped without a terminal. A wrapped example cannot be pasted into a shell.
+const HELP_WIDTH: usize = 100;
+
 /// Asserts that all examples parse, and that the help of every runnable command has an example of that command.
 pub(super) fn check<P: clap::CommandFactory>() {
     let mut root = P::command();
@@ -10,6 +13,13 @@ pub(super) fn check<P: clap::CommandFactory>() {
     let mut pending = vec![(program.clone(), root.clone())];
     while let Some((path, command)) = pending.pop() {
         let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let lines = help.lines().skip_while(|line| !line.starts_with("Example"));
+        for line in lines.take_while(|line| line.starts_with("Example") || line.starts_with("  ")) {
+            if line.len() > HELP_WIDTH {
+                problems.push(format!("{path}: too long: {line}"));
+            }
+        }
+        let help = help.replace("\\\n", "");
         let examples = help.split_once("Example").unwrap_or_default().1;
         let mut shown = BTreeSet::new();
         for (start, _) in examples.match_indices(&format!("{program} ")) {

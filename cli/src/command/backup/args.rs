@@ -55,7 +55,7 @@ pub(crate) enum BackupCommand {
          authentication is enabled, this requires the create, alter and write permissions on the topics, \
          and the create, read and alter permissions on their groups.\n\nExamples:\n  altair-cli backup \
          restore nightly --from /mnt/backups --topic orders\n  altair-cli backup restore nightly --from \
-         /mnt/backups --topic orders --as orders-friday --until 2026-11-20T10:00Z"
+         /mnt/backups --topic orders --as orders-friday \\\n    --until 2026-11-20T10:00Z"
     )]
     Restore(BackupRestoreArgs),
 }

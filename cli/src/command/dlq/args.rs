@@ -29,7 +29,7 @@ pub(crate) enum DlqCommand {
     /// Show the full contents of dead letters and why each was dead-lettered
     #[command(
         after_help = "Examples:\n  altair-cli dlq inspect orders.dlq --reason rejected -n 3\n  altair-cli dlq inspect \
-         orders.dlq -o ndjson | jq -c .record >fixed; altair-cli produce orders --format json --file fixed"
+         orders.dlq -o ndjson | jq -c .record >fixed\n  altair-cli produce orders --format json --file fixed"
     )]
     Inspect {
         /// Dead-letter topic

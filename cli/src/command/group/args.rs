@@ -18,7 +18,8 @@ pub(crate) enum GroupSubcommand {
     /// Create a consumer group or a work queue
     #[command(after_help = "Examples:\n  \
         altair-cli group create billing --topic orders --mode queue\n  \
-        altair-cli group create billing --topic orders --mode keyed-queue --max-attempts 5 --dlq orders.dlq\n  \
+        altair-cli group create billing --topic orders --mode keyed-queue \\\n    \
+        --max-attempts 5 --dlq orders.dlq\n  \
         altair-cli group create reports --topic orders --mode stream --from latest")]
     Create(Box<GroupCreateArgs>),
     /// Change the settings of a queue

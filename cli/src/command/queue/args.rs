@@ -29,7 +29,7 @@ pub(crate) enum QueueSubcommand {
              back to the queue.\n\nRecords with the same key may be returned together. To preserve their \
              order, process them sequentially.\n\n-o json prints one object per line, including the lease; \
              -o name prints only the leases.\n\nExamples:\n  altair-cli queue receive billing -o \
-             json\n  altair-cli queue receive billing -n 100 --lease 5m -o json | ./work | altair-cli queue \
+             json\n  altair-cli queue receive billing -n 100 --lease 5m -o json | ./work \\\n    | altair-cli queue \
              ack billing -"
     )]
     Receive(ReceiveArgs),
@@ -71,7 +71,7 @@ pub(crate) enum QueueSubcommand {
     },
     /// Dead-letter records immediately, without further retries
     #[command(
-        after_help = "Example: altair-cli queue reject billing orders/3@4711:1f000000025e6c1a2b --reason 'no such customer'"
+        after_help = "Example: altair-cli queue reject billing orders/3@4711:1f000000025e6c1a2b --reason 'invalid ID'"
     )]
     Reject {
         #[command(flatten)]

@@ -22,9 +22,9 @@ pub(crate) enum SubscriptionCommand {
              is retried. -o value \
              prints only the signing secret.\nExamples:\n  altair-cli sub create billing --topic orders \
              --url https://shop.example/orders\n  altair-cli sub create billing --topic orders --url \
-             https://shop.example/orders --order-by key --max-attempts 20 --backoff 1s..10m --dlq \
+             https://shop.example/orders \\\n    --order-by key --max-attempts 20 --backoff 1s..10m --dlq \
              orders.dlq\n  altair-cli sub create billing --topic 'orders.>' --url \
-             https://shop.example/orders --header-env authorization=SHOP_TOKEN\n  altair-cli sub create \
+             https://shop.example/orders \\\n    --header-env authorization=SHOP_TOKEN\n  altair-cli sub create \
              orders-eu --topic orders --to orders.eu --filter 'header.region = eu'"
     )]
     Create(Box<SubscriptionCreateArgs>),
