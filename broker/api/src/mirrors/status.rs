@@ -124,7 +124,10 @@ impl MirrorLayer {
         let mut warnings: BTreeSet<String> =
             reports.iter().flat_map(|report| report.warnings.clone()).collect();
         warnings.extend(
-            mirror.switchover_error.iter().map(|reason| format!("the last switchover was cancelled: {reason}")),
+            mirror
+                .switchover_error
+                .iter()
+                .map(|reason| format!("the last switchover was cancelled: {reason}")),
         );
         warnings.extend(
             mirror
