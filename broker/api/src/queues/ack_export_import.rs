@@ -150,12 +150,14 @@ impl QueueLayer {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
-            let mut queue = QueueDefinition::clone(&*self.find_user_queue(&name, deadline).await?);
+            let stored = self.find_user_queue(&name, deadline).await?;
+            let mut queue = QueueDefinition::clone(&stored);
+            queue.settings.set_origin(origin);
             let level = self.access.deps().metadata.image().feature_level;
-            if level < feature_level::QUEUE_ORIGINS || queue.settings.origin == origin {
+            if level < feature_level::QUEUE_ORIGINS || queue.settings.origin == stored.settings.origin {
                 return Ok(());
             }
-            (queue.settings.origin, queue.version) = (origin, queue.version + 1);
+            queue.version += 1;
             self.put_queue(queue, deadline).await.map(drop)
         })
     }

@@ -35,7 +35,7 @@ pub use dispatcher_types::{
 pub use key_hash::key_hash;
 pub use offset_ranges::OffsetRanges;
 pub use record_filter::Filter;
-pub use settings::{
+pub use settings::{SETTINGS_BYTES_MAX, 
     Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueOrigin, QueueSettings,
     QueueStartPosition, Secret, SigningSecret, TOPIC_URL_PREFIX, WebhookConnectionOptions,
 };
@@ -43,5 +43,3 @@ pub use topic_cycle_detection::{find_cycle, has_same_edges};
 
 /// Maximum number of queues in a cluster. Every broker keeps the settings of all of them in memory.
 pub const QUEUES_MAX: usize = 10_000;
-/// Maximum size of one queue's settings, in bytes.
-pub const SETTINGS_BYTES_MAX: usize = 256 << 10;

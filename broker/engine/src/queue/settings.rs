@@ -13,6 +13,11 @@ use wire::ids::{GroupId, TopicId, TopicIdPartition};
 
 use crate::group::Subscription;
 
+/// Maximum size of one queue's settings, in bytes.
+pub const SETTINGS_BYTES_MAX: usize = 256 << 10;
+/// The size up to which expired offsets may fill the settings. The rest is reserved for later updates.
+const SETTINGS_WITH_ORIGIN_BYTES_MAX: usize = SETTINGS_BYTES_MAX / 4 * 3;
+
 /// URL prefix of a push destination that is a topic in this cluster, as in `topic:orders.eu`.
 pub const TOPIC_URL_PREFIX: &str = "topic:";
 
@@ -192,6 +197,25 @@ pub struct QueueSettings {
 }
 
 impl QueueSettings {
+    /// Sets the origin, without the expired offsets that do not fit. In their partitions, the TTL counts from
+    /// when the records were copied.
+    pub fn set_origin(&mut self, origin: QueueOrigin) {
+        // A quoted UUID, a colon and two braces.
+        const TOPIC_BYTES: usize = 41;
+        self.origin = QueueOrigin { id: origin.id, expired_ends: BTreeMap::new() };
+        let mut bytes = serde_json::to_vec(&*self).map_or(0, |json| json.len());
+        for (topic, ends) in origin.expired_ends {
+            bytes += TOPIC_BYTES;
+            for (partition, end) in ends {
+                bytes += format!(r#""{partition}":{end},"#).len();
+                if bytes > SETTINGS_WITH_ORIGIN_BYTES_MAX {
+                    return;
+                }
+                self.origin.expired_ends.entry(topic).or_default().insert(partition, end);
+            }
+        }
+    }
+
     /// The settings of an automatically created queue, which match the defaults of a Kafka share group.
     #[must_use]
     pub fn share_group_defaults() -> Self {
@@ -344,6 +368,20 @@ mod tests {
         let expected = r#""origin":{"id":"ID","expired_ends":{"ID":{"2":3}}}"#.replace("ID", &id.to_string());
         assert!(json.contains(&expected), "{json}");
         assert_eq!(serde_json::from_str::<QueueSettings>(&json).unwrap(), settings);
+    }
+
+    #[test]
+    fn origin_of_many_partitions_fits_into_the_settings() {
+        for (topics, partitions, min_kept) in [(1, 10_000, 10_000), (3, 10_000, 10_000), (10_000, 1, 3_000)] {
+            let ends: BTreeMap<u32, u64> = (0..partitions).map(|index| (index, 9_999_999_999)).collect();
+            let expired_ends = (0..topics).map(|id| (TopicId(Uuid::from_u128(id)), ends.clone())).collect();
+            let (id, mut settings) = (Some(QueueId(Uuid::from_u128(1))), QueueSettings::default());
+            settings.set_origin(QueueOrigin { id, expired_ends });
+            let kept: usize = settings.origin.expired_ends.values().map(BTreeMap::len).sum();
+            let bytes = serde_json::to_vec(&settings).unwrap().len();
+            assert!(kept >= min_kept && bytes <= SETTINGS_WITH_ORIGIN_BYTES_MAX, "{topics}: {kept}, {bytes}");
+            assert_eq!(settings.origin.id, id);
+        }
     }
 
     #[test]
