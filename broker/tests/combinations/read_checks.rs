@@ -71,6 +71,11 @@ pub async fn kafka_fetch(log: ScriptedPartition<'_>) {
         response.advance(4 + 4 + 2 + log.topic.len() + 4 + 4);
         assert_eq!((response.get_i16(), response.get_u64()), (0, log.end), "error code and high watermark");
         let last_stable_offset = response.get_u64();
+        // The isolation level does not affect the last stable offset.
+        request[16] = 0;
+        let mut uncommitted = client.call(FETCH, 4, &request).await;
+        uncommitted.advance(4 + 4 + 2 + log.topic.len() + 4 + 4 + 2 + 8);
+        assert_eq!(uncommitted.get_u64(), last_stable_offset, "with read_uncommitted");
         let mut aborted: Vec<(u64, u64)> =
             (0..response.get_i32()).map(|_| (response.get_u64(), response.get_u64())).collect();
         response.advance(4);

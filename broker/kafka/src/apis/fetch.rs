@@ -217,7 +217,7 @@ fn fill_partition_data(
     match result {
         Ok(fetched) => {
             data.high_watermark = offset(fetched.high_watermark);
-            data.last_stable_offset = offset(fetched.readable_end);
+            data.last_stable_offset = offset(fetched.last_stable_offset);
             let aborted = fetched.aborted.iter().map(|transaction| AbortedTransaction {
                 producer_id: i64::try_from(transaction.producer.0).unwrap_or(i64::MAX),
                 first_offset: i64::try_from(transaction.first).unwrap_or(i64::MAX),

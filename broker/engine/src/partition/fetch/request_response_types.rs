@@ -27,6 +27,8 @@ pub struct FetchResult {
     /// First offset that is not yet readable: the last stable offset, or the high watermark with
     /// [`Isolation::Uncommitted`].
     pub readable_end: Offset,
+    /// The last stable offset, at most `readable_end`. Equal to it if another broker served the read.
+    pub last_stable_offset: Offset,
     /// Offset after the last record, including records of open transactions.
     pub high_watermark: Offset,
     /// Aborted transactions that overlap `batches`. Set only with [`Isolation::Stable`].
