@@ -62,10 +62,7 @@ pub(crate) async fn compare_tail(
             if header.record_count == 0 || header.base_offset >= log.end {
                 continue;
             }
-            // The copy stores a batch uncompressed if its compression ratio is too high to decode.
-            let batch =
-                decompress_batch(&batch, INFLATED_BYTES_MAX).map_err(|error| undecodable(&header, error))?;
-            for record in records_in(&header, &batch, position.offset..log.end)? {
+            for record in source_records_in(&header, &batch, position.offset..log.end)? {
                 if record != last {
                     return Err(diverged(&position, record.offset));
                 }
@@ -169,6 +166,16 @@ async fn read_local(
         .ok_or_else(|| not_ready("the last records of the mirrored copy are not readable yet"))
 }
 
+/// Accepts any compression ratio, because the copy stores a batch uncompressed if its ratio is too high to decode.
+fn source_records_in(
+    header: &BatchHeader,
+    batch: &[u8],
+    offsets: Range<u64>,
+) -> Result<Vec<OwnedRecord>, CopyError> {
+    let batch = decompress_batch(batch, INFLATED_BYTES_MAX).map_err(|error| undecodable(header, error))?;
+    records_in(header, &batch, offsets)
+}
+
 fn records_in(
     header: &BatchHeader,
     batch: &[u8],
@@ -185,5 +192,38 @@ fn undecodable(header: &BatchHeader, error: RecordError) -> CopyError {
     match error {
         RecordError::Crc { .. } => CopyError::Transient(error.into()),
         _ => CopyError::Stop(format!("the batch at offset {} cannot be read: {error}", header.base_offset)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::record::{BATCH_HEADER_LEN, Compression, RecordBatchBuilder, seal};
+
+    use super::*;
+
+    /// Returns a zstd batch with a compression ratio that the batch builder avoids.
+    fn padded_batch(value_bytes: usize) -> (BatchHeader, Vec<u8>) {
+        let (mut builder, value) = (RecordBatchBuilder::new(Compression::None), vec![0; value_bytes]);
+        builder.push(1, None, Some(value.as_slice()), &[]);
+        let mut batch = builder.build().unwrap().to_vec();
+        let records = batch.split_off(BATCH_HEADER_LEN);
+        batch.extend(zstd::bulk::compress(&records, 1).unwrap());
+        let length = u32::try_from(batch.len() - 12).unwrap();
+        batch[8..12].copy_from_slice(&length.to_be_bytes());
+        batch[22] |= 4;
+        seal(&mut batch);
+        (BatchHeader::parse(&batch).unwrap(), batch)
+    }
+
+    #[test]
+    fn highly_compressed_batch_is_compared_or_stops_the_topic() {
+        let (header, mut batch) = padded_batch(2_000_000);
+        assert!(source_records_in(&header, &batch, 0..1).is_ok_and(|records| records.len() == 1));
+        assert!(matches!(records_in(&header, &batch, 0..1), Err(CopyError::Stop(_))));
+        batch[BATCH_HEADER_LEN] ^= 1;
+        assert!(matches!(source_records_in(&header, &batch, 0..1), Err(CopyError::Transient(_))));
+
+        let (header, batch) = padded_batch(INFLATED_BYTES_MAX);
+        assert!(matches!(source_records_in(&header, &batch, 0..1), Err(CopyError::Stop(_))));
     }
 }
