@@ -63,15 +63,26 @@ async fn writes_are_throttled_until_the_index_catches_up() {
         write(&replica, 1, 250_000).await;
     }
     stall_index_at(&replica, 0);
-    // The first write uses the allowance of a whole second, however fast or slow the machine is.
-    let earliest = Instant::now() + Duration::from_millis(900);
-    write(&replica, 1, 250_000).await;
+    // A stalled index delays writes, but does not stop them.
+    write(&replica, 1, 1_000).await;
     write(&replica, 1, 1).await;
-    assert!(Instant::now() > earliest, "the second write should have been held back");
 
-    let mut throttle = KeyIndexWriteThrottle::default();
-    throttle.record_entry(replica.core(), 1_000_000);
-    stall_index_at(&replica, 10);
-    assert_eq!(throttle.delay(replica.core()), None);
+    let check = async {
+        let (core, mut throttle) = (replica.core(), KeyIndexWriteThrottle::default());
+        throttle.record_entry(core, 250_000);
+        for is_throttled in [true, false] {
+            tokio::time::advance(Duration::from_millis(900)).await;
+            assert_eq!(throttle.delay(core).is_some(), is_throttled);
+        }
+        throttle.record_entry(core, 250_000);
+        assert!(throttle.delay(core).is_some());
+        stall_index_at(&replica, 10);
+        assert_eq!(throttle.delay(core), None);
+    };
+    // The clock of the broker's multi-threaded runtime cannot be paused.
+    tokio::task::block_in_place(|| {
+        let paused = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        paused.unwrap().block_on(check);
+    });
     broker.stop().await;
 }
