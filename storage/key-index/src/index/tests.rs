@@ -157,6 +157,19 @@ fn entries_of_a_dropped_table_do_not_count_as_live() {
 }
 
 #[test]
+fn misplaced_key_count_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = [(1, true, 1), (2, true, 2), (1, true, 2), (2, false, 1)];
+    for (offset, (number, has_value, expected)) in (0..).zip(steps) {
+        let index = open(Some(dir.path()));
+        let mut changes = index.begin_changes(assign(&index, offset).0);
+        changes.push_misplaced(&key(number), has_value.then_some(offset));
+        assert_eq!(changes.commit(0..offset + 1).unwrap().misplaced.count_from(0), expected, "{offset}");
+        index.close().unwrap();
+    }
+}
+
+#[test]
 fn misplaced_key_counts_once_until_it_is_deleted_or_removed() {
     let index = open(None);
     let (table, _) = assign(&index, 0);
