@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::{AclOperation, ResourceKind};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
+use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::OwnedRecord;
 
@@ -48,5 +49,15 @@ async fn only_readable_subjects_are_used_to_encode_and_decode() {
     });
     let decoded = api.schemas.decode_for_webhook(records.into()).await.unwrap();
     assert!(decoded[0].value.is_some() && decoded[1].value.is_none(), "{decoded:?}");
+
+    // The JSON of one request is limited to 16 MiB. This key is a string of 1 MiB.
+    request("admin", "POST /subjects/orders-key/versions", json!({"schema": "\"string\""})).await;
+    let key = Some([vec![0_u8, 0, 0, 0, 3, 0x80, 0x80, 0x80, 1], vec![b'a'; 1 << 20]].concat().into());
+    let record = OwnedRecord { offset: Offset(0), timestamp_ms: 0, key, value: None, headers: Vec::new() };
+    let record = ("orders".to_owned(), Arc::new(record));
+    for (count, expected) in [(1, Ok((1_usize << 20) + 2)), (16, Err(ErrorCode::RecordTooLarge))] {
+        let decoded = api.schemas.decode_for_webhook(vec![record.clone(); count]).await;
+        assert_eq!(decoded.map(|records| records[0].json_bytes()).map_err(|error| error.code), expected);
+    }
     broker.stop().await;
 }

@@ -148,6 +148,7 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
             registry.register_schema(pb::RegisterSchemaRequest { subject: subject.into(), schema }).await;
         assert_eq!(result.err().as_ref().map(ClientError::code), expected, "{subject}");
     }
+    check_newer_options_are_rejected(&target).await?;
 
     let source = TestCluster::start(1).await?;
     let nested = "syntax = 'proto3'; message M { map<string, string> m = 1; message N {} }";
@@ -183,5 +184,23 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
         }
     }
     assert_eq!(registry.get_schema_config(pb::GetSchemaConfigRequest::default()).await?.last_id, 1);
+    Ok(())
+}
+
+/// Checks the options that need a higher feature level than the registry itself.
+async fn check_newer_options_are_rejected(cluster: &TestCluster) -> Result<()> {
+    let registry = cluster.client().await?.schemas();
+    for policy in ["CONFLUENT", "CONFLUENT_LENIENT"] {
+        let config = Some(pb::SchemaConfig { compatibility_policy: policy.into(), ..Default::default() });
+        let request = pb::AlterSchemaConfigRequest { config, ..Default::default() };
+        let error = registry.alter_schema_config(request).await.err();
+        assert_eq!(error.as_ref().map(ClientError::code), Some(ErrorCode::NotSupported), "{policy}");
+    }
+    cluster.client().await?.admin().create_topic(client::NewTopic::new("t").partitions(1)).await?;
+    let (grpc, http) = (cluster.brokers.addresses(1)?.grpc, cluster.brokers.addresses(1)?.http);
+    let args = format!("cli --addr {grpc} sub create hook --topic t --url http://{http}/ --decode");
+    let output = Command::new(altair()).args(args.split_whitespace()).output()?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("decode is not available"), "{stderr}");
     Ok(())
 }
