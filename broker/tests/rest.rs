@@ -103,7 +103,30 @@ async fn broker_can_be_drained_and_undrained() {
         let (status, response) = send(broker_b, request_line, body.clone()).await;
         assert_eq!(status, expected, "{request_line} {body}: {response}");
     }
+    check_dry_run_marks(broker_a).await;
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
+}
+
+async fn check_dry_run_marks(address: SocketAddr) {
+    // Only a running job can be cancelled, so another one is started if a job finishes first.
+    let mut leaders = [1, 2].into_iter().cycle();
+    let cancel_new_job = async || {
+        let brokers = [leaders.next().unwrap(), 3];
+        let order = json!({"order": "move", "topic": "t", "partition": 0, "brokers": brokers});
+        let (_, started) = send(address, "POST /api/v1/jobs", order).await;
+        send(address, &format!("POST /api/v1/jobs/{}/cancel?dry_run=true", started["job"]), json!({})).await
+    };
+    let (_, planned) = support::poll_until(cancel_new_job, |(status, _)| *status == 200).await;
+    assert_eq!(planned["dry_run"], true, "{planned}");
+    let is_done = |job: &Value| job["job"] == planned["job"] && job["state"] == "done";
+    let list_jobs = async || get(address, "/api/v1/jobs").await.1;
+    support::poll_until(list_jobs, |list| list["jobs"].as_array().unwrap().iter().any(is_done)).await;
+
+    for (query, mark) in [("?dry_run=true", json!(true)), ("", Value::Null)] {
+        let request_line = format!("POST /api/v1/cluster/upgrade/finalize{query}");
+        let (status, result) = send(address, &request_line, json!({})).await;
+        assert_eq!((status, &result["dry_run"]), (200, &mark), "{result}");
+    }
 }
 
 /// Hundreds of requests run at once, beside some whose clients disconnect and one for an unknown partition.
@@ -717,7 +740,7 @@ async fn fetched_bytes(broker: &TestBroker) -> usize {
 type TestWebSocket = WebSocketStream<TcpStream>;
 
 /// Opens a WebSocket with a 64 KiB frame limit, so the broker must fragment large messages.
-async fn open_socket(address: SocketAddr, query: &str) -> TestWebSocket {
+pub async fn open_socket(address: SocketAddr, query: &str) -> TestWebSocket {
     let stream = TcpStream::connect(address).await.unwrap();
     let url = format!("ws://{address}/ws/v1/consume?{query}");
     let config = WebSocketConfig::default().max_frame_size(Some(1 << 16));
@@ -728,7 +751,7 @@ async fn open_socket(address: SocketAddr, query: &str) -> TestWebSocket {
 }
 
 /// Returns the next text frame, parsed as JSON.
-async fn next_frame(socket: &mut TestWebSocket) -> Value {
+pub async fn next_frame(socket: &mut TestWebSocket) -> Value {
     let receive = async {
         loop {
             if let Message::Text(text) =

@@ -1,16 +1,17 @@
 //! The state that a mirror copies with the records, and the items that it cannot copy.
 
-use api::{CopiedChunk, MirrorTopicHealth, SourceKind, TransactionOutcome};
+use api::{ConsumerHeartbeatRequest, CopiedChunk, MirrorTopicHealth, SourceKind, TransactionOutcome};
 use bytes::Bytes;
 use futures::future::join;
 use serde_json::{Value, json};
 use wire::error_code::ErrorCode;
-use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
+use wire::ids::{GroupId, LeaderEpoch, MemberId, Offset, PartitionIndex, TopicIdPartition};
 use wire::record::{BATCH_HEADER_LEN, Compression, seal, stamp};
 
 use super::mirror_checks::{commit, committed_offset, receive, register_schema, two_clusters};
 use super::mirror_cluster::{TestCluster, context, mirror_request};
 use super::scripted_log::poll_until;
+use crate::rest::{next_frame, open_socket};
 use crate::support::transaction::open_offset_transaction;
 use crate::support::{kafka, rest};
 
@@ -261,7 +262,7 @@ async fn expired_records_and_webhook_ids_survive_a_switchover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trace_and_seek_treat_a_detached_topic_as_unread_by_a_pattern() {
+async fn patterns_and_regular_expressions_skip_a_detached_topic() {
     let (source, target) = two_clusters(&["shop.old", "shop.new"]).await;
     source.write("shop.old", "a").await;
     target.mirror(&source, &["shop.*"]).await;
@@ -273,5 +274,30 @@ async fn trace_and_seek_treat_a_detached_topic_as_unread_by_a_pattern() {
     let seek = json!({ "to": "earliest", "topic": "shop.old" });
     let (_, problem) = target.try_send("POST queues/work/seek", seek).await;
     assert!(problem.to_string().contains("does not read topic"), "{problem}");
+
+    source.write("shop.new", "b").await;
+    target.expect_values("shop.new", 0, "b").await;
+    let mut socket = open_socket(rest::http(&target.0[0]), "pattern=shop.*&from=earliest").await;
+    let (mut topics, mut is_caught_up) = (Vec::<Value>::new(), false);
+    while topics.is_empty() || !is_caught_up {
+        let frame = next_frame(&mut socket).await;
+        topics.extend(frame.pointer("/message/topic").cloned());
+        is_caught_up |= frame["caught_up"] == true;
+    }
+    assert_eq!(topics, ["shop.new"]);
+    drop(socket);
+
+    target.0[0].topic("local.old", 1).await;
+    let member = "0190b5a0-0000-7000-8000-000000000001";
+    let request = ConsumerHeartbeatRequest {
+        group: "g".into(),
+        member: member.into(),
+        regex: Some(".*old".into()),
+        ..Default::default()
+    };
+    target.api().groups.consumer_group_heartbeat(&context(), request).await.unwrap();
+    let (image, group) = (target.api().mirrors.watch().borrow().clone(), GroupId("g".into()));
+    let (_, joined) = image.consumer_groups.member(&group, MemberId(member.parse().unwrap())).unwrap();
+    assert_eq!(joined.subscription.topics.iter().map(String::as_str).collect::<Vec<_>>(), ["local.old"]);
     join(source.stop(), target.stop()).await;
 }

@@ -35,9 +35,10 @@ pub use dispatcher_types::{
 pub use key_hash::key_hash;
 pub use offset_ranges::OffsetRanges;
 pub use record_filter::Filter;
-pub use settings::{SETTINGS_BYTES_MAX, 
+pub use settings::{
     Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueOrigin, QueueSettings,
-    QueueStartPosition, Secret, SigningSecret, TOPIC_URL_PREFIX, WebhookConnectionOptions,
+    QueueStartPosition, SETTINGS_BYTES_MAX, Secret, SigningSecret, TOPIC_URL_PREFIX,
+    WebhookConnectionOptions,
 };
 pub use topic_cycle_detection::{find_cycle, has_same_edges};
 

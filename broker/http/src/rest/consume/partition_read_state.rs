@@ -162,7 +162,7 @@ mod tests {
                 aborted: Vec::new(),
                 high_watermark,
                 readable_end: high_watermark,
-last_stable_offset: high_watermark,
+                last_stable_offset: high_watermark,
                 tombstone_end: Offset(0),
                 log_start,
                 leader_epoch,
