@@ -154,7 +154,8 @@ impl AccessLayer {
         {
             return Ok(());
         }
-        if feature_level::is_unused(&metadata.image()) {
+        let has_older_broker = metadata.supported_levels().values().any(|supported| *supported < level);
+        if !has_older_broker && feature_level::is_unused(&metadata.image()) {
             // An empty cluster raises its level automatically, so wait for that.
             let (until, mut images) = (deadline.min(Instant::now() + LEVEL_RAISE_TIMEOUT), metadata.watch());
             if matches!(timeout_at(until, images.wait_for(|image| has_level(image))).await, Ok(Ok(_))) {
