@@ -208,7 +208,7 @@ class Migration:
 
     def check_damaged_topics(self) -> None:
         """Damage Kafka's topics while a mirror is paused, and restart Altair. No damage may go unreported."""
-        configs = {"recreated": {}, "deleted": {}, "truncated": {}, "expired": {}}
+        configs: dict[str, dict[str, str]] = {"recreated": {}, "deleted": {}, "truncated": {}, "expired": {}}
         # Any compaction of uncopied records during the pause would stop this topic too.
         configs["intact"] = {**COMPACTED, "min.compaction.lag.ms": "3600000"}
         configs["tombstones"] = {**COMPACTED, "delete.retention.ms": "3000"}
