@@ -27,9 +27,11 @@ impl MirrorLayer {
         self.access.deps().metadata.watch()
     }
 
-    /// True if this broker is the metadata leader, which controls the mirrors.
+    /// True if this broker is the metadata leader, which controls the mirrors. An isolated leader stops, because
+    /// its writes could otherwise arrive after its successor has promoted the copies.
     pub fn is_controller(&self) -> bool {
-        self.access.deps().metadata.is_leader()
+        let metadata = &self.access.deps().metadata;
+        metadata.is_leader() && metadata.coordinator().is_some()
     }
 
     /// Proposes a change to a mirror as the broker itself, without authorization.

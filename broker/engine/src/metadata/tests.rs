@@ -12,12 +12,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 use wire::error_code::ErrorCode;
-use wire::ids::{BrokerId, ReplicaId};
+use wire::ids::{BrokerId, GroupId, ReplicaId};
 
 use super::command::{Command, CommandReply, CreateTopic};
 use super::image::BrokerState;
 use super::state::tests::{new_topic, registration};
 use super::{Metadata, MetadataConfig, MetadataDeps};
+use crate::group::{CommitterIdentity, GroupCommand, KafkaCommitCommand};
 use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerHeartbeatConfig, RaftGroups};
 use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 
@@ -467,4 +468,16 @@ async fn broker_takes_snapshots_and_restarts_from_one() {
     assert_eq!(after.names, before.names);
     assert_eq!(after.next_replica, before.next_replica);
     let _: Uuid = after.cluster_id;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kafka_commit_without_a_member_is_not_forwarded_to_the_leader() {
+    let (_root, dirs) = data_dirs(3);
+    let (brokers, _) = start_three_brokers(&dirs).await;
+    let follower = brokers.iter().find(|broker| !broker.metadata.is_leader()).unwrap();
+    let commit =
+        KafkaCommitCommand { committer: CommitterIdentity::NonMember, offsets: Vec::new(), time_ms: 1 };
+    let (group, deadline) = (GroupId("g".to_owned()), Instant::now() + TEST_TIMEOUT);
+    let result = follower.metadata.commit(group, GroupCommand::CommitAsKafka(commit), deadline).await;
+    assert_eq!(result.unwrap_err().code, ErrorCode::NotCoordinator);
 }

@@ -19,7 +19,9 @@ use super::pending_leader_requests::{
     AppliedCommandReply, PendingCommand, ProposeOutcome, outcome_unknown_error,
 };
 use super::rpc_message::{MetaRequest, MetaResponse};
+use crate::group::{CommitterIdentity, GroupCommand};
 use crate::metadata::command::{Command, CommandReplies, encode_commands};
+use crate::metadata::coordinator::heartbeat_forwarding::no_coordinator;
 use crate::metadata::coordinator::session_leases;
 use crate::metadata::shared_context::{METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::PeerRpcError;
@@ -86,6 +88,9 @@ async fn propose_with_retries(core: &SharedMetadataContext, mut batch: Vec<Pendi
     let mut backoff = RETRY_BACKOFF.0;
     loop {
         batch = drop_expired(batch);
+        if core.leader() != Some(core.broker_id()) {
+            batch = drop_unfenced_commits(batch);
+        }
         let Some(last_deadline) = batch.iter().map(|pending| pending.deadline).max() else { return };
         let commands: Vec<Command> = batch.iter().map(|pending| pending.command.clone()).collect();
         let attempt_timeout = last_deadline.saturating_duration_since(Instant::now()).min(ATTEMPT_TIMEOUT);
@@ -110,6 +115,24 @@ fn drop_expired(batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
     let (live, expired): (Vec<_>, Vec<_>) = batch.into_iter().partition(|pending| pending.deadline > now);
     expired.into_iter().for_each(PendingCommand::expire);
     live
+}
+
+/// Fails the Kafka commits that have no member. They can lower an offset, and no epoch fences them, so a former
+/// coordinator that forwarded one would overwrite what its successor has committed since.
+fn drop_unfenced_commits(batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
+    let (unfenced, rest): (Vec<_>, Vec<_>) = batch.into_iter().partition(|pending| {
+        matches!(&pending.command, Command::Group { command: GroupCommand::CommitAsKafka(commit), .. }
+            if matches!(commit.committer, CommitterIdentity::NonMember))
+    });
+    for pending in unfenced {
+        let error = if pending.outcome_unknown {
+            outcome_unknown_error("the group coordinator changed")
+        } else {
+            no_coordinator()
+        };
+        pending.respond(Err(error));
+    }
+    rest
 }
 
 /// Returns the commands that are safe to apply twice, to be retried after an attempt with an unknown outcome.
