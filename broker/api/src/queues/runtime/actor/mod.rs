@@ -703,11 +703,11 @@ impl QueueTask {
         let event = dispatchers.filter_map(QueueDispatcher::next_event_ms).min();
         let event =
             event.map(|at_ms| now + Duration::from_millis(u64::try_from(at_ms - now_ms).unwrap_or(0).max(1)));
-        let backoffs = self
+        let backoff = self
             .partitions
             .values()
-            .flat_map(|partition| [partition.backoff_until, partition.dlq_backoff_until]);
-        let backoff = backoffs.flatten().min();
+            .filter_map(|partition| next_retry(partition.backoff_until, partition.dlq_backoff_until))
+            .min();
         let has_cache = self.partitions.values().any(|partition| partition.charged_bytes > 0);
         let cache_expiry =
             has_cache.then(|| (self.last_request + CACHE_IDLE_TIMEOUT).max(now + CACHE_IDLE_TIMEOUT / 5));
@@ -796,4 +796,23 @@ fn delivery_policy(queue: &QueueDefinition) -> DeliveryPolicy {
 fn back_off(partition: &mut QueuePartitionLeaderState, error: &ApiError) {
     tracing::debug!(partition = %partition.replica.name(), %error, "queue operation on partition failed, backing off");
     partition.backoff_until = Some(Instant::now() + PARTITION_BACKOFF);
+}
+
+/// Returns when a partition can next retry. Dead letters also wait for the partition's backoff, so waking up for
+/// them any earlier would make the task spin.
+fn next_retry(partition_backoff: Option<Instant>, dead_letter_backoff: Option<Instant>) -> Option<Instant> {
+    partition_backoff.or(dead_letter_backoff)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_dead_letter_backoff_does_not_wake_a_partition_that_backs_off() {
+        let expired = Instant::now();
+        let pending = expired + PARTITION_BACKOFF;
+        assert_eq!(next_retry(Some(pending), Some(expired)), Some(pending));
+        assert_eq!(next_retry(None, Some(expired)), Some(expired));
+    }
 }
