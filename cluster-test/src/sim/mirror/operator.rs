@@ -321,12 +321,14 @@ impl MirrorOperator {
         .await?;
         self.context.state().requires_cut_link = true;
         set_retention(1_000).await?;
+        // A fetch response that was sent before the cut can arrive after it, with the records up to this offset.
+        let sent_end = offset(source, Position::Latest).await?;
         let (copied_end, min_start) = self
             .retry("wait for retention", async || {
                 let start = offset(source, Position::Earliest).await?;
                 let copied_end = offset(target, Position::Latest).await?;
                 ensure!(
-                    start > copied_end,
+                    start > copied_end.max(sent_end),
                     "the source starts at {start}, and the copy ends at {copied_end}"
                 );
                 Ok((copied_end, start))
@@ -338,7 +340,7 @@ impl MirrorOperator {
             let mirror = self.describe(target).await?;
             let lost: u64 = mirror.topics.iter().map(|topic| topic.lost_records).sum();
             let max_start = offset(source, Position::Earliest).await?;
-            let expected = min_start - copied_end..=max_start.saturating_sub(copied_end);
+            let expected = min_start - copied_end.max(sent_end)..=max_start.saturating_sub(copied_end);
             ensure!(
                 expected.contains(&lost),
                 "{expected:?} records are lost, but the mirror reports {mirror:?}"
