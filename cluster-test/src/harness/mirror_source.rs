@@ -14,7 +14,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A single broker with the empty topic `copied`. Dropping it stops the broker.
 pub struct MirrorSourceBroker {
-    cluster: LocalCluster,
+    /// The cluster, whose only broker has the ID 1.
+    pub cluster: LocalCluster,
     _dir: TempDir,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use client::{Client, ClientConfig, ClientError, TopicChange};
-use cluster_test::harness::{TestCluster, altair, eventually};
+use cluster_test::harness::{MirrorSourceBroker, TestCluster, altair, eventually};
 use engine::metadata::feature_level::SCHEMAS;
 use local_cluster::supervise::http_get;
 use serde_json::Value;
@@ -150,7 +150,7 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
     }
     check_newer_options_are_rejected(&target).await?;
 
-    let source = TestCluster::start(1).await?;
+    let source = MirrorSourceBroker::start().await?;
     let nested = "syntax = 'proto3'; message M { map<string, string> m = 1; message N {} }";
     let versions = [
         ("valid", schema(2, "AVRO", &text("a"))),
@@ -164,12 +164,12 @@ async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() 
         deleted: false,
         schema,
     });
-    let source_registry = source.client().await?.schemas();
+    let source_registry = Client::connect(ClientConfig::new(source.cluster.bootstrap())).await?.schemas();
     source_registry.import(&versions).await?;
     let config = Some(pb::SchemaConfig { compatibility_policy: "CONFLUENT".into(), ..Default::default() });
     let request = pb::AlterSchemaConfigRequest { subject: "pattern".into(), config, ..Default::default() };
     source_registry.alter_schema_config(request).await?;
-    let (from, to) = (source.brokers.addresses(1)?.http, target.brokers.addresses(1)?.grpc);
+    let (from, to) = (source.cluster.addresses(1)?.http, target.brokers.addresses(1)?.grpc);
     for flag in ["--dry-run", ""] {
         let args = format!("cli --addr {to} schema import --from http://{from} {flag}");
         let output = Command::new(altair()).args(args.split_whitespace()).output()?;
