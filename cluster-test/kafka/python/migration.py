@@ -127,6 +127,11 @@ class Migration:
     def mirror_under_load(self, *, kill_brokers: bool) -> None:
         """Start the mirror while the applications use Kafka, and then stop the applications."""
         should_stop = threading.Event()
+        if kill_brokers:
+            # The guide requires this, because a compaction of uncopied records in an outage stops the topic.
+            config = {**TOPIC_CONFIGS["shop.stock"], "min.compaction.lag.ms": "3600000"}
+            resource = ConfigResource(ResourceType.TOPIC, "shop.stock", set_config=config)
+            self.admin.alter_configs([resource])[resource].result()
 
         def run_applications() -> None:
             while not should_stop.is_set():
