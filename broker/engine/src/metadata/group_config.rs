@@ -62,6 +62,10 @@ macro_rules! group_settings {
 }
 
 group_settings! {
+    CONSUMER_SESSION_TIMEOUT = "consumer.session.timeout.ms", Integer(1_000, 1_800_000), "45000", None,
+        "a member with `group.protocol=consumer` is removed after this long without a heartbeat";
+    CONSUMER_HEARTBEAT_INTERVAL = "consumer.heartbeat.interval.ms", Integer(100, 1_800_000), "3000", None,
+        "the interval between the heartbeats of a member with `group.protocol=consumer`";
     SHARE_AUTO_OFFSET_RESET = "share.auto.offset.reset", Choice(&["earliest", "latest"]), "latest", Some(START),
         "where the group starts in a topic that it has not read yet";
     SHARE_LOCK_DURATION = "share.record.lock.duration.ms", Integer(1_000, 43_200_000), "30000", Some(LEASE),
@@ -156,6 +160,16 @@ impl GroupConfig {
     /// The value of a setting in milliseconds.
     pub fn duration(&self, setting: &GroupSetting) -> Duration {
         Duration::from_millis(self.number(setting).into())
+    }
+
+    /// The session timeout of members with `group.protocol=consumer`, if it overrides the broker's.
+    pub fn consumer_session_timeout_ms(&self) -> Option<u32> {
+        self.0.get(CONSUMER_SESSION_TIMEOUT.name)?.parse().ok()
+    }
+
+    /// The heartbeat interval of members with `group.protocol=consumer`, if it overrides the broker's.
+    pub fn consumer_heartbeat_interval_ms(&self) -> Option<u32> {
+        self.0.get(CONSUMER_HEARTBEAT_INTERVAL.name)?.parse().ok()
     }
 
     /// Applies changes in order, here and in the group's queue. A change without a value resets its setting.
