@@ -1,0 +1,91 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"log"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const (
+	replicationFactor = 3
+	retryBackoff      = 100 * time.Millisecond
+	leaderTimeout     = time.Minute
+)
+
+// offsetRange holds the log start and end offsets of every partition of a topic.
+type offsetRange struct{ start, end kadm.ListedOffsets }
+
+func createTopic(admin *kadm.Client) {
+	configs := map[string]*string{"min.insync.replicas": new("2")}
+	for setting := range strings.FieldsFuncSeq(*settings, func(r rune) bool { return r == ',' }) {
+		name, value, _ := strings.Cut(setting, "=")
+		configs[name] = &value
+	}
+	// A new Kafka cluster rejects the replication factor until all brokers have registered.
+	retry("creating the topic", func() error {
+		_, err := admin.CreateTopic(context.Background(), int32(*partitions), replicationFactor, configs, *topic)
+		if errors.Is(err, kerr.InvalidReplicationFactor) {
+			return err
+		}
+		if !errors.Is(err, kerr.TopicAlreadyExists) {
+			check("creating the topic", err)
+		}
+		return nil
+	})
+}
+
+// listOffsets waits until every partition has a leader.
+func listOffsets(admin *kadm.Client, name string) (offsets offsetRange) {
+	retry("listing the offsets of "+name, func() error {
+		start, startErr := admin.ListStartOffsets(context.Background(), name)
+		end, endErr := admin.ListEndOffsets(context.Background(), name)
+		offsets = offsetRange{start, end}
+		return errors.Join(startErr, endErr, start.Error(), end.Error())
+	})
+	return offsets
+}
+
+func retry(action string, attempt func() error) {
+	deadline := time.Now().Add(leaderTimeout)
+	for err := attempt(); err != nil; err = attempt() {
+		if time.Now().After(deadline) {
+			log.Fatalf("%s: %v", action, err)
+		}
+		time.Sleep(retryBackoff)
+	}
+}
+
+func sum(offsets kadm.ListedOffsets) (total int64) {
+	offsets.Each(func(offset kadm.ListedOffset) { total += offset.Offset })
+	return total
+}
+
+// drain reads all records in the range, and returns the size of their values.
+func drain(offsets offsetRange) (bytes int64) {
+	consumer := newConsumer(offsets.start)
+	received, expected := int64(0), sum(offsets.end)-sum(offsets.start)
+	for received < expected {
+		poll(consumer, func(record *kgo.Record) {
+			received++
+			bytes += int64(len(record.Value))
+		})
+	}
+	expectCount("drained", received, expected)
+	return bytes
+}
+
+func newConsumer(from kadm.ListedOffsets) *kgo.Client {
+	return connect(kgo.ConsumePartitions(from.KOffsets()), kgo.FetchMaxWait(500*time.Millisecond))
+}
+
+func poll(consumer *kgo.Client, onRecord func(*kgo.Record)) {
+	fetches := consumer.PollFetches(context.Background())
+	check("consuming", fetches.Err())
+	fetches.EachRecord(onRecord)
+}
