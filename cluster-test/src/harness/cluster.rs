@@ -11,7 +11,9 @@ use client::{Client, ClientConfig};
 use local_cluster::supervise::{
     LocalBrokerOverrides, LocalCluster, LocalClusterSpec, PortAllocationMode, ProcessState,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use wire::pb;
 
 use super::resource_usage::ResourceUsage;
@@ -19,6 +21,8 @@ use super::util::{altair, eventually};
 
 /// Maximum time for brokers to become ready. It is far longer than they need, so that only a hang exceeds it.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time for brokers to shut down gracefully.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Allows only one cluster at a time. Two cores are enough for one cluster, and a second one would distort
 /// its measurements.
@@ -26,12 +30,15 @@ static CLUSTER_SEMAPHORE: std::sync::LazyLock<Arc<Semaphore>> =
     std::sync::LazyLock::new(|| Arc::new(Semaphore::new(1)));
 
 /// A cluster of broker processes for tests. Dropping it kills the brokers and removes their data.
+///
+/// If `LLVM_PROFILE_FILE` is set, the brokers shut down gracefully instead, because an instrumented binary
+/// writes its profile when it exits.
 #[derive(Debug)]
 pub struct TestCluster {
     /// The broker processes.
     pub brokers: LocalCluster,
     dir: tempfile::TempDir,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl TestCluster {
@@ -83,13 +90,24 @@ impl TestCluster {
         broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, LocalBrokerOverrides>,
     ) -> Result<Self> {
         let permit = CLUSTER_SEMAPHORE.clone().acquire_owned().await?;
+        Self::prepare_binary(&altair(), brokers, settings, kafka, broker_specs, Some(permit))
+    }
+
+    fn prepare_binary(
+        binary: &Path,
+        brokers: u32,
+        settings: &[(&str, &str)],
+        kafka: bool,
+        broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, LocalBrokerOverrides>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("altair-test-").tempdir()?;
         let settings: BTreeMap<String, String> =
             settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let brokers = LocalCluster::prepare(LocalClusterSpec {
             brokers,
             dir: dir.path().to_owned(),
-            binary: altair(),
+            binary: binary.to_owned(),
             ports: PortAllocationMode::Free,
             kafka,
             settings,
@@ -112,6 +130,17 @@ impl TestCluster {
     /// Fails if a broker does not become ready.
     pub async fn start_with_kafka(brokers: u32) -> Result<Self> {
         let mut cluster = Self::prepare_with_specs(brokers, &[], true, |_| BTreeMap::new()).await?;
+        cluster.brokers.start_all(READY_TIMEOUT).await?;
+        Ok(cluster)
+    }
+
+    /// Like [`TestCluster::start_with_kafka`], with the given broker binary. It does not wait for other
+    /// clusters to stop, so that a benchmark can alternate between two.
+    ///
+    /// # Errors
+    /// Fails if a broker does not become ready.
+    pub async fn start_binary(binary: &Path, brokers: u32) -> Result<Self> {
+        let mut cluster = Self::prepare_binary(binary, brokers, &[], true, |_| BTreeMap::new(), None)?;
         cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }
@@ -213,17 +242,39 @@ impl TestCluster {
     /// Fails if a broker exits while its usage is being read.
     pub fn usage(&self) -> Result<ResourceUsage> {
         let mut usage = ResourceUsage::default();
-        for id in self.brokers.ids() {
-            if let ProcessState::Running { pid } = self.brokers.state(id)? {
-                usage.add_process(&pid.to_string())?;
-            }
+        for pid in self.pids() {
+            usage.add_process(&pid.to_string())?;
         }
         Ok(usage)
+    }
+
+    /// Returns the process IDs of the running brokers.
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
+        self.brokers.ids().filter_map(|id| match self.brokers.state(id) {
+            Ok(ProcessState::Running { pid }) => Some(pid),
+            _ => None,
+        })
     }
 
     /// Returns the directory that contains the files of all brokers.
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        if std::env::var_os("LLVM_PROFILE_FILE").is_none() {
+            return;
+        }
+        for pid in self.pids().filter_map(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
+            // This fails only if the broker has just exited.
+            let _ = kill_process(pid, Signal::TERM);
+        }
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while self.pids().next().is_some() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 }
 

@@ -42,6 +42,32 @@ pub fn cpu_seconds(pid: &str) -> Result<f64> {
     Ok(ticks.sum::<f64>() / TICKS_PER_SECOND)
 }
 
+/// Returns the CPU time of the threads of a process whose name matches, in seconds, or `None` if there is no
+/// such thread. Linux cuts a thread name after 15 bytes.
+///
+/// # Errors
+/// Fails if the process does not exist.
+pub fn thread_cpu_seconds(pid: &str, matches: impl Fn(&str) -> bool) -> Result<Option<f64>> {
+    let mut total: Option<f64> = None;
+    for entry in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let entry = entry?;
+        // Other threads can exit at any time.
+        let name = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
+        if matches(name.trim_end()) {
+            *total.get_or_insert(0.0) += cpu_seconds(&format!("{pid}/task/{}", entry.file_name().display()))?;
+        }
+    }
+    Ok(total)
+}
+
+/// Returns the number of bytes that a process has read from disk. Reads from the page cache do not count.
+///
+/// # Errors
+/// Fails if the process does not exist.
+pub fn disk_read_bytes(pid: &str) -> Result<f64> {
+    read_field(pid, "io", "read_bytes:")
+}
+
 /// Returns the resident set size of a process, in bytes. Pass `self` as `pid` for the current process.
 ///
 /// # Errors
@@ -52,10 +78,13 @@ pub fn rss_bytes(pid: &str) -> Result<f64> {
 
 /// Reads the field `name`, a value in KiB, from a file in `/proc/<pid>` and returns it in bytes.
 fn read_memory_field(pid: &str, file: &str, name: &str) -> Result<f64> {
+    Ok(read_field(pid, file, name)? * 1024.0)
+}
+
+fn read_field(pid: &str, file: &str, name: &str) -> Result<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
     let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| name.to_owned())?;
-    let kib: f64 = line.split_whitespace().next().context("the memory field has no value")?.parse()?;
-    Ok(kib * 1024.0)
+    Ok(line.split_whitespace().next().context("the field has no value")?.parse()?)
 }
 
 #[cfg(test)]

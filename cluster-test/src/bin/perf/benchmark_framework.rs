@@ -4,11 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail, ensure};
 use cluster_test::harness::print_err;
 use futures::future::LocalBoxFuture;
-
-use super::wait_for_idle_disks;
 
 /// Name of the default system under test, and its default durability guarantee.
 pub(super) const ALTAIR: &str = "Altair";
@@ -121,6 +119,8 @@ pub(super) struct BenchmarkResult {
     pub(super) durability: BTreeMap<&'static str, &'static str>,
     /// The measurements of every run, by system name.
     pub(super) runs: BTreeMap<&'static str, Vec<Measurements>>,
+    /// The error of each system that failed. Such a system has no runs.
+    pub(super) errors: BTreeMap<&'static str, String>,
     pub(super) rows: Vec<ResultTableRowSpec>,
 }
 
@@ -149,31 +149,46 @@ impl Benchmark {
         Self { runs: Some(runs), ..Self::new(name, description, systems, rows) }
     }
 
-    /// Runs the benchmark, alternating between the systems.
-    ///
-    /// # Errors
-    /// Fails if a run of any system fails.
-    pub(super) async fn run(self, options: RunOptions) -> Result<BenchmarkResult> {
+    /// Runs the benchmark, alternating between the systems. If a system fails, the others continue.
+    pub(super) async fn run(self, options: RunOptions, before_run: impl AsyncFn()) -> BenchmarkResult {
         let mut runs: BTreeMap<&'static str, Vec<Measurements>> = BTreeMap::new();
+        let mut errors: BTreeMap<&'static str, String> = BTreeMap::new();
         let run_count = self.runs.unwrap_or(options.runs);
         for run in 1..=run_count {
             for system in &self.systems {
+                if errors.contains_key(system.name) {
+                    continue;
+                }
                 print_err(&format!("{}: {}, run {run} of {run_count}", self.name, system.name));
-                wait_for_idle_disks::wait_until_idle().await;
-                let measurements = (system.measure)()
-                    .await
-                    .with_context(|| format!("benchmark {} failed on {}", self.name, system.name))?;
-                runs.entry(system.name).or_default().push(measurements);
+                before_run().await;
+                match (system.measure)().await {
+                    Ok(measurements) => runs.entry(system.name).or_default().push(measurements),
+                    Err(error) => {
+                        print_err(&format!("benchmark {} failed on {}: {error:#}", self.name, system.name));
+                        runs.remove(system.name);
+                        errors.insert(system.name, format!("{error:#}"));
+                    }
+                }
             }
         }
         let durability = self.systems.iter().map(|system| (system.name, system.durability)).collect();
+        BenchmarkResult { benchmark: self.name, durability, runs, errors, rows: self.applicable_rows() }
+    }
+
+    /// Returns the rows of the included systems. A row whose baseline is not included shows its absolute
+    /// value without a target, unless an earlier row shows that value.
+    fn applicable_rows(&self) -> Vec<ResultTableRowSpec> {
         let is_included = |name: &str| self.systems.iter().any(|system| system.name == name);
-        let rows = self
-            .rows
-            .into_iter()
-            .filter(|row| is_included(row.system) && row.baseline.is_none_or(is_included))
-            .collect();
-        Ok(BenchmarkResult { benchmark: self.name, durability, runs, rows })
+        let mut rows: Vec<ResultTableRowSpec> = Vec::new();
+        for row in self.rows.iter().filter(|row| is_included(row.system)) {
+            if row.baseline.is_none_or(is_included) {
+                rows.push(*row);
+            } else if !rows.iter().any(|earlier| earlier.system == row.system && earlier.metric == row.metric)
+            {
+                rows.push(ResultTableRowSpec { baseline: None, target: None, ..*row });
+            }
+        }
+        rows
     }
 }
 
@@ -211,6 +226,17 @@ impl BenchmarkResult {
     }
 }
 
+/// Returns whether all benchmarks met their targets.
+///
+/// # Errors
+/// Fails if a system failed in any benchmark.
+pub(super) fn check_results(results: &[BenchmarkResult]) -> Result<bool> {
+    let failed: Vec<_> =
+        results.iter().filter(|result| !result.errors.is_empty()).map(|result| result.benchmark).collect();
+    ensure!(failed.is_empty(), "these benchmarks failed: {}", failed.join(", "));
+    Ok(results.iter().all(BenchmarkResult::meets_targets))
+}
+
 /// Returns the median of a metric over `runs`.
 pub(super) fn median(runs: &[Measurements], metric: &str) -> Option<f64> {
     let mut values: Vec<f64> = runs.iter().filter_map(|run| run.get(metric).copied()).collect();
@@ -246,6 +272,7 @@ mod tests {
         BenchmarkResult {
             benchmark: "c",
             durability: BTreeMap::new(),
+            errors: BTreeMap::new(),
             runs: [("we", runs(&[9.0, 1.0, 6.0])), ("they", runs(&[2.0, 3.0, 100.0]))].into(),
             rows: vec![ResultTableRowSpec {
                 target: Some(target),
@@ -268,6 +295,37 @@ mod tests {
         let mut result = sample_result(PerformanceTarget::AtMost(9.0));
         result.rows = vec![ResultTableRowSpec { baseline: None, use_worst: true, ..result.rows[0] }];
         assert_eq!(result.rows.first().and_then(|row| result.checked_value(row)), Some(9.0));
+    }
+
+    fn constant_system() -> SystemUnderTest {
+        SystemUnderTest::new(ALTAIR, "", || async { Ok(Measurements::from([("rate", 4.0)])) })
+    }
+
+    #[tokio::test]
+    async fn failed_system_loses_its_runs_while_the_other_continues() {
+        let has_run = std::cell::Cell::new(false);
+        let failing = SystemUnderTest::new("they", "", move || {
+            std::future::ready(match has_run.replace(true) {
+                false => Ok(Measurements::from([("rate", 1.0)])),
+                true => Err(anyhow::anyhow!("a record is missing")),
+            })
+        });
+        let row = ResultTableRowSpec::new("rate", "/s", "rate").relative_to("they").at_least(2.0);
+        let benchmark = Benchmark::new("c", "", vec![failing, constant_system()], vec![row]);
+        let result = benchmark.run(RunOptions { runs: 3, duration: Duration::ZERO }, async || {}).await;
+        assert_eq!(result.runs[ALTAIR].len(), 3);
+        assert_eq!(result.errors["they"], "a record is missing");
+        assert!(!result.meets_targets());
+        assert!(check_results(&[result]).is_err());
+    }
+
+    #[test]
+    fn value_is_shown_once_and_without_a_target_if_its_baselines_are_absent() {
+        let row = ResultTableRowSpec::new("rate", "/s", "rate").at_least(7.0);
+        let rows = vec![row.relative_to("a"), row.relative_to("b"), row.for_system("a")];
+        let rows = Benchmark::new("c", "", vec![constant_system()], rows).applicable_rows();
+        let shown: Vec<_> = rows.iter().map(|row| (row.system, row.baseline, row.target)).collect();
+        assert_eq!(shown, [(ALTAIR, None, None)]);
     }
 
     #[test]

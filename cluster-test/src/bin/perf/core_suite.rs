@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_test::harness::find_executable;
+use cluster_test::harness::{self, find_executable};
 
 use super::altair_bench_runner::bench_new_cluster;
 use super::benchmark_framework::{
@@ -23,6 +23,8 @@ const ALTAIR_SECURED: &str = "Altair, secured";
 const NATS: &str = "NATS";
 const NATS_SYNC: &str = "NATS, sync always";
 const MACHINE: &str = "this machine";
+pub(super) const PRODUCE_1K_ARGS: &str = "produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s";
+const SINGLE_RECORD_WARMUP: Duration = Duration::from_secs(3);
 
 /// Returns all benchmarks of the suite. Benchmarks that write at full speed start measuring after a warm-up
 /// of eight seconds on every system (`nats_load::FULL_SPEED_WARMUP`).
@@ -45,11 +47,6 @@ pub(super) fn benchmarks(options: RunOptions) -> Vec<Benchmark> {
         keep_alive(duration),
         record_size::benchmark(),
     ]);
-    if find_executable("nats-server").is_none() {
-        for benchmark in &mut all {
-            benchmark.systems.retain(|system| system.name != NATS && system.name != NATS_SYNC);
-        }
-    }
     all
 }
 
@@ -66,7 +63,11 @@ fn altair_system(
 }
 
 /// NATS as a system under test, driven by an equivalent load.
-fn nats_system(sync: NatsFsyncPolicy, load: NatsPublishParams, duration: Duration) -> SystemUnderTest {
+pub(super) fn nats_system(
+    sync: NatsFsyncPolicy,
+    load: NatsPublishParams,
+    duration: Duration,
+) -> SystemUnderTest {
     let (name, durability) = match sync {
         NatsFsyncPolicy::Default => (NATS, "no fsync before the ack"),
         NatsFsyncPolicy::Always => (NATS_SYNC, FSYNC_ALL),
@@ -126,7 +127,7 @@ fn produce_benchmarks(duration: Duration) -> [Benchmark; 3] {
             "produce-1k",
             "three brokers, RF 3, acks=all, 12 partitions, records of 1 KiB, batches of 64 KiB",
             vec![
-                altair("produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s"),
+                altair(PRODUCE_1K_ARGS),
                 nats(NatsFsyncPolicy::Default, 1 << 10),
                 nats(NatsFsyncPolicy::Always, 1 << 10),
             ],
@@ -210,7 +211,6 @@ fn one_partition(duration: Duration) -> Benchmark {
 }
 
 fn secured_1k(duration: Duration) -> Benchmark {
-    const ARGS: &str = "produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s";
     let row = |metric, unit, description| {
         ResultTableRowSpec::new(metric, unit, description).for_system(ALTAIR_SECURED).relative_to(ALTAIR)
     };
@@ -218,9 +218,9 @@ fn secured_1k(duration: Duration) -> Benchmark {
         "secured-1k",
         "records of 1 KiB with and without TLS, authentication and a quota",
         vec![
-            altair_system(FSYNC_ALL, 3, ARGS, Some(duration)),
+            altair_system(FSYNC_ALL, 3, PRODUCE_1K_ARGS, Some(duration)),
             SystemUnderTest::new(ALTAIR_SECURED, FSYNC_ALL, move || {
-                security_overhead::measure_produce(ARGS, duration)
+                security_overhead::measure_produce(PRODUCE_1K_ARGS, duration)
             }),
         ],
         vec![
@@ -341,7 +341,7 @@ fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
             name,
             description,
             vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || {
-                unbatched_clients::measure(protocol, duration)
+                unbatched_clients::measure(harness::altair(), protocol, SINGLE_RECORD_WARMUP, duration)
             })],
             rows,
         )

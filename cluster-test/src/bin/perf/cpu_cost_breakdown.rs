@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster_test::harness::{TestCluster, run};
+use cluster_test::harness::{TestCluster, altair, run};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
@@ -162,7 +162,7 @@ async fn preloaded_kafka_cluster(records: u64) -> Result<TestCluster> {
 }
 
 async fn http_write() -> Result<Measurements> {
-    let target = ClusterAndListener::start(Protocol::Http).await?;
+    let target = ClusterAndListener::start(&altair(), Protocol::Http).await?;
     target.write(Duration::from_secs(MEASURE_SECS)).await?;
     let (latencies, cpu_time) = profile(target.write(Duration::from_secs(MEASURE_SECS))).await?;
     Ok(per_unit(&cpu_time, latencies.len() as f64 / 1e6))

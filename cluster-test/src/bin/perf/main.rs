@@ -26,6 +26,7 @@ mod partition_scale_plot;
 mod partition_scale_suite;
 mod queues;
 mod record_size;
+mod requests;
 mod result_formatting;
 mod schema_suite;
 mod security_overhead;
@@ -38,13 +39,13 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Parser;
 
-use args::{Args, Suite};
+use args::Args;
 use benchmark_framework::RunOptions;
 use cluster_test::harness::print_err;
 
 /// Exit code when a performance target was missed.
 const EXIT_TARGET_MISSED: u8 = 1;
-/// Exit code when the command line is invalid or this machine cannot run the benchmark.
+/// Exit code when the command line is invalid or a benchmark failed.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
@@ -60,7 +61,7 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<bool> {
-    anyhow::ensure!(args.plot.is_none() || args.suite == Suite::Scale, "--plot requires --suite scale");
+    args.validate()?;
     let plan = RunOptions { runs: args.runs, duration: std::time::Duration::from_secs(args.secs) };
     let benchmarks = benchmark_framework::select_by_name(args.suite.benchmarks(plan, args), &args.only)?;
     if args.list {
@@ -71,7 +72,7 @@ fn run(args: &Args) -> Result<bool> {
     let mut results = Vec::new();
     let is_json = args.output == "json";
     for benchmark in benchmarks {
-        let result = runtime.block_on(benchmark.run(plan))?;
+        let result = runtime.block_on(benchmark.run(plan, wait_for_idle_disks::wait_until_idle));
         if !is_json {
             result_formatting::print_markdown_rows(&result, results.is_empty());
         }
@@ -83,5 +84,5 @@ fn run(args: &Args) -> Result<bool> {
     if let Some(path) = &args.plot {
         partition_scale_plot::draw(&results, path)?;
     }
-    Ok(results.iter().all(benchmark_framework::BenchmarkResult::meets_targets))
+    benchmark_framework::check_results(&results)
 }

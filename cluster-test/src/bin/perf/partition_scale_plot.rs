@@ -116,7 +116,13 @@ mod tests {
         let measurements =
             Measurements::from([("idle_rss", 30.0), ("idle_cpu", cpu), ("trickle_cpu", 2.0 * cpu)]);
         let runs = BTreeMap::from([(ALTAIR, vec![measurements])]);
-        BenchmarkResult { benchmark, durability: BTreeMap::new(), runs, rows: Vec::new() }
+        BenchmarkResult {
+            benchmark,
+            durability: BTreeMap::new(),
+            runs,
+            errors: BTreeMap::new(),
+            rows: Vec::new(),
+        }
     }
 
     #[test]

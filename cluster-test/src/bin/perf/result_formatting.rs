@@ -41,6 +41,7 @@ fn format_row(result: &BenchmarkResult, row: &ResultTableRowSpec) -> String {
         None => "–".to_owned(),
     };
     let status = match (row.target, checked_value) {
+        (_, None) if !result.errors.is_empty() => "failed",
         (None, _) => "",
         (Some(bound), Some(value)) if bound.is_met_by(value) => "ok",
         _ => "missed",
@@ -102,5 +103,11 @@ fn result_to_json(result: &BenchmarkResult) -> Value {
             })
         })
         .collect();
-    json!({ "contest": result.benchmark, "durability": result.durability, "runs": result.runs, "rows": rows })
+    json!({
+        "contest": result.benchmark,
+        "durability": result.durability,
+        "runs": result.runs,
+        "errors": result.errors,
+        "rows": rows,
+    })
 }

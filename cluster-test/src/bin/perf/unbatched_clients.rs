@@ -2,7 +2,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "the connection tasks end with the benchmark")]
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -23,7 +25,6 @@ use super::partition_scale_suite::wal_counters;
 
 const CONNECTIONS: usize = 64;
 const REPLICAS: u32 = 3;
-const WARMUP: Duration = Duration::from_secs(3);
 const TOPIC: &str = "single";
 const VALUE: [u8; 100] = [b'x'; 100];
 
@@ -47,15 +48,22 @@ pub(super) struct ClusterAndListener {
 /// Measures unbatched writes. The reported CPU time includes all brokers and this process.
 ///
 /// # Errors
-/// Fails if a record is rejected.
-pub(super) async fn measure(protocol: Protocol, duration: Duration) -> Result<Measurements> {
-    let target = ClusterAndListener::start(protocol).await?;
-    target.write(WARMUP).await?;
+/// Fails if a record is rejected, or if the topic has another number of records than were acknowledged.
+pub(super) async fn measure(
+    binary: PathBuf,
+    protocol: Protocol,
+    warmup: Duration,
+    duration: Duration,
+) -> Result<Measurements> {
+    let target = ClusterAndListener::start(&binary, protocol).await?;
+    let warmup_records = target.write(warmup).await?.len();
     let total_cpu = || anyhow::Ok(target.cluster.usage()?.cpu_seconds + cpu_seconds("self")?);
     let ((entries, syncs), before) = (wal_counters(&target.cluster).await?, total_cpu()?);
     let latencies = target.write(duration).await?;
     let (count, cpu_used) = (latencies.len() as f64, total_cpu()? - before);
     let (replicated_records, after) = (count * f64::from(REPLICAS), wal_counters(&target.cluster).await?);
+    let (stored, expected) = (target.count_records().await?, warmup_records + latencies.len());
+    ensure!(stored == expected, "the topic has {stored} records instead of {expected}");
     Ok(Measurements::from([
         ("records", count / duration.as_secs_f64()),
         ("p99", latencies.value_at_quantile(0.99) as f64 / 1e3),
@@ -66,8 +74,8 @@ pub(super) async fn measure(protocol: Protocol, duration: Duration) -> Result<Me
 }
 
 impl ClusterAndListener {
-    pub(super) async fn start(protocol: Protocol) -> Result<Self> {
-        let cluster = TestCluster::start_with_kafka(REPLICAS).await?;
+    pub(super) async fn start(binary: &Path, protocol: Protocol) -> Result<Self> {
+        let cluster = TestCluster::start_binary(binary, REPLICAS).await?;
         let client = cluster.client().await?;
         cluster
             .create_topic(&client, TOPIC, if protocol == Protocol::Http { 12 } else { 1 }, REPLICAS)
@@ -92,6 +100,15 @@ impl ClusterAndListener {
         }
         ensure!(!latencies.is_empty(), "no record was written");
         Ok(latencies)
+    }
+
+    async fn count_records(&self) -> Result<u64> {
+        let mut end_offsets = BTreeMap::<u32, u64>::new();
+        for replica in self.cluster.client().await?.admin().replicas(TOPIC).await? {
+            let end = end_offsets.entry(replica.partition).or_default();
+            *end = replica.high_watermark.max(*end);
+        }
+        Ok(end_offsets.values().sum())
     }
 }
 

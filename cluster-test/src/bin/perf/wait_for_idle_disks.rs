@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Number of consecutive idle polls after which the disks are considered idle.
 const REQUIRED_IDLE_POLLS: u32 = 3;
 /// Disk activity below this number of bytes between two polls is treated as background noise.
-const NOISE_THRESHOLD_BYTES: u64 = 2 << 20;
+const NOISE_THRESHOLD_BYTES: u64 = 1 << 20;
 /// Maximum time to wait. Activity that lasts longer comes from another process and affects all systems
 /// equally.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -17,6 +17,8 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 /// Waits until the disks of this machine stop writing and discarding, for at most 30 seconds. Gives up if the
 /// disk statistics cannot be read.
 pub(super) async fn wait_until_idle() {
+    // Starts the write-back and the discards that the file system would otherwise delay.
+    rustix::fs::sync();
     let deadline = Instant::now() + MAX_WAIT;
     let (mut before, mut idle_polls) = (total_io_bytes(), 0);
     while idle_polls < REQUIRED_IDLE_POLLS && Instant::now() < deadline {

@@ -5,16 +5,17 @@
 //! so that a change in the machine's speed affects them equally.
 
 mod clients;
-mod cluster;
-mod jit;
+pub(super) mod cluster;
+pub(super) mod jit;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::process::Command;
 use std::rc::Rc;
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use cluster_test::harness::print_err;
+use anyhow::{Context, Result, ensure};
+use cluster_test::harness::{altair, print_err};
 use tokio::time::Instant;
 
 use super::benchmark_framework::{
@@ -23,14 +24,8 @@ use super::benchmark_framework::{
 use clients::{KafkaClient, KafkaClients, PARTITIONS, RECORD_BYTES};
 use cluster::BenchmarkCluster;
 
-const KAFKA: &str = "Kafka";
+pub(super) const KAFKA: &str = "Kafka";
 const KAFKA_SYNC: &str = "Kafka, flush.messages=1";
-/// The JVMs are warm once their JIT compilers together use at most this percentage of one CPU. Throughput is
-/// too noisy to show this: it can stand still for several rounds, and then double.
-const MAX_JIT_PERCENT: f64 = 10.0;
-/// Number of consecutive warm-up rounds that must stay below `MAX_JIT_PERCENT`.
-const REQUIRED_WARM_ROUNDS: u32 = 3;
-const MAX_WARMUP_ROUNDS: u32 = 60;
 /// A JVM warms up with the number of requests, so these rounds have a higher share of small batches.
 const WARMUP_ROUND: RoundSize = RoundSize { large_batch_records: 15_000, small_batch_records: 20_000 };
 /// The size of a measured round for each second of `--secs`.
@@ -128,7 +123,9 @@ pub(super) fn benchmark(options: RunOptions) -> Benchmark {
             async move {
                 let mut testbed = match slot.take() {
                     Some(testbed) => testbed,
-                    None if name == ALTAIR => Testbed::new(BenchmarkCluster::start_altair().await?, size)?,
+                    None if name == ALTAIR => {
+                        Testbed::new(BenchmarkCluster::start_altair(&altair()).await?, size)?
+                    }
                     None => Testbed::new(BenchmarkCluster::start_kafka()?, size)?,
                 };
                 testbed.warm_up(name, topics)?;
@@ -160,8 +157,7 @@ fn table_rows() -> Vec<ResultTableRowSpec> {
             rows.extend([rate.relative_to(KAFKA_SYNC), cpu.relative_to(KAFKA_SYNC)]);
         }
     }
-    let jit = ResultTableRowSpec::new("jit_percent", "% of a CPU", "JIT compilers during the measurement");
-    rows.extend([ALTAIR, KAFKA, KAFKA_SYNC].map(|name| jit.for_system(name).at_most(MAX_JIT_PERCENT)));
+    rows.extend([ALTAIR, KAFKA, KAFKA_SYNC].map(jit::table_row));
     rows
 }
 
@@ -207,16 +203,10 @@ impl Testbed {
         }
         self.clients.create_topic(topics.large, topics.settings)?;
         self.clients.create_topic(topics.small, topics.settings)?;
-        let mut warm_rounds = 0;
-        for number in 1..=MAX_WARMUP_ROUNDS {
+        jit::repeat_until_warm(Duration::MAX, |number| {
             let round = self.run_round(&format!("{system}, warm-up {number}"), topics, WARMUP_ROUND)?;
-            let is_warm = round.get("jit_percent").is_some_and(|percent| *percent <= MAX_JIT_PERCENT);
-            warm_rounds = if is_warm { warm_rounds + 1 } else { 0 };
-            if warm_rounds == REQUIRED_WARM_ROUNDS {
-                break;
-            }
-        }
-        Ok(())
+            round.get("jit_percent").copied().context("the round did not measure the JIT compilers")
+        })
     }
 
     fn run_round(&mut self, label: &str, topics: TopicSet, size: RoundSize) -> Result<Measurements> {

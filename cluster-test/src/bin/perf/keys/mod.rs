@@ -5,10 +5,11 @@ mod index_cost;
 mod nats_bucket;
 mod workload;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_test::harness::{TestCluster, find_executable};
+use cluster_test::harness::{TestCluster, altair};
 
 use self::altair_table::AltairTable;
 use self::nats_bucket::NatsBucket;
@@ -20,7 +21,11 @@ use super::nats_cluster::NatsFsyncPolicy;
 const NATS: &str = "NATS KV";
 const NATS_STRICT: &str = "NATS KV, leader reads and sync always";
 /// Limits the size of the comparison, because loading NATS with an fsync per message is slow.
-const MAX_COMPARED_KEYS: u32 = 100_000;
+pub(super) const MAX_COMPARED_KEYS: u32 = 100_000;
+pub(super) const LOOKUP_ROW: ResultTableRowSpec =
+    ResultTableRowSpec::new("lookups", "/s", "lookups, 64 in flight");
+pub(super) const WRITE_ROW: ResultTableRowSpec =
+    ResultTableRowSpec::new("writes", "/s", "conditional writes, 64 in flight on distinct keys");
 
 pub(super) fn benchmarks(options: RunOptions, keys: u32) -> Vec<Benchmark> {
     vec![
@@ -30,33 +35,36 @@ pub(super) fn benchmarks(options: RunOptions, keys: u32) -> Vec<Benchmark> {
 }
 
 fn comparison(duration: Duration, keys: u32) -> Benchmark {
-    let nats = |name, guarantee, sync| {
-        SystemUnderTest::new(name, guarantee, move || async move {
-            workload::measure(&NatsBucket::start(sync, keys).await?, keys, duration).await
-        })
-    };
-    let mut systems = vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || measure_altair(keys, duration))];
+    let systems = vec![
+        SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || measure_altair(altair(), keys, duration)),
+        nats_system(NatsFsyncPolicy::Default, keys, duration),
+        nats_system(NatsFsyncPolicy::Always, keys, duration),
+    ];
     let p99 = ResultTableRowSpec::new("p99", "ms", "lookup p99, one in flight");
     let metrics = [
         ResultTableRowSpec::new("p50", "ms", "lookup p50, one in flight"),
         p99,
-        ResultTableRowSpec::new("lookups", "/s", "lookups, 64 in flight"),
+        LOOKUP_ROW,
         ResultTableRowSpec::new("p99_loaded", "ms", "lookup p99, 64 in flight"),
-        ResultTableRowSpec::new("writes", "/s", "conditional writes, 64 in flight on distinct keys"),
+        WRITE_ROW,
     ];
     let mut rows = vec![p99.at_most(5.0)];
-    if find_executable("nats-server").is_some() {
-        systems.push(nats(NATS, "reads from any replica, no fsync before the ack", NatsFsyncPolicy::Default));
-        systems.push(nats(NATS_STRICT, FSYNC_ALL, NatsFsyncPolicy::Always));
-        rows.extend(metrics.iter().flat_map(|row| [row.relative_to(NATS), row.relative_to(NATS_STRICT)]));
-    } else {
-        rows.extend(metrics.iter().filter(|row| row.metric != p99.metric));
-    }
+    rows.extend(metrics.iter().flat_map(|row| [row.relative_to(NATS), row.relative_to(NATS_STRICT)]));
     Benchmark::new("key-lookup", "lookups and conditional writes on three replicas", systems, rows)
 }
 
-async fn measure_altair(keys: u32, duration: Duration) -> Result<Measurements> {
-    let cluster = TestCluster::start(3).await?;
+pub(super) fn nats_system(sync: NatsFsyncPolicy, keys: u32, duration: Duration) -> SystemUnderTest {
+    let (name, guarantee) = match sync {
+        NatsFsyncPolicy::Default => (NATS, "reads from any replica, no fsync before the ack"),
+        NatsFsyncPolicy::Always => (NATS_STRICT, FSYNC_ALL),
+    };
+    SystemUnderTest::new(name, guarantee, move || async move {
+        workload::measure(&NatsBucket::start(sync, keys).await?, keys, duration).await
+    })
+}
+
+pub(super) async fn measure_altair(binary: PathBuf, keys: u32, duration: Duration) -> Result<Measurements> {
+    let cluster = TestCluster::start_binary(&binary, 3).await?;
     let table = AltairTable::load(&cluster, keys).await?;
     table.build_index(&cluster, keys).await?;
     workload::measure(&table, keys, duration).await
@@ -69,7 +77,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn smallest_case_measures_every_metric() {
         let duration = Duration::from_millis(100);
-        let mut measurements = measure_altair(200, duration).await.unwrap();
+        let mut measurements = measure_altair(altair(), 200, duration).await.unwrap();
         measurements.extend(index_cost::measure(200, duration).await.unwrap());
         for row in [comparison(duration, 200).rows, index_cost::benchmark(duration, 200).rows].concat() {
             assert!(measurements.get(row.metric).is_some_and(|value| value.is_finite()), "{}", row.metric);

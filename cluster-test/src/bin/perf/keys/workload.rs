@@ -29,7 +29,8 @@ pub(super) fn key_name(number: u64) -> String {
     format!("key-{number:010}")
 }
 
-/// Measures lookup latency, the lookup rate and the conditional write rate, each for `duration`.
+/// Measures the lookup rate and the conditional write rate for `duration` each, and the latency of single
+/// lookups for a third of it.
 pub(super) async fn measure(
     store: &impl KeyValueStore,
     keys: u32,
@@ -37,7 +38,7 @@ pub(super) async fn measure(
 ) -> Result<Measurements> {
     // Warms up the connections and caches.
     look_up(store, keys, CONCURRENCY, duration / 5).await?;
-    let (alone, _) = look_up(store, keys, 1, duration).await?;
+    let (alone, _) = look_up(store, keys, 1, duration / 3).await?;
     let (loaded, lookup_rate) = look_up(store, keys, CONCURRENCY, duration).await?;
     Ok(Measurements::from([
         ("p50", quantile_ms(&alone, 0.5)),

@@ -1,0 +1,127 @@
+//! Runs the franz-go client in `kafka/go/load` against a cluster, and samples the brokers while it measures.
+//! All calls block.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cluster_test::harness::{disk_read_bytes, thread_cpu_seconds};
+use serde::Deserialize;
+
+use crate::benchmark_framework::Measurements;
+use crate::kafka_comparison::cluster::BenchmarkCluster;
+use crate::kafka_comparison::jit;
+
+const WAL_THREAD_NAME: &str = "wal";
+
+/// What the client and the brokers did in the measured period of one load.
+pub(super) struct LoadResult {
+    pub(super) client: ClientReport,
+    pub(super) brokers: BrokerCounters,
+}
+
+/// The `report` type of the client.
+#[derive(Deserialize)]
+pub(super) struct ClientReport {
+    pub(super) records: f64,
+    pub(super) seconds: f64,
+    pub(super) p50_ms: f64,
+    pub(super) p99_ms: f64,
+    pub(super) drained_bytes: f64,
+}
+
+/// Totals over all brokers.
+#[derive(Default)]
+pub(super) struct BrokerCounters {
+    cpu_seconds: f64,
+    wal_cpu_seconds: f64,
+    jit_cpu_seconds: f64,
+    pub(super) disk_read_bytes: f64,
+}
+
+/// Runs one load. `flags` are the client's flags, separated by spaces.
+///
+/// # Errors
+/// Fails if a record is rejected, or if the topic or a consumer has another number of records than were sent.
+pub(super) fn run_load(cluster: &BenchmarkCluster, flags: &str, duration: Duration) -> Result<LoadResult> {
+    let mut command = Command::new(build_client()?);
+    command.arg("-brokers").arg(cluster.bootstrap()?).arg(format!("-for={}ms", duration.as_millis()));
+    let mut child = command.args(flags.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let output = BufReader::new(child.stdout.take().context("the load client has no output")?);
+    let samples: Result<Vec<_>> =
+        output.lines().map(|line| Ok((line?, BrokerCounters::read(cluster)?))).collect();
+    ensure!(child.wait()?.success(), "the load `{flags}` failed");
+    let samples = samples?;
+    let [(_, before), (report, after)] =
+        samples.first_chunk().context("the load client printed no report")?;
+    Ok(LoadResult { client: serde_json::from_str(report)?, brokers: after.since(before) })
+}
+
+/// Builds the client next to this executable on the first call, and returns its path.
+fn build_client() -> Result<&'static PathBuf> {
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    if let Some(binary) = BINARY.get() {
+        return Ok(binary);
+    }
+    let binary = std::env::current_exe()?.with_file_name("kafka-load");
+    let mut command = Command::new("go");
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/go/load"));
+    let status = command.args(["build", "-buildvcs=false", "-o"]).arg(&binary).status();
+    ensure!(status.context("failed to run go")?.success(), "failed to build the load client");
+    Ok(BINARY.get_or_init(|| binary))
+}
+
+impl LoadResult {
+    pub(super) fn records_per_second(&self) -> f64 {
+        self.client.records / self.client.seconds
+    }
+
+    /// Returns the CPU usage of the brokers' JIT compilers, in percent of one CPU.
+    pub(super) fn jit_percent(&self) -> f64 {
+        100.0 * self.brokers.jit_cpu_seconds / self.client.seconds
+    }
+
+    pub(super) fn measurements(&self) -> Measurements {
+        let mut measurements = Measurements::from([
+            ("records", self.records_per_second()),
+            ("p50", self.client.p50_ms),
+            ("p99", self.client.p99_ms),
+            ("cpu", 1e6 * self.brokers.cpu_seconds / self.client.records),
+            ("jit_percent", self.jit_percent()),
+        ]);
+        let wal_share = self.brokers.wal_cpu_seconds / self.brokers.cpu_seconds;
+        if wal_share > 0.0 {
+            measurements.extend([("wal_percent", 100.0 * wal_share), ("max_cores", wal_share.recip())]);
+        }
+        measurements
+    }
+}
+
+impl BrokerCounters {
+    fn read(cluster: &BenchmarkCluster) -> Result<Self> {
+        let mut counters = Self { cpu_seconds: cluster.cpu_seconds()?, ..Self::default() };
+        for pid in cluster.java_pids()? {
+            counters.jit_cpu_seconds += jit::cpu_seconds(&pid)?;
+        }
+        if let BenchmarkCluster::Altair(cluster) = cluster {
+            for pid in cluster.pids().map(|pid| pid.to_string()) {
+                let wal = thread_cpu_seconds(&pid, |name| name == WAL_THREAD_NAME)?;
+                counters.wal_cpu_seconds += wal.context("a broker has no WAL thread")?;
+                counters.disk_read_bytes += disk_read_bytes(&pid)?;
+            }
+        }
+        Ok(counters)
+    }
+
+    fn since(&self, earlier: &Self) -> Self {
+        Self {
+            cpu_seconds: self.cpu_seconds - earlier.cpu_seconds,
+            wal_cpu_seconds: self.wal_cpu_seconds - earlier.wal_cpu_seconds,
+            jit_cpu_seconds: self.jit_cpu_seconds - earlier.jit_cpu_seconds,
+            disk_read_bytes: self.disk_read_bytes - earlier.disk_read_bytes,
+        }
+    }
+}
