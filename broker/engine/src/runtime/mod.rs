@@ -16,6 +16,7 @@ mod http_executor;
 mod liveness_checked_stream;
 mod net;
 mod openraft_async_runtime;
+mod openraft_watch_channel;
 mod process_memory_limit;
 mod random;
 mod simulation_event_reporter;

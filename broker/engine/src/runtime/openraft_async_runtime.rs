@@ -16,9 +16,10 @@ use rand::rngs::{SmallRng, SysRng};
 use tokio::task::JoinHandle;
 
 use super::TaskScope;
+use super::openraft_watch_channel::RaftWatchChannel;
 use super::task_scope::panic_message;
 
-/// The runtime that every Raft group runs on. Channels are tokio's; tasks belong to the [`TaskScope`] scope in
+/// The runtime that every Raft group runs on. Its tasks belong to the [`TaskScope`] in
 /// which the group was opened; random numbers come from this thread's seeded stream.
 #[derive(Debug)]
 pub struct RaftRuntime(TokioRuntime);
@@ -78,7 +79,7 @@ impl AsyncRuntime for RaftRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Watch = RaftWatchChannel;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
