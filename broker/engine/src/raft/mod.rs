@@ -6,6 +6,7 @@ pub(crate) mod clock;
 mod election_scheduler;
 mod error;
 mod fenced_replicas;
+mod follower_apply_batching;
 mod group_manager;
 mod group_status;
 mod leader_claim;

@@ -25,6 +25,7 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::boxed_state_machine::RaftHandle;
 use super::fenced_replicas::FencedReplicas;
+use super::follower_apply_batching::FollowerApplyBatcher;
 use super::group_status::{RaftGroupStatus, RaftMember, RaftRole};
 use super::leader_claim::LeaderClaim;
 use super::openraft_config::TypeConfig;
@@ -365,7 +366,11 @@ impl RunningGroup {
             std::future::ready(validator.check(&append.vote, |state| state.find_violation(append)).is_ok())
         };
         let appends = ReceiverStream::new(queue).take_while(is_valid);
-        let stream = self.raft.stream_append(appends.map(to_raft_request));
+        let (mut batcher, replica) = (FollowerApplyBatcher::new(), self.snapshots.clone());
+        let stream = self.raft.stream_append(appends.map(move |mut append| {
+            batcher.filter_commit_index(&mut append, replica.can_delay_apply());
+            to_raft_request(append)
+        }));
         let responses = stream
             .map(|response| match response {
                 Ok(appended) => Ok(appended.map(|_| ()).map_err(AppendRejection::from)),

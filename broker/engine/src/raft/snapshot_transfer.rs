@@ -20,7 +20,8 @@ pub const MAX_RANGE_BYTES: usize = 1 << 20;
 /// Timeout for pulling one range. After a timeout the transfer restarts, keeping the data already received.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Transfers the snapshots of one group from and to its state machine's files.
+/// Transfers the snapshots of one group from and to its state machine's files, and tells the transport
+/// how the state machine can take appends.
 pub trait SnapshotExchange: Send + Sync + 'static {
     /// On the leader: returns the manifest that a follower needs to pull the snapshot. At most 15 MiB.
     fn offer(&self, data: &TypeErasedValue) -> Bytes;
@@ -33,6 +34,11 @@ pub trait SnapshotExchange: Send + Sync + 'static {
     fn check_space(&self, bytes: usize) -> Result<(), String> {
         let _ = bytes;
         Ok(())
+    }
+
+    /// On the follower: returns true if committed entries may be applied later, because no reader waits for them.
+    fn can_delay_apply(&self) -> bool {
+        false
     }
 
     /// On the follower: pulls the missing data, makes it durable, and returns the snapshot data for the state

@@ -35,6 +35,12 @@ impl OffsetWatermark {
         });
     }
 
+    /// Returns true if a task waits for the watermark to advance.
+    #[must_use]
+    pub fn has_waiters(&self) -> bool {
+        self.value.receiver_count() > 0
+    }
+
     /// Waits until the watermark is greater than `offset`, and returns its value.
     ///
     /// # Cancel safety
@@ -70,8 +76,10 @@ mod tests {
         let watermark = OffsetWatermark::new(Offset(5));
         let mut waiter = pin!(watermark.wait_past(Offset(5)));
         assert!(futures::poll!(&mut waiter).is_pending());
+        assert!(watermark.has_waiters());
         watermark.advance(Offset(6));
         assert_eq!(waiter.await, Offset(6));
+        assert!(!watermark.has_waiters());
         assert_eq!(watermark.wait_past(Offset(2)).await, Offset(6));
     }
 }

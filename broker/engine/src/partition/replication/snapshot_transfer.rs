@@ -133,6 +133,10 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
         self.disk_wait.check_append(bytes)
     }
 
+    fn can_delay_apply(&self) -> bool {
+        !self.log.high_watermark.has_waiters() && !self.log.last_stable_offset.has_waiters()
+    }
+
     fn receive(
         &self,
         from: BrokerId,

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, SelectAll};
 use futures::{FutureExt, StreamExt};
-use openraft::EntryPayload;
 use raft_store::Vote;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
@@ -27,7 +26,7 @@ use super::frame::{Frame, FrameError, FrameKind, PRE_VOTE, RAFT_HEARTBEAT, REPLY
 use super::outbound_link::{APPEND_WINDOW, WINDOW_UNIT, rejection_frame};
 use super::outbound_queue::OutboundFrameQueue;
 use super::raft_message_codec::{
-    self, AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer,
+    AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer,
     TransferLeaderRequestBody, VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
 use crate::raft::peer::handshake::Hello;
@@ -402,7 +401,7 @@ impl AppendDispatcher {
     /// space within `WAL_SPACE_TIMEOUT`. The wait is bounded because all groups of a peer share one queue,
     /// and the request that frees space may be queued behind this one.
     async fn reserve_space(&mut self, queued: &QueuedAppend) -> Result<Option<WalReservation>, String> {
-        let bytes = body_bytes(&queued.append);
+        let bytes = queued.append.payload_bytes();
         // Metadata entries need no reservation: they are small, and may be the entries that free space.
         if bytes == 0 || queued.group == RaftGroupId::METADATA.0 {
             return Ok(None);
@@ -536,17 +535,9 @@ async fn wait_for_wal_space(blocked_reservation: &mut Option<BoxFuture<'static, 
     }
 }
 
-/// Returns the total payload size of an append in bytes, which is the WAL space to reserve.
-fn body_bytes(append: &AppendRequestBody) -> usize {
-    let body = |payload: &raft_message_codec::Payload| match payload {
-        EntryPayload::Normal(data) => data.body.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    };
-    append.entries.iter().map(|entry| body(&entry.payload)).sum()
-}
-
 #[cfg(test)]
 mod tests {
+    use openraft::EntryPayload;
     use raft_store::{CommittedLeaderId, Entry, EntryData, LeaderId, LogId};
     use tokio::sync::{oneshot, watch};
     use wire::ids::{BrokerId, ReplicaId};

@@ -28,7 +28,7 @@ use raft_store::raft_type_codec::{self, RaftTypeDecodeError};
 
 use raft_store::{Entry, LogId, StoredMembership, Vote};
 
-pub(crate) use super::super::openraft_config::Payload;
+use super::super::openraft_config::Payload;
 
 use super::super::openraft_config::{SnapshotMeta, TypeConfig};
 
@@ -159,6 +159,15 @@ impl VoteResponseBody {
 }
 
 impl AppendRequestBody {
+    /// Returns the total payload size of the entries in bytes.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        let size = |entry: &Entry| match &entry.payload {
+            Payload::Normal(data) => data.body.len(),
+            Payload::Blank | Payload::Membership(_) => 0,
+        };
+        self.entries.iter().map(size).sum()
+    }
+
     /// Returns the log ID up to which the follower's log matches once it accepts this request.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.entries.last().map(|entry| entry.log_id).or(self.prev_log_id)
