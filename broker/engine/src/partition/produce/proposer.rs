@@ -1,6 +1,6 @@
 //! Combines queued produce requests into Raft entries and proposes them. An entry takes all queued batches up
-//! to its size limit, and the next one fills up while earlier entries are in flight. There is no linger
-//! delay: under load, waiting for an in-flight slot has the same effect.
+//! to its size limit, and the next one fills up while earlier entries are in flight. A request never waits
+//! while nothing is in flight; otherwise `adaptive_linger` decides.
 //!
 //! There is one task per replica. Entries are proposed and completed in order, so a producer's batches are
 //! never reordered.
@@ -33,6 +33,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::RaftIndex;
 use wire::limits::ENTRY_BYTES_MAX;
 
+use super::adaptive_linger::AdaptiveLinger;
 use super::batch_result::{BatchOutcome, EntryApplyReply, request_outcome};
 use super::produce_types::Acks;
 use super::raft_entry_packing::fits_in_entry;
@@ -117,6 +118,7 @@ pub(crate) struct Proposer {
     /// True if an entry later than those in `retries` was accepted, so retrying them would reorder batches.
     retry_would_reorder: bool,
     throttle: KeyIndexWriteThrottle,
+    linger: AdaptiveLinger,
 }
 
 impl Proposer {
@@ -130,6 +132,7 @@ impl Proposer {
             retries: VecDeque::new(),
             retry_would_reorder: false,
             throttle: KeyIndexWriteThrottle::default(),
+            linger: AdaptiveLinger::default(),
         }
     }
 
@@ -139,7 +142,8 @@ impl Proposer {
         loop {
             let is_guarded = self.buffered.front().is_some_and(|next| next.guard.is_some());
             let max_in_flight = if is_guarded { 1 } else { IN_FLIGHT_MAX };
-            let delay = self.throttle.delay(&self.core);
+            let delay =
+                self.throttle.delay(&self.core).or_else(|| self.linger.remaining(self.in_flight.len()));
             let check_interval = delay.unwrap_or(STALL_CHECK_INTERVAL);
             let has_capacity =
                 delay.is_none() && self.retries.is_empty() && self.in_flight.len() < max_in_flight;
@@ -148,13 +152,25 @@ impl Proposer {
                 () = stop.cancelled() => break,
                 Some(finished) = self.in_flight.next(), if !self.in_flight.is_empty() => self.handle_result(finished).await,
                 first = next_request(&mut self.buffered, &mut self.queue), if has_capacity => match first {
-                    Some(first) => self.propose_next(first).await,
+                    Some(first) => self.propose_or_linger(first).await,
                     None => break,
                 },
                 () = tokio::time::sleep(check_interval), if !has_capacity => self.fail_stalled_requests(),
             }
         }
         self.close().await;
+    }
+
+    async fn propose_or_linger(&mut self, first: QueuedProduceChunk) {
+        if !self.in_flight.is_empty() {
+            self.linger.yield_to_other_tasks().await;
+            self.buffer_queued_requests();
+            let bytes = first.bytes + self.buffered.iter().map(|request| request.bytes).sum::<usize>();
+            if self.linger.start(first.enqueued_at, bytes) {
+                return self.buffered.push_front(first);
+            }
+        }
+        self.propose_next(first).await;
     }
 
     fn buffer_queued_requests(&mut self) {

@@ -26,8 +26,8 @@ use super::frame::{Frame, FrameError, FrameKind, PRE_VOTE, RAFT_HEARTBEAT, REPLY
 use super::outbound_link::{APPEND_WINDOW, WINDOW_UNIT, rejection_frame};
 use super::outbound_queue::OutboundFrameQueue;
 use super::raft_message_codec::{
-    AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer,
-    TransferLeaderRequestBody, VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
+    AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer, TransferLeaderRequestBody,
+    VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
 use crate::raft::peer::handshake::Hello;
 use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReservation};
