@@ -47,13 +47,20 @@ section! {
         /// failure domains.
         pub rack: String as StringSetting [AllowedRange::Any] = String::new();
         /// Number of threads that run requests and background tasks. Blocking I/O uses separate threads.
-        /// There is no benefit in exceeding the number of CPU cores.
-        pub worker_threads: u32 as U32Setting [AllowedRange::Between(1, 256)] = 2;
+        /// The available CPU cores are those that the CPU affinity and the cgroup quota of the process allow.
+        /// The default is at least 2.
+        pub worker_threads: u32 as U32Setting [AllowedRange::Between(1, 256)] =
+            default_worker_threads(std::thread::available_parallelism().map_or(1, usize::from));
         /// Delay before a graceful shutdown begins. During the delay the broker keeps serving requests while
         /// `/health/ready` reports that it is not ready, so that load balancers stop routing clients to it
         /// before it exits.
         pub stop_delay_ms: u64 as MillisSetting [AllowedRange::Between(0, 300 * SECOND)] = 0;
     }
+}
+
+/// One thread per core. A single core gets two, so that one long task cannot delay the heartbeats.
+fn default_worker_threads(cores: usize) -> u32 {
+    u32::try_from(cores).unwrap_or(u32::MAX).clamp(2, 256)
 }
 
 section! {
@@ -381,4 +388,12 @@ pub enum StorageMode {
     Disk,
     /// Memory only: all data is lost when the process exits. For development and tests.
     Memory,
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn worker_threads_follow_the_cores_within_the_allowed_range() {
+        assert_eq!([1, 2, 32, 384].map(super::default_worker_threads), [2, 2, 32, 256]);
+    }
 }

@@ -26,9 +26,10 @@ use super::error_report::print_error;
 
 /// Timeout for a graceful shutdown. It is shorter than the 30 s grace period that containers get.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Maximum number of threads for blocking disk I/O. Each Raft group's flush and each uncached read occupies
-/// one briefly.
-const BLOCKING_THREADS_MAX: usize = 16;
+/// The pool for blocking disk I/O can grow to this many threads per worker thread, and to at least
+/// `BLOCKING_POOL_MIN`. Each Raft group's flush and each uncached read occupies one briefly.
+const BLOCKING_THREADS_PER_WORKER: usize = 2;
+const BLOCKING_POOL_MIN: usize = 16;
 /// Idle blocking threads exit after this time.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// Target for the open file limit. Each connection needs one file descriptor, and each open segment two.
@@ -72,7 +73,7 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let threads = usize::try_from(config.node.worker_threads).context("node.worker_threads")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
-        .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .max_blocking_threads(BLOCKING_POOL_MIN.max(threads * BLOCKING_THREADS_PER_WORKER))
         .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .thread_name("altair")
         .enable_all()

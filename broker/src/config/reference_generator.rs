@@ -9,8 +9,12 @@ pub fn render_reference() -> String {
         page.push_str(&format!("\n## `{}`\n\n{}\n\n", section.name(), section.about()));
         page.push_str("| key | type | default | range | description |\n| --- | --- | --- | --- | --- |\n");
         for key in section.keys() {
-            let default =
-                if key.value.is_empty() { "(empty)".to_owned() } else { format!("`{}`", key.value) };
+            let default = match (key.path, key.value.as_str()) {
+                // The page must not depend on the machine that generates it.
+                ("node.worker_threads", _) => "available CPU cores".to_owned(),
+                (_, "") => "(empty)".to_owned(),
+                (_, value) => format!("`{value}`"),
+            };
             page.push_str(&format!(
                 "| `{}` | {} | {default} | {} | {} |\n",
                 key.path, key.type_name, key.range, key.description
@@ -27,12 +31,11 @@ const INTRODUCTION: &str = "# Configuration
 **Configuration changes require a restart.** Restart the brokers [one at a time](operations.md#restart). Only certificate files are
 reloaded while a broker is running. Topic settings can be changed [without a restart](topics.md#settings).
 
-Start with these ten keys:
+Start with these keys:
 
 | key | recommended value |
 | --- | --- |
 | `node.id` | A unique number for each broker |
-| `node.worker_threads` | The number of CPU cores |
 | `cluster.seeds` | The peer addresses of all brokers that bootstrap the cluster |
 | `cluster.bootstrap_expect` | The number of those brokers |
 | `grpc.addr`, `http.addr`, `peer.addr` | `0.0.0.0` and the port, if clients or brokers run on other machines |

@@ -17,6 +17,7 @@ storage:
   # The storage class; empty selects the cluster's default. Use SSDs with ext4 or XFS.
   className: ""
 
+# Without a CPU limit or the setting node.worker_threads, a broker runs one worker thread per core of its node.
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }

@@ -368,7 +368,7 @@ fn render_config(
     // Divide the machine's cores among the brokers.
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
     let brokers = usize::try_from(spec.brokers).unwrap_or(usize::MAX).max(1);
-    set("node.worker_threads", (cores / brokers).max(1).to_string());
+    set("node.worker_threads", (cores / brokers).clamp(1, 256).to_string());
     if spec.brokers > 1 {
         let seeds: Vec<String> = all.iter().map(|a| format!("\"{}\"", a.peer)).collect();
         set("cluster.seeds", format!("[{}]", seeds.join(", ")));
