@@ -427,3 +427,40 @@ async fn initialize_group_succeeds_on_replica_that_has_only_voted() {
     let Payload::Membership(membership) = &first.payload else { panic!("{first:?}") };
     assert_eq!((first.log_id.index, membership.voter_ids().collect::<Vec<_>>()), (0, vec![7, 101]));
 }
+
+/// The clock is paused, so every file fills quickly. The first file is therefore created on demand, the next
+/// two are zeroed in advance, and the fourth is only preallocated.
+#[tokio::test(start_paused = true)]
+async fn unwritten_blocks_are_zeroed_ahead_of_small_writes_only() {
+    for (body_bytes, expected) in [(10, [1, 0, 0, 2]), (20 << 10, [0; 4])] {
+        let (disk, config) = (FaultyDisk::new(1), WalConfig { file_bytes: 512 << 10, ..small_config() });
+        let (wal, mut writer, _) = open(Arc::new(disk.clone()), root(), config.clone(), 1).unwrap();
+        assert!(wal.create_group(group_spec(1)).now_or_never().is_none());
+        writer.step(WriterStepWaitMode::NonBlocking);
+        let mut log: TestLog = wal.log(1, 101).unwrap();
+        let (sender, disk_writes) = std::sync::mpsc::channel();
+        disk.set_hook(move |op| {
+            if op.kind == disk::faulty::OpKind::Write {
+                sender.send(()).unwrap();
+            }
+            disk::faulty::FaultAction::Proceed
+        });
+        let (mut entries, mut extra_writes) = (Vec::new(), BTreeMap::<u64, usize>::new());
+        while extra_writes.len() <= expected.len() {
+            let index = entries.len() as u64;
+            let next = entry(1, index, &vec![7; body_bytes]);
+            entries.push(next.clone());
+            assert!(append(&mut log, vec![next]).now_or_never().is_none());
+            writer.step(WriterStepWaitMode::NonBlocking);
+            let (file, count) = (wal.entry_location(1, index).unwrap().file, disk_writes.try_iter().count());
+            // The step that starts a file is not counted, because it also writes the header and a spare file.
+            extra_writes.entry(file).and_modify(|extra| *extra += count - 1).or_default();
+        }
+        assert_eq!(extra_writes.into_values().take(expected.len()).collect::<Vec<_>>(), expected);
+        disk.clear_hook();
+        disk.crash();
+        let (wal, _writer, _) = open(Arc::new(disk), root(), config, 2).unwrap();
+        let mut log: TestLog = wal.log(1, 101).unwrap();
+        assert_eq!(log.try_get_log_entries(0..).await.unwrap(), entries);
+    }
+}

@@ -11,9 +11,11 @@ use super::file_manager::{LiveFile, NextWalFileSource, open_file};
 use super::shared_state::WalShared;
 use crate::data_dir_layout;
 
-/// Number of bytes zeroed at the start of a file that was not preallocated. It is no more than a single write
-/// covers.
-const ON_DEMAND_ZERO_BYTES: u64 = 256 << 10;
+/// Number of bytes that are zeroed at a time in a file that was not zeroed in advance.
+const ZERO_AHEAD_BYTES: u64 = 256 << 10;
+/// Zeroing doubles the bytes written, so it starts only after this many consecutive small writes.
+const SMALL_WRITES_THRESHOLD: u32 = 16;
+const SMALL_WRITE_BYTES_MAX: u64 = 16 << 10;
 
 pub(super) struct ActiveFile {
     pub(super) seq: u64,
@@ -23,6 +25,29 @@ pub(super) struct ActiveFile {
     pub(super) salt: u64,
     pub(super) position: u64,
     pub(super) length: u64,
+    /// The end of the blocks that were zeroed, or written in an earlier use of the file.
+    initialized_end: u64,
+    consecutive_small_writes: u32,
+}
+
+impl ActiveFile {
+    /// Prepares for a write of `bytes` at the current position by zeroing the next blocks, if writes are small.
+    ///
+    /// The first write to a block changes filesystem metadata, which the fsync must also write. With zeroing,
+    /// one fsync does that for many writes. Only blocks after the last frame are touched.
+    pub(super) fn zero_ahead(&mut self, bytes: u64) -> Result<(), DiskError> {
+        self.consecutive_small_writes =
+            if bytes <= SMALL_WRITE_BYTES_MAX { self.consecutive_small_writes.saturating_add(1) } else { 0 };
+        if self.consecutive_small_writes < SMALL_WRITES_THRESHOLD || self.position + bytes <= self.initialized_end {
+            return Ok(());
+        }
+        self.initialized_end = self.length.min(self.position + ZERO_AHEAD_BYTES);
+        match self.file.zero_range(self.position, self.initialized_end - self.position) {
+            // The write itself may still fit.
+            Err(error) if error.is_resource_exhausted() => Ok(()),
+            result => result,
+        }
+    }
 }
 
 /// Starts a new WAL file. Its header and its directory entry are durable when this function returns.
@@ -38,7 +63,12 @@ pub(super) fn start_file(
 ) -> Result<(ActiveFile, bool), DiskError> {
     shared.files.remove_spares_with_old_key()?;
     let next_file = shared.files.take_next_file(Instant::now());
-    let (NextWalFileSource::Spare(number) | NextWalFileSource::OnDemand(number)) = next_file;
+    let length = shared.config.file_bytes;
+    let (number, initialized_end) = match next_file {
+        NextWalFileSource::Spare(number) => (number, length),
+        NextWalFileSource::Preallocated(number) => (number, 0),
+        NextWalFileSource::OnDemand(number) => (number, ZERO_AHEAD_BYTES),
+    };
     let path = data_dir_layout::recycle_file(&shared.root, number);
     let header = FileHeader { direct, seq, salt, first_lsn, previous_last_lsn: first_lsn - 1 };
     let result = write_header(shared, &path, header, next_file);
@@ -55,7 +85,7 @@ pub(super) fn start_file(
     let position = BLOCK_SIZE as u64;
     shared.files.add_live(seq, LiveFile::new(first_lsn, position));
     shared.budget.record_written(position);
-    Ok((ActiveFile { seq, file, buffered, salt, position, length: shared.config.file_bytes }, direct))
+    Ok((ActiveFile { seq, file, buffered, salt, position, length, initialized_end, consecutive_small_writes: 0 }, direct))
 }
 
 /// Durably writes the header block of a file that does not have its final name yet. Returns the file and
@@ -68,7 +98,7 @@ fn write_header(
 ) -> Result<(Arc<dyn DiskFile>, bool), DiskError> {
     let (file, direct) = open_file(shared.disk.as_ref(), path, header.direct)?;
     if matches!(next_file, NextWalFileSource::OnDemand(_)) {
-        file.zero_range(0, ON_DEMAND_ZERO_BYTES.min(shared.config.file_bytes))?;
+        file.zero_range(0, ZERO_AHEAD_BYTES.min(shared.config.file_bytes))?;
     }
     let mut block = AlignedBuf::with_capacity(BLOCK_SIZE);
     block.extend_from_slice(&FileHeader { direct, ..header }.encode());

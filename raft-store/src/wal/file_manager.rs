@@ -43,6 +43,8 @@ struct FileTable {
     /// Released files that have yet to be renamed or removed.
     retiring: BTreeSet<u64>,
     spare: BTreeSet<u64>,
+    /// The spare files that were preallocated instead of zeroed.
+    unzeroed: BTreeSet<u64>,
     next_number: u64,
     creating: usize,
     /// Whether the last attempt to create a file ran out of disk space or file descriptors.
@@ -75,6 +77,8 @@ pub(crate) struct WalFiles {
 pub(crate) enum NextWalFileSource {
     /// An existing spare file, either zeroed or recycled.
     Spare(u64),
+    /// An existing spare file whose blocks have never been written.
+    Preallocated(u64),
     /// No spare file was available, so this file must be created on demand.
     OnDemand(u64),
 }
@@ -191,6 +195,7 @@ impl WalFiles {
         });
         table.newest_started_at = Some(now);
         match table.spare.pop_first() {
+            Some(number) if table.unzeroed.contains(&number) => NextWalFileSource::Preallocated(number),
             Some(number) => NextWalFileSource::Spare(number),
             None => {
                 table.next_number += 1;
@@ -203,7 +208,7 @@ impl WalFiles {
     /// instead, because a partially created file is useless.
     pub(crate) fn return_to_pool(&self, next_file: NextWalFileSource) {
         match next_file {
-            NextWalFileSource::Spare(number) => drop(self.lock().spare.insert(number)),
+            NextWalFileSource::Spare(number) | NextWalFileSource::Preallocated(number) => drop(self.lock().spare.insert(number)),
             NextWalFileSource::OnDemand(number) => {
                 drop(self.disk.remove(&data_dir_layout::recycle_file(&self.root, number)))
             }
@@ -268,7 +273,10 @@ impl WalFiles {
         table.creating -= 1;
         table.creation_blocked = result.as_ref().is_err_and(DiskError::is_resource_exhausted);
         if result.is_ok() {
-            table.spare.insert(number);
+            let FileTable { spare, unzeroed, .. } = &mut *table;
+            spare.insert(number);
+            unzeroed.retain(|number| spare.contains(number));
+            unzeroed.extend(filled_fast.then_some(number));
         } else {
             drop(table);
             // A partially created file is useless and occupies space that other writers may need.

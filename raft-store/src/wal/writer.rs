@@ -232,6 +232,9 @@ impl WalWriter {
             self.rotate(write.first_lsn)?;
             self.encoder.buf.update_salt(encoded_salt, self.active.salt);
         }
+        if self.shared.config.fsync {
+            self.active.zero_ahead(bytes)?;
+        }
         let started_at = Instant::now();
         self.write_and_sync()?;
         let duration = started_at.elapsed();
