@@ -17,10 +17,10 @@ const SAMPLE_WINDOW: Duration = Duration::from_millis(100);
 const REQUESTS_THRESHOLD: usize = 150;
 /// Waits up to 5 ms, but only while new requests keep arriving.
 const ADAPTIVE_DELAY: GroupCommitDelay =
-    GroupCommitDelay { max_polls: 20, poll_interval: POLL_INTERVAL, wait_when_idle: false };
-/// Waits up to 8 ms, even if no new request has arrived since the last poll.
+    GroupCommitDelay { max_polls: 20, poll_interval: POLL_INTERVAL };
+/// Waits up to 8 ms, even if no new request arrives.
 const FULL_DELAY: GroupCommitDelay =
-    GroupCommitDelay { max_polls: 32, poll_interval: POLL_INTERVAL, wait_when_idle: true };
+    GroupCommitDelay { max_polls: 1, poll_interval: Duration::from_millis(8) };
 const POLL_INTERVAL: Duration = Duration::from_micros(250);
 /// A bulk load is at least this many groups and bytes within `SAMPLE_WINDOW`. Its entries arrive in bursts,
 /// and without a delay the first entry of each burst would get an fsync of its own. Lighter loads are never
@@ -95,7 +95,7 @@ impl GroupCommitPolicy {
     fn next_burst_delay(&self) -> Option<GroupCommitDelay> {
         let is_bulk = self.groups.len() >= BULK_GROUPS_THRESHOLD && self.frame_bytes >= BULK_BYTES_THRESHOLD;
         let poll_interval = (self.write_time / self.writes / 2).min(BURST_DELAY_MAX);
-        let delay = GroupCommitDelay { max_polls: 1, poll_interval, wait_when_idle: false };
+        let delay = GroupCommitDelay { max_polls: 1, poll_interval };
         (is_bulk && poll_interval >= BURST_DELAY_MIN).then_some(delay)
     }
 }

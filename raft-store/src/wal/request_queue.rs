@@ -147,6 +147,9 @@ struct QueueState {
     requests: VecDeque<WalRequest>,
     closed: bool,
     failed: Option<String>,
+    /// Set while the writer's thread is blocked: the queue length at which to wake it. Notifying a condition
+    /// variable is a system call even if no thread is waiting.
+    wake_at_len: Option<usize>,
 }
 
 /// The FIFO queue of requests for the WAL writer.
@@ -174,10 +177,8 @@ const TARGET_BATCH_REQUESTS: usize = 32;
 pub(crate) struct GroupCommitDelay {
     /// Maximum number of times that the queue is polled.
     pub(crate) max_polls: u32,
-    /// The interval between polls.
+    /// The interval between polls. The delay ends if no request arrives during an interval.
     pub(crate) poll_interval: Duration,
-    /// Whether to keep waiting even if no request arrived since the previous poll, because more are expected.
-    pub(crate) wait_when_idle: bool,
 }
 
 impl RequestQueue {
@@ -205,9 +206,13 @@ impl RequestQueue {
         }
         let was_empty = state.requests.is_empty();
         state.requests.extend(requests);
+        let len = state.requests.len();
+        let should_wake = state.wake_at_len.take_if(|target| len >= *target).is_some();
         drop(state);
-        if was_empty {
+        if should_wake {
             self.ready.notify_one();
+        }
+        if was_empty {
             self.notify.notify_one();
         }
         Ok(())
@@ -222,32 +227,36 @@ impl RequestQueue {
 
     /// Blocks the thread until a request is queued, the queue is closed, or `timeout` elapses.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> RequestQueueWaitOutcome {
+        Self::wait_outcome(&self.wait_for_len(1, timeout))
+    }
+
+    /// Blocks the writer's thread until `len` requests are queued, the queue is closed, or `timeout` elapses.
+    fn wait_for_len(&self, len: usize, timeout: Option<Duration>) -> MutexGuard<'_, QueueState> {
         let state = self.lock();
-        let idle = |state: &mut QueueState| state.requests.is_empty() && !state.closed;
-        let state = match timeout {
+        let idle = |state: &mut QueueState| {
+            state.wake_at_len = Some(len);
+            state.requests.len() < len && !state.closed
+        };
+        let mut state = match timeout {
             Some(timeout) => {
                 let result = self.ready.wait_timeout_while(state, timeout, idle);
                 result.unwrap_or_else(PoisonError::into_inner).0
             }
             None => self.ready.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner),
         };
-        Self::wait_outcome(&state)
+        state.wake_at_len = None;
+        state
     }
 
     /// Blocks the thread for the group commit delay, so that more requests can accumulate.
     pub(crate) fn wait_for_batch(&self, delay: GroupCommitDelay) {
-        let mut state = self.lock();
+        let mut previous_len = self.lock().requests.len();
         for _ in 0..delay.max_polls {
-            let previous_len = state.requests.len();
-            let result = self.ready.wait_timeout_while(state, delay.poll_interval, |state| !state.closed);
-            state = result.unwrap_or_else(PoisonError::into_inner).0;
-            let current_len = state.requests.len();
-            if state.closed
-                || current_len >= TARGET_BATCH_REQUESTS
-                || (current_len == previous_len && !delay.wait_when_idle)
-            {
+            let len = self.wait_for_len(TARGET_BATCH_REQUESTS, Some(delay.poll_interval)).requests.len();
+            if len >= TARGET_BATCH_REQUESTS || len == previous_len {
                 return;
             }
+            previous_len = len;
         }
     }
 
@@ -310,5 +319,30 @@ impl RequestQueue {
         for request in requests {
             request.completion.complete(Err(error));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delayed_writer_is_woken_only_by_a_full_batch() {
+        let queue = Arc::new(RequestQueue::default());
+        let push = || queue.push([WalRequest { op: WalOp::Barrier, completion: CompletionNotifier::Ignore }]);
+        let (waiting, (done, finished)) = (Arc::clone(&queue), std::sync::mpsc::channel());
+        std::thread::spawn(move || {
+            waiting.wait_for_batch(GroupCommitDelay { max_polls: 1, poll_interval: Duration::from_secs(3600) });
+            done.send(()).unwrap();
+        });
+        while queue.lock().wake_at_len.is_none() {
+            std::thread::yield_now();
+        }
+        for _ in 0..TARGET_BATCH_REQUESTS {
+            assert_eq!(queue.lock().wake_at_len, Some(TARGET_BATCH_REQUESTS));
+            push().unwrap();
+        }
+        finished.recv_timeout(Duration::from_secs(60)).unwrap();
+        assert_eq!(queue.lock().wake_at_len, None);
     }
 }
