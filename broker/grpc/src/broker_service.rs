@@ -83,7 +83,9 @@ calls! {
         let message = request.into_inner();
         let correlation_id = message.correlation_id;
         let produce = ProduceRequest { idempotency_key, ..convert::produce::request(message)? };
-        let context = RequestContext { routing_scope: convert::produce::routing_scope(&produce), ..context };
+        let routing_scope = convert::produce::routing_scope(&produce);
+        // Each call runs in its own task. Only `ProduceStream` keeps the order of concurrent requests.
+        let context = RequestContext { routing_scope, is_unordered: true, ..context };
         let outcomes = self.api.produce.produce(&context, produce).await?;
         let results = outcomes.into_iter().map(convert::produce::outcome).collect();
         Ok(Response::new(pb::ProduceResponse { correlation_id, results }))

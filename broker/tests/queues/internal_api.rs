@@ -522,3 +522,27 @@ async fn single_records_behind_a_write_in_flight_share_one_batch() {
     assert!(matches!(batches, Some("1" | "2")), "{batches:?}");
     broker.stop().await;
 }
+
+/// The first write is never polled again, so it stays in flight until it is dropped.
+#[tokio::test]
+async fn only_unordered_local_records_wait_for_a_write_in_flight() {
+    let broker = crate::support::start().await;
+    broker.topic("orders", 1).await;
+    let api = broker.node.api();
+    let write = |is_unordered| {
+        let payload = ProducePayload::Records(vec![record("k", "v")]);
+        let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
+        let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
+        api.produce.produce(&RequestContext { is_unordered, ..context() }, request)
+    };
+    let mut writes = Vec::from([true, true, false, true, false].map(write));
+    for write in &mut writes {
+        assert!(futures::poll!(write).is_pending());
+    }
+    drop(writes.remove(0));
+    let outcomes = futures::future::join_all(writes).await;
+    let receipts = outcomes.into_iter().map(|outcome| outcome.unwrap().remove(0).result.unwrap());
+    let offsets: Vec<_> = receipts.map(|receipt| receipt.base_offset.unwrap().0).collect();
+    assert!(offsets[1] < offsets[3] && offsets[3] < offsets[0] && offsets[0] < offsets[2], "{offsets:?}");
+    broker.stop().await;
+}

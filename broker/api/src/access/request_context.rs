@@ -30,13 +30,16 @@ pub struct RequestContext {
     pub trace_state: Arc<str>,
     /// Whether the request may be forwarded to partition leaders on other brokers.
     pub routing_scope: PartitionRoutingScope,
+    /// True if the protocol defines no order between this request and concurrent ones. A single record can then
+    /// wait to share a batch, as it always can with [`PartitionRoutingScope::Cluster`].
+    pub is_unordered: bool,
     /// If set, a request that exceeds a quota is served and the resulting delay is recorded here. If `None`,
     /// it is rejected.
     pub throttle_delay: Option<Arc<ThrottleDelay>>,
 }
 
 /// The set of partitions that a request may read and write.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartitionRoutingScope {
     /// Only partitions on this broker. For other partitions, the client is redirected to the leader.
     #[default]
@@ -107,6 +110,7 @@ impl RequestContext {
             trace: None,
             trace_state: Arc::default(),
             routing_scope: PartitionRoutingScope::Broker,
+            is_unordered: false,
             throttle_delay: None,
         }
     }

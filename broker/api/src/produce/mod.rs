@@ -72,8 +72,8 @@ impl ProduceHandler {
     /// the deadline is unknown.
     ///
     /// With [`PartitionRoutingScope::Broker`], the first poll enqueues the batches at their replicas, unless a topic
-    /// must be created first. A caller that polls two of these futures in order therefore gets its batches
-    /// appended in order.
+    /// must be created first or the request is unordered. A caller that polls two of these futures in order
+    /// therefore gets its batches appended in order.
     ///
     /// # Errors
     /// The errors common to all requests, which fail the whole request. Partition-level errors are reported
@@ -121,6 +121,7 @@ impl ProduceHandler {
                 self.records.refresh_if_topics_unknown(topics, options.deadline).await;
             }
             let (now_ms, checked_at) = (self.access.now_ms(), self.access.deps().metadata.image().version);
+            let may_coalesce = caller.is_unordered && !delayed_record_delivery::has_delay_or_ttl(&request.items);
             let mut outcomes = Vec::new();
             let mut items = Vec::with_capacity(request.items.len());
             let (mut denied, deadline) = (denied.into_iter(), validation_deadline());
@@ -145,7 +146,10 @@ impl ProduceHandler {
                 }
                 None => None,
             };
-            let appended = self.append_all(items, key.as_ref(), options, now_ms).await;
+            let appended = match &key {
+                None if may_coalesce => self.records.append_unordered(items, options).await,
+                key => self.append_all(items, key.as_ref(), options, now_ms).await,
+            };
             for PartitionProduceOutcome { topic, result, .. } in &appended {
                 let denied = result.as_ref().err().into_iter();
                 denied.for_each(|error| {

@@ -148,24 +148,44 @@ impl RecordsLayer {
         key: Option<&IdempotencyKey>,
         options: ProduceWriteOptions,
     ) -> Vec<PartitionProduceOutcome> {
+        let items: Vec<_> = items.into_iter().collect();
+        if key.is_none() && options.reach == PartitionRoutingScope::Cluster {
+            return self.append_unordered(items, options).await;
+        }
         let image = self.access.deps().metadata.image();
-        let mut items: Vec<_> = items.into_iter().collect();
-        let _in_flight = match key {
-            Some(_) => None,
-            None => match self.try_coalesce(&image, &mut items, options).await {
-                CoalesceResult::NotCoalesced(guard) => guard,
-                CoalesceResult::Coalesced(outcome) => return vec![outcome],
-            },
+        self.append_immediately(&image, items, key, options).await
+    }
+
+    /// Like [`Self::append`], but a single record may wait to share a batch, so later requests can overtake it.
+    pub(crate) async fn append_unordered(
+        &self,
+        mut items: Vec<(usize, ProduceItem)>,
+        options: ProduceWriteOptions,
+    ) -> Vec<PartitionProduceOutcome> {
+        let image = self.access.deps().metadata.image();
+        let _in_flight = match self.try_coalesce(&image, &mut items, options).await {
+            CoalesceResult::NotCoalesced(guard) => guard,
+            CoalesceResult::Coalesced(outcome) => return vec![outcome],
         };
+        self.append_immediately(&image, items, None, options).await
+    }
+
+    async fn append_immediately(
+        &self,
+        image: &MetadataImage,
+        items: Vec<(usize, ProduceItem)>,
+        key: Option<&IdempotencyKey>,
+        options: ProduceWriteOptions,
+    ) -> Vec<PartitionProduceOutcome> {
         let mut budget = RequestBudget::default();
         let prepared: Vec<_> =
-            items.into_iter().flat_map(|item| self.prepare_item(&image, item, key, &mut budget)).collect();
+            items.into_iter().flat_map(|item| self.prepare_item(image, item, key, &mut budget)).collect();
         if options.reach == PartitionRoutingScope::Cluster {
-            return self.submit_in_partition_order(&image, prepared, options).await;
+            return self.submit_in_partition_order(image, prepared, options).await;
         }
         let writes = prepared.into_iter().map(|entry| async {
             match entry {
-                Ok(validated) => self.submit_batches(&image, validated, options).await,
+                Ok(validated) => self.submit_batches(image, validated, options).await,
                 Err(rejected) => rejected,
             }
         });

@@ -13,13 +13,12 @@ use engine::metadata::image::MetadataImage;
 use engine::partition::ProduceReceipt;
 use engine::runtime::TaskScope;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 use wire::murmur2::partition_for_key;
 
-use crate::PartitionRoutingScope;
 use crate::invalid;
 use crate::records::RecordsLayer;
 use crate::records::coalesce_queue::{
@@ -114,7 +113,8 @@ impl RecordsLayer {
         let Some(mut receiver) = receiver else {
             return CoalesceResult::NotCoalesced(Some(CoalesceFlushGuard(self.clone(), queue_key)));
         };
-        let mut response = timeout(QUEUE_TIMEOUT, &mut receiver).await;
+        let queue_deadline = options.deadline.min(Instant::now() + QUEUE_TIMEOUT);
+        let mut response = timeout_at(queue_deadline, &mut receiver).await;
         if response.is_err() {
             if let Some(withdrawn) = self.coalescer.withdraw(queue_key, id) {
                 *record = withdrawn;
@@ -161,8 +161,7 @@ impl RecordsLayer {
             && max_encoded_size(record) <= MAX_RECORD_BYTES
             && !topic.is_restoring()
             && (record.key.is_some() || !topic.is_compacted());
-        if options.reach != PartitionRoutingScope::Cluster
-            || !is_eligible
+        if !is_eligible
             || self.coalescer.tasks.get().is_none()
         {
             return None;
@@ -178,7 +177,7 @@ impl RecordsLayer {
         replica_lookup::partition(topic, chosen).ok()?;
         *partition = Some(chosen);
         Some((
-            CoalesceKey { topic: topic.id, partition: chosen, acks: options.acks },
+            CoalesceKey { topic: topic.id, partition: chosen, acks: options.acks, reach: options.reach },
             *item_index,
             name.clone(),
             record,
@@ -240,7 +239,7 @@ impl RecordsLayer {
         let empty_error = || invalid("the request contains no records", "send at least one record");
         let batch = built?.pop().ok_or_else(empty_error)?;
         let options =
-            ProduceWriteOptions { acks: queue_key.acks, reach: PartitionRoutingScope::Cluster, deadline };
+            ProduceWriteOptions { acks: queue_key.acks, reach: queue_key.reach, deadline };
         let outcome = self.submit_batches(&image, batch, options).await;
         Ok((outcome.result, outcome.append_ms))
     }

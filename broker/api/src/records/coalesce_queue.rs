@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{PartitionIndex, TopicId};
 
+use crate::PartitionRoutingScope;
 use crate::records::produce_types::UnencodedRecord;
 
 /// Upper bounds on the encoding overhead in bytes: of a record beyond its key, value and headers, and of a
@@ -20,12 +21,13 @@ use crate::records::produce_types::UnencodedRecord;
 const RECORD_OVERHEAD_BYTES: usize = 40;
 const HEADER_OVERHEAD_BYTES: usize = 10;
 
-/// Identifies a coalescing queue. Records are coalesced only if they have the same partition and acks level.
+/// Identifies a coalescing queue. Records are coalesced only if all of these fields are equal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CoalesceKey {
     pub(crate) topic: TopicId,
     pub(crate) partition: PartitionIndex,
     pub(crate) acks: Acks,
+    pub(crate) reach: PartitionRoutingScope,
 }
 
 /// Holds a queue for each key that has a write in flight. Records that arrive during that write wait in the
@@ -110,7 +112,7 @@ mod tests {
     fn queued_records_are_taken_in_order_without_cancelled_ones() {
         let coalescer = WriteCoalescer::default();
         let key =
-            CoalesceKey { topic: TopicId(uuid::Uuid::nil()), partition: PartitionIndex(0), acks: Acks::All };
+            CoalesceKey { topic: TopicId(uuid::Uuid::nil()), partition: PartitionIndex(0), acks: Acks::All, reach: PartitionRoutingScope::Cluster };
         let mut receivers = Vec::new();
         let records = (0..4).map(|id| {
             let (reply, receiver) = oneshot::channel();
