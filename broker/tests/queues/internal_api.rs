@@ -536,6 +536,8 @@ async fn only_unordered_local_records_wait_for_a_write_in_flight() {
         api.produce.produce(&RequestContext { is_unordered, ..context() }, request)
     };
     let mut writes = Vec::from([true, true, false, true, false].map(write));
+    let future_bytes = size_of_val(&*writes[0]);
+    assert!(future_bytes <= 3072, "every request allocates and copies {future_bytes} bytes");
     for write in &mut writes {
         assert!(futures::poll!(write).is_pending());
     }

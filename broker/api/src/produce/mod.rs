@@ -1,5 +1,7 @@
 //! The entry point for client produce requests: authorizes them, appends their records, and holds back
 //! delayed records.
+//!
+//! Every request allocates and copies its whole future, so the futures of uncommon cases are boxed.
 
 pub(crate) mod atomic;
 pub(crate) mod idempotency_key_transaction;
@@ -142,7 +144,7 @@ impl ProduceHandler {
             }
             let key = match &request.idempotency_key {
                 Some(key) => {
-                    Some(self.resolve_idempotency_key(key, &principal, &items, options, now_ms).await?)
+                    Some(Box::pin(self.resolve_idempotency_key(key, &principal, &items, options, now_ms)).await?)
                 }
                 None => None,
             };
@@ -239,7 +241,7 @@ impl ProduceHandler {
     ) -> Vec<PartitionProduceOutcome> {
         if items.iter().any(|(_, item)| delayed_record_delivery::has_delay_or_ttl(std::slice::from_ref(item)))
         {
-            self.queues.append_with_delays(items, key, options, now_ms).await
+            Box::pin(self.queues.append_with_delays(items, key, options, now_ms)).await
         } else {
             self.records.append(items, key, options).await
         }

@@ -250,7 +250,7 @@ impl RecordsLayer {
         let result = match idempotent_batch {
             Some((_, sent)) => {
                 let target = (topic.as_str(), partition, dedup);
-                self.resolve_idempotent_result(target, &sent, result, options.deadline).await
+                Box::pin(self.resolve_idempotent_result(target, &sent, result, options.deadline)).await
             }
             None => result,
         };
@@ -285,7 +285,7 @@ impl RecordsLayer {
     ) -> Result<ProduceReceipt, ApiError> {
         let replica = self.routing.replica(image, self.routing.topic(image, topic)?, partition)?;
         let mut receipt = match transactional_producer(&produce) {
-            Some(producer) => self.produce_in_transaction(&replica, producer, produce).await?,
+            Some(producer) => Box::pin(self.produce_in_transaction(&replica, producer, produce)).await?,
             None => replica.produce(produce).await?,
         };
         if self.is_in_memory() {
@@ -366,8 +366,7 @@ impl RecordsLayer {
         }
         // Another broker may have issued the id a moment ago.
         let metadata = &self.access.deps().metadata;
-        metadata
-            .refresh(deadline.min(Instant::now() + PRODUCER_LOOKUP_TIMEOUT))
+        Box::pin(metadata.refresh(deadline.min(Instant::now() + PRODUCER_LOOKUP_TIMEOUT)))
             .await
             .map_err(producer_lookup_error)?;
         if untag_producer_id(id) < metadata.image().next_producer {

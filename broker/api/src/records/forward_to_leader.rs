@@ -48,7 +48,7 @@ impl RecordsLayer {
         };
         if !all_known {
             // If the metadata leader is unreachable, continue with the local image.
-            drop(metadata.refresh(deadline.min(Instant::now() + METADATA_REFRESH_TIMEOUT)).await);
+            drop(Box::pin(metadata.refresh(deadline.min(Instant::now() + METADATA_REFRESH_TIMEOUT))).await);
         }
     }
 
@@ -125,7 +125,7 @@ impl RecordsLayer {
         if leader == self.access.broker_id {
             self.produce_local(&image, topic, partition, produce.clone()).await
         } else {
-            self.forward_produce(leader, topic, partition, produce).await
+            Box::pin(self.forward_produce(leader, topic, partition, produce)).await
         }
     }
 
