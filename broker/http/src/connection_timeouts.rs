@@ -3,10 +3,9 @@
 //! The header read timeout of hyper starts at the end of the previous response, so it cannot distinguish a
 //! scraper that keeps an idle connection from a client that never finishes its request.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Time for a client to send the complete request head before it is disconnected (slowloris protection).
@@ -38,6 +37,7 @@ enum ConnectionPhase {
 #[derive(Debug, Clone, Copy)]
 struct ConnectionTimeoutState {
     phase: ConnectionPhase,
+    /// When the phase started, if it has a timeout.
     since: Instant,
     /// Number of requests read so far.
     requests: u64,
@@ -58,7 +58,7 @@ pub(super) enum TimeoutReason {
 
 /// Tracks the phase of one connection and when it started; cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct ConnectionTimeoutTracker(Arc<watch::Sender<ConnectionTimeoutState>>);
+pub(super) struct ConnectionTimeoutTracker(Arc<Mutex<ConnectionTimeoutState>>);
 
 /// Held while a request is being served. Dropping it marks the connection as idle.
 #[derive(Debug)]
@@ -75,24 +75,25 @@ impl ConnectionTimeoutTracker {
         let (phase, since) = (ConnectionPhase::Opened, Instant::now());
         let state =
             ConnectionTimeoutState { phase, since, requests: 0, blocked_since: None, is_stream: false };
-        Self(Arc::new(watch::Sender::new(state)))
+        Self(Arc::new(Mutex::new(state)))
     }
 
     /// Records that a request was read. It counts as being served until the guard is dropped.
     pub(super) fn start_request(&self) -> ActiveRequestGuard {
-        let mut number = 0;
-        self.0.send_modify(|state| {
-            state.requests += 1;
-            number = state.requests;
-            (state.phase, state.since) = (ConnectionPhase::Busy(number), Instant::now());
-            state.is_stream = false;
-        });
-        ActiveRequestGuard(self.clone(), number)
+        let mut state = self.lock();
+        state.requests += 1;
+        state.phase = ConnectionPhase::Busy(state.requests);
+        state.is_stream = false;
+        ActiveRequestGuard(self.clone(), state.requests)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ConnectionTimeoutState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the current response is a stream.
     pub(super) fn mark_streaming(&self) {
-        self.0.send_modify(|state| state.is_stream = true);
+        self.lock().is_stream = true;
     }
 
     /// Records that the connection was upgraded to another protocol.
@@ -108,40 +109,34 @@ impl ConnectionTimeoutTracker {
     }
 
     fn transition(&self, next: ConnectionPhase, allowed_from: impl Fn(ConnectionPhase) -> bool) {
-        self.0.send_if_modified(|state| {
-            let is_allowed = allowed_from(state.phase);
-            if is_allowed {
-                (state.phase, state.since) = (next, Instant::now());
-            }
-            is_allowed
-        });
+        let mut state = self.lock();
+        if allowed_from(state.phase) {
+            (state.phase, state.since) = (next, Instant::now());
+        }
     }
 
     /// Records whether a write to the client completed or blocked.
     pub(super) fn record_write(&self, completed: bool) {
-        self.0.send_if_modified(|state| {
-            let changed = completed == state.blocked_since.is_some();
-            if changed {
-                state.blocked_since = (!completed).then(Instant::now);
-            }
-            changed
-        });
+        let mut state = self.lock();
+        if completed == state.blocked_since.is_some() {
+            state.blocked_since = (!completed).then(Instant::now);
+        }
     }
 
     /// Waits until the timeout of the current phase or the write timeout expires.
+    ///
+    /// A phase change neither wakes the task nor resets the timer, because every request has three of them.
+    /// Checking at intervals of the shortest timeout finds each new deadline before it passes.
     pub(super) async fn expired(&self) -> TimeoutReason {
-        let mut state = self.0.subscribe();
         loop {
-            let deadline = next_deadline(*state.borrow_and_update());
-            match deadline {
-                Some((expires_at, reason)) => {
-                    if tokio::time::timeout_at(expires_at, state.changed()).await.is_err() {
-                        return reason;
-                    }
-                }
-                // Cannot fail, because the sender lives as long as `self`.
-                None => drop(state.changed().await),
-            }
+            let now = Instant::now();
+            let (deadline, next_check) = (next_deadline(*self.lock()), now + REQUEST_HEAD_TIMEOUT);
+            let wake_at = match deadline {
+                Some((expires_at, reason)) if expires_at <= now => return reason,
+                Some((expires_at, _)) => expires_at.min(next_check),
+                None => next_check,
+            };
+            tokio::time::sleep_until(wake_at).await;
         }
     }
 }
@@ -167,7 +162,7 @@ mod tests {
 
     /// Returns the timeout that currently applies, in seconds, and its reason.
     fn current_timeout(timeouts: &ConnectionTimeoutTracker) -> Option<(u64, TimeoutReason)> {
-        let state = *timeouts.0.borrow();
+        let state = *timeouts.lock();
         next_deadline(state).map(|(expires_at, reason)| {
             ((expires_at - state.blocked_since.unwrap_or(state.since)).as_secs(), reason)
         })
@@ -226,5 +221,27 @@ mod tests {
         assert_eq!(current_timeout(&timeouts), None, "HTTP timeouts do not apply after an upgrade");
         timeouts.record_write(false);
         assert_eq!(current_timeout(&timeouts), Some((300, TimeoutReason::Stalled)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_do_not_wake_the_timer_and_a_later_stall_expires_on_time() {
+        let (timeouts, start, mut polls) = (ConnectionTimeoutTracker::new(), Instant::now(), 0);
+        let mut expired = std::pin::pin!(timeouts.expired());
+        let counted = std::future::poll_fn(|cx| {
+            polls += 1;
+            expired.as_mut().poll(cx)
+        });
+        // Unlike `join!`, this set polls its future only when that future was woken.
+        let counted = futures::stream::FuturesUnordered::from_iter([counted]);
+        let client = async {
+            for _ in 0..25 {
+                drop(timeouts.start_request());
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            timeouts.record_read();
+        };
+        let (reasons, ()) = tokio::join!(futures::StreamExt::collect::<Vec<_>>(counted), client);
+        assert_eq!(reasons, [TimeoutReason::Stalled]);
+        assert_eq!((start.elapsed().as_secs(), polls), (35, 5));
     }
 }
