@@ -41,7 +41,7 @@ pub(super) fn request_context<T>(request: &Request<T>, timeout: Duration) -> Req
         trace_state: trace_state(metadata).into(),
         // The SDK routes requests to partition leaders itself.
         routing_scope: PartitionRoutingScope::Broker,
-            is_unordered: false,
+        is_unordered: false,
         throttle_delay: None,
     }
 }

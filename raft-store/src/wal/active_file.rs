@@ -38,7 +38,9 @@ impl ActiveFile {
     pub(super) fn zero_ahead(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.consecutive_small_writes =
             if bytes <= SMALL_WRITE_BYTES_MAX { self.consecutive_small_writes.saturating_add(1) } else { 0 };
-        if self.consecutive_small_writes < SMALL_WRITES_THRESHOLD || self.position + bytes <= self.initialized_end {
+        if self.consecutive_small_writes < SMALL_WRITES_THRESHOLD
+            || self.position + bytes <= self.initialized_end
+        {
             return Ok(());
         }
         self.initialized_end = self.length.min(self.position + ZERO_AHEAD_BYTES);
@@ -85,7 +87,19 @@ pub(super) fn start_file(
     let position = BLOCK_SIZE as u64;
     shared.files.add_live(seq, LiveFile::new(first_lsn, position));
     shared.budget.record_written(position);
-    Ok((ActiveFile { seq, file, buffered, salt, position, length, initialized_end, consecutive_small_writes: 0 }, direct))
+    Ok((
+        ActiveFile {
+            seq,
+            file,
+            buffered,
+            salt,
+            position,
+            length,
+            initialized_end,
+            consecutive_small_writes: 0,
+        },
+        direct,
+    ))
 }
 
 /// Durably writes the header block of a file that does not have its final name yet. Returns the file and

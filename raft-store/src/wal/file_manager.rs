@@ -208,7 +208,9 @@ impl WalFiles {
     /// instead, because a partially created file is useless.
     pub(crate) fn return_to_pool(&self, next_file: NextWalFileSource) {
         match next_file {
-            NextWalFileSource::Spare(number) | NextWalFileSource::Preallocated(number) => drop(self.lock().spare.insert(number)),
+            NextWalFileSource::Spare(number) | NextWalFileSource::Preallocated(number) => {
+                drop(self.lock().spare.insert(number))
+            }
             NextWalFileSource::OnDemand(number) => {
                 drop(self.disk.remove(&data_dir_layout::recycle_file(&self.root, number)))
             }

@@ -16,8 +16,7 @@ const SAMPLE_WINDOW: Duration = Duration::from_millis(100);
 /// are not currently scheduled on a CPU.
 const REQUESTS_THRESHOLD: usize = 150;
 /// Waits up to 5 ms, but only while new requests keep arriving.
-const ADAPTIVE_DELAY: GroupCommitDelay =
-    GroupCommitDelay { max_polls: 20, poll_interval: POLL_INTERVAL };
+const ADAPTIVE_DELAY: GroupCommitDelay = GroupCommitDelay { max_polls: 20, poll_interval: POLL_INTERVAL };
 /// Waits up to 8 ms, even if no new request arrives.
 const FULL_DELAY: GroupCommitDelay =
     GroupCommitDelay { max_polls: 1, poll_interval: Duration::from_millis(8) };

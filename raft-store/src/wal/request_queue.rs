@@ -332,7 +332,8 @@ mod tests {
         let push = || queue.push([WalRequest { op: WalOp::Barrier, completion: CompletionNotifier::Ignore }]);
         let (waiting, (done, finished)) = (Arc::clone(&queue), std::sync::mpsc::channel());
         std::thread::spawn(move || {
-            waiting.wait_for_batch(GroupCommitDelay { max_polls: 1, poll_interval: Duration::from_secs(3600) });
+            waiting
+                .wait_for_batch(GroupCommitDelay { max_polls: 1, poll_interval: Duration::from_secs(3600) });
             done.send(()).unwrap();
         });
         while queue.lock().wake_at_len.is_none() {

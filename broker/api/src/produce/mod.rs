@@ -123,7 +123,8 @@ impl ProduceHandler {
                 self.records.refresh_if_topics_unknown(topics, options.deadline).await;
             }
             let (now_ms, checked_at) = (self.access.now_ms(), self.access.deps().metadata.image().version);
-            let may_coalesce = caller.is_unordered && !delayed_record_delivery::has_delay_or_ttl(&request.items);
+            let may_coalesce =
+                caller.is_unordered && !delayed_record_delivery::has_delay_or_ttl(&request.items);
             let mut outcomes = Vec::new();
             let mut items = Vec::with_capacity(request.items.len());
             let (mut denied, deadline) = (denied.into_iter(), validation_deadline());
@@ -143,9 +144,9 @@ impl ProduceHandler {
                 }
             }
             let key = match &request.idempotency_key {
-                Some(key) => {
-                    Some(Box::pin(self.resolve_idempotency_key(key, &principal, &items, options, now_ms)).await?)
-                }
+                Some(key) => Some(
+                    Box::pin(self.resolve_idempotency_key(key, &principal, &items, options, now_ms)).await?,
+                ),
                 None => None,
             };
             let appended = match &key {

@@ -161,9 +161,7 @@ impl RecordsLayer {
             && max_encoded_size(record) <= MAX_RECORD_BYTES
             && !topic.is_restoring()
             && (record.key.is_some() || !topic.is_compacted());
-        if !is_eligible
-            || self.coalescer.tasks.get().is_none()
-        {
+        if !is_eligible || self.coalescer.tasks.get().is_none() {
             return None;
         }
         let partition_count = u32::try_from(topic.partitions.len()).ok()?;
@@ -238,8 +236,7 @@ impl RecordsLayer {
             topic.and_then(|topic| self.build_batches(topic, Some(queue_key.partition), records, None));
         let empty_error = || invalid("the request contains no records", "send at least one record");
         let batch = built?.pop().ok_or_else(empty_error)?;
-        let options =
-            ProduceWriteOptions { acks: queue_key.acks, reach: queue_key.reach, deadline };
+        let options = ProduceWriteOptions { acks: queue_key.acks, reach: queue_key.reach, deadline };
         let outcome = self.submit_batches(&image, batch, options).await;
         Ok((outcome.result, outcome.append_ms))
     }

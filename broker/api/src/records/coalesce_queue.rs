@@ -111,8 +111,12 @@ mod tests {
     #[test]
     fn queued_records_are_taken_in_order_without_cancelled_ones() {
         let coalescer = WriteCoalescer::default();
-        let key =
-            CoalesceKey { topic: TopicId(uuid::Uuid::nil()), partition: PartitionIndex(0), acks: Acks::All, reach: PartitionRoutingScope::Cluster };
+        let key = CoalesceKey {
+            topic: TopicId(uuid::Uuid::nil()),
+            partition: PartitionIndex(0),
+            acks: Acks::All,
+            reach: PartitionRoutingScope::Cluster,
+        };
         let mut receivers = Vec::new();
         let records = (0..4).map(|id| {
             let (reply, receiver) = oneshot::channel();
