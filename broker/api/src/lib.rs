@@ -46,6 +46,7 @@ pub use access::auth::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
 pub use access::auth::authenticate::{
     PasswordLoginRequest, PresentedCredentials, ScramRequest, ScramResponse,
 };
+pub use access::auth::built_in_acls::is_built_in_acl;
 pub use access::auth::security_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::connection_auth::ConnectionAuth;
 pub use access::connection_limits::{

@@ -81,8 +81,11 @@ fn to_code<T: PartialEq>(table: &[(i8, T)], value: &T) -> Option<i8> {
 
 impl KafkaAcl {
     /// Converts an Altair ACL to a Kafka ACL. Returns `None` if Kafka has no equivalent of its resource type
-    /// or operation.
+    /// or operation, and for the built-in ACLs of the `admin` role, because Kafka's super users have none.
     pub(crate) fn from_rule(rule: &AclRule) -> Option<Self> {
+        if api::is_built_in_acl(rule) {
+            return None;
+        }
         let is_cluster = rule.kind == ResourceKind::Cluster;
         let is_prefix = rule.prefix && rule.name != WILDCARD && !is_cluster;
         Some(Self {

@@ -383,3 +383,24 @@ async fn config_acls_on_the_cluster_show_broker_settings_and_nothing_else() {
         assert_eq!(api.access.list_own_permissions(&context, ResourceKind::Group, "g").unwrap(), []);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn built_in_acls_cannot_be_removed() {
+    const DELETE_ACLS: i16 = 31;
+    let broker = start().await;
+    let access = &broker.node.api().access;
+    let built_in = access.list_acls(&broker_context()).unwrap();
+    assert!(!built_in.is_empty());
+    let extra = allow_acl("role:admin", AclOperation::All, ResourceKind::Topic, TOPIC);
+    access.alter_acls(&broker_context(), vec![extra.clone()], true).await.unwrap();
+    for (_, rule) in &built_in {
+        let removal = access.alter_acls(&broker_context(), vec![extra.clone(), rule.clone()], false).await;
+        assert_eq!(removal.unwrap_err().code, ErrorCode::Conflict, "{rule}");
+    }
+    assert_eq!(access.list_acls(&broker_context()).unwrap().len(), built_in.len() + 1);
+
+    let (mut admin, _) = log_in(&broker, PASSWORD).await;
+    let every_acl_of_topic = [&[2][..], &encode_string(TOPIC), &[2], &[0xff; 4], &[1, 1]].concat();
+    assert_eq!(admin.call(DELETE_ACLS, 1, &array(&[&every_acl_of_topic])).await[8..12], NO_ERROR);
+    assert_eq!(access.list_acls(&broker_context()).unwrap(), built_in);
+}

@@ -6,18 +6,18 @@ use std::time::Duration;
 use engine::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
 use engine::runtime::TaskScope;
 use engine::security::{
-    ADMIN_ROLE, AclOperation, AclRule, ApiKey, ROLE_PREFIX, ResourceKind, SecurityEntry, User, WILDCARD,
+    ADMIN_ROLE, AclRule, ApiKey, SecurityEntry, User,
     acl_path, api_key_path, user_path,
 };
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::topic_name::INTERNAL_PREFIX;
 
 use crate::SecretText;
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_acl;
 use crate::access::auth::authorize::{check_not_revoked, has_administrator};
+use crate::access::auth::built_in_acls::built_in_acls;
 use crate::access::auth::security_admin::{put_entry, unknown_user};
 
 /// Interval between scans for connections whose credentials are no longer valid.
@@ -29,25 +29,6 @@ const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// ID of the bootstrap API key, which is used to set the initial administrator's password.
 const BOOTSTRAP_KEY_ID: &str = "first";
-
-/// The ACLs that grant `role` every permission. Internal topics need their own ACL, because `*` does not
-/// match them. Subjects need none, because the permission to alter the cluster covers them.
-fn full_access_acls(role: &str) -> impl Iterator<Item = AclRule> {
-    let principal = format!("{ROLE_PREFIX}{role}");
-    let resources = ResourceKind::ALL
-        .into_iter()
-        .filter(|kind| *kind != ResourceKind::Subject)
-        .map(|kind| (kind, WILDCARD));
-    resources.chain([(ResourceKind::Topic, INTERNAL_PREFIX)]).map(move |(kind, name)| AclRule {
-        principal: principal.clone(),
-        kind,
-        name: name.to_owned(),
-        prefix: name != WILDCARD,
-        permission: AclOperation::All,
-        allow: true,
-        host: WILDCARD.to_owned(),
-    })
-}
 
 impl AccessLayer {
     /// Spawns the tasks that create the initial administrator and that close connections with invalid
@@ -109,7 +90,7 @@ impl AccessLayer {
         self.deps().metadata.refresh(deadline).await?;
         self.require_security_support(deadline).await?;
         let security = self.security();
-        let rules: Vec<AclRule> = full_access_acls(ADMIN_ROLE).collect();
+        let rules: Vec<AclRule> = built_in_acls().collect();
         let missing =
             rules.iter().filter(|rule| !security.acls.values().any(|existing| **existing == **rule));
         let mut changes: Vec<SecurityEntryWrite> = missing

@@ -18,6 +18,7 @@ use wire::scram::{Hash, ITERATIONS, SALT_BYTES, Verifier};
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::{validate_acl, validate_principal_name, validate_resource_name};
 use crate::access::auth::authorize::{CLUSTER_RESOURCE, evaluate_acls, has_administrator, is_allowed_on_any};
+use crate::access::auth::built_in_acls::is_built_in_acl;
 use crate::invalid;
 use crate::{AuthMethod, AuthenticatedUser, Operation, Principal, RequestContext};
 
@@ -261,7 +262,7 @@ impl AccessLayer {
     /// Adds or removes ACLs. Returns those that were actually added or removed, with their IDs.
     ///
     /// # Errors
-    /// `InvalidRequest`.
+    /// `InvalidRequest`; `Conflict` for the removal of a built-in ACL.
     pub fn alter_acls(
         &self,
         context: &RequestContext,
@@ -307,6 +308,12 @@ impl AccessLayer {
                 rules.into_iter().map(|rule| (acl_id(&rule), rule)).collect();
             let changed = by_id.into_iter().filter(|(id, _)| security.acls.contains_key(id) != add);
             let changed: Vec<(String, AclRule)> = changed.collect();
+            let mut removed = changed.iter().filter_map(|(id, _)| security.acls.get(id));
+            if let Some(rule) = removed.find(|rule| is_built_in_acl(rule)) {
+                let message = format!("the ACL \"{rule}\" is built in and cannot be removed");
+                return Err(ApiError::new(ErrorCode::Conflict, message)
+                    .hint("to restrict a user, remove the admin role from that user"));
+            }
             let change = |(_, rule): &(String, AclRule)| SecurityEntryWrite {
                 key: acl_path(rule),
                 text: add.then(|| serialize_entry(&SecurityEntry::Rule(rule.clone()))),
