@@ -19,6 +19,7 @@ mod acl_conversion;
 mod advertised_brokers;
 #[doc(hidden)]
 pub mod apis;
+mod authorized_operations;
 mod broker_configs;
 mod config;
 mod connection;

@@ -404,3 +404,37 @@ async fn built_in_acls_cannot_be_removed() {
     assert_eq!(admin.call(DELETE_ACLS, 1, &array(&[&every_acl_of_topic])).await[8..12], NO_ERROR);
     assert_eq!(access.list_acls(&broker_context()).unwrap(), built_in);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn authorized_operations_follow_the_acls_and_are_not_audited() {
+    const DESCRIBE_GROUPS: i16 = 15;
+    let broker = start().await;
+    let api = broker.node.api();
+    create_user(api, "anna", "pencil").await;
+    let allow = |operation, kind, name| allow_acl("anna", operation, kind, name);
+    let acls = vec![
+        allow(AclOperation::All, ResourceKind::Topic, TOPIC),
+        api::AclRule { allow: false, ..allow(AclOperation::Alter, ResourceKind::Topic, TOPIC) },
+        allow(AclOperation::Read, ResourceKind::Group, "g"),
+    ];
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let (mut anna, _) = log_in_with_scram(&broker, "anna", "pencil").await;
+    let bits = |codes: &[u8]| codes.iter().map(|code| 1_i32 << *code).sum::<i32>().to_be_bytes();
+
+    // The response ends with the operations on the topic and on the cluster.
+    let metadata = [array(&[&encode_string(TOPIC)]), vec![0, 1, 1]].concat();
+    let on_topic = bits(&[3, 4, 5, 6, 8, 10]);
+    let response = anna.call(METADATA, 8, &metadata).await;
+    assert!(response.ends_with(&[on_topic, bits(&[])].concat()), "{response:?}");
+    let acls = vec![allow(AclOperation::Describe, ResourceKind::Cluster, "*")];
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let response = anna.call(METADATA, 8, &metadata).await;
+    assert!(response.ends_with(&[on_topic, bits(&[8])].concat()), "{response:?}");
+    for (group, expected) in [("g", bits(&[3, 8])), ("forbidden", i32::MIN.to_be_bytes())] {
+        let response = anna.call(DESCRIBE_GROUPS, 3, &[array(&[&encode_string(group)]), vec![1]].concat()).await;
+        assert!(response.ends_with(&expected), "{response:?}");
+    }
+
+    let first_denial = super::audit_log::wait_for_entry(api, |entry| entry.to_string().contains("refused")).await;
+    assert!(first_denial.to_string().contains("forbidden"), "{first_denial}");
+}

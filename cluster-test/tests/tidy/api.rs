@@ -53,6 +53,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "is_in_memory",
     "may_read",
     "is_allowed",
+    "has_permission",
     "select_read_replica",
     "start_security_tasks",
     "spawn_load_collector",

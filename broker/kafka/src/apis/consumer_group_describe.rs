@@ -10,6 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
+use crate::authorized_operations;
 use crate::error_code_mapping::{self, GROUP_ID_NOT_FOUND};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 
@@ -78,7 +79,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         };
         DescribedGroup { group_id, ..described.unwrap_or_else(error_result) }
     });
-    Response { groups: run_concurrently(groups).await, ..Default::default() }
+    let mut groups: Vec<DescribedGroup> = run_concurrently(groups).await;
+    for group in groups.iter_mut().filter(|group| group.error_code == error_code_mapping::NONE) {
+        group.authorized_operations = authorized_operations::for_group(&call, request.include_authorized_operations, &group.group_id);
+    }
+    Response { groups, ..Default::default() }
 }
 
 async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGroup, ApiError> {

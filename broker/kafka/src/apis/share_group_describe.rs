@@ -3,6 +3,7 @@
 use api::{AssignedTopic, ShareGroupMember};
 use uuid::Uuid;
 
+use crate::authorized_operations;
 use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 
@@ -71,7 +72,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             }
         }
     });
-    Response { groups: run_concurrently(groups).await, ..Default::default() }
+    let mut groups: Vec<DescribedGroup> = run_concurrently(groups).await;
+    for group in groups.iter_mut().filter(|group| group.error_code == error_code_mapping::NONE) {
+        group.authorized_operations = authorized_operations::for_group(&call, request.include_authorized_operations, &group.group_id);
+    }
+    Response { groups, ..Default::default() }
 }
 
 /// The state of a share group. Share groups never rebalance.

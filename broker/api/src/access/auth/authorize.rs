@@ -142,6 +142,11 @@ impl AccessLayer {
         self.first_denied(context, (operation.permission(), operation.resource()), &[name]).is_none()
     }
 
+    /// True if the caller has the permission on the resource. A denial is not audited.
+    pub fn has_permission(&self, context: &RequestContext, permission: (AclOperation, ResourceKind), name: &str) -> bool {
+        self.first_denied(context, permission, &[name]).is_none()
+    }
+
     /// True if the caller has the describe permission on the resource, and so may know that it exists.
     pub(crate) fn may_describe(&self, context: &RequestContext, kind: ResourceKind, name: &str) -> bool {
         self.first_denied(context, (AclOperation::Describe, kind), &[name]).is_none()
