@@ -40,11 +40,25 @@ messages! {
     }
 }
 
+/// Kafka's highest rate, `i64::MAX`, as it is formatted after conversion to `f64`.
+const MAX_RATE: u64 = 9_223_372_036_854_776_000;
+
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let Request { entries, validate_only } = request;
     let call = &call;
-    let entries = entries.into_iter().map(|QuotaAlteration { entity, ops }| async move {
-        let result = match parse_quota_entity(&entity).and_then(|target| Ok((target, parse_rates(ops)?))) {
+    // Concurrent changes to one entity would be applied in an arbitrary order.
+    let (mut positions, mut changes) = (BTreeMap::new(), Vec::new());
+    for QuotaAlteration { entity, ops } in entries {
+        let key: Vec<_> = entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect();
+        let position: usize = *positions.entry(key).or_insert(changes.len());
+        if position == changes.len() {
+            changes.push((entity, parse_rates(ops)));
+        } else if let Some((_, rates)) = changes.get_mut(position) {
+            *rates = Err(ApiError::new(ErrorCode::InvalidRequest, "the entity appears twice in the request"));
+        }
+    }
+    let entries = changes.into_iter().map(|(entity, rates)| async move {
+        let result = match parse_quota_entity(&entity).and_then(|target| Ok((target, rates?))) {
             Ok((target, rates)) => {
                 call.api.access.alter_quota_rates(&call.context, target, rates, validate_only).await
             }
@@ -74,7 +88,7 @@ fn parse_rates(ops: Vec<QuotaOp>) -> Result<BTreeMap<QuotaMetric, Option<u64>>, 
         // An `f64` is formatted without a decimal point only if it is an integer, so fractions fail to parse.
         let rate = if remove { None } else { Some(value.to_string().parse().ok()) };
         let rate = rate.map(|rate: Option<u64>| {
-            rate.ok_or_else(|| {
+            rate.filter(|rate| *rate <= MAX_RATE).ok_or_else(|| {
                 invalid_request(
                     format!("invalid value {value} for {key}"),
                     "use a non-negative integer number of bytes per second",

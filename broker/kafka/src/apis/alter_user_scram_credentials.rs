@@ -86,6 +86,7 @@ async fn alter_user(
     changes: Result<CredentialChanges, CodeAndMessage>,
 ) -> UserResult {
     let (error_code, error_message) = match changes {
+        _ if user.is_empty() => (UNACCEPTABLE_CREDENTIAL, Some("the user name is empty".to_owned())),
         Err(error) => error,
         Ok(changes) => {
             match call.api.access.alter_scram_credentials(&call.context, user.clone(), changes).await {

@@ -38,6 +38,9 @@ messages! {
 
 /// Maximum number of ACLs deleted in one metadata change.
 const DELETE_BATCH_SIZE: usize = 1_000;
+/// An ACL is reported for every filter that matches it, until the response has this many. After that, deleted
+/// ACLs are not repeated, so that a small request cannot cause a huge response.
+const MAX_REPEATED_ACLS: usize = 10_000;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let filter_result = |(error_code, error_message): CodeAndMessage| FilterResult {
@@ -60,26 +63,30 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let mut existing: Vec<(KafkaAcl, AclRule)> =
         existing.filter_map(|(_, rule)| KafkaAcl::from_rule(&rule).map(|acl| (acl, rule))).collect();
     let mut filter_results = Vec::with_capacity(request.filters.len());
+    let mut reported = 0;
     for filter in request.filters {
         // Yield, because a request can contain a very large number of filters.
         tokio::task::yield_now().await;
-        let deleted = delete_matching(&call, &filter, &mut existing).await;
+        let deleted = delete_matching(&call, &filter, &existing).await;
         let (code, deleted) = (admin_code_and_message(&deleted), deleted.unwrap_or_default());
+        reported += deleted.len();
+        if reported > MAX_REPEATED_ACLS && !deleted.is_empty() {
+            existing.retain(|(acl, _)| !filter.matches(acl));
+        }
         filter_results.push(FilterResult { matching_acls: deleted, ..filter_result(code) });
     }
     Response { filter_results, ..Default::default() }
 }
 
-/// Deletes the ACLs that match `filter` and removes them from `existing`, so that each ACL is reported only
-/// for the first filter that matches it.
+/// Deletes the ACLs that match `filter`, and returns them.
 async fn delete_matching(
     call: &KafkaRequestContext,
     filter: &KafkaAclFilter,
-    existing: &mut Vec<(KafkaAcl, AclRule)>,
+    existing: &[(KafkaAcl, AclRule)],
 ) -> Result<Vec<MatchingAcl>, ApiError> {
     filter.validate()?;
     let matching: Vec<(KafkaAcl, AclRule)> =
-        existing.extract_if(.., |(acl, _)| filter.matches(acl)).collect();
+        existing.iter().filter(|(acl, _)| filter.matches(acl)).cloned().collect();
     for batch in matching.chunks(DELETE_BATCH_SIZE) {
         let rules = batch.iter().map(|(_, rule)| rule.clone()).collect();
         call.api.access.alter_acls(&call.context, rules, false).await?;

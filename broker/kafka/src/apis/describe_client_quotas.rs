@@ -1,6 +1,6 @@
 //! `DescribeClientQuotas`: lists the user and client quotas that have a Kafka equivalent.
 
-use crate::error_code_mapping::{INVALID_REQUEST, admin_code_and_message};
+use crate::error_code_mapping::{INVALID_REQUEST, UNSUPPORTED_VERSION, admin_code_and_message};
 use crate::quota_entities::{QUOTA_KEYS, QuotaEntity};
 use crate::request_context::KafkaRequestContext;
 
@@ -42,7 +42,7 @@ const MATCH_ANY: i8 = 2;
 impl FilterComponent {
     fn matches(&self, entity: &QuotaEntity) -> bool {
         let name_matches = match self.match_type {
-            MATCH_EXACT => entity.entity_name.is_some() && entity.entity_name == self.name,
+            MATCH_EXACT => entity.entity_name == self.name,
             MATCH_DEFAULT => entity.entity_name.is_none(),
             _ => true,
         };
@@ -50,11 +50,32 @@ impl FilterComponent {
     }
 }
 
+/// Rejects a filter that is ambiguous or can never match, with Kafka's error code.
+fn validate_filter(components: &[FilterComponent]) -> Result<(), (i16, &'static str)> {
+    let mut types = Vec::new();
+    for FilterComponent { entity_type, match_type, name } in components {
+        let entity_type = entity_type.as_str();
+        if entity_type.is_empty() || types.contains(&entity_type) {
+            return Err((INVALID_REQUEST, "an entity type is empty or appears twice"));
+        }
+        if !["user", "client-id", "ip"].contains(&entity_type) {
+            return Err((UNSUPPORTED_VERSION, "the entity type must be user, client-id or ip"));
+        }
+        if !matches!((*match_type, name), (MATCH_EXACT, Some(_)) | (MATCH_DEFAULT | MATCH_ANY, None)) {
+            return Err((INVALID_REQUEST, "use match type 0 with a name, or 1 or 2 without one"));
+        }
+        types.push(entity_type);
+    }
+    if types.len() > 1 && types.contains(&"ip") {
+        return Err((INVALID_REQUEST, "the entity type ip cannot be combined with another"));
+    }
+    Ok(())
+}
+
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let Request { components, strict } = request;
-    if components.iter().any(|component| !(MATCH_EXACT..=MATCH_ANY).contains(&component.match_type)) {
-        let message = "invalid match type: must be exact name (0), default (1) or any (2)".to_owned();
-        return Response { error_code: INVALID_REQUEST, error_message: Some(message), ..Default::default() };
+    if let Err((error_code, message)) = validate_filter(&components) {
+        return Response { error_code, error_message: Some(message.to_owned()), ..Default::default() };
     }
     let quotas = call.api.access.list_quotas(&call.context);
     let (error_code, error_message) = admin_code_and_message(&quotas);
