@@ -86,6 +86,7 @@ pub use frontend::{
     AdmittedClientConnection, BoundFrontend, ConnectionHandler, ConnectionTlsInfo, FrontendStartError,
     RunningFrontend, UnboundFrontend,
 };
+pub use groups::kafka::regex_subscriptions::compile_kafka_regex;
 pub use groups::kafka::{
     ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ConsumerHeartbeatRequest,
     ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult, JoinResultMember,

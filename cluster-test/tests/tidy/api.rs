@@ -61,6 +61,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "spawn_compaction_driver",
     "mark_not_ready",
     "is_open_in_partition",
+    "has_other_producer_id",
     "is_transaction_coordinator",
     "split_limit",
     "check_credentials",

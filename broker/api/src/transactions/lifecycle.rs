@@ -363,6 +363,13 @@ impl TransactionLayer {
             .filter(|level| *level >= feature_level::TRANSACTIONS)
     }
 
+    /// Returns true if the transactional id belongs to a different producer id.
+    #[must_use]
+    pub fn has_other_producer_id(&self, id: &str, producer: ProducerIdentity) -> bool {
+        let image = self.access.deps().metadata.image();
+        image.transactions.get(id).is_some_and(|transaction| transaction.producer.id != producer.id)
+    }
+
     /// Returns true if the producer's transaction is already open in the local replica of the partition.
     #[must_use]
     pub fn is_open_in_partition(&self, topic_partition: &TopicPartition, producer: ProducerIdentity) -> bool {

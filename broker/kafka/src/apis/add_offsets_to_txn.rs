@@ -2,7 +2,7 @@
 
 use crate::error_code_mapping::NONE;
 use crate::request_context::KafkaRequestContext;
-use crate::transaction_conversions::{producer_identity, txn_error_code};
+use crate::transaction_conversions::{producer_identity, producer_error_code};
 
 messages! {
     struct Request {
@@ -18,8 +18,6 @@ messages! {
     }
 }
 
-/// First version that supports the `PRODUCER_FENCED` error code.
-const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
@@ -27,11 +25,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let error_code = match call
         .api
         .transactions
-        .add_partitions_to_transaction(&call.context, producer, Vec::new())
+        .add_partitions_to_transaction(&call.context, producer.clone(), Vec::new())
         .await
     {
         Ok(_) => NONE,
-        Err(error) => txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION),
+        Err(error) => producer_error_code(&call, &producer, &error),
     };
     Response { error_code, ..Default::default() }
 }

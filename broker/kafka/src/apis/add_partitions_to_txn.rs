@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::error_code_mapping::{self, NONE};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
-use crate::transaction_conversions::{OPERATION_NOT_ATTEMPTED, producer_identity, txn_error_code};
+use crate::transaction_conversions::{OPERATION_NOT_ATTEMPTED, producer_identity, producer_error_code};
 
 messages! {
     struct Request {
@@ -26,8 +26,6 @@ messages! {
     }
 }
 
-/// First version that supports the `PRODUCER_FENCED` error code.
-const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
@@ -37,7 +35,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let joined = call
         .api
         .transactions
-        .add_partitions_to_transaction(&call.context, producer, requested.collect())
+        .add_partitions_to_transaction(&call.context, producer.clone(), requested.collect())
         .await;
     let (default_code, rejected) = match joined {
         Ok(rejected) if rejected.is_empty() => (NONE, BTreeMap::new()),
@@ -47,7 +45,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 .map(|failure| (failure.topic_partition, error_code_mapping::kafka_code(&failure.error)));
             (OPERATION_NOT_ATTEMPTED, rejected.collect())
         }
-        Err(error) => (txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION), BTreeMap::new()),
+        Err(error) => (producer_error_code(&call, &producer, &error), BTreeMap::new()),
     };
     let results = request.topics.into_iter().map(|TopicWithPartitions { name, partitions }| {
         let result = |partition_index| {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::error_code_mapping::NONE;
+use crate::error_code_mapping::{INVALID_REQUEST, NONE};
 use crate::request_context::{KafkaRequestContext, deduplicate};
 use crate::transaction_conversions::{state_name, txn_error_code};
 
@@ -44,6 +44,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         let found = call.api.transactions.describe_transactions(&call.context, std::slice::from_ref(&id));
         let error_code = match found.map(|mut found| found.pop()) {
             Ok(Some(transaction)) => return to_result(transaction),
+            Ok(None) if id.is_empty() => INVALID_REQUEST,
             Ok(None) => TRANSACTIONAL_ID_NOT_FOUND,
             Err(error) => txn_error_code(&error, true),
         };

@@ -3,7 +3,7 @@
 use api::TransactionOutcome;
 
 use crate::request_context::KafkaRequestContext;
-use crate::transaction_conversions::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
+use crate::transaction_conversions::{producer_identity, to_kafka_id_and_epoch, producer_error_code};
 
 messages! {
     struct Request {
@@ -21,8 +21,6 @@ messages! {
     }
 }
 
-/// First version that supports the `PRODUCER_FENCED` error code.
-const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 /// First version that bumps the producer epoch after every transaction (KIP-890).
 const EPOCH_BUMP_MIN_VERSION: i16 = 5;
 
@@ -32,7 +30,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     match call
         .api
         .transactions
-        .end_transaction(&call.context, producer, outcome, call.version >= EPOCH_BUMP_MIN_VERSION)
+        .end_transaction(&call.context, producer.clone(), outcome, call.version >= EPOCH_BUMP_MIN_VERSION)
         .await
     {
         Ok(next_identity) => {
@@ -40,7 +38,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             Response { producer_id, producer_epoch, ..Default::default() }
         }
         Err(error) => {
-            let error_code = txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION);
+            let error_code = producer_error_code(&call, &producer, &error);
             Response { error_code, ..Default::default() }
         }
     }

@@ -29,6 +29,10 @@ const PRODUCER_FENCED_MIN_VERSION: i16 = 4;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let error_response = |error_code| Response { error_code, producer_epoch: -1, ..Default::default() };
+    let has_partial_identity = (request.producer_id == -1) != (request.producer_epoch == -1);
+    if has_partial_identity || request.transactional_id.as_deref() == Some("") {
+        return error_response(error_code_mapping::INVALID_REQUEST);
+    }
     if let Some(id) = request.transactional_id {
         let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
         if !(1..=TIMEOUT_MAX_MS).contains(&timeout_ms) {

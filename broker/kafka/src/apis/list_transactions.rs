@@ -2,7 +2,7 @@
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::request_context::KafkaRequestContext;
+use crate::request_context::{KafkaRequestContext, deduplicate};
 use crate::transaction_conversions::{STATE_NAMES, state_name, txn_error_code};
 
 messages! {
@@ -10,6 +10,7 @@ messages! {
         state_filters: Vec<String> = ..;
         producer_id_filters: Vec<i64> = ..;
         duration_filter: i64 = 1.. => -1;
+        transactional_id_pattern: Option<String> = 2..;
     }
 
     struct Response {
@@ -26,7 +27,13 @@ messages! {
     }
 }
 
+const INVALID_REGULAR_EXPRESSION: i16 = 128;
+
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+    let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
+    let Ok(regex) = pattern.map(api::compile_kafka_regex).transpose() else {
+        return Response { error_code: INVALID_REGULAR_EXPRESSION, ..Default::default() };
+    };
     // Clients query every broker and concatenate the responses.
     let listed = call.api.transactions.is_transaction_coordinator().and_then(|is_coordinator| {
         if is_coordinator {
@@ -50,6 +57,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         (request.state_filters.is_empty() || request.state_filters.iter().any(|filter| filter == state))
             && (request.producer_id_filters.is_empty() || request.producer_id_filters.contains(&id))
             && open_ms >= request.duration_filter
+ && regex.as_ref().is_none_or(|regex| regex.is_match(&transaction.id))
     };
     let to_listing = |transaction: TransactionDescription| TransactionListing {
         producer_id: i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX),
@@ -59,12 +67,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let is_valid_state = |filter: &String| STATE_NAMES.contains(&filter.as_str());
     Response {
         transaction_states: transactions.into_iter().filter(matches_filters).map(to_listing).collect(),
-        unknown_state_filters: request
+        unknown_state_filters: deduplicate(request
             .state_filters
             .iter()
             .filter(|name| !is_valid_state(name))
-            .cloned()
-            .collect(),
+            .cloned().collect()),
         ..Default::default()
     }
 }

@@ -149,7 +149,7 @@ table! {
     "DescribeCluster" 60, 0..=2, flexible 0 => describe_cluster::handle;
     "DescribeProducers" 61, 0..=0, flexible 0 => describe_producers::handle;
     "DescribeTransactions" 65, 0..=0, flexible 0 => describe_transactions::handle;
-    "ListTransactions" 66, 0..=1, flexible 0 => list_transactions::handle;
+    "ListTransactions" 66, 0..=2, flexible 0 => list_transactions::handle;
     "ConsumerGroupHeartbeat" 68, 0..=1, flexible 0 => consumer_group_heartbeat::handle;
     "ConsumerGroupDescribe" 69, 0..=1, flexible 0 => consumer_group_describe::handle;
     "ShareGroupHeartbeat" 76, 1..=1, flexible 0 => share_group_heartbeat::handle;

@@ -62,6 +62,9 @@ messages! {
 const CORRUPT_MESSAGE: i16 = 2;
 /// First version in which a produce request adds its partitions to the transaction implicitly (KIP-890).
 const IMPLICIT_TXN_MIN_VERSION: i16 = 12;
+const TRANSACTION_ABORTABLE: i16 = 120;
+/// The only version that supports `TRANSACTION_ABORTABLE` and in which the client adds partitions itself.
+const ABORTABLE_ERROR_VERSION: i16 = 11;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> ResponseAction<Response> {
     let (expects_response, timeout) = (request.acks != 0, duration_from_ms(request.timeout_ms));
@@ -184,6 +187,7 @@ fn set_partition_error(
         }
         ErrorCode::CorruptBatch | ErrorCode::UnsupportedVersion | ErrorCode::InvalidRequest => INVALID_RECORD,
         _ if api::is_producer_denial(error) => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ErrorCode::TransactionNotOpen if call.version == ABORTABLE_ERROR_VERSION => TRANSACTION_ABORTABLE,
         _ if is_unmapped_producer(error) => INVALID_PRODUCER_ID_MAPPING,
         _ => error_code_mapping::produce_error_code(error),
     };

@@ -49,7 +49,7 @@ impl CompiledRegexByMember {
                     )
                     .into());
                 }
-                compile(&anchored)?
+                Arc::new(compile_kafka_regex(pattern)?)
             }
         };
         by_member.insert(key, regex.clone());
@@ -61,9 +61,14 @@ impl CompiledRegexByMember {
     }
 }
 
-fn compile(anchored: &str) -> Result<Arc<Regex>, ApiError> {
-    let built = RegexBuilder::new(anchored).size_limit(MAX_REGEX_BYTES).build();
-    built.map(Arc::new).map_err(|error| {
+/// Compiles a Kafka client's regular expression, which must match a whole name.
+///
+/// # Errors
+/// `InvalidTopicPattern` if the expression is invalid or too large.
+pub fn compile_kafka_regex(pattern: &str) -> Result<Regex, ApiError> {
+    let build = |text: &str| RegexBuilder::new(text).size_limit(MAX_REGEX_BYTES).build();
+    // Anchoring would make an unbalanced pattern such as `a)|(b` valid.
+    build(pattern).and_then(|_| build(&anchor_pattern(pattern))).map_err(|error| {
         let message = "invalid regular expression";
         ApiError::new(ErrorCode::InvalidTopicPattern, message).reason(error.to_string())
     })
@@ -80,11 +85,11 @@ mod tests {
 
     #[test]
     fn regex_must_match_whole_name_and_fit_size_limit() {
-        let regex = compile(&anchor_pattern("a|b.*")).unwrap();
+        let regex = compile_kafka_regex("a|b.*").unwrap();
         let matches = ["a", "bc", "ab", "cb"].map(|name| regex.is_match(name));
         assert_eq!(matches, [true, true, false, false]);
-        for invalid in ["(", "a{1000}{1000}{1000}"] {
-            assert_eq!(compile(invalid).unwrap_err().code, ErrorCode::InvalidTopicPattern, "{invalid}");
+        for invalid in ["(", "a)|(b", "a{1000}{1000}{1000}"] {
+            assert_eq!(compile_kafka_regex(invalid).unwrap_err().code, ErrorCode::InvalidTopicPattern, "{invalid}");
         }
     }
 }

@@ -163,6 +163,11 @@ impl PartitionTransactions {
         self.open.iter().map(|(id, open)| (ProducerId(*id), open))
     }
 
+    /// Returns the epoch with which the producer's most recent transaction ended. Older epochs are fenced.
+    pub(crate) fn ended_epoch(&self, producer: ProducerId) -> Option<u16> {
+        self.ended.get(&producer.0).map(|ended| ended.epoch)
+    }
+
     /// Returns the last stable offset, given the log end offset `end`.
     #[must_use]
     pub fn stable_offset(&self, end: Offset) -> Offset {
