@@ -16,9 +16,18 @@ const OMITTED: i32 = i32::MIN;
 type OperationTable = [(u8, AclOperation)];
 
 /// `Describe` and `Alter` also cover a topic's settings (10 and 11).
-const TOPIC: &OperationTable =
-    &[(3, Read), (4, Write), (5, Create), (6, Delete), (7, Alter), (8, Describe), (10, Describe), (11, Alter)];
-const GROUP: &OperationTable = &[(3, Read), (6, Delete), (8, Describe), (10, DescribeConfigs), (11, AlterConfigs)];
+const TOPIC: &OperationTable = &[
+    (3, Read),
+    (4, Write),
+    (5, Create),
+    (6, Delete),
+    (7, Alter),
+    (8, Describe),
+    (10, Describe),
+    (11, Alter),
+];
+const GROUP: &OperationTable =
+    &[(3, Read), (6, Delete), (8, Describe), (10, DescribeConfigs), (11, AlterConfigs)];
 /// `ClusterAction` (9) has no permission of its own.
 const CLUSTER: &OperationTable =
     &[(7, Alter), (8, Describe), (9, All), (10, DescribeConfigs), (11, AlterConfigs), (12, IdempotentWrite)];

@@ -18,8 +18,16 @@ pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 const PRODUCER_FENCED: i16 = 90;
 
 /// Kafka's names for transaction states.
-pub(crate) const STATE_NAMES: [&str; 8] =
-    ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"];
+pub(crate) const STATE_NAMES: [&str; 8] = [
+    "Empty",
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "CompleteCommit",
+    "CompleteAbort",
+    "Dead",
+    "PrepareEpochFence",
+];
 
 pub(crate) fn state_name(transaction: &TransactionDescription) -> &'static str {
     match (&transaction.state.state, transaction.state.last_outcome) {
@@ -61,12 +69,18 @@ pub(crate) fn txn_error_code(error: &ApiError, supports_producer_fenced: bool) -
 }
 
 /// Returns the error code for `AddPartitionsToTxn`, `AddOffsetsToTxn` and `EndTxn`.
-pub(crate) fn producer_error_code(call: &KafkaRequestContext, (id, producer): &(String, ProducerIdentity), error: &ApiError) -> i16 {
+pub(crate) fn producer_error_code(
+    call: &KafkaRequestContext,
+    (id, producer): &(String, ProducerIdentity),
+    error: &ApiError,
+) -> i16 {
     /// First version of these APIs that supports the `PRODUCER_FENCED` error code.
     const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
     match error.code {
         ErrorCode::UnknownProducer if id.is_empty() => error_code_mapping::INVALID_REQUEST,
-        ErrorCode::ProducerFenced if call.api.transactions.has_other_producer_id(id, *producer) => INVALID_PRODUCER_ID_MAPPING,
+        ErrorCode::ProducerFenced if call.api.transactions.has_other_producer_id(id, *producer) => {
+            INVALID_PRODUCER_ID_MAPPING
+        }
         _ => txn_error_code(error, call.version >= PRODUCER_FENCED_MIN_VERSION),
     }
 }

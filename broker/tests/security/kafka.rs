@@ -431,10 +431,12 @@ async fn authorized_operations_follow_the_acls_and_are_not_audited() {
     let response = anna.call(METADATA, 8, &metadata).await;
     assert!(response.ends_with(&[on_topic, bits(&[8])].concat()), "{response:?}");
     for (group, expected) in [("g", bits(&[3, 8])), ("forbidden", i32::MIN.to_be_bytes())] {
-        let response = anna.call(DESCRIBE_GROUPS, 3, &[array(&[&encode_string(group)]), vec![1]].concat()).await;
+        let response =
+            anna.call(DESCRIBE_GROUPS, 3, &[array(&[&encode_string(group)]), vec![1]].concat()).await;
         assert!(response.ends_with(&expected), "{response:?}");
     }
 
-    let first_denial = super::audit_log::wait_for_entry(api, |entry| entry.to_string().contains("refused")).await;
+    let first_denial =
+        super::audit_log::wait_for_entry(api, |entry| entry.to_string().contains("refused")).await;
     assert!(first_denial.to_string().contains("forbidden"), "{first_denial}");
 }

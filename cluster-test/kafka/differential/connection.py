@@ -24,6 +24,13 @@ class Connection:
         self.reader.close()
         self.socket.close()
 
+    def authenticate(self, credentials: str) -> None:
+        """Logs in with SASL/PLAIN. `credentials` has the form `USER:PASSWORD`."""
+        self.call("SaslHandshake", {"Mechanism": "PLAIN"}, 1)
+        response = self.call("SaslAuthenticate", {"AuthBytes": "\0" + credentials.replace(":", "\0", 1)}, 1)
+        if response["ErrorCode"] != "NONE":
+            raise PermissionError(response["ErrorMessage"])
+
     def call(self, api: str, request: Message, version: int) -> Message:
         self.write(api, request, version)
         return self.read(api, version)

@@ -16,9 +16,10 @@ KEY_FIELDS = (
 )
 # Generated IDs are numbered in order of their first appearance, as are all UUIDs.
 ID_KINDS = {"MemberId": "member", "Leader": "member", "ProducerId": "producer", "SessionId": "session"}
+ID_KINDS |= {"V3AndBelowProducerId": "producer", "ProducerIdFilters": "producer"}
 # For these fields, only the presence of a value is compared.
 VARYING_FIELDS = {
-    *("Host", "Port", "ClientHost", "ClusterId", "LogAppendTimeMs", "TransactionStartTimeMs"),
+    *("Port", "ClientHost", "ClusterId", "LogAppendTimeMs", "TransactionStartTimeMs"),
     *("LastTimestamp", "LastFetchTimestamp", "LastCaughtUpTimestamp", "FinalizedFeaturesEpoch"),
 }
 UNSET = (None, "", -1)
@@ -41,8 +42,8 @@ def select_version(fields: tuple[Field, ...], message: Message, version: int) ->
 
 def reduce_response(value: Any, ignore: Collection[str], keep: Collection[str]) -> Any:
     """Drops error messages, throttle times, and the fields that an error code makes meaningless."""
-    if isinstance(value, list):
-        return [reduce_response(item, ignore, keep) for item in value]
+    if isinstance(value, list | tuple):
+        return type(value)(reduce_response(item, ignore, keep) for item in value)
     if not isinstance(value, dict):
         return value
     failed = value.get("ErrorCode", "NONE") != "NONE"
@@ -65,6 +66,8 @@ class Normalizer:
     def normalize(self, value: Any, *, ordered: bool, name: str = "", register: bool = True) -> Any:
         """Returns `value` as JSON data. Lists, but not tuples, are sorted unless `ordered` is set."""
         if isinstance(value, dict):
+            if value.get("Host") and "Port" in value:
+                value = value | {"Host": "<set>"}
             return {
                 str(self._normalize_scalar(key, "", register)): self.normalize(
                     item, ordered=ordered, name=key, register=register

@@ -30,6 +30,7 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("selection", nargs="*", help="AREA, AREA/SEED or AREA/SCRIPT (default: all areas)")
     add("--altair", required=True, metavar="ADDRESS")
+    add("--credentials", metavar="USER:PASSWORD", help="an Altair administrator; the area `acls` needs one")
     add("--kafka", metavar="ADDRESS", help="compare with this broker instead of the recordings")
     add("--record", action="store_true", help="rewrite the recordings of the selected areas")
     add("--seeds", type=int, default=RECORDED_SEEDS, help="number of seeded sequences per area")
@@ -71,7 +72,7 @@ def discover_altair(arguments: argparse.Namespace) -> Target:
             )
             common = range(max(known.start, api["MinVersion"]), min(known.stop, api["MaxVersion"] + 1))
             versions[name.removesuffix("Request")] = common
-    return Target(arguments.altair, False, definitions, versions, arguments.wait)
+    return Target(arguments.altair, False, definitions, versions, arguments.wait, arguments.credentials)
 
 
 def run_sequences(target: Target, sequences: Sequences, jobs: int) -> dict[str, Transcript]:
@@ -123,7 +124,7 @@ def main() -> int:
     }
     altair = discover_altair(arguments)
     if arguments.kafka:
-        kafka = replace(altair, address=arguments.kafka, is_kafka=True)
+        kafka = replace(altair, address=arguments.kafka, is_kafka=True, credentials=None)
         expected = run_on_kafka(kafka, sequences, arguments.jobs, arguments.cache)
     else:
         expected = {

@@ -48,6 +48,7 @@ class Target:
     definitions: dict[str, Definition]
     versions: dict[str, range]  # The versions that both brokers support.
     wait_seconds: float = TIMEOUT_SECONDS
+    credentials: str | None = None
 
 
 @dataclass(frozen=True)
@@ -249,6 +250,8 @@ class Session:
     def _connect(self) -> Connection:
         connection = Connection(self.target.address, self.target.definitions)
         self.cleanup.callback(connection.close)
+        if self.target.credentials:
+            connection.authenticate(self.target.credentials)
         return connection
 
     def _change_barrier_quota(self, *, remove: bool) -> None:

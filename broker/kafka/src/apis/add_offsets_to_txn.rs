@@ -2,7 +2,7 @@
 
 use crate::error_code_mapping::NONE;
 use crate::request_context::KafkaRequestContext;
-use crate::transaction_conversions::{producer_identity, producer_error_code};
+use crate::transaction_conversions::{producer_error_code, producer_identity};
 
 messages! {
     struct Request {
@@ -17,7 +17,6 @@ messages! {
         error_code: i16 = ..;
     }
 }
-
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));

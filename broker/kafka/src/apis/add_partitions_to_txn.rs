@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::error_code_mapping::{self, NONE};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
-use crate::transaction_conversions::{OPERATION_NOT_ATTEMPTED, producer_identity, producer_error_code};
+use crate::transaction_conversions::{OPERATION_NOT_ATTEMPTED, producer_error_code, producer_identity};
 
 messages! {
     struct Request {
@@ -25,7 +25,6 @@ messages! {
         partition_error_code: i16 = ..;
     }
 }
-
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));

@@ -49,7 +49,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     // Concurrent changes to one entity would be applied in an arbitrary order.
     let (mut positions, mut changes) = (BTreeMap::new(), Vec::new());
     for QuotaAlteration { entity, ops } in entries {
-        let key: Vec<_> = entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect();
+        let key: Vec<_> =
+            entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect();
         let position: usize = *positions.entry(key).or_insert(changes.len());
         if position == changes.len() {
             changes.push((entity, parse_rates(ops)));

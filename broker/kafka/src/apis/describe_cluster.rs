@@ -61,7 +61,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     });
     Ok(Response {
         cluster_id: cluster_id(&cluster),
-        cluster_authorized_operations: authorized_operations::for_cluster(&call, request.include_cluster_authorized_operations),
+        cluster_authorized_operations: authorized_operations::for_cluster(
+            &call,
+            request.include_cluster_authorized_operations,
+        ),
         controller_id: controller_id(&cluster, &broker_endpoints(&cluster, listener)),
         brokers: brokers.filter(|broker| request.include_fenced_brokers || !broker.is_fenced).collect(),
         ..Default::default()

@@ -49,7 +49,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let groups = deduplicate(request.groups).into_iter().map(|group| describe(&call, group));
     let mut groups: Vec<DescribedGroup> = run_concurrently(groups).await;
     for group in groups.iter_mut().filter(|group| group.error_code == error_code_mapping::NONE) {
-        group.authorized_operations = authorized_operations::for_group(&call, request.include_authorized_operations, &group.group_id);
+        group.authorized_operations =
+            authorized_operations::for_group(&call, request.include_authorized_operations, &group.group_id);
     }
     Response { groups, ..Default::default() }
 }

@@ -50,9 +50,12 @@ fn describe_partition(call: &KafkaRequestContext, topic: &str, partition_index: 
     match call.api.records.describe_producers(&call.context, &to_topic_partition(topic, partition_index)) {
         Ok(producers) => result.active_producers = producers.into_iter().map(to_producer_state).collect(),
         Err(error) => {
-            let name_error = topic_name::validate(topic).err().filter(|_| error.code == ErrorCode::UnknownTopic);
+            let name_error =
+                topic_name::validate(topic).err().filter(|_| error.code == ErrorCode::UnknownTopic);
             result.error_message = error_code_mapping::client_message(name_error.as_ref().unwrap_or(&error));
-            result.error_code = name_error.as_ref().map_or_else(|| error_code_mapping::fetch_error_code(&error), error_code_mapping::kafka_code);
+            result.error_code = name_error
+                .as_ref()
+                .map_or_else(|| error_code_mapping::fetch_error_code(&error), error_code_mapping::kafka_code);
         }
     }
     result

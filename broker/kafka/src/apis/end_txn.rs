@@ -3,7 +3,7 @@
 use api::TransactionOutcome;
 
 use crate::request_context::KafkaRequestContext;
-use crate::transaction_conversions::{producer_identity, to_kafka_id_and_epoch, producer_error_code};
+use crate::transaction_conversions::{producer_error_code, producer_identity, to_kafka_id_and_epoch};
 
 messages! {
     struct Request {

@@ -57,7 +57,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         (request.state_filters.is_empty() || request.state_filters.iter().any(|filter| filter == state))
             && (request.producer_id_filters.is_empty() || request.producer_id_filters.contains(&id))
             && open_ms >= request.duration_filter
- && regex.as_ref().is_none_or(|regex| regex.is_match(&transaction.id))
+            && regex.as_ref().is_none_or(|regex| regex.is_match(&transaction.id))
     };
     let to_listing = |transaction: TransactionDescription| TransactionListing {
         producer_id: i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX),
@@ -67,11 +67,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let is_valid_state = |filter: &String| STATE_NAMES.contains(&filter.as_str());
     Response {
         transaction_states: transactions.into_iter().filter(matches_filters).map(to_listing).collect(),
-        unknown_state_filters: deduplicate(request
-            .state_filters
-            .iter()
-            .filter(|name| !is_valid_state(name))
-            .cloned().collect()),
+        unknown_state_filters: deduplicate(
+            request.state_filters.iter().filter(|name| !is_valid_state(name)).cloned().collect(),
+        ),
         ..Default::default()
     }
 }

@@ -97,11 +97,21 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         cluster = call.api.records.metadata(&call.context, &names).unwrap_or(cluster);
     }
     let nodes = broker_endpoints(&cluster, call.session.listener);
-    let topics = cluster.topics.iter().map(|topic| MetadataResponseTopic { topic_authorized_operations: authorized_operations::for_topic(&call, request.include_topic_authorized_operations, &topic.name), ..topic_metadata(&call, topic, &nodes, may_create) });
+    let topics = cluster.topics.iter().map(|topic| MetadataResponseTopic {
+        topic_authorized_operations: authorized_operations::for_topic(
+            &call,
+            request.include_topic_authorized_operations,
+            &topic.name,
+        ),
+        ..topic_metadata(&call, topic, &nodes, may_create)
+    });
     let topics = topics.chain(unknown).collect();
     Ok(Response {
         cluster_id: Some(cluster_id(&cluster)),
-        cluster_authorized_operations: authorized_operations::for_cluster(&call, request.include_cluster_authorized_operations),
+        cluster_authorized_operations: authorized_operations::for_cluster(
+            &call,
+            request.include_cluster_authorized_operations,
+        ),
         controller_id: controller_id(&cluster, &nodes),
         topics,
         brokers: nodes,

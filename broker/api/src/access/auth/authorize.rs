@@ -143,7 +143,12 @@ impl AccessLayer {
     }
 
     /// True if the caller has the permission on the resource. A denial is not audited.
-    pub fn has_permission(&self, context: &RequestContext, permission: (AclOperation, ResourceKind), name: &str) -> bool {
+    pub fn has_permission(
+        &self,
+        context: &RequestContext,
+        permission: (AclOperation, ResourceKind),
+        name: &str,
+    ) -> bool {
         self.first_denied(context, permission, &[name]).is_none()
     }
 

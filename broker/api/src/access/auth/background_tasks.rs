@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use engine::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
 use engine::runtime::TaskScope;
-use engine::security::{
-    ADMIN_ROLE, AclRule, ApiKey, SecurityEntry, User,
-    acl_path, api_key_path, user_path,
-};
+use engine::security::{ADMIN_ROLE, AclRule, ApiKey, SecurityEntry, User, acl_path, api_key_path, user_path};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;

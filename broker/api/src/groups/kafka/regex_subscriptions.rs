@@ -89,7 +89,11 @@ mod tests {
         let matches = ["a", "bc", "ab", "cb"].map(|name| regex.is_match(name));
         assert_eq!(matches, [true, true, false, false]);
         for invalid in ["(", "a)|(b", "a{1000}{1000}{1000}"] {
-            assert_eq!(compile_kafka_regex(invalid).unwrap_err().code, ErrorCode::InvalidTopicPattern, "{invalid}");
+            assert_eq!(
+                compile_kafka_regex(invalid).unwrap_err().code,
+                ErrorCode::InvalidTopicPattern,
+                "{invalid}"
+            );
         }
     }
 }

@@ -74,16 +74,22 @@ impl Replica {
         let described = inner.log.producers().iter().map(|(id, entry)| {
             let bumped_epoch = inner.transactions.ended_epoch(id).filter(|epoch| *epoch > entry.epoch);
             ProducerDescription {
-            id,
-            epoch: bumped_epoch.unwrap_or(entry.epoch),
-            last_sequence: entry.batches.iter().last().filter(|_| bumped_epoch.is_none()).map(|batch| batch.last_sequence),
-            last_ms: entry.last_append_ms,
-            transaction: inner
-                .transactions
-                .open()
-                .find(|(open, _)| *open == id)
-                .and_then(|(_, open)| open.first),
-        }});
+                id,
+                epoch: bumped_epoch.unwrap_or(entry.epoch),
+                last_sequence: entry
+                    .batches
+                    .iter()
+                    .last()
+                    .filter(|_| bumped_epoch.is_none())
+                    .map(|batch| batch.last_sequence),
+                last_ms: entry.last_append_ms,
+                transaction: inner
+                    .transactions
+                    .open()
+                    .find(|(open, _)| *open == id)
+                    .and_then(|(_, open)| open.first),
+            }
+        });
         described.collect()
     }
 
