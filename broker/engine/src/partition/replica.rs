@@ -12,6 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
 use super::fetch::client_fetch_stats::FetchClientTracker;
+use super::keys::read_index_rounds::ReadIndexRounds;
 use super::produce::batch_result::BatchOutcome;
 use super::produce::produce_types::{Acks, PartitionProduceRequest, ProduceReceipt};
 use super::produce::request_queue::{
@@ -45,11 +46,12 @@ pub struct Replica {
     pub last_lease: AtomicU64,
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
+    pub(crate) read_index_rounds: ReadIndexRounds,
 }
 
 impl Replica {
     pub(crate) fn new(core: Arc<SharedReplicaState>, queue: ProduceQueue) -> Self {
-        Self { core, queue, last_lease: AtomicU64::new(0), readers: FetchClientTracker::default() }
+        Self { core, queue, last_lease: AtomicU64::new(0), readers: FetchClientTracker::default(), read_index_rounds: ReadIndexRounds::default() }
     }
 
     pub(crate) fn core(&self) -> &Arc<SharedReplicaState> {

@@ -1,5 +1,6 @@
 //! Fetches records and looks up offsets by position or timestamp. Reads stay below the high watermark (I5).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -249,6 +250,16 @@ impl Replica {
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NotReady`] without a quorum, [`ErrorCode::Timeout`].
     pub async fn read_index(&self, deadline: Instant) -> Result<Offset, ApiError> {
+        self.read_index_with(&mut BTreeSet::new(), deadline).await
+    }
+
+    /// Like [`Replica::read_index`]. Contacts the replicas in `quorum` first, and replaces them with the replicas
+    /// that confirmed.
+    pub(crate) async fn read_index_with(
+        &self,
+        quorum: &mut BTreeSet<u64>,
+        deadline: Instant,
+    ) -> Result<Offset, ApiError> {
         let core = self.core();
         if mutant::is_active(Mutant::StaleLeaderReads) && core.is_leader() {
             return Ok(core.log.last_stable_offset.get());
@@ -265,8 +276,12 @@ impl Replica {
                 );
                 return Err(error.reason(reason).retry_after_ms(RETRY_AFTER_MS));
             }
-            match core.groups.confirm_leadership(core.group_id(), remaining()).await {
-                Ok(()) => Ok(()),
+            let result = core.groups.confirm_leadership_with(core.group_id(), quorum, remaining()).await;
+            match result {
+                Ok(confirmed) => {
+                    *quorum = confirmed;
+                    Ok(())
+                }
                 Err(RaftGroupError::NotLeader(_)) => Err(core.not_leader_error(None)),
                 Err(RaftGroupError::NotRunning(_)) => Err(core.stopped_error()),
                 Err(_) => Err(no_quorum_error()),
@@ -447,7 +462,7 @@ fn read_blocking(
     }
 }
 
-fn no_quorum_error() -> ApiError {
+pub(crate) fn no_quorum_error() -> ApiError {
     ApiError::new(ErrorCode::NotReady, "timed out confirming leadership with a quorum")
         .reason("a majority of the partition's replicas did not respond")
         .retry_after_ms(u32::try_from(Duration::from_millis(200).as_millis()).unwrap_or(200))

@@ -13,6 +13,7 @@ use wire::record::OwnedRecord;
 
 use super::key_search::{KeySearch, KeyState, MAX_SCAN_BYTES, bytes_to_end};
 use super::log_scan::KeySearchError;
+use crate::partition::fetch::log_reads::no_quorum_error;
 use crate::partition::replica::Replica;
 use crate::transaction::ProducerIdentity;
 
@@ -22,13 +23,19 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(RECHECK_INTERVAL_MS as 
 
 impl Replica {
     /// Confirms leadership with a quorum, and returns the log end offset. A lookup on any replica that has
-    /// reached this offset sees every write that was acknowledged before the call.
+    /// reached this offset sees every write that was acknowledged before the call. Concurrent calls share
+    /// confirmations.
     ///
     /// # Errors
     /// As [`Replica::read_index`].
     pub async fn confirm_log_end(&self, deadline: Instant) -> Result<Offset, ApiError> {
         if !(mutant::is_active(Mutant::UnconfirmedLookup) && self.is_leader()) {
-            self.read_index(deadline).await?;
+            let joined = timeout_at(deadline, self.read_index_rounds.join()).await;
+            if let Some(mut round) = joined.map_err(|_| no_quorum_error())? {
+                // Boxed, because most lookups run no round.
+                Box::pin(self.read_index_with(round.quorum_mut(), deadline)).await?;
+                round.confirm();
+            }
         }
         Ok(self.core().log.lock().end())
     }

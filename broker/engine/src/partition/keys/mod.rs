@@ -12,4 +12,5 @@ pub(crate) mod key_search;
 mod log_scan;
 mod lookup;
 mod misplaced_keys;
+pub(crate) mod read_index_rounds;
 pub(crate) mod write_throttle;

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use super::harness::{
-    TestBroker, batch, cluster_specs, produce, produce_to_leader, start_all, wait_for_leader, wait_until,
+    TestBroker, batch, cluster_specs, produce, produce_to_leader, start_all, test_deadline, wait_for_leader, wait_until,
 };
 use crate::metadata::topic::config::TopicConfig;
 use crate::partition::Acks;
@@ -122,8 +122,17 @@ async fn responses_to_earlier_requests_do_not_confirm_read_index() {
     })
     .await;
 
-    // Both followers append and acknowledge one more entry, but their responses are held back.
+    // A silent member of the preferred quorum is not counted, and the other follower confirms in its place.
     let net = specs.iter().zip(&nets).find(|(spec, _)| spec.id == id).unwrap().1;
+    let silent = specs.iter().position(|spec| spec.id != id).unwrap();
+    let silent_id = brokers[silent].replica().unwrap().id().0;
+    let mut quorum = BTreeSet::from([replica.id().0, silent_id]);
+    net.hold(&specs[silent].addr);
+    replica.read_index_with(&mut quorum, test_deadline()).await.unwrap();
+    assert!(quorum.len() == 2 && !quorum.contains(&silent_id), "{quorum:?}");
+    net.release(&specs[silent].addr);
+
+    // Both followers append and acknowledge one more entry, but their responses are held back.
     let others: Vec<&String> = specs.iter().filter(|spec| spec.id != id).map(|spec| &spec.addr).collect();
     others.iter().for_each(|addr| net.hold(addr));
     let before = last_index(leader_broker);
