@@ -22,6 +22,8 @@ const DATABASE_DIR: &str = "db";
 const MARKER_FILE: &str = "marker";
 /// Size of one change in the write buffer, without the overhead of the map.
 const BUFFERED_CHANGE_BYTES: u64 = 32;
+/// One result of a bucket read is kept for this many bytes of the cache size.
+const CACHE_BYTES_PER_RECENT_READ: u64 = 256;
 /// The offset that marks a buffered change as a deletion.
 const DELETED: u64 = u64::MAX;
 
@@ -89,6 +91,8 @@ struct OpenIndex {
     marker: IndexMarker,
     /// The table and the new offset of each changed hash.
     buffer: BTreeMap<u128, (TableId, u64)>,
+    /// The results of recent bucket reads, by hash. `buffer` overrides them, so they are cleared with it.
+    recent_reads: Mutex<BTreeMap<u128, Option<u64>>>,
     disk_bytes: u64,
 }
 
@@ -161,16 +165,32 @@ impl KeyIndex {
         self.get_by_hash(table, self.hash(table, key))
     }
 
+    /// Like [`KeyIndex::get`], but never waits for the disk or for a writer. Returns `None` unless the key was
+    /// written or read recently.
+    #[must_use]
+    pub fn get_from_memory(&self, table: TableId, key: &[u8]) -> Option<Option<u64>> {
+        let hash = self.hash(table, key);
+        let state = self.state.try_read().ok()?;
+        let open = state.as_ref().filter(|open| !self.has_failed() && open.marker.tables.contains_key(&table))?;
+        open.get_from_memory(hash)
+    }
+
     fn get_by_hash(&self, table: TableId, hash: u128) -> Result<Option<u64>, KeyIndexError> {
         self.read(|open| {
             if !open.marker.tables.contains_key(&table) {
                 return Err(KeyIndexError::Dropped);
             }
-            if let Some((_, offset)) = open.buffer.get(&hash) {
-                return Ok(Some(*offset).filter(|offset| *offset != DELETED));
+            if let Some(offset) = open.get_from_memory(hash) {
+                return Ok(offset);
             }
             let bucket = open.store.get(bucket_for(hash))?;
-            Ok(decode_bucket(&bucket)?.find(|entry| entry.hash == hash).map(|entry| entry.offset))
+            let offset = decode_bucket(&bucket)?.find(|entry| entry.hash == hash).map(|entry| entry.offset);
+            let mut recent_reads = locked(&open.recent_reads);
+            if recent_reads.len() as u64 > self.config.cache_bytes / CACHE_BYTES_PER_RECENT_READ {
+                recent_reads.clear();
+            }
+            recent_reads.insert(hash, offset);
+            Ok(offset)
         })
     }
 
@@ -197,6 +217,7 @@ impl KeyIndex {
         let (marker, disk_bytes) = self.read(|open| open.merge(&self.is_closing))?;
         let merged = self.write(|open| {
             (open.marker, open.disk_bytes) = (marker, disk_bytes);
+            open.recent_reads = Mutex::default();
             // An interrupted merge keeps the whole buffer. Merging a change twice has no further effect.
             Ok((!self.is_closing.load(Ordering::Relaxed)).then(|| std::mem::take(&mut open.buffer)))
         });
@@ -333,7 +354,14 @@ impl KeyChanges<'_> {
 
 impl OpenIndex {
     fn new(store: Box<dyn BucketStore>, marker: IndexMarker) -> Self {
-        Self { store, marker, buffer: BTreeMap::new(), disk_bytes: 0 }
+        Self { store, marker, buffer: BTreeMap::new(), recent_reads: Mutex::default(), disk_bytes: 0 }
+    }
+
+    fn get_from_memory(&self, hash: u128) -> Option<Option<u64>> {
+        match self.buffer.get(&hash) {
+            Some((_, offset)) => Some(Some(*offset).filter(|offset| *offset != DELETED)),
+            None => locked(&self.recent_reads).get(&hash).copied(),
+        }
     }
 
     fn buffered_entries(&self) -> impl Iterator<Item = Entry> {
@@ -395,7 +423,7 @@ fn reopen(
     if store.compute_digest()? != marker.digest {
         return Err(KeyIndexError::Corrupt("the entries differ from those at shutdown"));
     }
-    Ok(OpenIndex { store: Box::new(store), marker, buffer, disk_bytes: 0 })
+    Ok(OpenIndex { buffer, ..OpenIndex::new(Box::new(store), marker) })
 }
 
 #[cfg(test)]

@@ -209,3 +209,21 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn recent_read_is_served_from_memory_until_its_key_changes() {
+    let index = open(None);
+    let (table, _) = assign(&index, 0);
+    for offset in [Some(1), None, Some(3)] {
+        let mut changes = index.begin_changes(table);
+        changes.push(b"k", offset);
+        changes.commit(0..4).unwrap();
+        assert_eq!(index.get_from_memory(table, b"k"), Some(offset));
+        index.merge_buffer().unwrap();
+        assert_eq!(index.get_from_memory(table, b"k"), None);
+        assert_eq!(index.get(table, b"k").unwrap(), offset);
+        assert_eq!(index.get_from_memory(table, b"k"), Some(offset));
+    }
+    index.assign_tables(&BTreeMap::new()).unwrap();
+    assert_eq!(index.get_from_memory(table, b"k"), None);
+}

@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::keys;
 
-use super::log_scan::{KeySearchError, scan_batches};
+use super::log_scan::{KeySearchError, ReadMode, scan_batches};
 use crate::partition::produce::request_queue::QueuedProduceChunk;
 use crate::partition::shared_replica_state::SharedReplicaState;
 
@@ -31,8 +31,12 @@ pub(crate) async fn reject_outdated(
         unwritten
     } else {
         let reader = core.log.reader();
-        // After an error all requests are rejected. Their next evaluation reports the error if it persists.
-        core.io.run(move || find_ends(&reader, from, end, unwritten)).await.unwrap_or_default()
+        let find = move |mode| find_ends(&reader, from, end, mode, unwritten.clone());
+        match find(ReadMode::Inline) {
+            Ok(ends) => ends,
+            // After an error all requests are rejected. Their next evaluation reports the error if it persists.
+            Err(_) => core.io.run(move || find(ReadMode::Blocking)).await.unwrap_or_default(),
+        }
     };
     // Compaction may have removed records below this offset before the scan read them.
     let complete_from = core.log.lock().uncompacted_start();
@@ -55,9 +59,10 @@ fn find_ends(
     reader: &LogReader,
     from: Offset,
     end: Offset,
+    mode: ReadMode,
     mut ends: EndsByKey,
 ) -> Result<EndsByKey, KeySearchError> {
-    scan_batches(reader, from..end, |_, batch| {
+    scan_batches(reader, from..end, mode, |_, batch| {
         keys(batch, |record| {
             if let Some(key_end) = record.key.and_then(|key| ends.get_mut(key)) {
                 *key_end = Offset(record.offset.0 + 1);

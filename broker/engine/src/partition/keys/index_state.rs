@@ -8,6 +8,8 @@ use key_index::{KeyIndex, MisplacedKeys, TableId};
 use tokio::sync::Notify;
 use wire::ids::Offset;
 
+use super::record_cache::RecordCache;
+
 /// The size and progress of a broker's key index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyIndexStats {
@@ -42,6 +44,7 @@ impl BrokerKeyIndex {
 #[derive(Clone)]
 pub(crate) struct IndexedPrefix {
     pub index: Arc<KeyIndex>,
+    pub records: Arc<RecordCache>,
     pub table: TableId,
     /// All committed records below this offset are indexed. Some later ones may be indexed too.
     pub end: Offset,

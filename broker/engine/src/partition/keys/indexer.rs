@@ -17,6 +17,7 @@ use wire::record::{BatchHeader, keys};
 
 use super::index_state::{IndexedPrefix, KeyIndexStats};
 use super::log_scan::KeySearchError;
+use super::record_cache::RecordCache;
 use crate::config::StorageMode;
 use crate::partition::fetch::request_response_types::FetchResult;
 use crate::partition::manager_context::PartitionManagerContext;
@@ -28,6 +29,10 @@ use crate::runtime::{WalDriver, format_error_chain};
 const STEP_BYTES: usize = 1 << 20;
 /// Delay between a write and its indexing, so that one step covers many writes. Lookups do not wait for it.
 const LINGER: Duration = Duration::from_millis(10);
+/// The delay is repeated up to this many times while every replica has fewer than `MIN_STEP_RECORDS` to index. Each
+/// step needs a blocking thread, which costs more than the lookups' scans of so few records.
+const MAX_LINGERS: u32 = 5;
+const MIN_STEP_RECORDS: u64 = 48;
 /// Interval between checks of the disk and of the index, and the backoff after a failed read of a log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff after the index could not be opened or was discarded.
@@ -142,8 +147,9 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
     let secret = shared.env.random.bytes();
     let index = Arc::new(shared.env.io.run(move || KeyIndex::open(config, secret)).await.map_err(describe)?);
     shared.key_index.open.store(Some(index.clone()));
+    let records = Arc::new(RecordCache::new(shared.storage.key_index_cache_bytes));
     let opened = Instant::now();
-    let mut replicas = assign_tables(shared, &index).await.map_err(describe)?;
+    let mut replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
     while !replicas.is_empty() {
         if index.has_failed() {
             return Err("the key index has failed".to_owned());
@@ -161,7 +167,7 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
                 caught_up.iter().map(|(replica, end)| replica.wait_readable(*end)).collect();
             tokio::select! {
                 biased;
-                Some(()) = writes.next() => sleep(LINGER).await,
+                Some(()) = writes.next() => linger(&caught_up).await,
                 () = sleep(CHECK_INTERVAL) => {}
             }
         };
@@ -171,18 +177,30 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
             () = wait => false,
         };
         if has_changed {
-            replicas = assign_tables(shared, &index).await.map_err(describe)?;
+            replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
         }
     }
     Ok(())
+}
+
+/// Waits for more writes to the replicas, which are given with their indexed offsets.
+async fn linger(replicas: &[(Arc<Replica>, Offset)]) {
+    for _ in 0..MAX_LINGERS {
+        sleep(LINGER).await;
+        if replicas.iter().any(|(replica, end)| replica.last_stable_offset().0 >= end.0 + MIN_STEP_RECORDS) {
+            return;
+        }
+    }
 }
 
 /// Gives every indexed replica a table, and returns those replicas.
 async fn assign_tables(
     shared: &PartitionManagerContext,
     index: &Arc<KeyIndex>,
+    records: &Arc<RecordCache>,
 ) -> Result<Vec<Arc<Replica>>, KeyIndexError> {
     let replicas = indexed_replicas(shared);
+    records.retain_groups(&replicas.values().map(|replica| replica.group().0).collect());
     let ends: BTreeMap<ReplicaKey, u64> =
         replicas.iter().map(|(key, replica)| (*key, replica.last_stable_offset().0)).collect();
     // The index's lock waits for lookups that are reading from the disk.
@@ -192,6 +210,7 @@ async fn assign_tables(
     for (id, table) in tables {
         let prefix = IndexedPrefix {
             index: index.clone(),
+            records: records.clone(),
             table: id,
             end: Offset(table.next_offset),
             partition_count: table.replica.partition_count,

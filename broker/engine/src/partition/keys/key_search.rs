@@ -11,7 +11,8 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, OwnedRecord, decode_records, keys};
 
 use super::index_state::IndexedPrefix;
-use super::log_scan::{KeySearchError, read_batches, scan_batches};
+use super::log_scan::{KeySearchError, ReadMode, read_batches, scan_batches};
+use super::record_cache::{LogVersion, RecordCache};
 use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::partition::transaction::state::{AbortedRanges, OngoingTransaction, aborted_between};
 
@@ -32,6 +33,7 @@ pub(super) struct KeySearch {
     /// The log start offset and the compaction target. The result is valid only if both are still current
     /// afterwards: otherwise the key's record may have been removed after a write beyond `end` replaced it.
     pub removal_bounds: (Offset, CompactionBounds),
+    version: LogVersion,
     open: Vec<(ProducerId, OngoingTransaction)>,
     aborted: Arc<AbortedRanges>,
     now_ms: i64,
@@ -54,8 +56,14 @@ impl KeySearch {
         let inner = core.log.lock();
         let unindexed_start =
             indexed.as_ref().map_or(Offset(0), |indexed| indexed.end).max(inner.log.log_start());
+        let reader = core.log.reader();
         Self {
-            reader: core.log.reader(),
+            version: LogVersion {
+                group: core.group_id().0,
+                reader: Arc::downgrade(&reader),
+                compaction: [inner.compaction.target, inner.compaction.completed],
+            },
+            reader,
             indexed,
             unindexed_start,
             end: inner.end(),
@@ -66,16 +74,16 @@ impl KeySearch {
         }
     }
 
-    /// Searches for `key`. Blocks.
-    pub(super) fn find(&self, key: &[u8]) -> Result<KeyState, KeySearchError> {
-        if self.reader.bytes_to_end(self.unindexed_start, false)? > Some(MAX_SCAN_BYTES) {
+    /// Searches for `key`.
+    pub(super) fn find(&self, key: &[u8], mode: ReadMode) -> Result<KeyState, KeySearchError> {
+        if mode == ReadMode::Blocking && self.reader.bytes_to_end(self.unindexed_start, false)? > Some(MAX_SCAN_BYTES) {
             return Err(KeySearchError::IndexBehind);
         }
         let mut newest: Option<(Offset, Bytes)> = None;
         let mut pending = Vec::new();
         let scan_end =
             if mutant::is_active(Mutant::UnindexedIgnored) { self.unindexed_start } else { self.end };
-        scan_batches(&self.reader, self.unindexed_start..scan_end, |header, batch| {
+        scan_batches(&self.reader, self.unindexed_start..scan_end, mode, |header, batch| {
             let mut found = None;
             keys(batch, |record| {
                 if record.key == Some(key) && record.offset >= self.unindexed_start {
@@ -95,25 +103,25 @@ impl KeySearch {
         })?;
         let record = match newest {
             Some((offset, batch)) => decode_record(&batch, offset)?.filter(|record| record.value.is_some()),
-            None => self.find_indexed(key)?,
+            None => self.find_indexed(key, mode)?,
         };
         let record = record.filter(|record| expiry_ms(record).is_none_or(|at_ms| at_ms > self.now_ms));
         Ok(KeyState { record, pending })
     }
 
-    fn find_indexed(&self, key: &[u8]) -> Result<Option<OwnedRecord>, KeySearchError> {
-        let Some(IndexedPrefix { index, table, .. }) = &self.indexed else { return Ok(None) };
-        let offset = index.get(*table, key)?.map(Offset);
+    fn find_indexed(&self, key: &[u8], mode: ReadMode) -> Result<Option<OwnedRecord>, KeySearchError> {
+        let Some(IndexedPrefix { index, records, table, .. }) = &self.indexed else { return Ok(None) };
+        let offset = match mode {
+            ReadMode::Inline => index.get_from_memory(*table, key).ok_or(KeySearchError::WouldBlock)?,
+            ReadMode::Blocking => index.get(*table, key)?,
+        };
         let (log_start, _) = self.removal_bounds;
-        let Some(offset) = offset.filter(|offset| *offset >= log_start) else {
+        let Some(offset) = offset.map(Offset).filter(|offset| *offset >= log_start) else {
             return Ok(None);
         };
-        // If a snapshot has replaced the reader's files, they may end before the record. The read must then fail.
-        let read_end = self.reader.next_offset().max(Offset(offset.0.saturating_add(1)));
         // The scan found no newer record. If compaction has removed this one, then a tombstone replaced it and
         // expired before the indexer read it.
-        let batches = read_batches(&self.reader, offset..read_end, 1)?;
-        let record = batches.first().map(|batch| decode_record(batch, offset)).transpose()?.flatten();
+        let record = self.read_record(records, offset, mode)?;
         if record.as_ref().is_some_and(|record| record.key.as_deref() != Some(key) || record.value.is_none())
         {
             let error = KeyIndexError::Corrupt("an entry refers to a record that is not a value of its key");
@@ -121,6 +129,27 @@ impl KeySearch {
             return Err(error.into());
         }
         Ok(record)
+    }
+
+    fn read_record(
+        &self,
+        cache: &RecordCache,
+        offset: Offset,
+        mode: ReadMode,
+    ) -> Result<Option<OwnedRecord>, KeySearchError> {
+        if let Some(record) = cache.get(&self.version, offset) {
+            return Ok(Some(record));
+        }
+        // If a snapshot has replaced the reader's files, they may end before the record. The read must then fail.
+        let read_end = self.reader.next_offset().max(Offset(offset.0.saturating_add(1)));
+        let batches = read_batches(&self.reader, offset..read_end, 1, mode)?;
+        let Some(batch) = batches.first() else { return Ok(None) };
+        if BatchHeader::parse(batch)?.base_offset > offset.0 {
+            return Ok(None);
+        }
+        let records = decode_records(batch, INFLATED_BYTES_MAX)?;
+        let record = records.iter().find(|record| record.offset == offset);
+        Ok(record.inspect(|record| cache.insert(&self.version, record, &records)).cloned())
     }
 
     fn find_open_transaction(&self, header: &BatchHeader) -> Option<(ProducerId, OngoingTransaction)> {
@@ -153,8 +182,5 @@ fn expiry_ms(record: &OwnedRecord) -> Option<i64> {
 }
 
 fn decode_record(batch: &Bytes, offset: Offset) -> Result<Option<OwnedRecord>, KeySearchError> {
-    if BatchHeader::parse(batch)?.base_offset > offset.0 {
-        return Ok(None);
-    }
     Ok(decode_records(batch, INFLATED_BYTES_MAX)?.into_iter().find(|record| record.offset == offset))
 }

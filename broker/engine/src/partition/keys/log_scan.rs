@@ -1,20 +1,34 @@
-//! Blocking reads of the batches in a range of a partition log.
+//! Reads of the batches in a range of a partition log.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use partition_log::{LogError, LogReader, ReadOutcome};
 use wire::ids::Offset;
-use wire::record::{BatchHeader, RecordError};
+use wire::record::{BatchHeader, Compression, RecordError};
 
 /// Size of one read during a scan.
 const READ_BYTES: usize = 1 << 20;
+
+/// Limits of the work that [`ReadMode::Inline`] does on an async task.
+const MAX_INLINE_BYTES: usize = 64 << 10;
+const MAX_INLINE_OFFSETS: u64 = 512;
+
+/// The kind of thread that a read runs on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadMode {
+    /// An async task. The read fails unless the batches are few, uncompressed and in memory.
+    Inline,
+    Blocking,
+}
 
 /// Why a key could not be searched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KeySearchError {
     #[error("too many records are not indexed")]
     IndexBehind,
+    #[error("the search needs a blocking thread")]
+    WouldBlock,
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(transparent)]
@@ -28,11 +42,19 @@ pub(super) enum KeySearchError {
 pub(super) fn scan_batches(
     reader: &LogReader,
     offsets: Range<Offset>,
+    mode: ReadMode,
     mut visit: impl FnMut(&BatchHeader, &Bytes) -> Result<(), RecordError>,
 ) -> Result<(), KeySearchError> {
     let mut from = offsets.start;
     while from < offsets.end {
-        let batches = read_batches(reader, from..offsets.end, READ_BYTES)?;
+        let max_bytes = match mode {
+            ReadMode::Inline if from > offsets.start || offsets.end.0 - from.0 > MAX_INLINE_OFFSETS => {
+                return Err(KeySearchError::WouldBlock);
+            }
+            ReadMode::Inline => MAX_INLINE_BYTES,
+            ReadMode::Blocking => READ_BYTES,
+        };
+        let batches = read_batches(reader, from..offsets.end, max_bytes, mode)?;
         if batches.is_empty() {
             break;
         }
@@ -52,11 +74,20 @@ pub(super) fn read_batches(
     reader: &LogReader,
     offsets: Range<Offset>,
     max_bytes: usize,
-) -> Result<Vec<Bytes>, LogError> {
-    let (start, end) = (reader.log_start(), reader.next_offset());
-    match reader.read(offsets.start, offsets.end, max_bytes, false)? {
+    mode: ReadMode,
+) -> Result<Vec<Bytes>, KeySearchError> {
+    let (start, end, is_inline) = (reader.log_start(), reader.next_offset(), mode == ReadMode::Inline);
+    match reader.read(offsets.start, offsets.end, max_bytes, is_inline)? {
         // A reader that ends early belongs to files that a snapshot has replaced.
-        ReadOutcome::Data(batches) if offsets.end <= end => Ok(batches.into_iter().collect()),
-        _ => Err(LogError::OffsetOutOfRange { requested: offsets.end, start, end }),
+        _ if offsets.end > end => Err(LogError::OffsetOutOfRange { requested: offsets.end, start, end }.into()),
+        ReadOutcome::Data(batches) if !is_inline || batches.iter().all(|batch| is_cheap_to_decode(batch)) => {
+            Ok(batches.into())
+        }
+        _ => Err(KeySearchError::WouldBlock),
     }
+}
+
+fn is_cheap_to_decode(batch: &[u8]) -> bool {
+    let compression = BatchHeader::parse(batch).and_then(|header| header.compression());
+    batch.len() <= MAX_INLINE_BYTES && matches!(compression, Ok(Compression::None))
 }

@@ -12,7 +12,7 @@ use wire::ids::Offset;
 use wire::record::OwnedRecord;
 
 use super::key_search::{KeySearch, KeyState, MAX_SCAN_BYTES, bytes_to_end};
-use super::log_scan::KeySearchError;
+use super::log_scan::{KeySearchError, ReadMode};
 use crate::partition::fetch::log_reads::no_quorum_error;
 use crate::partition::replica::Replica;
 use crate::transaction::ProducerIdentity;
@@ -43,7 +43,8 @@ impl Replica {
     /// True if a lookup would have to wait for the indexer.
     #[must_use]
     pub fn is_indexing(&self) -> bool {
-        bytes_to_end(self.core(), KeySearch::new(self.core()).unindexed_start) > MAX_SCAN_BYTES
+        let KeySearch { unindexed_start, end, .. } = KeySearch::new(self.core());
+        unindexed_start < end && bytes_to_end(self.core(), unindexed_start) > MAX_SCAN_BYTES
     }
 
     /// Returns the newest committed record of a key, unless it is a tombstone or has expired. `min_end` is the
@@ -61,7 +62,8 @@ impl Replica {
         min_end: Offset,
         deadline: Instant,
     ) -> Result<Option<OwnedRecord>, ApiError> {
-        if let Some(last) = min_end.0.checked_sub(1) {
+        if self.core().log.high_watermark.get() < min_end {
+            let last = min_end.0 - 1;
             let reached = timeout_at(deadline, self.core().log.high_watermark.wait_past(Offset(last))).await;
             reached.map_err(|_| self.not_ready_error("the replica has not caught up with its leader"))?;
         }
@@ -89,12 +91,16 @@ impl Replica {
             } else {
                 let (task_key, reader) = (key.clone(), search.reader.clone());
                 let (start, end, bounds) = (search.unindexed_start, search.end, search.removal_bounds);
-                match core.io.run(move || search.find(&task_key)).await {
+                let found = match search.find(key, ReadMode::Inline) {
+                    Ok(state) => Ok(state),
+                    Err(_) => core.io.run(move || search.find(&task_key, ReadMode::Blocking)).await,
+                };
+                match found {
                     Ok(state) if core.log.lock().removal_bounds() == bounds => return Ok((state, end)),
                     Ok(_) | Err(KeySearchError::Log(LogError::OffsetOutOfRange { .. })) => {
                         "records were removed during the lookup"
                     }
-                    Err(KeySearchError::IndexBehind) => self.describe_index_lag(start),
+                    Err(KeySearchError::IndexBehind | KeySearchError::WouldBlock) => self.describe_index_lag(start),
                     Err(KeySearchError::Index(_)) => "the key index is being rebuilt",
                     Err(KeySearchError::Log(error)) => return Err(self.storage_fault(&reader, &error).await),
                     Err(KeySearchError::Record(error)) => return Err(error.into()),

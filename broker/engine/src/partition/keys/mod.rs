@@ -3,6 +3,9 @@
 //! The indexer follows the committed records of each indexed replica. A lookup scans the records that are not
 //! indexed yet, and consults the index only for older ones. Its result therefore does not depend on how far the
 //! indexer has come, and Raft's state machine never touches the index.
+//!
+//! A search first runs on the caller's task, using only memory. It is repeated on a blocking thread if it needs the
+//! disk or has much to decode.
 
 mod conditional_write;
 pub(crate) mod guard_check;
@@ -13,4 +16,5 @@ mod log_scan;
 mod lookup;
 mod misplaced_keys;
 pub(crate) mod read_index_rounds;
+pub(crate) mod record_cache;
 pub(crate) mod write_throttle;

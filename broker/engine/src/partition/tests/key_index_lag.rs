@@ -1,12 +1,14 @@
 //! Tests of lookups and writes while the key index is behind the log.
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use key_index::{KeyIndex, KeyIndexConfig, ReplicaKey};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 
 use super::*;
 use crate::partition::Replica;
 use crate::partition::keys::index_state::IndexedPrefix;
+use crate::partition::keys::record_cache::RecordCache;
 use crate::partition::keys::write_throttle::KeyIndexWriteThrottle;
 
 /// Writes one batch of records with the key `k`.
@@ -26,6 +28,7 @@ fn stall_index_at(replica: &Replica, end: u64) {
     let (table, state) = index.assign_tables(&replicas).unwrap().pop_first().unwrap();
     let prefix = IndexedPrefix {
         index: Arc::new(index),
+        records: Arc::new(RecordCache::new(1 << 20)),
         table,
         end: Offset(end),
         partition_count: 1,
@@ -84,5 +87,29 @@ async fn writes_are_throttled_until_the_index_catches_up() {
         let paused = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         paused.unwrap().block_on(check);
     });
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cached_record_is_returned_without_waiting_until_it_is_replaced_or_deleted() {
+    let broker = start_with_topic(&FaultyDisk::without_crashes()).await;
+    let (replica, key) = (broker.replica().unwrap(), Bytes::from_static(b"k"));
+    let look_up = async || {
+        let found = replica.lookup_key(&key, Offset(0), test_deadline()).await;
+        found.unwrap().map(|record| record.offset.0)
+    };
+    // The batch is too large to be decoded on an async task.
+    write(&replica, 100, 1000).await;
+    stall_index_at(&replica, 100);
+    let prefix = replica.core().indexed.borrow().clone().unwrap();
+    let mut changes = prefix.index.begin_changes(prefix.table);
+    changes.push(&key, Some(99));
+    changes.commit(0..100).unwrap();
+    assert_eq!(look_up().await, Some(99));
+    assert_eq!(look_up().now_or_never(), Some(Some(99)));
+    write(&replica, 1, 1).await;
+    assert_eq!(look_up().await, Some(100));
+    replica.delete_before(None, test_deadline()).await.unwrap();
+    assert_eq!(look_up().await, None);
     broker.stop().await;
 }
