@@ -156,6 +156,8 @@ mutants! {
         "a conditional write is appended although its key changed after the evaluation";
     AppendAtUnconditional = "append-at-unconditional", violates "key lookup: lost update":
         "a conditional append takes effect wherever the log ends";
+    KeyInFlightIgnored = "key-in-flight-ignored", violates "key lookup: lost update":
+        "a conditional write is proposed while another write of its key is in flight";
     RetryFailsCondition = "retry-fails-condition", violates "C16 unknown outcome reported as definite":
         "the retry of an applied conditional write is reported as a failed condition";
     CopiedBatchDropped = "copied-batch-dropped", violates "mirrors: an offset holds the same record in both clusters":

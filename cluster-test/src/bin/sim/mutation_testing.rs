@@ -57,6 +57,7 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         Mutant::UnindexedIgnored
         | Mutant::AbortedLookedUp
         | Mutant::ConditionNotRechecked
+        | Mutant::KeyInFlightIgnored
         | Mutant::AppendAtUnconditional => vec![FaultKind::Compact],
         Mutant::UnconfirmedLookup => {
             vec![FaultKind::Compact, FaultKind::Isolate, FaultKind::Split, FaultKind::AtVote]

@@ -2,7 +2,9 @@
 //!
 //! The caller's task evaluates the condition at a log end offset, without blocking other writes. The proposer
 //! then checks that the key has no record from that offset on, and proposes an `AppendAt` for the log end that
-//! it checked. If either check fails, nothing is written and the condition is evaluated again.
+//! it expects. If either check fails, nothing is written and the condition is evaluated again.
+//!
+//! A write that commits has proved the leadership itself, so only a failed condition needs a confirmation.
 
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, RaftIndex};
 use wire::record::ProducerStamp;
 
+use crate::partition::leader_epoch::leader_epoch;
 use crate::partition::produce::batch_result::request_outcome;
 use crate::partition::produce::produce_types::{
     Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt,
@@ -53,9 +56,15 @@ impl Replica {
         let remaining = produce.deadline.saturating_duration_since(now);
         let deadline =
             now + remaining.saturating_sub(RESPONSE_MARGIN.min(remaining / 4)).min(EVALUATION_TIMEOUT);
-        // A failed condition is a read, so it must not be reported by a deposed leader.
-        self.confirm_log_end(deadline).await?;
+        // A new leader must first apply the entries of its predecessors.
+        let mut needs_confirmation =
+            !self.is_leader() || leader_epoch(self.core().log.applied_term()) != self.leader_epoch();
+        let mut is_confirmed = false;
         loop {
+            if needs_confirmation && !is_confirmed {
+                self.confirm_log_end(deadline).await?;
+                is_confirmed = true;
+            }
             // The proposer rejects the write while a `SetLogStart` is in flight.
             drop(timeout_at(produce.deadline, self.core().log_start_lock.read()).await);
             let (state, end) = self.search_key(&write.key, deadline).await?;
@@ -66,12 +75,19 @@ impl Replica {
             {
                 return Ok(receipt);
             }
+            let record_offset = state.record.map(|record| record.offset);
+            let evaluation = check_condition(condition, record_offset);
+            // A failed condition is a read, so a deposed leader must not report it. Nor would that leader see the
+            // end of a transaction.
+            needs_confirmation = evaluation.is_err() || !state.pending.is_empty();
+            if needs_confirmation && !is_confirmed {
+                continue;
+            }
             if !state.pending.is_empty() {
                 self.wait_for_transaction(end, deadline).await?;
                 continue;
             }
-            let record_offset = state.record.map(|record| record.offset);
-            check_condition(condition, record_offset)?;
+            evaluation?;
             let guard = KeyGuard { key: write.key.clone(), evaluated_at: end, record_offset };
             match self.append(produce.clone(), Some(guard)).await {
                 Err(error) if error.code == ErrorCode::Conflict && Instant::now() < produce.deadline => {}

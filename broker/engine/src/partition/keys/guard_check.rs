@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use mutant::Mutant;
 use partition_log::LogReader;
+use raft_store::CommittedLeaderId;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::Offset;
@@ -18,12 +19,16 @@ use crate::partition::shared_replica_state::SharedReplicaState;
 type EndsByKey = BTreeMap<Bytes, Offset>;
 
 /// Rejects and removes the requests whose keys were written or removed since their evaluation, or are written
-/// by an earlier one of `requests`. Returns the log end offset at which the others can be appended.
+/// by an earlier one of `requests`. Returns the log end offset that was checked, and the leader that wrote the
+/// last entry that was applied then.
 pub(crate) async fn reject_outdated(
     core: &SharedReplicaState,
     requests: &mut Vec<QueuedProduceChunk>,
-) -> Offset {
-    let end = core.log.lock().end();
+) -> (Offset, Option<CommittedLeaderId>) {
+    let (end, leader) = {
+        let inner = core.log.lock();
+        (inner.end(), inner.applied.map(|applied| applied.leader_id))
+    };
     let guards = || requests.iter().filter_map(|request| request.guard.as_ref());
     let from = guards().map(|guard| guard.evaluated_at).min().unwrap_or(end);
     let unwritten: EndsByKey = guards().map(|guard| (guard.key.clone(), Offset(0))).collect();
@@ -52,7 +57,7 @@ pub(crate) async fn reject_outdated(
         }
         is_current
     });
-    end
+    (end, leader)
 }
 
 fn find_ends(

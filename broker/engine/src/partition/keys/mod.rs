@@ -17,4 +17,5 @@ mod lookup;
 mod misplaced_keys;
 pub(crate) mod read_index_rounds;
 pub(crate) mod record_cache;
+pub(crate) mod write_pipeline;
 pub(crate) mod write_throttle;

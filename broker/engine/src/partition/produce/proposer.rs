@@ -5,8 +5,8 @@
 //! There is one task per replica. Entries are proposed and completed in order, so a producer's batches are
 //! never reordered.
 //!
-//! Conditional writes are proposed only while nothing is in flight, so that the log end is known. All that
-//! are queued share one `AppendAt` entry if they fit, and other writes follow it without waiting.
+//! Queued conditional writes share one `AppendAt` entry if they fit. It is proposed while nothing is in flight
+//! except conditional writes of other keys. Unconditional writes follow it without waiting.
 //!
 //! A group that cannot commit must not hold memory that other partitions on the broker need. Queued requests
 //! are therefore rejected once the majority is lost, and proposed requests release their buffer space as soon
@@ -20,11 +20,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
-use mutant::Mutant;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
-use raft_store::{EntryData, LocalDurabilityNotifier, LogPosition};
+use raft_store::{CommittedLeaderId, EntryData, LocalDurabilityNotifier, LogPosition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -46,6 +45,7 @@ use crate::partition::apply::command::{
     ITEM_HEADER_LEN, IdleProducerAction, encode_append, encode_append_at,
 };
 use crate::partition::keys::guard_check::reject_outdated;
+use crate::partition::keys::write_pipeline::ConditionalWritePipeline;
 use crate::partition::keys::write_throttle::KeyIndexWriteThrottle;
 use crate::partition::leader_epoch::leader_epoch;
 use crate::partition::mirror::write_mode::WriteMode;
@@ -73,6 +73,8 @@ struct Proposal {
     requests: Vec<QueuedProduceChunk>,
     /// The entry body. Cleared once the entry is in the local log, after which it is never proposed again.
     data: EntryData,
+    /// For conditional writes, the only leader that may append the entry.
+    leader: Option<CommittedLeaderId>,
     attempts: u32,
     times: ProposalTimestamps,
 }
@@ -119,6 +121,7 @@ pub(crate) struct Proposer {
     retry_would_reorder: bool,
     throttle: KeyIndexWriteThrottle,
     linger: AdaptiveLinger,
+    pipeline: ConditionalWritePipeline,
 }
 
 impl Proposer {
@@ -133,6 +136,7 @@ impl Proposer {
             retry_would_reorder: false,
             throttle: KeyIndexWriteThrottle::default(),
             linger: AdaptiveLinger::default(),
+            pipeline: ConditionalWritePipeline::default(),
         }
     }
 
@@ -140,8 +144,11 @@ impl Proposer {
     /// outcome.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         loop {
-            let is_guarded = self.buffered.front().is_some_and(|next| next.guard.is_some());
-            let max_in_flight = if is_guarded { 1 } else { IN_FLIGHT_MAX };
+            if self.in_flight.is_empty() {
+                self.pipeline = ConditionalWritePipeline::default();
+            }
+            let is_blocked = self.buffered.front().is_some_and(|next| self.pipeline.blocks(next));
+            let max_in_flight = if is_blocked { 1 } else { IN_FLIGHT_MAX };
             let delay =
                 self.throttle.delay(&self.core).or_else(|| self.linger.remaining(self.in_flight.len()));
             let check_interval = delay.unwrap_or(STALL_CHECK_INTERVAL);
@@ -200,12 +207,15 @@ impl Proposer {
     /// Combines `first` and the requests queued behind it into one entry, and proposes that entry.
     async fn propose_next(&mut self, first: QueuedProduceChunk) {
         let is_guarded = first.guard.is_some();
-        if is_guarded && !self.in_flight.is_empty() && !mutant::is_active(Mutant::AppendAtUnconditional) {
+        if self.pipeline.blocks(&first) {
             return self.buffered.push_front(first);
         }
         if is_guarded {
             self.buffer_queued_requests();
-            move_guarded_to_front(&first, &mut self.buffered);
+            // A blocked write would start the next entry, like one that does not fit.
+            if !self.buffered.iter().any(|request| self.pipeline.blocks(request)) {
+                move_guarded_to_front(&first, &mut self.buffered);
+            }
         }
         let mut requests = self.collect_requests(first);
         // The proposer does not wait for the lock, because that would delay unconditional writes.
@@ -217,7 +227,7 @@ impl Proposer {
             }
             return;
         }
-        let append_at =
+        let checked =
             if is_guarded { Some(reject_outdated(&self.core, &mut requests).await) } else { None };
         if requests.is_empty() {
             return;
@@ -226,9 +236,12 @@ impl Proposer {
         let idle_policy = if can_keep_idle { IdleProducerAction::Keep } else { IdleProducerAction::Expire };
         let batches: Vec<Bytes> =
             requests.iter_mut().flat_map(|request| std::mem::take(&mut request.batches)).collect();
-        let data = match append_at {
-            Some(offset) => encode_append_at(self.core.now_ms(), offset, &batches),
-            None => encode_append(self.core.now_ms(), idle_policy, &batches),
+        let data = match checked {
+            Some((end, _)) => encode_append_at(self.core.now_ms(), self.pipeline.push(&requests, end), &batches),
+            None => {
+                self.pipeline.begin_draining();
+                encode_append(self.core.now_ms(), idle_policy, &batches)
+            }
         };
         // The entry holds a copy, so the request buffers can be reused long before the entry commits.
         drop(batches);
@@ -238,6 +251,7 @@ impl Proposer {
         let entry = Proposal {
             requests,
             data,
+            leader: checked.and_then(|(_, leader)| leader),
             attempts: 0,
             times: ProposalTimestamps { enqueued, proposed: now, on_disk: None },
         };
@@ -254,7 +268,7 @@ impl Proposer {
         let mut next = Some(first);
         while let Some(mut request) = next.take() {
             let size = size_in_entry(&request);
-            if !fits_in_entry(bytes, size) || request.guard.is_some() != is_guarded {
+            if !fits_in_entry(bytes, size) || request.guard.is_some() != is_guarded || self.pipeline.blocks(&request) {
                 self.buffered.push_front(request);
                 break;
             }
@@ -281,7 +295,11 @@ impl Proposer {
         let data = EntryData { durable_token: Some(token), ..entry.data.clone() };
         assert!(!data.body.is_empty(), "an entry that is already in the log must not be proposed again");
         self.core.record_proposed_bytes(data.body.len());
-        if self.core.group.client_write_ff(data, Some(responder)).await.is_err() {
+        let sent = match entry.leader {
+            Some(leader) => self.core.group.write(data).responder(responder).with_leader(leader).await,
+            None => self.core.group.client_write_ff(data, Some(responder)).await,
+        };
+        if sent.is_err() {
             for request in &mut entry.requests {
                 request.respond(Err(self.core.stopped_error()));
             }
@@ -297,12 +315,20 @@ impl Proposer {
 
     async fn handle_result(&mut self, finished: CompletedProposal) {
         let CompletedProposal { mut entry, result } = finished;
+        if !matches!(result, Ok(Ok(_))) {
+            self.pipeline.begin_draining();
+        }
         match result {
             Ok(Ok(response)) => {
                 self.retry_would_reorder |= !self.retries.is_empty();
                 let position = durable_result(LogPosition::from_log_id(&response.log_id));
                 let reply: EntryApplyReply = response.data.downcast();
                 self.core.writes.add(entry.times.to_counters(reply.outcomes.len()), 0);
+                if reply.outcomes.iter().all(|outcome| matches!(outcome, BatchOutcome::Appended { .. })) {
+                    self.pipeline.complete(&entry.requests);
+                } else {
+                    self.pipeline.begin_draining();
+                }
                 respond_applied(&mut entry, position, &reply.outcomes);
             }
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => self.handle_rejection(entry, &forward),
@@ -485,7 +511,7 @@ mod tests {
         let ((token, on_disk), (raft, receiver)) = (LocalDurabilityNotifier::new(), oneshot::channel());
         let (now, data) = (Instant::now(), EntryData::new(Bytes::new()));
         let times = ProposalTimestamps { enqueued: now, proposed: now, on_disk: None };
-        let entry = Proposal { requests: Vec::new(), data, attempts: 1, times };
+        let entry = Proposal { requests: Vec::new(), data, leader: None, attempts: 1, times };
         let error = ClientWriteError::ForwardToLeader(ForwardToLeader::empty());
         assert!(raft.send(Err(error)).is_ok());
         assert!(await_result(entry, receiver, on_disk, || true).now_or_never().is_some());

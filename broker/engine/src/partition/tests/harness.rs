@@ -58,6 +58,7 @@ pub(super) struct TestBroker {
     pub(super) partitions: PartitionManager,
     pub(super) groups: RaftGroups,
     pub(super) fatal: FatalShutdown,
+    pub(super) wal_budget: raft_store::WalSpaceBudget,
     tasks: TaskScope,
     wal: Option<WalThread>,
 }
@@ -129,6 +130,7 @@ pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
     let thread = drive_in_thread(writer).unwrap();
     let identity = local_identity(&node, addr);
     let (identity_sender, identity) = watch::channel(Arc::new(identity));
+    let wal_budget = wal.budget().clone();
     let groups = RaftGroups::start(&env, wal.clone(), identity, listener, PeerHeartbeatConfig::default());
     let config = MetadataConfig {
         cluster_name: "altair".into(),
@@ -169,7 +171,7 @@ pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
         tail_cache_bytes: 0,
         root: spec.root.clone(),
     });
-    TestBroker { metadata, partitions, groups, fatal, tasks, wal: Some(thread) }
+    TestBroker { metadata, partitions, groups, fatal, wal_budget, tasks, wal: Some(thread) }
 }
 
 impl TestBroker {

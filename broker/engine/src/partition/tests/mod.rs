@@ -1,6 +1,7 @@
 //! Integration tests of replicas with a real WAL, Raft, metadata group and sockets. Only the disk is
 //! simulated, so that tests can crash it.
 
+mod conditional_writes;
 mod corruption;
 mod harness;
 mod initial_offset;

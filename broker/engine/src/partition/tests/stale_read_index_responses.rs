@@ -13,12 +13,14 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
+use wire::error_code::ErrorCode;
 
+use super::conditional_writes::key_write;
 use super::harness::{
     TestBroker, batch, cluster_specs, produce, produce_to_leader, start_all, test_deadline, wait_for_leader, wait_until,
 };
 use crate::metadata::topic::config::TopicConfig;
-use crate::partition::Acks;
+use crate::partition::{Acks, KeyCondition};
 use crate::raft::RaftGroupStatus;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
@@ -161,6 +163,10 @@ async fn responses_to_earlier_requests_do_not_confirm_read_index() {
         result.is_err(),
         "read index must fail without a quorum contacted after the read began, got {result:?}"
     );
+    // The isolated leader must not report a failed condition either.
+    let mut conditional = key_write("absent", Some(KeyCondition::Exists));
+    conditional.deadline = Instant::now() + Duration::from_millis(100);
+    assert_ne!(replica.produce(conditional).await.unwrap_err().code, ErrorCode::ConditionFailed);
     write.abort();
     for broker in brokers {
         broker.kill().await;
