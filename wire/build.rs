@@ -5,11 +5,12 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 /// The files of the public schema, which gRPC reflection also serves.
-const PUBLIC_PROTOS: [&str; 11] = [
+const PUBLIC_PROTOS: [&str; 12] = [
     "altair/v1/common.proto",
     "altair/v1/broker.proto",
     "altair/v1/admin.proto",
     "altair/v1/group.proto",
+    "altair/v1/key_batch.proto",
     "altair/v1/mirror.proto",
     "altair/v1/mirror_source.proto",
     "altair/v1/queue.proto",

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
+use tokio::time::error::Elapsed;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Response, Status};
@@ -19,6 +20,7 @@ use wire::pb::admin_client::AdminClient;
 use wire::pb::backup_client::BackupClient;
 use wire::pb::broker_client::BrokerClient;
 use wire::pb::groups_client::GroupsClient;
+use wire::pb::key_batches_client::KeyBatchesClient;
 use wire::pb::mirror_replication_client::MirrorReplicationClient;
 use wire::pb::mirrors_client::MirrorsClient;
 use wire::pb::queues_client::QueuesClient;
@@ -55,8 +57,8 @@ impl PooledConnection {
         Arc::strong_count(&self.in_flight) <= MAX_CALLS_PER_CONNECTION
     }
 
-    fn acquire(&self) -> (u64, ConnectFuture, Arc<()>) {
-        (self.generation, self.connect_future.clone(), Arc::clone(&self.in_flight))
+    fn acquire(&self, requests: usize) -> (u64, ConnectFuture, Vec<Arc<()>>) {
+        (self.generation, self.connect_future.clone(), vec![Arc::clone(&self.in_flight); requests])
     }
 }
 
@@ -80,11 +82,11 @@ const UNHEALTHY_PERIOD: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct CheckedOutConnection {
     address: String,
-    generation: u64,
+    pub(crate) generation: u64,
     channel: Channel,
     interceptor: AuthInterceptor,
     message_bytes_max: usize,
-    _permit: Arc<()>,
+    _permits: Vec<Arc<()>>,
 }
 
 macro_rules! clients {
@@ -102,6 +104,7 @@ macro_rules! clients {
 clients! {
     broker: BrokerClient;
     groups: GroupsClient;
+    key_batches: KeyBatchesClient;
     mirrors: MirrorsClient;
     mirror_replication: MirrorReplicationClient;
     queues: QueuesClient;
@@ -132,12 +135,21 @@ impl ConnectionPool {
     /// # Cancel safety
     /// Cancel safe: the next caller completes an abandoned connection attempt.
     pub(crate) async fn get(&self, address: &str) -> Result<CheckedOutConnection, CallFailure> {
-        let (generation, connect_future, permit) = self.acquire(address);
+        self.get_for_batch(address, 1).await
+    }
+
+    /// Like [`ConnectionPool::get`], for a call that the broker counts as several requests.
+    pub(crate) async fn get_for_batch(
+        &self,
+        address: &str,
+        requests: usize,
+    ) -> Result<CheckedOutConnection, CallFailure> {
+        let (generation, connect_future, permits) = self.acquire(address, requests);
         match connect_future.await {
             // The session is about to expire. Retry on a new connection, which authenticates again.
             Ok((_, session)) if !session.is_fresh() => {
                 self.remove(address, generation);
-                Box::pin(self.get(address)).await
+                Box::pin(self.get_for_batch(address, requests)).await
             }
             Ok((channel, session)) => Ok(CheckedOutConnection {
                 address: address.to_owned(),
@@ -145,7 +157,7 @@ impl ConnectionPool {
                 channel,
                 interceptor: session.interceptor,
                 message_bytes_max: self.config.message_bytes_max as usize,
-                _permit: permit,
+                _permits: permits,
             }),
             Err(error) => {
                 // If several callers shared the attempt, only the one that removes it counts the error.
@@ -161,17 +173,18 @@ impl ConnectionPool {
 
     /// Reserves capacity for one call on the first connection that has any, or starts opening a new
     /// connection.
-    fn acquire(&self, address: &str) -> (u64, ConnectFuture, Arc<()>) {
+    fn acquire(&self, address: &str, requests: usize) -> (u64, ConnectFuture, Vec<Arc<()>>) {
         let mut connections = self.pool.lock();
         let connections = connections.entry(address.to_owned()).or_default();
-        let existing = connections.iter().find(|pooled| pooled.has_capacity()).map(PooledConnection::acquire);
+        let existing =
+            connections.iter().find(|pooled| pooled.has_capacity()).map(|pooled| pooled.acquire(requests));
         existing.unwrap_or_else(|| {
             let pooled = PooledConnection {
                 generation: self.opened.fetch_add(1, Ordering::Relaxed),
                 connect_future: open(&self.config, &self.sessions, address),
                 in_flight: Arc::default(),
             };
-            let acquired = pooled.acquire();
+            let acquired = pooled.acquire(requests);
             connections.push(pooled);
             acquired
         })
@@ -204,6 +217,17 @@ impl ConnectionPool {
         let connection = self.get(address).await?;
         let generation = connection.generation;
         let result = tokio::time::timeout(timeout, call(connection)).await;
+        self.record_result(address, generation, timeout, result)
+    }
+
+    /// Updates the metrics and the broker's health with the result of a call that had this `timeout`.
+    pub(crate) fn record_result<T>(
+        &self,
+        address: &str,
+        generation: u64,
+        timeout: Duration,
+        result: Result<Result<Response<T>, Status>, Elapsed>,
+    ) -> Result<T, CallFailure> {
         match result {
             Ok(Ok(response)) => {
                 self.meter.update(|metrics| metrics.calls += 1);

@@ -6,16 +6,17 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::murmur2::partition_for_key;
 use wire::pb;
+use wire::pb::key_operation::Request as KeyRequest;
+use wire::pb::key_operation_result::Outcome;
 
 use crate::any_broker_rpc::not_sent_failure;
-use crate::connection_pool::CheckedOutConnection;
 use crate::consumer::ConsumedRecord;
 use crate::error::{CallFailure, ClientError};
+use crate::key_batcher::missing_result_failure;
 use crate::metadata::LeaderLookupResult;
 use crate::producer::ProducerRecord;
 use crate::retry::{RetryCondition, retry};
@@ -85,14 +86,13 @@ pub(crate) fn get<'a>(
 ) -> BoxFuture<'a, Result<Option<ConsumedRecord>, ClientError>> {
     let request = pb::GetKeyRequest { topic: topic.to_owned(), key: key.clone(), partition, min_offset };
     async move {
-        let call = |connection: CheckedOutConnection, timeout| {
-            let request = with_timeout(request.clone(), timeout);
-            async move { connection.broker().get_key(request).await }
-        };
-        let response = match call_leader(core, (topic, &key, partition), RetryCondition::Always, call).await {
-            Err(failure) if failure.error.code == ErrorCode::UnknownKey => return Ok(None),
-            result => result?,
-        };
+        let request = KeyRequest::Get(request);
+        let outcome =
+            match call_leader(core, (topic, &key, partition), RetryCondition::Always, &request).await {
+                Err(failure) if failure.error.code == ErrorCode::UnknownKey => return Ok(None),
+                result => result?,
+            };
+        let Outcome::Get(response) = outcome else { return Err(missing_result_failure().into()) };
         let pb::StoredRecord { offset, record } = response.record.unwrap_or_default();
         let mut record = record.unwrap_or_default();
         Ok(Some(ConsumedRecord {
@@ -118,7 +118,7 @@ pub(crate) fn put(
             let message = "a put or delete by key needs a record with a key and without a partition";
             return Err(ClientError::Failed(ApiError::new(ErrorCode::InvalidRequest, message)));
         };
-        let (started, timestamp_ms) = (Instant::now(), record.timestamp_ms.unwrap_or(0));
+        let (topic, timestamp_ms) = (record.topic.clone(), record.timestamp_ms.unwrap_or(0));
         let request = pb::PutKeyRequest {
             topic: record.topic.to_string(),
             record: Some(record.into_proto(timestamp_ms)),
@@ -129,13 +129,10 @@ pub(crate) fn put(
             idempotency_key: core.random.new_idempotency_key(),
             retry_age_ms: 0,
         };
-        let call = |connection: CheckedOutConnection, timeout| {
-            let retry_age_ms = u32::try_from(started.elapsed().as_millis()).unwrap_or(u32::MAX);
-            let request = with_timeout(pb::PutKeyRequest { retry_age_ms, ..request.clone() }, timeout);
-            async move { connection.broker().put_key(request).await }
-        };
-        let response =
-            call_leader(core, (&request.topic, &key, None), RetryCondition::Deduplicated, call).await;
+        let request = KeyRequest::Put(request);
+        let outcome = call_leader(core, (&topic, &key, None), RetryCondition::Deduplicated, &request).await;
+        let outcome = outcome.map_err(|failure| classify_put_failure(failure, condition))?;
+        let Outcome::Put(response) = outcome else { return Err(missing_result_failure().into()) };
         let pb::PutKeyResponse {
             partition,
             offset,
@@ -144,7 +141,7 @@ pub(crate) fn put(
             leader_epoch,
             raft_index,
             on_disk_brokers,
-        } = response.map_err(|failure| classify_put_failure(failure, condition))?;
+        } = response;
         Ok(PutReceipt {
             partition,
             offset,
@@ -178,37 +175,31 @@ fn classify_put_failure(failure: CallFailure, condition: Option<Condition>) -> C
     }
 }
 
-fn with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(timeout);
-    request
-}
-
 /// Sends a request to the leader of the key's partition. Retries go to any live broker, which forwards them.
-async fn call_leader<T, Fut>(
+async fn call_leader(
     core: &ClientCore,
     (topic, key, partition): (&str, &[u8], Option<u32>),
     policy: RetryCondition,
-    call: impl Fn(CheckedOutConnection, Duration) -> Fut,
-) -> Result<T, CallFailure>
-where
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    let request_timeout = ms(core.config.request_timeout_ms);
-    let (call, deadline) = (&call, Instant::now() + request_timeout * 3);
+    request: &KeyRequest,
+) -> Result<Outcome, CallFailure> {
+    let (started, request_timeout) = (Instant::now(), ms(core.config.request_timeout_ms));
+    let deadline = started + request_timeout * 3;
     // Without metadata, the broker that gets the request reports the reason.
     let count = core.metadata.partition_count(topic, Instant::now() + request_timeout).await.ok();
     let partition = partition.or(count.map(|count| partition_for_key(key, count.max(1)).0));
     let attempt = |attempt_index: u32| async move {
         let route =
             partition.filter(|_| attempt_index == 0).map(|index| core.metadata.view().route(topic, index));
-        let (address, timeout) = match route {
-            Some(LeaderLookupResult::Leader { address, .. }) => {
-                (address, request_timeout.min(FIRST_ATTEMPT_TIMEOUT))
+        let result = match route.zip(partition) {
+            Some((LeaderLookupResult::Leader { address, .. }, partition)) => {
+                let timeout = request_timeout.min(FIRST_ATTEMPT_TIMEOUT);
+                core.key_batcher.call(&address, partition, timeout, request).await
             }
-            _ => (core.metadata.find_live_broker().await.map_err(not_sent_failure)?, request_timeout),
+            _ => {
+                let address = core.metadata.find_live_broker().await.map_err(not_sent_failure)?;
+                Box::pin(core.key_batcher.call_unbatched(&address, request_timeout, request, started)).await
+            }
         };
-        let result = core.connections.call(&address, timeout, |connection| call(connection, timeout)).await;
         result.inspect_err(|failure| {
             if failure.error.retriable() {
                 core.metadata.request_refresh();

@@ -40,6 +40,7 @@ mod error;
 mod group;
 mod health_check;
 mod hedged_requests;
+mod key_batcher;
 mod key_requests;
 mod key_value_settings;
 mod metadata;

@@ -9,6 +9,7 @@ use crate::config::ClientConfig;
 use crate::connection_pool::ConnectionPool;
 use crate::coordinator_cache::CoordinatorCache;
 use crate::error::{ClientError, ConfigProblem, ConfigProblems};
+use crate::key_batcher::KeyBatcher;
 use crate::metadata::MetadataCache;
 use crate::random::Random;
 
@@ -19,6 +20,7 @@ pub(crate) struct ClientCore {
     pub(crate) connections: Arc<ConnectionPool>,
     pub(crate) metadata: Arc<MetadataCache>,
     pub(crate) coordinator: CoordinatorCache,
+    pub(crate) key_batcher: KeyBatcher,
     pub(crate) random: Arc<Random>,
     /// The runtime on which the client was started, and on which all of its tasks run.
     pub(crate) runtime: Handle,
@@ -39,6 +41,7 @@ impl ClientCore {
         let tasks = BackgroundTaskSet::new(&runtime);
         tasks.spawn(Arc::clone(&metadata).run(tasks.token()));
         let coordinator = CoordinatorCache::default();
-        Ok(Arc::new(Self { config, connections, metadata, coordinator, random, runtime, tasks }))
+        let key_batcher = KeyBatcher::new(Arc::clone(&connections), &runtime);
+        Ok(Arc::new(Self { config, connections, metadata, coordinator, key_batcher, random, runtime, tasks }))
     }
 }

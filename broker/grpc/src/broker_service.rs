@@ -40,10 +40,10 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a read, in addition to the time spent waiting for new records.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a write by key.
-const PUT_KEY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const PUT_KEY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The response stream of a server-streaming RPC.
-type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 calls! {
     Broker, |api, context|

@@ -8,6 +8,7 @@ mod config;
 mod convert;
 mod deadline;
 mod groups;
+mod key_batches;
 mod middleware;
 mod mirror_replication;
 mod mirrors;

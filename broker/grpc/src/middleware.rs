@@ -40,6 +40,9 @@ const CLIENT_STREAMING_RPCS: [&str; 3] = [
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
+/// This RPC counts each of its operations as an in-flight request.
+const KEY_BATCH_RPC: &str = "/altair.v1.KeyBatches/RunKeyBatch";
+
 /// Wraps the gRPC services for one connection, authenticating its requests and enforcing its limits.
 #[derive(Debug, Clone)]
 pub(super) struct AuthAndLimitsMiddleware {
@@ -115,6 +118,9 @@ impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
         request.extensions_mut().insert(ClientAddress(address));
         if is_busy {
             request.extensions_mut().insert(BusyConnectionMarker);
+        }
+        if request.uri().path() == KEY_BATCH_RPC {
+            request.extensions_mut().insert(self.in_flight.clone());
         }
         let counted = if CLIENT_STREAMING_RPCS.contains(&request.uri().path()) {
             request

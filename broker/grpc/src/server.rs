@@ -21,6 +21,7 @@ use wire::pb::admin_server::AdminServer;
 use wire::pb::backup_server::BackupServer;
 use wire::pb::broker_server::BrokerServer;
 use wire::pb::groups_server::GroupsServer;
+use wire::pb::key_batches_server::KeyBatchesServer;
 use wire::pb::mirror_replication_server::MirrorReplicationServer;
 use wire::pb::mirrors_server::MirrorsServer;
 use wire::pb::queues_server::QueuesServer;
@@ -96,6 +97,7 @@ fn build_services(
     Ok(Routes::new(serve!(BrokerServer))
         .add_service(serve!(AdminServer))
         .add_service(serve!(GroupsServer))
+        .add_service(serve!(KeyBatchesServer))
         .add_service(serve!(MirrorsServer))
         .add_service(serve!(QueuesServer))
         // ACL listings are not paginated, so this service has no response size limit.
@@ -186,6 +188,7 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
         "altair.v1.Groups",
         "altair.v1.Mirrors",
         "altair.v1.Queues",
+        "altair.v1.KeyBatches",
         "altair.v1.Schemas",
         "altair.v1.Security",
         "altair.v1.Backup",

@@ -15,9 +15,11 @@ use disk::faulty::FaultyDisk;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use wire::api_error::ApiError;
 use wire::ids::Offset;
 use wire::murmur2::partition_for_key;
 use wire::pb;
+use wire::pb::key_operation_result::Outcome;
 use wire::record::{Compression, RecordBatchBuilder};
 
 use super::client;
@@ -127,6 +129,49 @@ async fn concurrent_writes_with_the_same_condition_have_one_winner_per_key() {
     assert_eq!(client.delete("t", "k0").await.unwrap().offset, 24);
     wait_for_metric(&broker, "altair_conditional_writes_total{result=\"written\"} 4").await;
     assert!(!broker.get("/metrics").await.1.contains("reason=\"condition_failed\""), "this is not a failure");
+    broker.stop().await;
+}
+
+// With one thread, all operations are queued before the client sends a batch.
+#[tokio::test]
+async fn concurrent_operations_share_calls_but_complete_independently() {
+    let (broker, client) = start_indexed(1).await;
+    let keys = || (0..200).map(|number: u32| number.to_string());
+    let writes = keys().step_by(2).map(|key| client.put_if(record(key.clone(), key), Condition::Absent));
+    assert!(join_all(writes).await.iter().all(Result::is_ok));
+    let calls = client.metrics().calls;
+    let found = join_all(keys().map(|key| value(&client, key))).await;
+    assert!(client.metrics().calls - calls < 100);
+    for ((number, key), found) in keys().enumerate().zip(found) {
+        assert_eq!(found, number.is_multiple_of(2).then(|| Bytes::from(key)));
+    }
+
+    let lookup = |min_offset| {
+        let get = pb::GetKeyRequest { topic: "t".into(), key: "0".into(), partition: None, min_offset };
+        pb::KeyOperation { request: Some(pb::key_operation::Request::Get(get)) }
+    };
+    let mut batches = pb::key_batches_client::KeyBatchesClient::new(broker.channel().await);
+    for count in [0, 101] {
+        let rejected =
+            batches.run_key_batch(pb::KeyBatchRequest { operations: vec![lookup(None); count] }).await;
+        assert_eq!(rejected.unwrap_err().code(), tonic::Code::InvalidArgument);
+    }
+    // These lookups wait for the next write. They leave two of the connection's 100 in-flight requests.
+    let operations = [vec![lookup(Some(100)); 98], vec![pb::KeyOperation::default()]].concat();
+    let mut waiting = batches.run_key_batch(pb::KeyBatchRequest { operations }).await.unwrap().into_inner();
+    let next_error = async |results: &mut tonic::Streaming<pb::KeyOperationResult>| {
+        let result = results.message().await.unwrap().unwrap();
+        let Some(Outcome::Error(error)) = result.outcome else { return None };
+        Some((result.index, ApiError::from(error).code))
+    };
+    assert_eq!(next_error(&mut waiting).await, Some((98, ErrorCode::InvalidRequest)));
+    let operations = vec![lookup(Some(100)); 3];
+    let mut excess = batches.run_key_batch(pb::KeyBatchRequest { operations }).await.unwrap().into_inner();
+    assert_eq!(next_error(&mut excess).await, Some((2, ErrorCode::Overloaded)));
+    client.put(record("0", "new")).await.unwrap();
+    for _ in 0..98 {
+        assert_eq!(next_error(&mut waiting).await, None);
+    }
     broker.stop().await;
 }
 

@@ -67,3 +67,16 @@ async fn slow_finalize_upgrade_is_sent_to_only_one_broker() {
     let finalized = client.admin().finalize_upgrade(request).await.unwrap();
     assert_eq!(finalized, pb::FinalizeUpgradeResponse { before: 1, after: 2 });
 }
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_lookups_succeed_on_a_broker_without_key_batches() {
+    let cluster = FakeCluster::start(1, "t", 1);
+    let client = Client::connect(cluster.config()).await.unwrap();
+    // The first round finds out that the service is missing.
+    for _ in 0..2 {
+        let lookups = (0..20).map(|number| client.get("t", number.to_string()));
+        for (number, found) in futures::future::join_all(lookups).await.into_iter().enumerate() {
+            assert_eq!(found.unwrap().unwrap().value.unwrap(), number.to_string());
+        }
+    }
+}

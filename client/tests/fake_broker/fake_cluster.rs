@@ -476,8 +476,16 @@ impl pb::broker_server::Broker for FakeBroker {
         response.map(Response::new).ok_or_else(|| Status::unavailable("injected stream failure"))
     }
 
-    async fn get_key(&self, _: Request<pb::GetKeyRequest>) -> Result<Response<pb::GetKeyResponse>, Status> {
-        Err(Status::unimplemented("the fake broker has no key index"))
+    async fn get_key(
+        &self,
+        request: Request<pb::GetKeyRequest>,
+    ) -> Result<Response<pb::GetKeyResponse>, Status> {
+        // Every key is its own value.
+        let record = Some(pb::Record { value: Some(request.into_inner().key), ..Default::default() });
+        Ok(Response::new(pb::GetKeyResponse {
+            partition: 0,
+            record: Some(pb::StoredRecord { offset: 0, record }),
+        }))
     }
 
     async fn put_key(&self, _: Request<pb::PutKeyRequest>) -> Result<Response<pb::PutKeyResponse>, Status> {

@@ -171,7 +171,8 @@ impl KeyIndex {
     pub fn get_from_memory(&self, table: TableId, key: &[u8]) -> Option<Option<u64>> {
         let hash = self.hash(table, key);
         let state = self.state.try_read().ok()?;
-        let open = state.as_ref().filter(|open| !self.has_failed() && open.marker.tables.contains_key(&table))?;
+        let open =
+            state.as_ref().filter(|open| !self.has_failed() && open.marker.tables.contains_key(&table))?;
         open.get_from_memory(hash)
     }
 

@@ -51,7 +51,13 @@ pub struct Replica {
 
 impl Replica {
     pub(crate) fn new(core: Arc<SharedReplicaState>, queue: ProduceQueue) -> Self {
-        Self { core, queue, last_lease: AtomicU64::new(0), readers: FetchClientTracker::default(), read_index_rounds: ReadIndexRounds::default() }
+        Self {
+            core,
+            queue,
+            last_lease: AtomicU64::new(0),
+            readers: FetchClientTracker::default(),
+            read_index_rounds: ReadIndexRounds::default(),
+        }
     }
 
     pub(crate) fn core(&self) -> &Arc<SharedReplicaState> {

@@ -48,7 +48,8 @@ impl RaftGroups {
         let vote = claim.vote;
         let send_heartbeat = |(replica, broker): (u64, BrokerId)| async move {
             // An append without a previous log ID matches any log, so it only asserts leadership.
-            let append = AppendRequestBody { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
+            let append =
+                AppendRequestBody { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
             let frame = Frame::to_replica(FrameKind::Append, group.0, replica, append.encode());
             let link = self.links().link(broker);
             let response = link.call(TrafficClass::Control, frame.with_flags(RAFT_HEARTBEAT), timeout).await;

@@ -76,7 +76,9 @@ impl KeySearch {
 
     /// Searches for `key`.
     pub(super) fn find(&self, key: &[u8], mode: ReadMode) -> Result<KeyState, KeySearchError> {
-        if mode == ReadMode::Blocking && self.reader.bytes_to_end(self.unindexed_start, false)? > Some(MAX_SCAN_BYTES) {
+        if mode == ReadMode::Blocking
+            && self.reader.bytes_to_end(self.unindexed_start, false)? > Some(MAX_SCAN_BYTES)
+        {
             return Err(KeySearchError::IndexBehind);
         }
         let mut newest: Option<(Offset, Bytes)> = None;

@@ -79,7 +79,9 @@ pub(super) fn read_batches(
     let (start, end, is_inline) = (reader.log_start(), reader.next_offset(), mode == ReadMode::Inline);
     match reader.read(offsets.start, offsets.end, max_bytes, is_inline)? {
         // A reader that ends early belongs to files that a snapshot has replaced.
-        _ if offsets.end > end => Err(LogError::OffsetOutOfRange { requested: offsets.end, start, end }.into()),
+        _ if offsets.end > end => {
+            Err(LogError::OffsetOutOfRange { requested: offsets.end, start, end }.into())
+        }
         ReadOutcome::Data(batches) if !is_inline || batches.iter().all(|batch| is_cheap_to_decode(batch)) => {
             Ok(batches.into())
         }

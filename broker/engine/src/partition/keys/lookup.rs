@@ -100,7 +100,9 @@ impl Replica {
                     Ok(_) | Err(KeySearchError::Log(LogError::OffsetOutOfRange { .. })) => {
                         "records were removed during the lookup"
                     }
-                    Err(KeySearchError::IndexBehind | KeySearchError::WouldBlock) => self.describe_index_lag(start),
+                    Err(KeySearchError::IndexBehind | KeySearchError::WouldBlock) => {
+                        self.describe_index_lag(start)
+                    }
                     Err(KeySearchError::Index(_)) => "the key index is being rebuilt",
                     Err(KeySearchError::Log(error)) => return Err(self.storage_fault(&reader, &error).await),
                     Err(KeySearchError::Record(error)) => return Err(error.into()),

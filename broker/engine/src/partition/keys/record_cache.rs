@@ -63,7 +63,10 @@ struct CachedRecord {
 
 impl RecordCache {
     pub(crate) fn new(max_bytes: u64) -> Self {
-        Self { max_bytes: usize::try_from(max_bytes.max(MIN_BYTES)).unwrap_or(usize::MAX), contents: Mutex::default() }
+        Self {
+            max_bytes: usize::try_from(max_bytes.max(MIN_BYTES)).unwrap_or(usize::MAX),
+            contents: Mutex::default(),
+        }
     }
 
     pub(super) fn get(&self, version: &LogVersion, offset: Offset) -> Option<OwnedRecord> {
@@ -116,7 +119,9 @@ impl RecordCacheContents {
 
     fn remove_group(&mut self, group: u64) {
         self.versions.remove(&group);
-        while let Some((&position, _)) = self.records.range((group, Offset(0))..=(group, Offset(u64::MAX))).next() {
+        while let Some((&position, _)) =
+            self.records.range((group, Offset(0))..=(group, Offset(u64::MAX))).next()
+        {
             self.remove(position);
         }
     }
@@ -140,7 +145,8 @@ impl RecordCacheContents {
 
 fn cached_size(record: &OwnedRecord) -> usize {
     let headers = record.headers.iter().map(|(name, value)| HEADER_OVERHEAD_BYTES + name.len() + value.len());
-    RECORD_OVERHEAD_BYTES + record.key.iter().chain(&record.value).map(Bytes::len).chain(headers).sum::<usize>()
+    RECORD_OVERHEAD_BYTES
+        + record.key.iter().chain(&record.value).map(Bytes::len).chain(headers).sum::<usize>()
 }
 
 /// Copies a record, so that it does not keep the buffer of its whole batch allocated.

@@ -227,8 +227,7 @@ impl Proposer {
             }
             return;
         }
-        let checked =
-            if is_guarded { Some(reject_outdated(&self.core, &mut requests).await) } else { None };
+        let checked = if is_guarded { Some(reject_outdated(&self.core, &mut requests).await) } else { None };
         if requests.is_empty() {
             return;
         }
@@ -237,7 +236,9 @@ impl Proposer {
         let batches: Vec<Bytes> =
             requests.iter_mut().flat_map(|request| std::mem::take(&mut request.batches)).collect();
         let data = match checked {
-            Some((end, _)) => encode_append_at(self.core.now_ms(), self.pipeline.push(&requests, end), &batches),
+            Some((end, _)) => {
+                encode_append_at(self.core.now_ms(), self.pipeline.push(&requests, end), &batches)
+            }
             None => {
                 self.pipeline.begin_draining();
                 encode_append(self.core.now_ms(), idle_policy, &batches)
@@ -268,7 +269,10 @@ impl Proposer {
         let mut next = Some(first);
         while let Some(mut request) = next.take() {
             let size = size_in_entry(&request);
-            if !fits_in_entry(bytes, size) || request.guard.is_some() != is_guarded || self.pipeline.blocks(&request) {
+            if !fits_in_entry(bytes, size)
+                || request.guard.is_some() != is_guarded
+                || self.pipeline.blocks(&request)
+            {
                 self.buffered.push_front(request);
                 break;
             }

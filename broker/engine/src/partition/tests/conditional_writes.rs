@@ -39,10 +39,11 @@ async fn conditional_write_follows_only_conditional_writes_of_other_keys() {
         [("c", absent, true, Ok(2)), ("d", None, true, Ok(3)), ("d", absent, false, failed)],
         [("e", None, true, Ok(4)), ("f", absent, false, Ok(5)), ("f", absent, false, failed)],
     ] {
-    let (queue, receiver) = ProduceQueue::new(Arc::new(Semaphore::new(1 << 20)), broker.wal_budget.clone());
-    let replica = Replica::new(core.clone(), queue);
-    replica.confirm_log_end(test_deadline()).await.unwrap();
-    let mut proposer = pin!(unconstrained(Proposer::new(core.clone(), receiver).run(core.stop.clone())));
+        let (queue, receiver) =
+            ProduceQueue::new(Arc::new(Semaphore::new(1 << 20)), broker.wal_budget.clone());
+        let replica = Replica::new(core.clone(), queue);
+        replica.confirm_log_end(test_deadline()).await.unwrap();
+        let mut proposer = pin!(unconstrained(Proposer::new(core.clone(), receiver).run(core.stop.clone())));
         let mut writes = Vec::new();
         for (key, condition, is_proposed, _) in steps {
             let before = proposed_bytes();

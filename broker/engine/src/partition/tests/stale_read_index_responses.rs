@@ -17,7 +17,8 @@ use wire::error_code::ErrorCode;
 
 use super::conditional_writes::key_write;
 use super::harness::{
-    TestBroker, batch, cluster_specs, produce, produce_to_leader, start_all, test_deadline, wait_for_leader, wait_until,
+    TestBroker, batch, cluster_specs, produce, produce_to_leader, start_all, test_deadline, wait_for_leader,
+    wait_until,
 };
 use crate::metadata::topic::config::TopicConfig;
 use crate::partition::{Acks, KeyCondition};
