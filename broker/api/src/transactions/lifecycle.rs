@@ -177,6 +177,7 @@ impl TransactionLayer {
                 Some(committer) => self.groups.transactional_committer(&group, committer)?,
                 None => None,
             };
+            self.groups.take_unsupported_commits(&mut offsets);
             rejected.extend(
                 self.add_pending_offsets(&id, producer, (group, member, false), offsets, deadline).await?,
             );

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 
+/// Represents a negative offset in a Kafka commit, which deletes the committed offset. Requires feature level 13.
+pub const NO_OFFSET: Offset = Offset(u64::MAX);
+
 /// The offset that a group committed for a partition. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetAndMetadata {

@@ -396,6 +396,12 @@ impl ConsumerGroupRegistry {
         if let Some(tp) = partitions.iter().find(|tp| entry.group.assignment.owner(**tp).is_some()) {
             return Err(GroupError::PartitionInUse { topic_partition: *tp });
         }
+        self.remove_offsets(id, partitions);
+        Ok(GroupReply::Done)
+    }
+
+    /// Removes offsets of an existing group, regardless of its members.
+    pub(crate) fn remove_offsets(&mut self, id: &GroupId, partitions: &[TopicIdPartition]) {
         self.update(id, |entry| {
             for tp in partitions {
                 let Some(topic_offsets) = entry.offsets.get_mut(&tp.topic) else { continue };
@@ -408,7 +414,6 @@ impl ConsumerGroupRegistry {
                 }
             }
         });
-        Ok(GroupReply::Done)
     }
 
     /// Rebalances the groups that are affected by the creation, change or deletion of a topic.

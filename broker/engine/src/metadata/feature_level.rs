@@ -99,6 +99,8 @@ features! {
     /// New encrypted files have two header blocks, which older versions cannot read.
     SECOND_HEADER_BLOCK = 13, "encrypted files survive a bad sector in their header";
     GROUP_CONFIGS = 13, "group settings that outlive their group, and more settings for Kafka share groups";
+    /// Older brokers would store [`crate::group::NO_OFFSET`] as a position.
+    OFFSET_CLEARING = 13, "group members and transactions can delete a committed offset by committing a negative one";
     /// Older brokers would ignore and drop the setting.
     WEBHOOK_DECODING = 13, "webhook subscriptions that decode records with their schemas";
     MIRROR_STOP_HISTORY = 13, "a mirror keeps the lag time of a stopped topic, and records a failover";

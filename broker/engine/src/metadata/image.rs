@@ -90,6 +90,8 @@ pub(crate) const REPLICA_LIMIT_TAG: u32 = 3;
 /// Tag of the consumer group field with the first [`RaftGroupId`] that was still unallocated when the group
 /// was created.
 pub(crate) const GROUP_CREATION_TAG: u32 = 1;
+/// Tag of the consumer group field that [`MetadataImage::cleared_partitions`] reads.
+pub(crate) const CLEARED_PARTITIONS_TAG: u32 = 4;
 
 /// The last registered start of a broker process on its data directory. Field order is part of the storage
 /// format.
@@ -481,7 +483,13 @@ impl MetadataImage {
         let creation_point = || self.group_fields.get(group)?.get::<RaftGroupId>(GROUP_CREATION_TAG);
         self.partition(target.topic, target.partition).is_some_and(|partition| {
             creation_point().is_some_and(|creation_point| partition.group >= creation_point)
+                && !self.cleared_partitions(group).contains(&partition.group)
         })
+    }
+
+    /// The partitions that do not count as newer than a group, because it has committed a negative offset in them.
+    pub(crate) fn cleared_partitions(&self, group: &GroupId) -> Vec<RaftGroupId> {
+        self.group_fields.get(group).and_then(|fields| fields.get(CLEARED_PARTITIONS_TAG)).unwrap_or_default()
     }
 
     /// Looks up a broker by id.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit};
+use engine::group::NO_OFFSET;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
@@ -87,8 +88,7 @@ pub(super) fn to_partition_commit(
     let index = PartitionIndex(u32::try_from(partition.partition_index).ok()?);
     Some(PartitionCommit {
         topic_partition: TopicPartition { topic: topic.to_owned(), partition: index },
-        // Clamp a negative offset to 0.
-        offset: Offset(u64::try_from(partition.committed_offset).unwrap_or(0)),
+        offset: u64::try_from(partition.committed_offset).map_or(NO_OFFSET, Offset),
         leader_epoch: u32::try_from(partition.committed_leader_epoch).ok().map(LeaderEpoch),
         metadata: partition.committed_metadata.clone().unwrap_or_default(),
     })

@@ -1,6 +1,7 @@
 //! Offset commits from Kafka clients.
 
-use engine::group::CommitterIdentity;
+use engine::group::{CommitterIdentity, GroupCommand, NO_OFFSET};
+use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -12,7 +13,7 @@ use crate::groups::kafka::consumer_protocol::member_id;
 use crate::groups::kafka::validate;
 use crate::groups::{
     ConsumerGroupLayer, MAX_REQUEST_PARTITIONS, OffsetCommitProtocol, PartitionCommit, RejectedCommit,
-    parse_group_id,
+    parse_group_id, resolve_commit,
 };
 use crate::{Operation, RequestContext};
 
@@ -24,7 +25,8 @@ pub struct KafkaCommitRequest {
     /// The committing member, with its generation or member epoch. `None` for an admin tool or a consumer
     /// with manually assigned partitions.
     pub identity: Option<ClassicMemberIdentity>,
-    /// One offset per partition. An offset lower than the committed one is accepted.
+    /// One offset per partition. An offset lower than the committed one is accepted, and [`NO_OFFSET`]
+    /// deletes it.
     pub offsets: Vec<PartitionCommit>,
 }
 
@@ -66,6 +68,18 @@ impl ConsumerGroupLayer {
             let committer = self
                 .validate_committer(&group, request.identity.as_ref())
                 .map_err(not_owner_to_unknown_member)?;
+            let negative = self.take_unsupported_commits(&mut request.offsets);
+            if !negative.is_empty() && committer == CommitterIdentity::NonMember {
+                let image = self.access.deps().metadata.image();
+                let resolved = negative.iter().filter_map(|commit| resolve_commit(&image, commit).ok());
+                let mut partitions: Vec<_> = resolved.map(|commit| commit.topic_partition).collect();
+                let entry = image.consumer_groups.get(&group);
+                partitions.retain(|tp| entry.is_some_and(|entry| entry.committed(*tp).is_some()));
+                for chunk in partitions.chunks(MAX_REQUEST_PARTITIONS) {
+                    let delete = GroupCommand::DeleteOffsets { partitions: chunk.to_vec() };
+                    self.change_group(&group, delete, deadline).await?;
+                }
+            }
             while !request.offsets.is_empty() {
                 let remaining = request.offsets.split_off(request.offsets.len().min(MAX_REQUEST_PARTITIONS));
                 let chunk = std::mem::replace(&mut request.offsets, remaining);
@@ -75,6 +89,18 @@ impl ConsumerGroupLayer {
             }
             Ok(rejected)
         })
+    }
+
+    /// Removes the commits of [`NO_OFFSET`] if the feature level does not support them. Only a group without
+    /// members can then delete its offsets. A member or a transaction leaves them unchanged.
+    pub(crate) fn take_unsupported_commits(
+        &self,
+        offsets: &mut Vec<PartitionCommit>,
+    ) -> Vec<PartitionCommit> {
+        if self.access.deps().metadata.image().feature_level >= feature_level::OFFSET_CLEARING {
+            return Vec::new();
+        }
+        offsets.extract_if(.., |commit| commit.offset == NO_OFFSET).collect()
     }
 
     /// Identifies the committer, and fails if the coordinator does not allow it to commit.

@@ -1,5 +1,6 @@
 //! Applies consumer group commands, and updates the groups when topics change.
 
+mod offset_clearing;
 mod record_loss_tracking;
 
 use std::collections::BTreeSet;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use wire::ids::{GroupId, RaftGroupId, TopicId};
 
 use super::MetadataState;
-use crate::group::{GroupCommand, GroupReply, RebalanceStatus, RebalanceTiming};
+use crate::group::{GroupCommand, GroupReply, NO_OFFSET, RebalanceStatus, RebalanceTiming};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -51,6 +52,10 @@ impl MetadataState {
         self.discard_overridden_offsets(id, command, &reply);
         if matches!(command, GroupCommand::DeleteOffsets { .. }) {
             self.prune_losses(id);
+        }
+        if let GroupCommand::CommitAsKafka(commit) = command {
+            let cleared = commit.offsets.iter().filter(|commit| commit.offset == NO_OFFSET);
+            self.clear_offsets(id, cleared.map(|commit| commit.topic_partition).collect());
         }
         match rebalance {
             RebalanceStatus::NotNeeded => {}

@@ -3,7 +3,7 @@
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::MetadataState;
-use crate::group::{GroupCommand, GroupError, GroupReply, PartitionOffsetCommit, RejectedOffset};
+use crate::group::{GroupCommand, GroupError, GroupReply, NO_OFFSET, PartitionOffsetCommit, RejectedOffset};
 use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -38,10 +38,13 @@ impl MetadataState {
             if has_commit_stamps {
                 offsets.offsets.values_mut().for_each(|offset| offset.time_ms = command.time_ms());
             }
+            let cleared = offsets.offsets.iter().filter(|(_, pending)| pending.offset == NO_OFFSET);
+            let cleared: Vec<TopicIdPartition> = cleared.map(|(partition, _)| *partition).collect();
             let mut groups = std::mem::take(&mut self.image.consumer_groups);
             groups.commit_validated(&group, offsets.offsets, command.time_ms(), &self.image);
             self.image.consumer_groups = groups;
             self.sync_creation_marker(&group);
+            self.clear_offsets(&group, cleared);
         }
         Ok(CommandReply::Transaction(reply))
     }
