@@ -1,6 +1,6 @@
 //! Offset commits from Kafka clients.
 
-use engine::group::{CommitterIdentity, GroupCommand, NO_OFFSET};
+use engine::group::{CommitterIdentity, GroupCommand, GroupError, NO_OFFSET};
 use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
@@ -34,6 +34,7 @@ impl ConsumerGroupLayer {
     /// Commits offsets with Kafka semantics. Returns the rejected partitions, each with its error.
     ///
     /// # Errors
+    /// `UnknownGroup` for a member of a group that does not exist;
     /// `UnknownMember`, also for a commit without a member while the group has members; `IllegalGeneration`,
     /// `RebalanceInProgress`, `FencedInstanceId`, `FencedMemberEpoch`; `NotCoordinator` or
     /// `CoordinatorLoading`; `OutcomeUnknown`, after which the commit can be retried.
@@ -110,11 +111,21 @@ impl ConsumerGroupLayer {
         identity: Option<&ClassicMemberIdentity>,
     ) -> Result<CommitterIdentity, ApiError> {
         let metadata = &self.access.deps().metadata;
-        let Some(identity) = identity else {
+        // With `group.protocol=consumer`, a client that assigns its own partitions also has a member ID.
+        let is_empty = || {
+            metadata.image().consumer_groups.get(group).is_none_or(|entry| entry.member_count() == 0)
+                && metadata.check_classic_commit(group, None).is_ok()
+        };
+        let Some(identity) = identity.filter(|identity| identity.generation >= 0 || !is_empty()) else {
             metadata.check_classic_commit(group, None)?;
             return Ok(CommitterIdentity::NonMember);
         };
         let image = metadata.image();
+        if image.consumer_groups.get(group).is_none()
+            && metadata.classic_groups(std::slice::from_ref(group))?.is_empty()
+        {
+            return Err(GroupError::UnknownGroup { group: group.clone() }.into());
+        }
         let member = member_id(&identity.id);
         if image.consumer_groups.member(group, member).is_some() {
             let epoch = MemberEpoch(u64::try_from(identity.generation).unwrap_or(0));
