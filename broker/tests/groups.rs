@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{FetchOffsetsRequest, RequestContext};
+use api::{FetchOffsetsRequest, KafkaCommitRequest, PartitionCommit, RequestContext};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 use wire::api_error::ApiError;
-use wire::ids::{Offset, PartitionIndex, TopicPartition};
+use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
 
@@ -717,5 +717,25 @@ async fn partition_created_after_group_reports_start_offset_on_request() {
         pb::LeaveGroupRequest { group_id: "g".into(), member_id: member.id.clone(), keep_place: false };
     member.groups.clone().leave_group(request).await.unwrap();
     assert_eq!(fetch_offsets(true).await, [None, None], "an empty group should get no start offset");
+    broker.stop().await;
+}
+
+/// A topic can be recreated after the Kafka frontend has resolved its ID to a name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kafka_commit_with_another_topic_id_is_rejected() {
+    let broker = start().await;
+    broker.topic("orders", 1).await;
+    let topic_partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
+    let offsets = vec![PartitionCommit {
+        topic_partition,
+        offset: Offset(1),
+        leader_epoch: None,
+        metadata: String::new(),
+    }];
+    let topic_ids = [("orders".to_owned(), TopicId("00000000-0000-0000-0000-000000000001".parse().unwrap()))].into();
+    let request = KafkaCommitRequest { group: "g".into(), identity: None, offsets, topic_ids };
+    let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    let rejected = broker.node.api().groups.commit_kafka_offsets(&context, request).await.unwrap();
+    assert_eq!(rejected[0].error.code, wire::error_code::ErrorCode::UnknownTopic);
     broker.stop().await;
 }

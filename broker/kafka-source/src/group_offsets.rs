@@ -13,7 +13,7 @@ use super::requests::{check_error_code, quote};
 use kafka_server::apis::offset_fetch::{self, BATCH_MIN_VERSION, GroupResponse, OffsetFetchRequestGroup};
 use kafka_server::apis::{find_coordinator, list_groups, metadata};
 use kafka_server::error_code_mapping::{GROUP_ID_NOT_FOUND, NOT_COORDINATOR};
-use kafka_server::shared_structs::TopicWithPartitions;
+use kafka_server::offset_topics::OffsetTopic;
 use kafka_server::to_topic_partition;
 
 /// The topic in which Kafka stores groups. The leaders of its partitions are the group coordinators.
@@ -94,10 +94,11 @@ async fn fetch_offsets(
     query: &GroupOffsetQuery,
 ) -> Result<BTreeMap<String, GroupResponse>, ApiError> {
     // A request for all offsets omits a partition whose first commit is still pending.
-    let topics: Option<Vec<TopicWithPartitions<i32>>> = query.require_stable.then(|| {
-        let topics = query.topics.iter().map(|(name, count)| TopicWithPartitions {
+    let topics: Option<Vec<OffsetTopic<i32>>> = query.require_stable.then(|| {
+        let topics = query.topics.iter().map(|(name, count)| OffsetTopic {
             name: name.clone(),
             partitions: (0..count.cast_signed()).collect(),
+            ..Default::default()
         });
         topics.collect()
     });

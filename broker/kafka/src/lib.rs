@@ -27,6 +27,8 @@ mod connection;
 pub mod error_code_mapping;
 mod group_configs;
 mod leader_epoch_mapping;
+#[doc(hidden)]
+pub mod offset_topics;
 mod quota_entities;
 mod request_context;
 mod request_frame_reader;

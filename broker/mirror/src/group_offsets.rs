@@ -65,7 +65,7 @@ async fn copy_group(
     }
     if !offsets.is_empty() {
         // Unlike a native commit, a Kafka commit can lower an offset. Both fail while the group has members.
-        let request = KafkaCommitRequest { group: group.group_id.clone(), identity: None, offsets };
+        let request = KafkaCommitRequest { group: group.group_id.clone(), offsets, ..Default::default() };
         match context.api.groups.commit_kafka_offsets(&context.local_request()?, request).await {
             Ok(mut rejected) => rejected.pop().map_or(Ok(()), |rejected| Err(rejected.error))?,
             Err(error) if error.code == ErrorCode::UnknownMember => {

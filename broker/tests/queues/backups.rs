@@ -85,7 +85,7 @@ impl<'a> TestTxnProducer<'a> {
         let (topic_partition, offset) = (partition("in"), Offset(offset));
         let offsets =
             vec![PartitionCommit { topic_partition, offset, leader_epoch: None, metadata: String::new() }];
-        let request = KafkaCommitRequest { group: self.id.0.clone(), identity: None, offsets };
+        let request = KafkaCommitRequest { group: self.id.0.clone(), offsets, ..Default::default() };
         let rejected = self
             .broker
             .node

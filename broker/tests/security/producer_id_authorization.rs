@@ -343,7 +343,7 @@ async fn begin_with_offset(api: &Api, offset: u64) -> ProducerIdentity {
     let (topic_partition, offset) = (partition(), Offset(offset));
     let offsets =
         vec![PartitionCommit { topic_partition, offset, leader_epoch: None, metadata: String::new() }];
-    let request = KafkaCommitRequest { group: "g".to_owned(), identity: None, offsets };
+    let request = KafkaCommitRequest { group: "g".to_owned(), offsets, ..Default::default() };
     let rejected = api
         .transactions
         .commit_in_transaction(&broker_context(), ("pay".to_owned(), producer), request)

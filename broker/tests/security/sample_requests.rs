@@ -702,7 +702,8 @@ async fn call_transaction_operation(
             .await
             .map(drop),
         Operation::CommitInTransaction => {
-            let request = KafkaCommitRequest { group: GROUP.to_owned(), identity: None, offsets: Vec::new() };
+            let request =
+                KafkaCommitRequest { group: GROUP.to_owned(), offsets: Vec::new(), ..Default::default() };
             api.transactions.commit_in_transaction(context, (id, bad_producer), request).await.map(drop)
         }
         Operation::EndTransaction => api

@@ -73,7 +73,7 @@ pub async fn open_offset_transaction(
     let topic_partition = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
     let commit =
         PartitionCommit { topic_partition, offset: Offset(0), leader_epoch: None, metadata: String::new() };
-    let request = KafkaCommitRequest { group: group.to_owned(), identity: None, offsets: vec![commit] };
+    let request = KafkaCommitRequest { group: group.to_owned(), offsets: vec![commit], ..Default::default() };
     assert_eq!(
         api.transactions.commit_in_transaction(context, producer.clone(), request).await,
         Ok(Vec::new())

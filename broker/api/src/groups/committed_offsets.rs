@@ -14,7 +14,9 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition, TopicPartition};
+use wire::ids::{
+    GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicId, TopicIdPartition, TopicPartition,
+};
 
 use crate::groups::leader_offset_ranges::{OffsetRangeQuery, PartitionOffsetRange};
 use crate::groups::{ConsumerGroupLayer, MemberIdentity, member_assignment_view, validate};
@@ -211,7 +213,14 @@ impl ConsumerGroupLayer {
             None => None,
             Some(member) => Some((validate::parse_member_id(&member.id)?, member.epoch)),
         };
-        self.commit(&group, OffsetCommitProtocol::Native(committer), request.offsets, deadline).await
+        self.commit(
+            &group,
+            OffsetCommitProtocol::Native(committer),
+            request.offsets,
+            &BTreeMap::new(),
+            deadline,
+        )
+        .await
     }
 
     /// Commits offsets. Returns the partitions that were rejected, each with its error.
@@ -220,6 +229,7 @@ impl ConsumerGroupLayer {
         group: &GroupId,
         origin: OffsetCommitProtocol,
         offsets: Vec<PartitionCommit>,
+        topic_ids: &BTreeMap<String, TopicId>,
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         validate::check_partition_count(offsets.len())?;
@@ -227,7 +237,7 @@ impl ConsumerGroupLayer {
         let mut rejected = Vec::new();
         let mut chunks = OffsetCommitChunker::default();
         for commit in offsets {
-            match resolve_commit(&image, &commit) {
+            match resolve_commit(&image, &commit, topic_ids) {
                 Ok(offset) => chunks.push(offset),
                 Err(error) => {
                     rejected.push(RejectedCommit { topic_partition: commit.topic_partition, error })
@@ -490,8 +500,12 @@ impl OffsetCommitChunker {
 pub(crate) fn resolve_commit(
     image: &MetadataImage,
     commit: &PartitionCommit,
+    topic_ids: &BTreeMap<String, TopicId>,
 ) -> Result<PartitionOffsetCommit, ApiError> {
     let partition_id = validate::resolve_partition(image, &commit.topic_partition)?;
+    if topic_ids.get(&commit.topic_partition.topic).is_some_and(|id| *id != partition_id.topic) {
+        return Err(ApiError::new(ErrorCode::UnknownTopic, "no topic has this ID"));
+    }
     let bytes = commit.metadata.len();
     if bytes > COMMIT_METADATA_BYTES_MAX {
         let message = format!(
@@ -510,7 +524,7 @@ pub(crate) fn resolve_commit(
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::ids::{PartitionIndex, TopicId};
+    use wire::ids::PartitionIndex;
 
     use super::*;
 

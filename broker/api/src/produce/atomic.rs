@@ -281,7 +281,7 @@ impl ProduceHandler {
         let offsets: Vec<PartitionCommit> = commit.offsets;
         let rejected = self
             .transactions
-            .add_pending_offsets(id, producer, (group, Some(member), true), offsets, deadline)
+            .add_pending_offsets(id, producer, (group, Some(member), true), offsets, &[].into(), deadline)
             .await?;
         rejected.into_iter().next().map_or(Ok(()), |rejected| Err(rejected.error))
     }

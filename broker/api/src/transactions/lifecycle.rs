@@ -1,5 +1,6 @@
 //! Producer transactions: initializing a producer, adding partitions and offsets, and committing or aborting.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine::group::{CommitterIdentity, PartitionOffsetCommit};
@@ -14,7 +15,7 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
+use wire::ids::{GroupId, TopicId, TopicIdPartition, TopicPartition};
 
 use super::describe::to_topic_partition_including_deleted;
 use crate::groups::kafka::KafkaCommitRequest;
@@ -179,7 +180,15 @@ impl TransactionLayer {
             };
             self.groups.take_unsupported_commits(&mut offsets);
             rejected.extend(
-                self.add_pending_offsets(&id, producer, (group, member, false), offsets, deadline).await?,
+                self.add_pending_offsets(
+                    &id,
+                    producer,
+                    (group, member, false),
+                    offsets,
+                    &request.topic_ids,
+                    deadline,
+                )
+                .await?,
             );
             Ok(rejected)
         })
@@ -192,13 +201,14 @@ impl TransactionLayer {
         producer: ProducerIdentity,
         (group, member, is_owner): (GroupId, Option<CommitterIdentity>, bool),
         offsets: Vec<PartitionCommit>,
+        topic_ids: &BTreeMap<String, TopicId>,
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         let last_ended = self.last_ended_transaction(id, deadline).await?;
         let image = self.access.deps().metadata.image();
         let (mut accepted, mut rejected) = (Vec::<PartitionOffsetCommit>::new(), Vec::new());
         for commit in offsets {
-            match resolve_commit(&image, &commit) {
+            match resolve_commit(&image, &commit, topic_ids) {
                 Ok(offset) => accepted.push(offset),
                 Err(error) => {
                     rejected.push(RejectedCommit { topic_partition: commit.topic_partition, error })

@@ -107,8 +107,8 @@ table! {
     "Fetch" 1, 4..=17, flexible 12 => fetch::handle;
     "ListOffsets" 2, 1..=10, flexible 6 => list_offsets::handle;
     "Metadata" 3, 0..=13, flexible 9 => metadata::handle;
-    "OffsetCommit" 8, 2..=9, flexible 8 => offset_commit::handle;
-    "OffsetFetch" 9, 1..=9, flexible 6 => offset_fetch::handle;
+    "OffsetCommit" 8, 2..=10, flexible 8 => offset_commit::handle;
+    "OffsetFetch" 9, 1..=10, flexible 6 => offset_fetch::handle;
     "FindCoordinator" 10, 0..=6, flexible 3 => find_coordinator::handle;
     "JoinGroup" 11, 0..=9, flexible 6 => join_group::handle;
     "Heartbeat" 12, 0..=4, flexible 4 => heartbeat::handle;
@@ -126,7 +126,7 @@ table! {
     "AddPartitionsToTxn" 24, 0..=3, flexible 3 => add_partitions_to_txn::handle;
     "AddOffsetsToTxn" 25, 0..=4, flexible 3 => add_offsets_to_txn::handle;
     "EndTxn" 26, 0..=5, flexible 3 => end_txn::handle;
-    "TxnOffsetCommit" 28, 0..=5, flexible 3 => txn_offset_commit::handle;
+    "TxnOffsetCommit" 28, 0..=6, flexible 3 => txn_offset_commit::handle;
     "DescribeAcls" 29, 1..=3, flexible 2 => describe_acls::handle;
     "CreateAcls" 30, 1..=3, flexible 2 => create_acls::handle;
     "DeleteAcls" 31, 1..=3, flexible 2 => delete_acls::handle;

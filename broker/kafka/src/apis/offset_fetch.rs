@@ -3,18 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{CommittedOffset, FetchOffsetsRequest};
+use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::error_code_mapping::{self, NONE};
+use crate::error_code_mapping::{self, NONE, UNKNOWN_TOPIC_ID};
+use crate::offset_topics::{OffsetTopic, TOPIC_ID_MIN_VERSION, resolve_names, topic_id};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
-use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {
         group_id: String = ..=7;
-        topics: Option<Vec<TopicWithPartitions<i32>>> = ..=7;
+        topics: Option<Vec<OffsetTopic<i32>>> = ..=7;
         groups: Vec<OffsetFetchRequestGroup> = 8..;
         require_stable: bool = 7..;
     }
@@ -23,12 +24,12 @@ messages! {
         group_id: String = ..;
         member_id: Option<String> = 9..;
         member_epoch: i32 = 9.. => -1;
-        topics: Option<Vec<TopicWithPartitions<i32>>> = ..;
+        topics: Option<Vec<OffsetTopic<i32>>> = ..;
     }
 
     struct Response {
         throttle_time_ms: i32 = 3..;
-        topics: Vec<TopicWithPartitions<OffsetFetchResponsePartition>> = ..=7;
+        topics: Vec<OffsetTopic<OffsetFetchResponsePartition>> = ..=7;
         error_code: i16 = 2..=7;
         groups: Vec<GroupResponse> = 8..;
     }
@@ -43,7 +44,7 @@ messages! {
 
     struct GroupResponse {
         group_id: String = ..;
-        topics: Vec<TopicWithPartitions<OffsetFetchResponsePartition>> = ..;
+        topics: Vec<OffsetTopic<OffsetFetchResponsePartition>> = ..;
         error_code: i16 = ..;
     }
 }
@@ -70,7 +71,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         fetch_group(&call, group, request.require_stable).await;
     if error_code != NONE && call.version < GROUP_ERROR_MIN_VERSION {
         let error_result =
-            |index| OffsetFetchResponsePartition { error_code, ..partition_result(index, None) };
+            |index: &i32| OffsetFetchResponsePartition { error_code, ..partition_result(*index, None) };
         topics = requested.into_iter().map(|topic| topic.map(error_result)).collect();
     }
     Response { error_code, topics, ..Default::default() }
@@ -81,20 +82,28 @@ async fn fetch_group(
     group: OffsetFetchRequestGroup,
     require_stable: bool,
 ) -> GroupResponse {
-    let offsets = match &group.topics {
-        Some(topics) if topics.iter().all(|topic| topic.partitions.is_empty()) => Ok(Vec::new()),
-        requested => {
-            query_offsets(call, &group.group_id, requested.as_deref().unwrap_or_default(), require_stable)
-                .await
-        }
-    };
-    let mut response = GroupResponse { group_id: group.group_id, ..Default::default() };
-    let offsets = match offsets {
-        Ok(offsets) => offsets,
-        Err(error) if error.code == ErrorCode::UnknownGroup => Vec::new(),
-        Err(error) => {
-            response.error_code = error_code_mapping::group_error_code(&error);
-            return response;
+    let fetched = fetch_topics(call, &group.group_id, group.topics, require_stable).await;
+    let error_code = fetched.as_ref().err().map_or(NONE, error_code_mapping::group_error_code);
+    GroupResponse { group_id: group.group_id, topics: fetched.unwrap_or_default(), error_code }
+}
+
+async fn fetch_topics(
+    call: &KafkaRequestContext,
+    group: &str,
+    mut requested: Option<Vec<OffsetTopic<i32>>>,
+    require_stable: bool,
+) -> Result<Vec<OffsetTopic<OffsetFetchResponsePartition>>, ApiError> {
+    let has_topic_ids = call.version >= TOPIC_ID_MIN_VERSION;
+    if has_topic_ids && let Some(topics) = &mut requested {
+        resolve_names(call, topics)?;
+    }
+    let offsets = match &requested {
+        Some(topics) if topics.iter().all(|topic| topic.partitions.is_empty()) => Vec::new(),
+        topics => {
+            match query_offsets(call, group, topics.as_deref().unwrap_or_default(), require_stable).await {
+                Err(error) if error.code == ErrorCode::UnknownGroup => Vec::new(),
+                offsets => offsets?,
+            }
         }
     };
     let mut by_topic: BTreeMap<String, BTreeMap<i32, CommittedOffset>> = BTreeMap::new();
@@ -102,28 +111,45 @@ async fn fetch_group(
         let index = offset.topic_partition.partition.0.cast_signed();
         by_topic.entry(offset.topic_partition.topic.clone()).or_default().insert(index, offset);
     }
-    let requested = group.topics.unwrap_or_else(|| {
-        let committed_topics = by_topic.iter();
-        committed_topics
-            .map(|(name, partitions)| TopicWithPartitions {
+    let mut requested = requested.unwrap_or_else(|| {
+        let committed_topics = by_topic.iter().filter_map(|(name, partitions)| {
+            let topic_id = if has_topic_ids { topic_id(call, name).ok()? } else { Uuid::nil() };
+            Some(OffsetTopic {
                 name: name.clone(),
+                topic_id,
                 partitions: partitions.keys().copied().collect(),
             })
-            .collect()
+        });
+        committed_topics.collect()
     });
-    let committed = |topic: TopicWithPartitions<i32>| {
-        let mut topic_offsets = by_topic.remove(&topic.name).unwrap_or_default();
-        topic.map(|index| partition_result(index, topic_offsets.remove(&index)))
-    };
-    response.topics = requested.into_iter().map(committed).collect();
-    response
+    // A topic may have been created or recreated during the query, which used the names.
+    let queried_names: Vec<String> = requested.iter().map(|topic| topic.name.clone()).collect();
+    if has_topic_ids {
+        resolve_names(call, &mut requested)?;
+    }
+    let mut seen: BTreeMap<(String, Uuid), BTreeSet<i32>> = BTreeMap::new();
+    let topics = requested.into_iter().zip(queried_names).map(|(mut topic, name)| {
+        // Repeating a partition must not multiply its metadata in the response.
+        let seen = seen.entry((name.clone(), topic.topic_id)).or_default();
+        topic.partitions.retain(|index| seen.insert(*index));
+        topic.map(|index| {
+            if has_topic_ids && (name.is_empty() || name != topic.name) {
+                return OffsetFetchResponsePartition {
+                    error_code: UNKNOWN_TOPIC_ID,
+                    ..partition_result(*index, None)
+                };
+            }
+            partition_result(*index, by_topic.get_mut(&name).and_then(|offsets| offsets.remove(index)))
+        })
+    });
+    Ok(topics.collect())
 }
 
 /// Fetches the group's committed offsets for `topics`, or for all topics if `topics` is empty.
 async fn query_offsets(
     call: &KafkaRequestContext,
     group: &str,
-    topics: &[TopicWithPartitions<i32>],
+    topics: &[OffsetTopic<i32>],
     require_stable: bool,
 ) -> Result<Vec<CommittedOffset>, ApiError> {
     let query = |partitions: Vec<TopicPartition>| {
@@ -171,7 +197,7 @@ async fn query_offsets(
     Ok(offsets)
 }
 
-fn topic_partitions(topic: &TopicWithPartitions<i32>) -> impl Iterator<Item = TopicPartition> + '_ {
+fn topic_partitions(topic: &OffsetTopic<i32>) -> impl Iterator<Item = TopicPartition> + '_ {
     let valid = topic.partitions.iter().filter_map(|index| u32::try_from(*index).ok());
     valid.map(|index| TopicPartition { topic: topic.name.clone(), partition: PartitionIndex(index) })
 }

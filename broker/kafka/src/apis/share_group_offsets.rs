@@ -10,6 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
 use crate::error_code_mapping::{code_and_message, share_group_error};
+use crate::offset_topics::topic_id;
 use crate::request_context::{
     KafkaRequestContext, deduplicate, run_concurrently, to_topic_partition, unique_partitions,
 };
@@ -218,11 +219,4 @@ pub(super) async fn handle_delete(
 fn failed<T>(error: &ApiError) -> ChangeShareOffsetsResponse<T> {
     let (error_code, error_message) = share_group_error(error);
     ChangeShareOffsetsResponse { error_code, error_message, ..Default::default() }
-}
-
-/// Looks up the id of a topic that the caller may describe.
-fn topic_id(call: &KafkaRequestContext, name: &str) -> Result<Uuid, ApiError> {
-    let described = call.api.topics.describe_topics(&call.context, &[name.to_owned()])?.pop();
-    let topic = described.map(|described| described.result).transpose()?;
-    Ok(topic.and_then(|topic| topic.id).map(|id| id.0).unwrap_or_default())
 }

@@ -1,12 +1,14 @@
 //! Offset commits from Kafka clients.
 
+use std::collections::BTreeMap;
+
 use engine::group::{CommitterIdentity, GroupCommand, GroupError, NO_OFFSET};
 use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{GroupId, MemberEpoch};
+use wire::ids::{GroupId, MemberEpoch, TopicId};
 
 use crate::groups::kafka::classic_protocol_types::ClassicMemberIdentity;
 use crate::groups::kafka::consumer_protocol::member_id;
@@ -28,6 +30,8 @@ pub struct KafkaCommitRequest {
     /// One offset per partition. An offset lower than the committed one is accepted, and [`NO_OFFSET`]
     /// deletes it.
     pub offsets: Vec<PartitionCommit>,
+    /// The topic IDs that the client sent, by topic name. The offsets do not apply to a recreated topic.
+    pub topic_ids: BTreeMap<String, TopicId>,
 }
 
 impl ConsumerGroupLayer {
@@ -72,7 +76,9 @@ impl ConsumerGroupLayer {
             let negative = self.take_unsupported_commits(&mut request.offsets);
             if !negative.is_empty() && committer == CommitterIdentity::NonMember {
                 let image = self.access.deps().metadata.image();
-                let resolved = negative.iter().filter_map(|commit| resolve_commit(&image, commit).ok());
+                let resolved = negative
+                    .iter()
+                    .filter_map(|commit| resolve_commit(&image, commit, &request.topic_ids).ok());
                 let mut partitions: Vec<_> = resolved.map(|commit| commit.topic_partition).collect();
                 let entry = image.consumer_groups.get(&group);
                 partitions.retain(|tp| entry.is_some_and(|entry| entry.committed(*tp).is_some()));
@@ -84,8 +90,15 @@ impl ConsumerGroupLayer {
             while !request.offsets.is_empty() {
                 let remaining = request.offsets.split_off(request.offsets.len().min(MAX_REQUEST_PARTITIONS));
                 let chunk = std::mem::replace(&mut request.offsets, remaining);
-                let committed =
-                    self.commit(&group, OffsetCommitProtocol::Kafka(committer), chunk, deadline).await;
+                let committed = self
+                    .commit(
+                        &group,
+                        OffsetCommitProtocol::Kafka(committer),
+                        chunk,
+                        &request.topic_ids,
+                        deadline,
+                    )
+                    .await;
                 rejected.extend(committed.map_err(not_owner_to_unknown_member)?);
             }
             Ok(rejected)

@@ -1,0 +1,53 @@
+//! The topics of offset requests, which older versions identify by name and newer versions by ID.
+
+use api::TopicDescription;
+use uuid::Uuid;
+use wire::api_error::ApiError;
+use wire::ids::TopicId;
+
+use crate::request_context::KafkaRequestContext;
+
+messages! {
+    struct OffsetTopic<P> {
+        name: String = ..TOPIC_ID_MIN_VERSION;
+        topic_id: Uuid = TOPIC_ID_MIN_VERSION..;
+        partitions: Vec<P> = ..;
+    }
+}
+
+/// First version of `OffsetCommit` and `OffsetFetch` with topic IDs.
+pub(crate) const TOPIC_ID_MIN_VERSION: i16 = 10;
+
+impl<P> OffsetTopic<P> {
+    /// Maps each partition entry and keeps the topic's name and ID.
+    pub(crate) fn map<A>(&self, convert: impl FnMut(&P) -> A) -> OffsetTopic<A> {
+        let partitions = self.partitions.iter().map(convert).collect();
+        OffsetTopic { name: self.name.clone(), topic_id: self.topic_id, partitions }
+    }
+}
+
+/// Sets the name of each topic from its ID. The name is empty if the ID is unknown.
+pub(crate) fn resolve_names<P>(
+    call: &KafkaRequestContext,
+    topics: &mut [OffsetTopic<P>],
+) -> Result<(), ApiError> {
+    let ids: Vec<TopicId> = topics.iter().map(|topic| TopicId(topic.topic_id)).collect();
+    for (topic, name) in topics.iter_mut().zip(call.api.records.resolve_topic_names(&call.context, &ids)?) {
+        topic.name = name.unwrap_or_default();
+    }
+    Ok(())
+}
+
+/// Looks up a topic that the caller may describe.
+pub(crate) fn describe_topic(
+    call: &KafkaRequestContext,
+    name: &str,
+) -> Result<Option<TopicDescription>, ApiError> {
+    let described = call.api.topics.describe_topics(&call.context, &[name.to_owned()])?.pop();
+    described.map(|described| described.result).transpose()
+}
+
+/// Looks up the ID of a topic that the caller may describe.
+pub(crate) fn topic_id(call: &KafkaRequestContext, name: &str) -> Result<Uuid, ApiError> {
+    Ok(describe_topic(call, name)?.and_then(|topic| topic.id).map(|id| id.0).unwrap_or_default())
+}
