@@ -37,7 +37,8 @@ calls! {
     }
     delete_offsets(pb::DeleteOffsetsRequest { group_id: group, partitions })
         -> pb::DeleteOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
-        let request = DeleteOffsetsRequest { group, partitions: partitions_from_proto(partitions) };
+        let partitions = partitions_from_proto(partitions);
+        let request = DeleteOffsetsRequest { group, partitions, allow_partial: false };
         api.groups.delete_offsets(&context, request).await?;
         pb::DeleteOffsetsResponse {}
     }

@@ -79,7 +79,8 @@ async fn copy_group(
     }
     let partitions: Vec<_> = local.into_keys().filter(|partition| states.0.contains_key(partition)).collect();
     if !partitions.is_empty() {
-        let request = DeleteOffsetsRequest { group: group.group_id.clone(), partitions };
+        let request =
+            DeleteOffsetsRequest { group: group.group_id.clone(), partitions, allow_partial: false };
         context.api.groups.delete_offsets(&context.local_request()?, request).await?;
     }
     unavailable

@@ -418,11 +418,13 @@ async fn call_group_operation(
             let request = FetchOffsetsRequest { group, ..Default::default() };
             groups.fetch_offsets(context, request).await.map(drop)
         }
-        Operation::DeleteOffsets => {
-            groups
-                .delete_offsets(context, DeleteOffsetsRequest { group, partitions: vec![sample_partition()] })
-                .await
-        }
+        Operation::DeleteOffsets => groups
+            .delete_offsets(
+                context,
+                DeleteOffsetsRequest { group, partitions: vec![sample_partition()], allow_partial: false },
+            )
+            .await
+            .map(drop),
         Operation::ResetOffsets => {
             let to = ResetTarget::Earliest;
             let request = ResetOffsetsRequest { group, scope: Vec::new(), target: to, dry_run: true };

@@ -126,6 +126,8 @@ pub struct DeleteOffsetsRequest {
     pub group: String,
     /// The partitions, none of which may be owned by a member.
     pub partitions: Vec<TopicPartition>,
+    /// If true, a partition that is unknown or in use does not fail the whole request, as in Kafka.
+    pub allow_partial: bool,
 }
 
 impl ConsumerGroupLayer {
@@ -421,7 +423,7 @@ impl ConsumerGroupLayer {
         })
     }
 
-    /// Deletes the committed offsets of partitions that no member owns.
+    /// Deletes the committed offsets of partitions that no member owns. Returns one result per partition, in order.
     ///
     /// # Errors
     /// `UnknownGroup`, `GroupNotEmpty` if a member owns one of them; `OutcomeUnknown`.
@@ -429,18 +431,21 @@ impl ConsumerGroupLayer {
         &self,
         context: &RequestContext,
         request: DeleteOffsetsRequest,
-    ) -> BoxFuture<'_, Result<(), ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::DeleteOffsets, &[&request.group]),
             async move {
                 let group = validate::parse_group_id(&request.group)?;
+                if request.allow_partial {
+                    return self.delete_unused_offsets(group, &request.partitions, deadline).await;
+                }
                 validate::check_partition_count(request.partitions.len())?;
                 let image = self.access.deps().metadata.image();
                 let resolve = |tp: &TopicPartition| validate::resolve_partition(&image, tp);
                 let partitions = request.partitions.iter().map(resolve).collect::<Result<_, _>>()?;
                 self.change_group(&group, GroupCommand::DeleteOffsets { partitions }, deadline).await?;
-                Ok(())
+                Ok(vec![Ok(()); request.partitions.len()])
             },
         )
     }

@@ -3,7 +3,7 @@
 use api::{DeleteGroupRequest, DeleteQueueRequest};
 
 use crate::error_code_mapping;
-use crate::request_context::{KafkaRequestContext, run_concurrently};
+use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 
 messages! {
     struct Request {
@@ -18,6 +18,7 @@ messages! {
     struct GroupResult {
         group_id: String = ..;
         error_code: i16 = ..;
+        error_message: Option<String> = 3..;
     }
 }
 
@@ -34,8 +35,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 .delete_group(&call.context, DeleteGroupRequest { group: name, dry_run: false })
                 .await
         };
-        GroupResult { group_id, error_code: error_code_mapping::group_result_code(&deleted) }
+        let error_message = deleted.as_ref().err().and_then(error_code_mapping::client_message);
+        GroupResult { group_id, error_code: error_code_mapping::group_result_code(&deleted), error_message }
     };
-    let results = run_concurrently(request.groups_names.into_iter().map(delete)).await;
+    let results = run_concurrently(deduplicate(request.groups_names).into_iter().map(delete)).await;
     Response { results, ..Default::default() }
 }

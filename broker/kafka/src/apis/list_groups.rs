@@ -40,7 +40,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         }
     };
     let matches_filter = |filter: &[String], value: &str| {
-        filter.is_empty() || filter.iter().any(|expected| expected.eq_ignore_ascii_case(value))
+        filter.is_empty() || filter.iter().any(|expected| expected.trim().eq_ignore_ascii_case(value))
     };
     let consumer_groups = groups.into_iter().map(|group| ListedGroup {
         group_state: group.state.to_owned(),

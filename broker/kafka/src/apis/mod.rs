@@ -136,7 +136,7 @@ table! {
     "DescribeLogDirs" 35, 1..=4, flexible 2 => describe_log_dirs::handle;
     "SaslAuthenticate" 36, 0..=2, flexible 2 => sasl_authenticate::handle;
     "CreatePartitions" 37, 0..=3, flexible 2 => create_partitions::handle;
-    "DeleteGroups" 42, 0..=2, flexible 2 => delete_groups::handle;
+    "DeleteGroups" 42, 0..=3, flexible 2 => delete_groups::handle;
     "ElectLeaders" 43, 0..=2, flexible 2 => elect_leaders::handle;
     "IncrementalAlterConfigs" 44, 0..=1, flexible 1 => alter_configs::handle_incremental;
     "AlterPartitionReassignments" 45, 0..=1, flexible 0 => alter_partition_reassignments::handle;

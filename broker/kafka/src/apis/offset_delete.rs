@@ -1,10 +1,13 @@
 //! `OffsetDelete`: deletes a group's committed offsets for partitions that it is not consuming.
 
 use api::DeleteOffsetsRequest;
+use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::PartitionErrorCode;
-use crate::error_code_mapping::{self, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::error_code_mapping::{
+    self, GROUP_ID_NOT_FOUND, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION,
+};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -22,30 +25,27 @@ messages! {
 }
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
-    let mut response = Response::default();
-    for TopicWithPartitions { name, partitions: requested } in request.topics {
-        let mut partitions = Vec::with_capacity(requested.len());
-        for partition_index in requested {
-            let partition = to_topic_partition(&name, partition_index);
-            let delete =
-                DeleteOffsetsRequest { group: request.group_id.clone(), partitions: vec![partition] };
-            let error_code = match call.api.groups.delete_offsets(&call.context, delete).await {
-                Ok(()) => NONE,
-                Err(error) => match error.code {
-                    ErrorCode::GroupNotEmpty => GROUP_SUBSCRIBED_TO_TOPIC,
-                    ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
-                    // Any other error applies to the whole group.
-                    _ => {
-                        return Err(Response {
-                            error_code: error_code_mapping::group_error_code(&error),
-                            ..Default::default()
-                        });
-                    }
-                },
-            };
-            partitions.push(PartitionErrorCode { partition_index, error_code });
-        }
-        response.topics.push(TopicWithPartitions { name, partitions });
+    let mut partitions = Vec::new();
+    for topic in &request.topics {
+        partitions.extend(topic.partitions.iter().map(|index| to_topic_partition(&topic.name, *index)));
     }
-    Ok(response)
+    let delete = DeleteOffsetsRequest { group: request.group_id, partitions, allow_partial: true };
+    let deleted = call.api.groups.delete_offsets(&call.context, delete).await;
+    let mut results = deleted.map_err(|error| group_failure(&error))?.into_iter();
+    let mut partition_result = |partition_index| {
+        let error_code = match results.next() {
+            Some(Ok(())) => NONE,
+            Some(Err(error)) if error.code == ErrorCode::GroupNotEmpty => GROUP_SUBSCRIBED_TO_TOPIC,
+            _ => UNKNOWN_TOPIC_OR_PARTITION,
+        };
+        PartitionErrorCode { partition_index, error_code }
+    };
+    let topics = request.topics.into_iter().map(|topic| topic.map(&mut partition_result)).collect();
+    Ok(Response { topics, ..Default::default() })
+}
+
+fn group_failure(error: &ApiError) -> Response {
+    let is_queue = error.code == ErrorCode::GroupModeDiffers;
+    let error_code = if is_queue { GROUP_ID_NOT_FOUND } else { error_code_mapping::group_error_code(error) };
+    Response { error_code, ..Default::default() }
 }

@@ -1,21 +1,22 @@
-//! Offset commits from Kafka clients.
+//! Offset commits and deletions from Kafka clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engine::group::{CommitterIdentity, GroupCommand, GroupError, NO_OFFSET};
 use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{GroupId, MemberEpoch, TopicId};
+use wire::ids::{GroupId, MemberEpoch, TopicId, TopicPartition};
 
 use crate::groups::kafka::classic_protocol_types::ClassicMemberIdentity;
 use crate::groups::kafka::consumer_protocol::member_id;
 use crate::groups::kafka::validate;
 use crate::groups::{
     ConsumerGroupLayer, MAX_REQUEST_PARTITIONS, OffsetCommitProtocol, PartitionCommit, RejectedCommit,
-    parse_group_id, resolve_commit,
+    parse_group_id, resolve_commit, resolve_partition,
 };
 use crate::{Operation, RequestContext};
 
@@ -103,6 +104,40 @@ impl ConsumerGroupLayer {
             }
             Ok(rejected)
         })
+    }
+
+    /// Deletes the committed offsets of the topics that the group is not consuming. Returns one result per
+    /// partition, in order.
+    ///
+    /// # Errors
+    /// `UnknownGroup`, `GroupModeDiffers`; `GroupNotEmpty` if its members are not consumers; `OutcomeUnknown`.
+    pub(crate) async fn delete_unused_offsets(
+        &self,
+        group: GroupId,
+        partitions: &[TopicPartition],
+        deadline: Instant,
+    ) -> Result<Vec<Result<(), ApiError>>, ApiError> {
+        // Deleting nothing yields the errors that apply to the whole group.
+        self.change_group(&group, GroupCommand::DeleteOffsets { partitions: Vec::new() }, deadline).await?;
+        let image = self.access.deps().metadata.image();
+        let resolved: Vec<_> = partitions.iter().map(|tp| resolve_partition(&image, tp)).collect();
+        let mut by_topic: BTreeMap<TopicId, BTreeSet<_>> = BTreeMap::new();
+        for partition in resolved.iter().flatten() {
+            by_topic.entry(partition.topic).or_default().insert(*partition);
+        }
+        let mut in_use = BTreeMap::new();
+        for (topic, partitions) in by_topic {
+            let delete = GroupCommand::DeleteOffsets { partitions: partitions.into_iter().collect() };
+            match self.change_group(&group, delete, deadline).await {
+                Ok(_) => {}
+                Err(error) if error.code == ErrorCode::GroupNotEmpty => _ = in_use.insert(topic, error),
+                Err(error) => return Err(error),
+            }
+        }
+        let results = resolved.into_iter().map(|resolved| {
+            resolved.and_then(|partition| in_use.get(&partition.topic).cloned().map_or(Ok(()), Err))
+        });
+        Ok(results.collect())
     }
 
     /// Removes the commits of [`NO_OFFSET`] if the feature level does not support them. Only a group without
