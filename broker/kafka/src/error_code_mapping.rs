@@ -98,6 +98,7 @@ pub(crate) fn group_config_code_and_message<T>(result: &Result<T, ApiError>) -> 
     let code = match error.code {
         ErrorCode::Denied | ErrorCode::LoginRequired => GROUP_AUTHORIZATION_FAILED,
         ErrorCode::GroupModeDiffers => GROUP_ID_NOT_FOUND,
+        ErrorCode::InvalidGroupId => INVALID_REQUEST,
         ErrorCode::InvalidRequest | ErrorCode::NoDeadLetterTopic => ErrorCode::InvalidConfig.kafka_number(),
         _ => kafka_code(error),
     };

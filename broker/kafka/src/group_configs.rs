@@ -14,6 +14,7 @@ pub(crate) async fn describe_group_configs(
     group: &str,
 ) -> Result<Vec<ConfigEntry>, ApiError> {
     let config = call.api.queues.describe_group_config(&call.context, group.to_owned()).await?;
+    let effective = config.with_broker_defaults(call.api.queues.group_defaults());
     let entries = GROUP_SETTINGS.iter().map(|setting| {
         let config_type = match setting.value_type {
             GroupSettingType::Boolean | GroupSettingType::Choice(["true"]) => ConfigType::Boolean,
@@ -21,7 +22,7 @@ pub(crate) async fn describe_group_configs(
             GroupSettingType::Choice(_) | GroupSettingType::TopicName => ConfigType::String,
         };
         let source = if config.is_set(setting) { SOURCE_GROUP } else { SOURCE_DEFAULT };
-        let value = config.value(setting).to_owned();
+        let value = effective.value(setting).to_owned();
         config_entry(setting.name, config_type, value, source, false, setting.documentation)
     });
     Ok(entries.collect())

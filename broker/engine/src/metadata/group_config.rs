@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use self::GroupSettingType::{Boolean, Choice, Integer, TopicName};
+use crate::config::GroupsConfig;
 use crate::queue::{QueueSettings, QueueStartPosition};
 
 /// The definition of a group setting.
@@ -62,10 +63,14 @@ macro_rules! group_settings {
 }
 
 group_settings! {
-    CONSUMER_SESSION_TIMEOUT = "consumer.session.timeout.ms", Integer(1_000, 1_800_000), "45000", None,
+    CONSUMER_SESSION_TIMEOUT = "consumer.session.timeout.ms", Integer(1_000, 1_800_000), "10000", None,
         "a member with `group.protocol=consumer` is removed after this long without a heartbeat";
     CONSUMER_HEARTBEAT_INTERVAL = "consumer.heartbeat.interval.ms", Integer(100, 1_800_000), "3000", None,
         "the interval between the heartbeats of a member with `group.protocol=consumer`";
+    CONSUMER_ASSIGNMENT_INTERVAL = "consumer.assignment.interval.ms", Integer(0, 3_600_000), "0", None,
+        "has no effect, because partitions are assigned as soon as the group changes";
+    CONSUMER_ASSIGNOR_OFFLOAD = "consumer.assignor.offload.enable", Boolean, "false", None,
+        "has no effect, because partitions are assigned as soon as the group changes";
     SHARE_AUTO_OFFSET_RESET = "share.auto.offset.reset", Choice(&["earliest", "latest"]), "latest", Some(START),
         "where the group starts in a topic that it has not read yet";
     SHARE_LOCK_DURATION = "share.record.lock.duration.ms", Integer(1_000, 43_200_000), "30000", Some(LEASE),
@@ -184,7 +189,15 @@ impl GroupConfig {
         let current = self.with_queue(queue);
         for (name, value) in changes {
             let Some(setting) = GROUP_SETTINGS.iter().find(|setting| setting.name == name.as_str()) else {
+                if value.is_none() {
+                    continue;
+                }
                 let truncated: String = name.chars().take(100).collect();
+                if name.starts_with("streams.") {
+                    return Err(format!(
+                        "cannot set {truncated:?}: the streams group protocol is not supported"
+                    ));
+                }
                 return Err(format!("unknown or unsupported group config {truncated:?}"));
             };
             let invalid =
@@ -199,13 +212,41 @@ impl GroupConfig {
                 (field.set)(queue, self.value(setting));
             }
         }
-        if self.number(&SHARE_HEARTBEAT_INTERVAL) >= self.number(&SHARE_SESSION_TIMEOUT) {
-            return Err(format!(
-                "{} must be less than {}",
-                SHARE_HEARTBEAT_INTERVAL.name, SHARE_SESSION_TIMEOUT.name
-            ));
+        Ok(())
+    }
+
+    /// Checks that each heartbeat interval is less than its session timeout.
+    ///
+    /// # Errors
+    /// A message with both values.
+    pub fn check_heartbeat_intervals(&self, broker: &GroupsConfig) -> Result<(), String> {
+        let config = self.with_broker_defaults(broker);
+        for (interval, timeout) in [
+            (SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT),
+            (CONSUMER_HEARTBEAT_INTERVAL, CONSUMER_SESSION_TIMEOUT),
+        ] {
+            let (interval_ms, timeout_ms) = (config.number(&interval), config.number(&timeout));
+            if interval_ms >= timeout_ms {
+                return Err(format!(
+                    "{} ({interval_ms}) must be less than {} ({timeout_ms})",
+                    interval.name, timeout.name
+                ));
+            }
         }
         Ok(())
+    }
+
+    /// Fills in the settings whose defaults are broker settings.
+    #[must_use]
+    pub fn with_broker_defaults(&self, broker: &GroupsConfig) -> Self {
+        let mut config = self.clone();
+        for (setting, value) in [
+            (CONSUMER_SESSION_TIMEOUT, broker.session_timeout_ms),
+            (CONSUMER_HEARTBEAT_INTERVAL, broker.heartbeat_interval_ms),
+        ] {
+            config.0.entry(setting.name.to_owned()).or_insert_with(|| value.to_string());
+        }
+        config
     }
 
     /// The values that apply while the group has this queue.
@@ -233,10 +274,12 @@ impl GroupConfig {
     }
 
     /// True if a queue can store all values that differ from their defaults.
-    pub fn fits_in_queue(&self) -> bool {
+    pub fn fits_in_queue(&self, broker: &GroupsConfig) -> bool {
+        let (config, defaults) =
+            (self.with_broker_defaults(broker), Self::new().with_broker_defaults(broker));
         GROUP_SETTINGS
             .iter()
-            .all(|setting| setting.queue_field.is_some() || self.value(setting) == setting.default)
+            .all(|setting| setting.queue_field.is_some() || config.value(setting) == defaults.value(setting))
     }
 }
 
@@ -250,6 +293,22 @@ mod tests {
             assert_eq!(setting.parse(setting.default), Ok(setting.default.to_owned()));
         }
         assert_eq!(GroupConfig::new().new_queue_settings(), QueueSettings::share_group_defaults());
+    }
+
+    #[test]
+    fn consumer_timing_is_checked_against_the_settings_of_the_broker() {
+        let broker = GroupsConfig { session_timeout_ms: 20_000, ..GroupsConfig::default() };
+        for (setting, value, is_valid, is_default) in [
+            (CONSUMER_HEARTBEAT_INTERVAL, "19999", true, false),
+            (CONSUMER_HEARTBEAT_INTERVAL, "20000", false, false),
+            (CONSUMER_SESSION_TIMEOUT, "3000", false, false),
+            (CONSUMER_SESSION_TIMEOUT, "10000", true, false),
+            (CONSUMER_SESSION_TIMEOUT, "20000", true, true),
+        ] {
+            let config = GroupConfig([(setting.name.to_owned(), value.to_owned())].into());
+            let checks = (config.check_heartbeat_intervals(&broker).is_ok(), config.fits_in_queue(&broker));
+            assert_eq!(checks, (is_valid, is_default), "{}={value}", setting.name);
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engine::config::GroupsConfig;
 use engine::metadata::command::{Command, PutGroupConfig, SerializedQueue};
 use engine::metadata::feature_level::GROUP_CONFIGS;
 use engine::metadata::group_config::GroupConfig;
@@ -24,6 +25,12 @@ const MAX_CHANGE_ATTEMPTS: usize = 5;
 type SettingsEdit<'a> = dyn Fn(&MetadataImage, &mut QueueSettings) -> Result<(), ApiError> + Sync + 'a;
 
 impl QueueLayer {
+    /// The broker settings that are the defaults of group settings.
+    #[must_use]
+    pub fn group_defaults(&self) -> &GroupsConfig {
+        &self.access.deps().config.groups
+    }
+
     /// Returns the settings of a group ID. The group need not exist.
     ///
     /// # Errors
@@ -73,6 +80,7 @@ impl QueueLayer {
                 let (stored, previous) = (image.group_config(&queue.name), queue.settings.clone());
                 let mut config = stored.clone();
                 let altered = config.alter(&mut queue.settings, &changes);
+                let altered = altered.and_then(|()| config.check_heartbeat_intervals(self.group_defaults()));
                 altered.map_err(|message| ApiError::new(ErrorCode::InvalidConfig, message))?;
                 // A new dead-letter topic exposes the records to the readers of that topic.
                 if queue.settings.dead_letters.is_some()
@@ -84,7 +92,7 @@ impl QueueLayer {
                 validate_target_topics::check_targets(&image, &group, &queue.settings)?;
                 // Below this level, only a queue can store settings.
                 let has_level = image.feature_level >= GROUP_CONFIGS;
-                if !has_level && !config.fits_in_queue() {
+                if !has_level && !config.fits_in_queue(self.group_defaults()) {
                     let message = "this group config is not available until the cluster upgrade is finalized";
                     return Err(ApiError::new(ErrorCode::InvalidConfig, message));
                 }
