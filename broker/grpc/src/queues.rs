@@ -68,7 +68,7 @@ calls! {
         queues::description_to_proto(api.queues.describe_queue(&context, name).await?)
     }
     list_queue_members(pb::ListQueueMembersRequest { name }) -> pb::ListQueueMembersResponse within LEADER_TIMEOUT {
-        let members = api.queues.list_queue_members(&context, name).await?;
+        let (_, members) = api.queues.list_queue_members(&context, name).await?;
         pb::ListQueueMembersResponse { members: members.into_iter().map(|entry| entry.member.into()).collect() }
     }
     pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {

@@ -47,6 +47,8 @@ struct KnownMembersResponse {
     members: Vec<pb::QueueMember>,
     #[prost(bool, tag = "2")]
     may_be_incomplete: bool,
+    #[prost(int32, tag = "3")]
+    group_epoch: i32,
 }
 
 pub(crate) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
@@ -101,9 +103,9 @@ pub(crate) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
         Ok(internal::QueueMarkResponse {})
     });
     handlers.add(LIST_MEMBERS, |api, request| async move {
-        let KnownMembers { members, may_be_incomplete } = api.queue_members_local(&request.name);
+        let KnownMembers { members, may_be_incomplete, group_epoch } = api.queue_members_local(&request.name);
         let members = members.into_iter().map(pb::QueueMember::from).collect();
-        Ok(KnownMembersResponse { members, may_be_incomplete })
+        Ok(KnownMembersResponse { members, may_be_incomplete, group_epoch })
     });
 }
 
@@ -205,7 +207,11 @@ impl QueueLayer {
             QueueMember { id, client_id, host, rack, epoch, topics }
         };
         let members = response.members.into_iter().map(from_proto).collect();
-        Ok(KnownMembers { members, may_be_incomplete: response.may_be_incomplete })
+        Ok(KnownMembers {
+            members,
+            may_be_incomplete: response.may_be_incomplete,
+            group_epoch: response.group_epoch,
+        })
     }
 
     pub(crate) async fn list_delayed_remote(

@@ -54,18 +54,15 @@ messages! {
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let groups = deduplicate(request.group_ids).into_iter().map(async |group_id: String| {
         match call.api.queues.list_queue_members(&call.context, group_id.clone()).await {
-            Ok(members) => {
-                let epoch = members.iter().map(|entry| entry.member.epoch).max().unwrap_or_default();
-                DescribedGroup {
-                    group_id,
-                    group_state: group_state(members.is_empty()).to_owned(),
-                    group_epoch: epoch,
-                    assignment_epoch: epoch,
-                    assignor_name: "simple".to_owned(),
-                    members: members.into_iter().map(describe_member).collect(),
-                    ..Default::default()
-                }
-            }
+            Ok((epoch, members)) => DescribedGroup {
+                group_id,
+                group_state: group_state(members.is_empty()).to_owned(),
+                group_epoch: epoch,
+                assignment_epoch: epoch,
+                assignor_name: "simple".to_owned(),
+                members: members.into_iter().map(describe_member).collect(),
+                ..Default::default()
+            },
             Err(error) => {
                 let (error_code, error_message) = error_code_mapping::share_group_error(&error);
                 DescribedGroup { group_id, error_code, error_message, ..Default::default() }

@@ -68,6 +68,10 @@ impl QueueLayer {
                 let message = "this broker is not the group coordinator";
                 return Err(ApiError::new(ErrorCode::NotCoordinator, message));
             }
+            if request.group.is_empty() || request.member.is_empty() || request.epoch < LEAVE_EPOCH {
+                let message = "a heartbeat needs a group ID, a member ID and a member epoch of at least -1";
+                return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+            }
             let group = request.group.clone();
             if request.epoch == LEAVE_EPOCH {
                 self.registry.share_members().remove(&group, &request.member);
@@ -95,7 +99,7 @@ impl QueueLayer {
         })
     }
 
-    /// Lists the members of a share group. Any broker can serve this request.
+    /// Returns the epoch and the members of a share group. Any broker can serve this request.
     ///
     /// # Errors
     /// `UnknownGroup`, `GroupModeDiffers`; `NoCoordinator`.
@@ -103,20 +107,20 @@ impl QueueLayer {
         &self,
         context: &RequestContext,
         name: String,
-    ) -> BoxFuture<'_, Result<Vec<ShareGroupMember>, ApiError>> {
+    ) -> BoxFuture<'_, Result<(i32, Vec<ShareGroupMember>), ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::ListQueueMembers, &[&name]),
             async move {
                 let queue = self.find_share_queue(&name, deadline).await?;
-                let members = self.queue_members(&queue, deadline).await?.members;
+                let KnownMembers { members, group_epoch, .. } = self.queue_members(&queue, deadline).await?;
                 let image = self.access.deps().metadata.image();
                 let with_assignment = |member: QueueMember| ShareGroupMember {
                     assignment: assign(&image, &queue, &member),
                     member,
                     ..ShareGroupMember::default()
                 };
-                Ok(members.into_iter().map(with_assignment).collect())
+                Ok((group_epoch, members.into_iter().map(with_assignment).collect()))
             },
         )
     }
@@ -183,8 +187,9 @@ impl QueueLayer {
             let session_timeout = image.group_config(&queue.name).duration(&SHARE_SESSION_TIMEOUT);
             metadata.may_have_earlier_sessions(queue.created_ms, session_timeout)
         });
-        let members = self.registry.share_members().members(name).cloned().collect();
-        KnownMembers { members, may_be_incomplete }
+        let table = self.registry.share_members();
+        let members = table.members(name).cloned().collect();
+        KnownMembers { members, may_be_incomplete, group_epoch: table.group_epoch(name) }
     }
 }
 
@@ -195,9 +200,6 @@ fn requested_member(
     known: Option<QueueMember>,
 ) -> Result<QueueMember, ApiError> {
     let invalid = |message: &str| Err(ApiError::new(ErrorCode::InvalidRequest, message));
-    if request.member.is_empty() || request.epoch < 0 {
-        return invalid("a heartbeat needs a member ID and a member epoch of at least -1");
-    }
     if request.epoch == 0 && request.topics.as_ref().is_none_or(Vec::is_empty) {
         return invalid("the first heartbeat of a member must list its topics");
     }

@@ -13,6 +13,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of members in one group, and in all groups together.
 const MAX_GROUP_MEMBERS: usize = 1_000;
 const MAX_MEMBERS: usize = 50_000;
+/// The epoch of a group without members.
+const EMPTY_GROUP_EPOCH: i32 = 1;
 
 /// A Kafka share consumer that is a member of a queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +27,7 @@ pub struct QueueMember {
     pub host: String,
     /// The member's rack, or empty if it has none.
     pub rack: String,
-    /// The member epoch, which increases whenever the assignment changes.
+    /// The member epoch, which is the group epoch at the member's last heartbeat.
     pub epoch: i32,
     /// The names of the subscribed topics.
     pub topics: Vec<String>,
@@ -37,6 +39,7 @@ pub(crate) struct KnownMembers {
     pub(crate) members: Vec<QueueMember>,
     /// True while members of the previous coordinator can still return.
     pub(crate) may_be_incomplete: bool,
+    pub(crate) group_epoch: i32,
 }
 
 /// A topic whose partitions are all assigned to a member.
@@ -57,10 +60,34 @@ struct MemberEntry {
     expires: Instant,
 }
 
+/// A share group that has members.
+#[derive(Debug, Default)]
+struct ShareGroup {
+    /// Increases when the members, their subscriptions or the partitions change.
+    epoch: i32,
+    members: BTreeMap<String, MemberEntry>,
+}
+
+impl ShareGroup {
+    fn bump_epoch(&mut self) {
+        self.epoch = self.epoch.max(EMPTY_GROUP_EPOCH).checked_add(1).unwrap_or(EMPTY_GROUP_EPOCH);
+    }
+
+    /// Removes the members that do not satisfy `keep`. Returns true if any are left.
+    fn retain(&mut self, keep: impl Fn(&MemberEntry) -> bool) -> bool {
+        let previous_count = self.members.len();
+        self.members.retain(|_, entry| keep(entry));
+        if self.members.len() < previous_count {
+            self.bump_epoch();
+        }
+        !self.members.is_empty()
+    }
+}
+
 /// The members of each share group, by group and member ID.
 #[derive(Debug, Default)]
 pub(crate) struct ShareMemberTable {
-    groups: BTreeMap<String, BTreeMap<String, MemberEntry>>,
+    groups: BTreeMap<String, ShareGroup>,
     /// The number of members after the last expiry scan, plus those that have joined since.
     member_count: usize,
     next_expiry: Option<Instant>,
@@ -73,30 +100,31 @@ impl ShareMemberTable {
             return;
         }
         self.next_expiry = Some(now + EXPIRY_INTERVAL);
-        self.groups.retain(|_, members| {
-            members.retain(|_, entry| entry.expires > now);
-            !members.is_empty()
-        });
-        self.member_count = self.groups.values().map(BTreeMap::len).sum();
+        self.groups.retain(|_, group| group.retain(|entry| entry.expires > now));
+        self.member_count = self.groups.values().map(|group| group.members.len()).sum();
     }
 
     pub(crate) fn members(&self, group: &str) -> impl Iterator<Item = &QueueMember> {
-        self.groups.get(group).into_iter().flat_map(BTreeMap::values).map(|entry| &entry.member)
+        self.groups.get(group).into_iter().flat_map(|group| group.members.values()).map(|entry| &entry.member)
     }
 
     /// The number of members of each group.
     pub(crate) fn group_sizes(&self) -> impl Iterator<Item = (&String, usize)> {
-        self.groups.iter().map(|(group, members)| (group, members.len()))
+        self.groups.iter().map(|(id, group)| (id, group.members.len()))
     }
 
     pub(super) fn member(&self, group: &str, id: &str) -> Option<&QueueMember> {
-        Some(&self.groups.get(group)?.get(id)?.member)
+        Some(&self.groups.get(group)?.members.get(id)?.member)
     }
 
     pub(super) fn remove(&mut self, group: &str, id: &str) {
-        if let Some(members) = self.groups.get_mut(group) {
-            members.remove(id);
+        if self.groups.get_mut(group).is_some_and(|group| !group.retain(|entry| entry.member.id != id)) {
+            self.groups.remove(group);
         }
+    }
+
+    pub(super) fn group_epoch(&self, group: &str) -> i32 {
+        self.groups.get(group).map_or(EMPTY_GROUP_EPOCH, |group| group.epoch)
     }
 
     /// Adds a member or renews its session. `member.epoch` is the epoch that the client sent. Returns the new
@@ -108,15 +136,18 @@ impl ShareMemberTable {
         assignment: &[AssignedTopic],
         expires: Instant,
     ) -> Result<i32, ApiError> {
-        let members = self.groups.entry(group.to_owned()).or_default();
-        let epoch = match members.get(&member.id) {
+        let group = self.groups.entry(group.to_owned()).or_default();
+        let has_changed = match group.members.get(&member.id) {
             Some(known) if member.epoch > known.member.epoch => {
                 let message = format!("member epoch {} was never issued to this member", member.epoch);
                 return Err(ApiError::new(ErrorCode::FencedMemberEpoch, message));
             }
-            Some(known) if known.assignment == assignment => known.member.epoch,
-            Some(known) => known.member.epoch.checked_add(1).unwrap_or(1),
-            None if members.len() >= MAX_GROUP_MEMBERS || self.member_count >= MAX_MEMBERS => {
+            // Only the first member that observes a change of the partitions needs a new group epoch.
+            Some(known) => {
+                known.member.topics != member.topics
+                    || (known.assignment != assignment && known.member.epoch == group.epoch)
+            }
+            None if group.members.len() >= MAX_GROUP_MEMBERS || self.member_count >= MAX_MEMBERS => {
                 let message = format!(
                     "a share group can have at most {MAX_GROUP_MEMBERS} members, and all share groups together \
                      {MAX_MEMBERS}"
@@ -126,12 +157,17 @@ impl ShareMemberTable {
             // The member of a previous coordinator continues from its epoch, so it keeps consuming.
             None => {
                 self.member_count += 1;
-                member.epoch.checked_add(1).unwrap_or(1)
+                group.epoch = group.epoch.max(member.epoch);
+                true
             }
         };
+        if has_changed {
+            group.bump_epoch();
+        }
+        let epoch = group.epoch;
         let member = QueueMember { epoch, ..member };
         let entry = MemberEntry { member, assignment: assignment.to_vec(), expires };
-        members.insert(entry.member.id.clone(), entry);
+        group.members.insert(entry.member.id.clone(), entry);
         Ok(epoch)
     }
 }
@@ -149,14 +185,16 @@ mod tests {
         let (mut table, start) = (ShareMemberTable::default(), Instant::now());
         let topic =
             |partitions| [AssignedTopic { id: TopicId(uuid::Uuid::nil()), name: "t".into(), partitions }];
-        assert_eq!(table.renew("g", member("a", 0), &topic(1), start), Ok(1));
-        assert_eq!(table.renew("g", member("a", 1), &topic(1), start), Ok(1));
-        assert_eq!(table.renew("g", member("a", 1), &topic(2), start), Ok(2));
-        assert_eq!(table.renew("g", member("a", 1), &topic(2), start), Ok(2), "the response was lost");
-        let fenced = table.renew("g", member("a", 3), &topic(2), start).unwrap_err();
+        assert_eq!(table.renew("g", member("a", 0), &topic(1), start), Ok(2));
+        assert_eq!(table.renew("g", member("a", 2), &topic(1), start), Ok(2));
+        assert_eq!(table.renew("g", member("a", 2), &topic(2), start), Ok(3));
+        assert_eq!(table.renew("g", member("a", 2), &topic(2), start), Ok(3), "the response was lost");
+        let fenced = table.renew("g", member("a", 4), &topic(2), start).unwrap_err();
         assert_eq!(fenced.code, ErrorCode::FencedMemberEpoch);
         assert_eq!(table.renew("g", member("b", 7), &topic(2), start + EXPIRY_INTERVAL), Ok(8));
+        assert_eq!(table.renew("g", member("a", 3), &topic(2), start), Ok(8), "another member has joined");
         table.expire(start);
+        assert_eq!(table.group_epoch("g"), 9);
         assert_eq!(table.members("g").collect::<Vec<_>>(), [&member("b", 8)]);
     }
 
@@ -167,6 +205,6 @@ mod tests {
             table.renew("g", member(id, 0), &[], now).unwrap();
         }
         assert_eq!(table.renew("g", member("new", 0), &[], now).unwrap_err().code, ErrorCode::GroupLimit);
-        assert_eq!(table.renew("g", member(0, 1), &[], now), Ok(1));
+        assert_eq!(table.renew("g", member(0, 1), &[], now), Ok(1_001));
     }
 }
