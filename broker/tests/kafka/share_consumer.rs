@@ -188,7 +188,7 @@ impl ShareConsumer {
         self.put_partition(&mut body, acknowledgements);
         let mut response = self.call(79, 2, &body).await;
         match get_error(&mut response) {
-            0 => response.slice(4 + 1 + 16 + 1 + 4..).get_i16(),
+            0 if !acknowledgements.is_empty() => response.slice(4 + 1 + 16 + 1 + 4..).get_i16(),
             error => error,
         }
     }

@@ -47,7 +47,9 @@ async fn apply(call: &KafkaRequestContext, request: Request) -> Result<Response,
         return Err(invalid_epoch_error(INITIAL_EPOCH));
     }
     let (leases, _) = call.settings.share_sessions.advance(&key, request.share_session_epoch, &[], &[])?;
-    let acknowledged = acknowledge(call, leases, by_partition(request.topics), request.is_renew_ack).await;
+    let mut acknowledgements = by_partition(request.topics);
+    acknowledgements.retain(|_, batches| !batches.is_empty());
+    let acknowledged = acknowledge(call, leases, acknowledgements, request.is_renew_ack).await;
     let acknowledged = acknowledged.map_err(|error| share_error(&error, false))?;
     let mut redirects = LeaderRedirects::default();
     let responses = by_topic(acknowledged.partitions.iter().map(|(id, result)| {

@@ -113,8 +113,10 @@ async fn describe(
     requested: Option<Vec<TopicWithPartitions<i32>>>,
 ) -> Result<Vec<TopicResults<DescribedPartition>>, ApiError> {
     let partitions = match call.api.queues.describe_queue(&call.context, group.to_owned()).await {
-        // As in Kafka, a group that does not exist has no offsets.
-        Err(error) if error.code == ErrorCode::UnknownGroup => Vec::new(),
+        // As in Kafka, a group that does not exist or has another type has no offsets.
+        Err(error) if matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::GroupModeDiffers) => {
+            Vec::new()
+        }
         described => described?.partitions,
     };
     let mut statuses: BTreeMap<String, BTreeMap<i32, Result<QueuePartitionStatus, ApiError>>> =
@@ -207,7 +209,7 @@ pub(super) async fn handle_delete(
     let responses = topics.into_iter().zip(results).map(|(topic_name, result)| {
         let (error_code, error_message) = code_and_message(&result);
         DeleteShareOffsetsResult {
-            topic_id: topic_id(&call, &topic_name).unwrap_or_default(),
+            topic_id: result.and_then(|()| topic_id(&call, &topic_name)).unwrap_or_default(),
             topic_name,
             error_code,
             error_message,

@@ -53,6 +53,9 @@ impl QueueLayer {
                 topics.extend(checked.is_ok().then(|| tp.topic.clone()));
                 results.push(checked);
             }
+            if topics.is_empty() {
+                return Ok(results);
+            }
             let queue = self
                 .change_share_queue(&group, deadline, &|image, settings| {
                     self.add_authorized_topics(&context, image, settings, &topics)
