@@ -732,7 +732,8 @@ async fn kafka_commit_with_another_topic_id_is_rejected() {
         leader_epoch: None,
         metadata: String::new(),
     }];
-    let topic_ids = [("orders".to_owned(), TopicId("00000000-0000-0000-0000-000000000001".parse().unwrap()))].into();
+    let topic_ids =
+        [("orders".to_owned(), TopicId("00000000-0000-0000-0000-000000000001".parse().unwrap()))].into();
     let request = KafkaCommitRequest { group: "g".into(), identity: None, offsets, topic_ids };
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
     let rejected = broker.node.api().groups.commit_kafka_offsets(&context, request).await.unwrap();
