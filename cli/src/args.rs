@@ -545,7 +545,7 @@ otherwise they are partitioned by key.\n\n\
 Failures: when a record fails, the command stops reading the input and writes no later record to that \
 partition. Records in flight to other partitions may still be written. The error message reports how many \
 were written, and the line number to pass to --start-at to resume. Ctrl-C stops in the same way, after writing \
-the records already read. A record cannot be larger than the topic's max_batch_bytes, which is at most 8 \
+the records already read. A record cannot be larger than the topic's max_batch_bytes, which is at most 11 \
 MiB.\n\n\
 Examples:\n  \
     altair-cli produce orders --key a hello\n  \

@@ -7,9 +7,9 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Default maximum size of a record batch (the topic setting `max_batch_bytes`).
 pub const BATCH_BYTES_DEFAULT: usize = 1 << 20;
 
-/// Upper bound of a topic's `max_batch_bytes`. It is half the message size limit, so that a batch and its
-/// enclosing message always fit.
-pub const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Upper bound of a topic's `max_batch_bytes`. A record of this size fits in one message even in Base64, which
+/// the HTTP API uses.
+pub const BATCH_BYTES_MAX: usize = 11 << 20;
 
 /// Maximum size of a Raft entry that contains more than one batch.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -63,7 +63,7 @@ pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 
 const _: () = {
     assert!(BATCH_BYTES_DEFAULT <= BATCH_BYTES_MAX, "the default batch size must not exceed the maximum");
-    assert!(2 * BATCH_BYTES_MAX <= MESSAGE_BYTES_MAX, "the largest batch must fit in half a message");
+    assert!(4 * BATCH_BYTES_MAX < 3 * MESSAGE_BYTES_MAX, "the largest batch must fit in a message in Base64");
     assert!(
         BATCH_BYTES_MAX <= INFLATED_BYTES_MAX,
         "the largest uncompressed batch must be within the decompression limit"

@@ -144,7 +144,7 @@ section! {
         pub key_index_cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(KIB, GIB)] = 16 * MIB;
         /// Batches of at least this size are written to disk only once: on a busy partition, the segment
         /// refers to the batch in the write-ahead log instead of storing a second copy. Smaller batches are
-        /// written to both the write-ahead log and the segment. With a value above 8MiB, all batches are
+        /// written to both the write-ahead log and the segment. With a value above 11MiB, all batches are
         /// written twice.
         pub write_once_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 4 * KIB;
         /// Free disk space below which produce requests are rejected. The smaller of this value and

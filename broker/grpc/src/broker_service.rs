@@ -32,8 +32,7 @@ const PARTITION_OVERHEAD_BYTES: usize = 512;
 /// Minimum bytes of the default response size that remain for records, regardless of the number of
 /// partitions.
 const MIN_RECORD_BYTES: usize = 1 << 20;
-/// Largest response size limit that a client may request. Even with one extra batch, the response stays below
-/// the gRPC message limit.
+/// Largest response size limit that a client may request. Only a response with a single batch can be larger.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 /// Interval at which an idle fetch stream sends an empty response.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);

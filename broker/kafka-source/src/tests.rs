@@ -221,7 +221,7 @@ fn effective_configs_are_copied_and_unsupported_ones_are_listed() {
     ]);
     assert_eq!(
         pairs(&converted.settings),
-        [("delete_retention_ms", "86400000"), ("max_batch_bytes", "8388608"), ("retention_ms", "none")]
+        [("delete_retention_ms", "86400000"), ("max_batch_bytes", "11534336"), ("retention_ms", "none")]
     );
     assert_eq!(pairs(&converted.labels), [("kafka/segment.ms", "1000")]);
     assert_eq!(
@@ -231,12 +231,12 @@ fn effective_configs_are_copied_and_unsupported_ones_are_listed() {
 }
 
 #[test]
-fn empty_cleanup_policy_disables_retention() {
+fn empty_cleanup_policy_is_copied() {
     let converted = convert_configs(&[
         config("cleanup.policy", "", SOURCE_TOPIC),
         config("retention.ms", "1000", SOURCE_TOPIC),
     ]);
-    assert_eq!(pairs(&converted.settings), [("retention_bytes", "none"), ("retention_ms", "none")]);
+    assert_eq!(pairs(&converted.settings), [("cleanup_policy", "none"), ("retention_ms", "1000")]);
 }
 
 #[test]

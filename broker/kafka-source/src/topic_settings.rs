@@ -6,12 +6,11 @@ use wire::limits::BATCH_BYTES_MAX;
 
 use kafka_server::topic_configs::{ConfigEntry, SOURCE_DEFAULT, SOURCE_TOPIC, translate_config};
 
-const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// The configs that decide which records a topic accepts and keeps. They are copied even if they have Kafka's
 /// default value, because the target's default may differ.
 const ALWAYS_COPIED: [&str; 8] = [
-    CLEANUP_POLICY,
+    "cleanup.policy",
     "delete.retention.ms",
     MAX_MESSAGE_BYTES,
     "message.timestamp.type",
@@ -26,7 +25,6 @@ const UNSUPPORTED_MAX: usize = 50;
 /// Converts the effective configs of a topic, including those that it inherits from the broker.
 pub(super) fn convert_configs(configs: &[ConfigEntry]) -> SourceTopicSettings {
     let mut converted = SourceTopicSettings::default();
-    let mut keeps_everything = false;
     for ConfigEntry { name, value, config_source, .. } in configs {
         let is_always_copied = ALWAYS_COPIED.contains(&name.as_str());
         let Some(value) = value.as_deref().filter(|_| *config_source != SOURCE_DEFAULT || is_always_copied)
@@ -38,12 +36,11 @@ pub(super) fn convert_configs(configs: &[ConfigEntry]) -> SourceTopicSettings {
             converted.settings.insert("max_batch_bytes".to_owned(), BATCH_BYTES_MAX.to_string());
         }
         match translate_config(name, Some(value)) {
-            _ if name == CLEANUP_POLICY && value.trim().is_empty() => keeps_everything = true,
             Ok(Some((key, Some(value)))) if parse_setting(&key, &value).is_ok() => {
                 converted.settings.insert(key, value);
             }
-            // These configs are stored in labels. Only the compaction lag has an effect.
-            Ok(None) if *config_source == SOURCE_TOPIC || name == kafka_only_settings::MAX_COMPACTION_LAG => {
+            // These configs are stored in labels. Inherited values matter only if they have an effect.
+            Ok(None) if *config_source == SOURCE_TOPIC || kafka_only_settings::has_effect(name) => {
                 converted
                     .labels
                     .extend(kafka_only_settings::label_key(name).map(|key| (key, value.to_owned())));
@@ -55,12 +52,6 @@ pub(super) fn convert_configs(configs: &[ConfigEntry]) -> SourceTopicSettings {
             }
             _ => {}
         }
-    }
-    if keeps_everything {
-        // With an empty cleanup policy, Kafka ignores the retention limits.
-        converted
-            .settings
-            .extend(["retention_ms", "retention_bytes"].map(|key| (key.to_owned(), "none".to_owned())));
     }
     converted.unsupported.sort();
     converted

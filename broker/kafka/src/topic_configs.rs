@@ -3,11 +3,13 @@
 use std::sync::LazyLock;
 
 use api::TopicDescription;
-use engine::metadata::topic::config::kafka_only_settings;
+use engine::metadata::topic::config::kafka_only_settings::{self, KafkaSettingType};
 use engine::metadata::topic::setting_table::{self, MAX_COMPACTION_LAG_MS, TopicSettingDefinition};
 use engine::metadata::topic::setting_type::{NO_LIMIT, SettingType, SettingUnit, join_alternatives};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+
+use crate::request_context::deduplicate;
 
 // A config entry in a `DescribeConfigs` response.
 messages! {
@@ -52,56 +54,46 @@ struct ConfigDef {
     /// The config's name in Kafka.
     name: &'static str,
     config_type: ConfigType,
-    mapping: NativeOrFixedConfig,
+    mapping: ConfigStorage,
     /// Describes the config's effect in Altair.
     documentation: &'static str,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum NativeOrFixedConfig {
+enum ConfigStorage {
     /// Backed by this native setting.
     Native(&'static TopicSettingDefinition),
-    /// Has this fixed value.
-    Fixed(&'static str),
+    /// Stored in a label, with this default.
+    Label(&'static str),
 }
 
-/// The name, type, value and documentation of the configs that are reported although no native setting backs them.
-const FIXED_CONFIGS: [(&str, ConfigType, &str, &str); 3] = [
-    (
-        "compression.type",
-        ConfigType::String,
-        "producer",
-        "batches are stored with the producer's compression",
-    ),
-    (
-        "remote.storage.enable",
-        ConfigType::Boolean,
-        "false",
-        "all records are stored on the brokers' local disks",
-    ),
-    (
-        "unclean.leader.election.enable",
-        ConfigType::Boolean,
-        "false",
-        "only a replica that has all committed records can become leader",
-    ),
-];
+const NO_EFFECT: &str = "Accepted for compatibility with Kafka. Has no effect.";
 
 /// The configs that are reported for every topic, sorted by name.
 static TOPIC_CONFIGS: LazyLock<Vec<ConfigDef>> = LazyLock::new(|| {
     let mut configs = Vec::new();
     for setting in setting_table::TOPIC_SETTINGS.iter().filter(|setting| !setting.kafka_name.is_empty()) {
         let (name, documentation) = (setting.kafka_name, setting.description);
-        let (config_type, mapping) = (kafka_type(setting.value_type), NativeOrFixedConfig::Native(setting));
+        let (config_type, mapping) = (kafka_type(setting.value_type), ConfigStorage::Native(setting));
         configs.push(ConfigDef { name, config_type, mapping, documentation });
     }
-    for (name, config_type, value, documentation) in FIXED_CONFIGS {
-        configs.push(ConfigDef {
-            name,
-            config_type,
-            mapping: NativeOrFixedConfig::Fixed(value),
-            documentation,
-        });
+    for (name, value_type, default) in kafka_only_settings::SETTINGS {
+        let Some(default) = default else { continue };
+        let config_type = match value_type {
+            KafkaSettingType::Boolean | KafkaSettingType::False(_) => ConfigType::Boolean,
+            KafkaSettingType::Int(..) | KafkaSettingType::GzipLevel => ConfigType::Int,
+            KafkaSettingType::Long(_) => ConfigType::Long,
+            KafkaSettingType::Replicas => ConfigType::List,
+            KafkaSettingType::Version | KafkaSettingType::OneOf(_) => ConfigType::String,
+        };
+        let documentation = match value_type {
+            KafkaSettingType::False(reason) => reason,
+            _ if kafka_only_settings::has_effect(name) => "Has the same meaning as in Kafka.",
+            _ => NO_EFFECT,
+        };
+        if configs.iter().all(|native| native.name != name) {
+            configs.push(ConfigDef { name, config_type, mapping: ConfigStorage::Label(default), documentation });
+        }
     }
     configs.sort_by_key(|definition| definition.name);
     configs
@@ -122,8 +114,21 @@ fn kafka_type(value_type: SettingType) -> ConfigType {
 fn kafka_value(value_type: SettingType, value: &str) -> &str {
     match value_type {
         SettingType::Limit(_) if value == NO_LIMIT => UNLIMITED,
+        SettingType::List(_) if value == NO_LIMIT => "",
         SettingType::Choice(names) => names.iter().find(|pair| pair.0 == value).map_or(value, |pair| pair.1),
         _ => value,
+    }
+}
+
+/// Converts a value from Kafka's notation.
+fn native_value(setting: &TopicSettingDefinition, value: &str) -> String {
+    let text = value.trim();
+    match setting.value_type {
+        SettingType::Limit(SettingUnit::Bytes) if text.parse().is_ok_and(i64::is_negative) => NO_LIMIT.to_owned(),
+        SettingType::Limit(_) if text == UNLIMITED => NO_LIMIT.to_owned(),
+        SettingType::List(_) if text.is_empty() => NO_LIMIT.to_owned(),
+        SettingType::List(_) => deduplicate(text.split(',').map(str::trim).collect()).join(","),
+        _ => value.to_owned(),
     }
 }
 
@@ -140,10 +145,11 @@ fn valid_values(value_type: SettingType) -> String {
             format!("{} to {}{}", number(unit, min), number(unit, max), suffix(unit))
         }
         SettingType::AtLeast(unit, min) => format!("{} or more{}", number(unit, min), suffix(unit)),
-        SettingType::Limit(unit) => format!("1 or more{}, or -1 for unlimited", suffix(unit)),
+        SettingType::Limit(unit) => format!("0 or more{}, or -1 for unlimited", suffix(unit)),
         SettingType::Choice(names) => {
             join_alternatives(names.iter().filter_map(|(_, kafka)| kafka.rsplit('.').next()).collect())
         }
+        SettingType::List(items) => format!("a list of {}, which can be empty", items.join(" and ")),
         _ => value_type.expected(),
     }
 }
@@ -173,11 +179,11 @@ pub fn translate_config(
     }
     match TOPIC_CONFIGS.iter().find(|definition| definition.name == name).map(|definition| definition.mapping)
     {
-        Some(NativeOrFixedConfig::Native(setting)) => Ok(Some((
+        Some(ConfigStorage::Native(setting)) => Ok(Some((
             setting.key.to_owned(),
-            value.map(|value| if value.trim() == UNLIMITED { "none" } else { value }.to_owned()),
+            value.map(|value| native_value(setting, value)),
         ))),
-        Some(NativeOrFixedConfig::Fixed(_)) | None => Err(unknown_config_error(name)),
+        Some(ConfigStorage::Label(_)) | None => Err(unknown_config_error(name)),
     }
 }
 
@@ -196,7 +202,7 @@ fn unknown_config_error(name: &str) -> ApiError {
 /// Rewrites an error about a native setting so that it uses the Kafka config name and values.
 pub(crate) fn translate_config_error(mut error: ApiError) -> ApiError {
     for definition in &*TOPIC_CONFIGS {
-        let NativeOrFixedConfig::Native(setting) = definition.mapping else { continue };
+        let ConfigStorage::Native(setting) = definition.mapping else { continue };
         if let Some(value) = rejected_value(&error.message, setting.key) {
             let message = format!("invalid value \"{value}\" for {}", definition.name);
             return ApiError { message, ..error }.hint(valid_values(setting.value_type));
@@ -242,7 +248,7 @@ pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntr
                 value.to_owned(),
                 SOURCE_TOPIC,
                 false,
-                "accepted for compatibility; has no effect",
+                NO_EFFECT,
             )
         });
     TOPIC_CONFIGS.iter().map(|definition| effective_config(definition, topic)).chain(ignored).collect()
@@ -250,23 +256,19 @@ pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntr
 
 fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigEntry {
     let ConfigDef { name, config_type, mapping, documentation } = *definition;
-    let label_value = kafka_only_settings::settings_in_labels(&topic.labels)
-        .find(|(label_value, _)| *label_value == name)
-        .map(|(_, value)| value);
-    let (value, is_overridden, read_only) = match mapping {
-        NativeOrFixedConfig::Fixed(fixed) => {
-            (label_value.unwrap_or(fixed), label_value.is_some(), label_value.is_none())
+    let label_value = kafka_only_settings::stored_value(&topic.labels, name);
+    let (value, is_overridden) = match mapping {
+        ConfigStorage::Label(default) => (label_value.unwrap_or(default).to_ascii_lowercase(), false),
+        ConfigStorage::Native(setting) if setting.key == MAX_COMPACTION_LAG_MS => {
+            (label_value.unwrap_or(UNLIMITED_LAG).to_owned(), false)
         }
-        NativeOrFixedConfig::Native(setting) if setting.key == MAX_COMPACTION_LAG_MS => {
-            (label_value.unwrap_or(UNLIMITED_LAG), label_value.is_some(), false)
-        }
-        NativeOrFixedConfig::Native(&TopicSettingDefinition { key, value_type, default, .. }) => {
+        ConfigStorage::Native(&TopicSettingDefinition { key, value_type, default, .. }) => {
             let value = kafka_value(value_type, topic.config.get(key).map_or(default, String::as_str));
-            (value, label_value.is_some() || topic.overridden.iter().any(|native| native == key), false)
+            (value.to_owned(), topic.overridden.iter().any(|native| native == key))
         }
     };
-    let source = if is_overridden { SOURCE_TOPIC } else { SOURCE_DEFAULT };
-    config_entry(name, config_type, value.to_owned(), source, read_only, documentation)
+    let source = if is_overridden || label_value.is_some() { SOURCE_TOPIC } else { SOURCE_DEFAULT };
+    config_entry(name, config_type, value, source, false, documentation)
 }
 
 pub(crate) fn config_entry(
@@ -318,7 +320,7 @@ mod tests {
         assert_eq!(
             configs.len(),
             TOPIC_CONFIGS.len(),
-            "ignored configs must be listed only for topics that set them"
+            "the configs that Kafka has removed must be listed only for topics that set them"
         );
     }
 
@@ -360,7 +362,7 @@ mod tests {
     #[test]
     fn invalid_value_error_uses_the_kafka_config_name() {
         for (native_key, name, value) in
-            [("retention_ms", "retention.ms", "0"), ("timestamp_type", "message.timestamp.type", "x: \"y")]
+            [("retention_ms", "retention.ms", "-2"), ("timestamp_type", "message.timestamp.type", "x: \"y")]
         {
             let native_error = parse_setting(native_key, value).unwrap_err();
             let kafka_error = translate_config_error(

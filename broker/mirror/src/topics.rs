@@ -7,11 +7,13 @@ use api::{
     CreateTopicRequest, Mirror, MirrorChange, MirrorTopic, MirrorTopicState, TopicDescription, TopicOrigin,
     UpdateTopicRequest,
 };
-use engine::metadata::topic::config::{RESTORING, TopicConfig, parse_setting};
+use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicSetting, RESTORING, TopicConfig, parse_setting};
 use futures::FutureExt as _;
 use mutant::Mutant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
+use engine::metadata::topic::setting_table::{CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS};
 use wire::ids::TopicId;
 use wire::pb;
 use wire::topic_pattern::TopicPattern;
@@ -47,6 +49,9 @@ pub(crate) async fn sync(
         }
     }
     for (name, mut settings) in names.iter().zip(settings) {
+        if context.image().feature_level < WIDER_TOPIC_SETTINGS {
+            restrict_to_baseline(&mut settings);
+        }
         if !settings.unsupported.is_empty() {
             let unsupported = settings.unsupported.join(", ");
             warnings.push(format!("topic {name:?} has settings that are not copied: {unsupported}"));
@@ -61,6 +66,24 @@ pub(crate) async fn sync(
         );
     }
     run_all(requests).await
+}
+
+/// Replaces the values that need [`WIDER_TOPIC_SETTINGS`] with the nearest ones that lose no records.
+fn restrict_to_baseline(source: &mut SourceTopicSettings) {
+    for (key, value) in source.settings.clone() {
+        let Some(setting) = parse_setting(&key, &value).ok().filter(TopicSetting::needs_wider_settings) else { continue };
+        let nearest = match setting {
+            TopicSetting::MaxBatchBytes(bytes) => bytes.clamp(1024, BASELINE_BATCH_BYTES_MAX).to_string(),
+            _ if key == CLEANUP_POLICY => {
+                source.settings.extend([RETENTION_MS, RETENTION_BYTES].map(|key| (key.to_owned(), "none".to_owned())));
+                "delete".to_owned()
+            }
+            // The copy still follows the log start offset of the source.
+            _ => "none".to_owned(),
+        };
+        source.settings.insert(key.clone(), nearest);
+        source.unsupported.push(key);
+    }
 }
 
 /// Describes each topic that the mirror names, but that neither the source nor the mirror has.
@@ -225,18 +248,31 @@ impl ListedTopic<'_> {
                 .get(key)
                 .is_some_and(|current| parse_setting(key, current) != parse_setting(key, value))
         });
-        // Kafka has no labels, and some of its settings are stored in the labels of the copy.
-        if context.source.altair.is_some() {
+        // The labels of a Kafka source hold those of its settings that have no native equivalent.
             let labels = &self.settings.labels;
             let changed = labels
                 .keys()
                 .chain(local.labels.keys())
                 .filter(|key| labels.get(*key) != local.labels.get(*key));
             request.labels = changed.map(|key| (key.clone(), labels.get(key).cloned())).collect();
-        }
         if request.partitions == 0 && request.set.is_empty() && request.labels.is_empty() {
             return Ok(());
         }
         context.api.topics.update_topic(&context.local_request()?, request).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_of_a_higher_feature_level_are_replaced_and_reported() {
+        let settings = [(CLEANUP_POLICY, "none"), ("max_batch_bytes", "10485760"), (RETENTION_MS, "1000")];
+        let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let mut source = SourceTopicSettings { settings, ..Default::default() };
+        restrict_to_baseline(&mut source);
+        assert_eq!(source.settings.into_values().collect::<Vec<_>>(), ["delete", "8388608", "none", "none"]);
+        assert_eq!(source.unsupported, [CLEANUP_POLICY, "max_batch_bytes"]);
     }
 }

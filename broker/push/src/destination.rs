@@ -102,10 +102,10 @@ impl Destination {
 
 /// Classifies the result of writing one record to the destination topic.
 fn classify_write(write_result: &Result<(), ApiError>) -> DeliveryResult {
-    use ErrorCode::{InvalidRecord, RecordTooLarge, RequestTooLarge, SchemaViolation};
+    use ErrorCode::{InvalidRecord, InvalidTimestamp, RecordTooLarge, RequestTooLarge, SchemaViolation};
     let Err(error) = write_result else { return DeliveryResult::Delivered };
     match error.code {
-        InvalidRecord | RecordTooLarge | RequestTooLarge | SchemaViolation => {
+        InvalidRecord | InvalidTimestamp | RecordTooLarge | RequestTooLarge | SchemaViolation => {
             DeliveryResult::Invalid(format!("{error:#}"))
         }
         // A transient error, such as an unavailable leader, does not count against the record.

@@ -73,7 +73,7 @@ async fn highly_compressed_batch_is_readable_or_rejected() {
     target.expect_values("padded", 0, "a").await;
     source.stop().await;
     let topic = target.api().mirrors.watch().borrow().topic("padded").unwrap().id;
-    let sizes = [10, 2_000_000, 20, 9 << 20];
+    let sizes = [10, 2_000_000, 20, 12 << 20];
     let batches = (1..).zip(sizes).map(|(offset, size)| padded_batch(offset, size)).collect();
     let chunk = CopiedChunk { offset: Offset(1), batches, next_offset: Offset(5), log_start: Offset(0) };
     let partition = TopicIdPartition { topic, partition: PartitionIndex(0) };

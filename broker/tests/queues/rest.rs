@@ -54,6 +54,26 @@ pub(crate) async fn wait_for(address: SocketAddr, path: &str, condition: impl Fn
         .unwrap_or_else(|_| panic!("timed out waiting for the expected response from {path}"))
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topic_limits_apply_to_large_delayed_and_misdated_messages() {
+    let broker = start().await;
+    let address = http(&broker);
+    for (key, value) in [("retention_ms", "0"), ("max_batch_bytes", "0"), ("min_insync_replicas", "2")] {
+        let (status, error) = send(address, "POST /api/v1/topics", json!({"name": "t", "config": {key: value}})).await;
+        assert_eq!(status, 400, "only Kafka clients may set {key}={value}: {error}");
+    }
+    let config = json!({"max_batch_bytes": "10MiB", "message.timestamp.before.max.ms": "3600000"});
+    post(address, "topics", json!({"name": "t", "partitions": 1, "config": config})).await;
+    let misdated = json!({"topic": "t", "value": "a", "timestamp_ms": 1});
+    let (_, error) = send(address, "POST /api/v1/messages", misdated).await;
+    assert!(error.to_string().contains("ALT-3017"), "{error}");
+
+    post(address, "queues", json!({"name": "q", "topics": ["t"]})).await;
+    let size = (10 << 20) - 1024;
+    post(address, "messages", json!({"topic": "t", "value": "x".repeat(size), "delay": "1ms"})).await;
+    assert_eq!(receive(address, "q", 1).await[0]["value"].as_str().unwrap().len(), size);
+}
+
 /// Each message is settled with the outcome that its worker reports, and a rejected message can be redriven.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_settles_messages_with_each_outcome() {

@@ -36,6 +36,8 @@ const MAX_CONCURRENT_PARTITIONS: usize = 4;
 const RESTORING_SETTING: &str = "restoring";
 /// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
 const LEADER_TIMEOUT_MS: u32 = 30_000;
+/// The largest `max_batch_bytes` that every version of the broker accepts.
+const BASELINE_BATCH_BYTES_MAX: usize = 8 << 20;
 
 const MISSING_FILE_HINT: &str =
     "restore to an earlier time, or recover the file from another copy of the backup";
@@ -207,7 +209,9 @@ impl TopicRestorer<'_> {
         let Some(existing) = self.describe().await? else {
             let saved_setting =
                 |key: &str| Some((key.to_owned(), self.selected.topic.config.get(key)?.clone()));
-            self.create(saved_setting("cleanup_policy").into_iter().collect(), true).await?;
+            // Smaller limits are not checked, because a restore accepts some that a new topic cannot have.
+            let large_limit = saved_setting("max_batch_bytes").filter(|(_, bytes)| bytes.parse().is_ok_and(|bytes: usize| bytes > BASELINE_BATCH_BYTES_MAX));
+            self.create(saved_setting("cleanup_policy").into_iter().chain(large_limit).collect(), true).await?;
             return Ok(false);
         };
         let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
@@ -267,14 +271,19 @@ impl TopicRestorer<'_> {
         let backup = &self.selected.topic;
         if !is_resumed {
             let none = |key: &str| (key.to_owned(), "none".to_owned());
-            let temporary_config = BTreeMap::from([
+            let temporary_config = |max_batch_bytes: usize| BTreeMap::from([
                 none("retention_ms"),
                 none("retention_bytes"),
                 (RESTORING_SETTING.to_owned(), "true".to_owned()),
-                ("max_batch_bytes".to_owned(), BATCH_BYTES_MAX.to_string()),
+                ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
                 ("description".to_owned(), self.restore_description.clone()),
             ]);
-            self.create(temporary_config, false).await?;
+            match self.create(temporary_config(BATCH_BYTES_MAX), false).await {
+                Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
+                    self.create(temporary_config(BASELINE_BATCH_BYTES_MAX), false).await?
+                }
+                created => created?,
+            };
         }
         let topic_dir = file_naming::topic_dir(&self.options.name, &backup.id);
         let producer = PartitionClient::new(self.cluster, &self.name, 0).init_producer().await?;

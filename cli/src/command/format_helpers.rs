@@ -67,8 +67,10 @@ pub(crate) fn topic_status(topic: &pb::TopicInfo) -> String {
 
 /// Formats the topic's retention for display.
 pub(crate) fn format_retention(topic: &pb::TopicInfo) -> String {
-    if topic.config.get("cleanup_policy").is_some_and(|policy| policy == "compact") {
-        return "by key".to_owned();
+    match topic.config.get("cleanup_policy").map(String::as_str) {
+        Some("compact") => return "by key".to_owned(),
+        Some("none") => return "unlimited".to_owned(),
+        _ => {}
     }
     match topic.config.get("retention_ms").map(String::as_str) {
         None => "-".to_owned(),

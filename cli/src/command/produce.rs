@@ -61,7 +61,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ProduceArgs) -> Result<
     let bytes = STREAM_BATCH_BYTES.min(u32::try_from(max_batch_bytes).unwrap_or(u32::MAX));
     // Halt on the first failure so that no record is written after a gap.
     let streaming = ProducerConfig {
-        batch_size: bytes,
+        batch_size: bytes.max(1),
         linger_ms: STREAM_LINGER_MS,
         halt_on_failure: true,
         ..producer_config(args)
@@ -120,6 +120,7 @@ fn producer_config(args: &ProduceArgs) -> ProducerConfig {
         delivery_timeout_ms: millis(args.delivery_timeout),
         max_block_ms: millis(args.delivery_timeout),
         rate_limit_per_s: args.rate,
+        max_request_bytes: u32::try_from(BATCH_BYTES_MAX).unwrap_or(u32::MAX),
         ..ProducerConfig::default()
     }
 }

@@ -284,7 +284,7 @@ errors! {
              the record";
     RecordTooLarge: "ALT-3003", "record_too_large", INVALID_ARGUMENT, http 413, kafka 10, retriable false, definite true,
         "record or batch too large",
-        "The batch is larger than the topic's max_batch_bytes (1 MiB by default, at most 8 MiB). The limit \
+        "The batch is larger than the topic's max_batch_bytes (1 MiB by default, at most 11 MiB). The limit \
          applies to the compressed size. Brokers reject a batch that decompresses to more than 1 MiB and \
          more than 100 times its compressed size. Altair's own clients send such a batch uncompressed, so \
          its full size counts.",
@@ -359,6 +359,11 @@ errors! {
         "The conditional write required the key's newest record to have a given offset, or required the key \
          to exist or not to exist, and that condition was false. The record was not written.",
         "read the key again, and repeat the write with the offset of its newest record";
+    InvalidTimestamp: "ALT-3017", "invalid_timestamp", INVALID_ARGUMENT, http 400, kafka 32, retriable false, definite true,
+        "record timestamp out of range",
+        "A record's timestamp is further from the broker's clock than the topic's \
+         message.timestamp.before.max.ms or message.timestamp.after.max.ms allows.",
+        "correct the timestamp or the producer's clock, or raise the topic's limit";
 
     OffsetOutOfRange: "ALT-4001", "offset_out_of_range", OUT_OF_RANGE, http 416, kafka 1, retriable false, definite true,
         "offset out of range",

@@ -39,8 +39,16 @@ impl<'a> RecordView<'a> {
         headers.filter(|(key, _)| *key == name).last().map(|(_, value)| value)
     }
 
+    /// The size of the uncompressed record in bytes, without its length prefix.
+    #[must_use]
+    pub fn body_len(&self) -> usize {
+        let prefix_len = 1 + self.bytes.iter().take_while(|byte| **byte >= 0x80).count();
+        self.bytes.len().saturating_sub(prefix_len)
+    }
+
     /// The record's create time. `header` must be the header of its batch.
-    pub(crate) fn timestamp_ms(&self, header: &BatchHeader) -> i64 {
+    #[must_use]
+    pub fn timestamp_ms(&self, header: &BatchHeader) -> i64 {
         // Wrapping addition matches the wrapping subtraction in the builder.
         header.base_timestamp.wrapping_add(self.timestamp_delta)
     }

@@ -8,6 +8,8 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
+use engine::metadata::topic::config::BASELINE_BATCH_BYTES_MAX;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::{
     BATCH_HEADER_LEN, BatchHeader, Compression, decompress_batch, filler, keys, validate_batch,
@@ -55,6 +57,12 @@ impl MirrorLayer {
             let topic = topic.ok_or_else(|| replica_lookup::unknown_topic(&partition.topic.to_string()))?;
             let replica = self.routing.replica(&image, topic, partition.partition)?;
             let (start, mut batches) = make_contiguous(&chunk)?;
+            let supports_large_batches = image.feature_level >= WIDER_TOPIC_SETTINGS;
+            let max_bytes = if supports_large_batches { BATCH_BYTES_MAX } else { BASELINE_BATCH_BYTES_MAX as usize };
+            if batches.iter().any(|batch| batch.len() > max_bytes) {
+                let message = format!("batches above {max_bytes} bytes cannot be copied until the cluster upgrade is finalized");
+                return Err(ApiError::new(ErrorCode::NotSupported, message));
+            }
             let local = replica.write_mode_status();
             let mut end = chunk.offset;
             if start > end {
@@ -72,7 +80,7 @@ impl MirrorLayer {
                     end = replica.append_copy(end, readable, chunk.log_start.min(end), deadline).await?;
                 }
                 let _guard = self.decompression.lock().await;
-                let decompress = move || decompress_batch(&batch, BATCH_BYTES_MAX - BATCH_HEADER_LEN);
+                let decompress = move || decompress_batch(&batch, max_bytes - BATCH_HEADER_LEN);
                 let batch = self.access.deps().env.io.run(decompress).await.map_err(|error| {
                     let message =
                         format!("the source cluster's batch at offset {end} cannot be read: {error}");

@@ -28,6 +28,7 @@ use crate::records::RecordsLayer;
 use crate::records::coalesce::CoalesceResult;
 use crate::records::idempotency::{DedupMode, IdempotencyKey};
 use crate::records::produce_types::ProduceWriteOptions;
+use crate::records::record_limits::RecordLimits;
 use crate::records::validate_batches::{
     RequestBudget, check_key_partition, validate_batches, validate_encoded_batch,
 };
@@ -437,6 +438,7 @@ impl RecordsLayer {
                 let batches = validate_batches(topic, bytes, &mut budget.decompress_bytes, validator)?;
                 check_transactional_batches(image, &batches)?;
                 check_key_partition(topic, partition, &batches)?;
+                RecordLimits::from_topic(topic).check(&batches, received_ms)?;
                 let (batches, append_ms) = apply_append_time(topic, batches, received_ms);
                 Ok(vec![ValidatedBatches {
                     topic: item.topic,
@@ -524,6 +526,7 @@ impl RecordsLayer {
             let (batches, append_ms) =
                 apply_append_time(topic, vec![validate_encoded_batch(topic, builder.build()?)?], now);
             if dedup != DedupMode::Probe {
+                RecordLimits::from_topic(topic).check(&batches, now)?;
                 check_key_partition(topic, partition, &batches)?;
             }
             validated.push(ValidatedBatches {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::Disk;
-use engine::metadata::topic::config::{BATCH_BYTES_MAX, TopicConfig};
+use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicConfig};
 use engine::partition::Acks;
 use engine::runtime::TaskScope;
 use futures::FutureExt as _;
@@ -176,7 +176,7 @@ impl RecordsLayer {
         Box::pin(async move {
             let config = TopicConfig {
                 retention_ms: Some(AUDIT_RETENTION_MS),
-                max_batch_bytes: BATCH_BYTES_MAX,
+                max_batch_bytes: BASELINE_BATCH_BYTES_MAX,
                 description: "who did what".to_owned(),
                 ..TopicConfig::default()
             };

@@ -188,7 +188,7 @@ impl RecordsLayer {
                     }
                     .into());
                 }
-                if !topic.cleanup_policy().deletes {
+                if topic.is_compacted() && !topic.cleanup_policy().deletes {
                     let message = format!(
                         "records of the compacted topic {:?} cannot be deleted by offset",
                         topic_partition.topic

@@ -20,6 +20,7 @@ pub(crate) mod producer_id_allocation;
 pub(crate) mod producer_id_authorization;
 pub(crate) mod producer_id_block;
 pub(crate) mod read_replica;
+mod record_limits;
 pub(crate) mod rpc;
 mod sticky_partitioner;
 pub(crate) mod validate_batches;

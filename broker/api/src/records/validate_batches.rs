@@ -19,7 +19,7 @@ use crate::schemas::validator::{RecordValidator, validation_deadline};
 
 /// Maximum compressed bytes per item that are decompressed directly on the async worker, which takes less
 /// than a millisecond for typical records. More would delay the other tasks on that thread.
-const MAX_INLINE_DECOMPRESS_BYTES: usize = 64 << 10;
+pub(super) const MAX_INLINE_DECOMPRESS_BYTES: usize = 64 << 10;
 
 /// The work that the validation of one request may still cause.
 pub(crate) struct RequestBudget {
@@ -103,8 +103,12 @@ fn admit(
 /// Checks the topic's constraints on a batch that this broker has just encoded. Its checksum and records are
 /// known to be valid.
 pub(crate) fn validate_encoded_batch(topic: &Topic, batch: Bytes) -> Result<(BatchHeader, Bytes), ApiError> {
-    check_batch_size(topic, batch.len())?;
-    require_keys_if_compacted(topic, (BatchHeader::parse(&batch)?, batch))
+    let header = BatchHeader::parse(&batch)?;
+    // A delayed record has passed the limit of its own topic, which can be above that of the schedule topic.
+    if topic.name != wire::topic_name::SCHEDULE || header.record_count > 1 {
+        check_batch_size(topic, batch.len())?;
+    }
+    require_keys_if_compacted(topic, (header, batch))
 }
 
 /// Rejects records without a key in a compacted topic. No later record could supersede them, so they would be

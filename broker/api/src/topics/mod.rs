@@ -11,6 +11,7 @@ pub(crate) mod read_only_checks;
 pub(crate) mod restore_checks;
 mod settings_stored_in_labels;
 mod undelete;
+mod value_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::placement::eligible_brokers;
 use engine::metadata::replica_limit::ReplicaCountsByBroker;
 use engine::metadata::state::topics::{
-    check_cleanup_policy, check_config, check_partition_growth, compute_topic_change,
+    check_cleanup_policy, check_partition_growth, compute_topic_change,
 };
 use engine::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
@@ -86,6 +87,8 @@ pub struct CreateTopicRequest {
     /// If true, the topic cannot be deleted and its retention cannot be reduced until the protection is
     /// removed.
     pub protected: bool,
+    /// Accept the values that Kafka accepts, but that are otherwise rejected as likely mistakes, such as a retention of 0.
+    pub accepts_kafka_values: bool,
     /// Validate the request without creating the topic.
     pub dry_run: bool,
     /// If set, wait up to this long for every partition to have a leader.
@@ -136,6 +139,8 @@ pub struct UpdateTopicRequest {
     pub labels: BTreeMap<String, Option<String>>,
     /// Whether the topic is protected from deletion and from reduced retention. `None` leaves it unchanged.
     pub protected: Option<bool>,
+    /// Accept the values that Kafka accepts, but that are otherwise rejected as likely mistakes, such as a retention of 0.
+    pub accepts_kafka_values: bool,
     /// Validate the request without changing the topic.
     pub dry_run: bool,
 }
@@ -175,6 +180,7 @@ impl TopicLayer {
                 let mut warnings =
                     settings_stored_in_labels::convert_create(&mut request.config, &mut request.labels)?;
                 let mut create = self.plan_topic(&image, &request)?;
+                self.check_setting_values(&request.config, request.accepts_kafka_values, deadline).await?;
                 for entry in &create.overridden {
                     self.require_topic_setting(override_key(entry), deadline).await?;
                 }
@@ -226,7 +232,7 @@ impl TopicLayer {
 
     /// Waits until the topic has at least `partitions` partitions and each has a leader. Returns `None` on
     /// timeout.
-    async fn wait_for_partition_leaders(
+    pub async fn wait_for_partition_leaders(
         &self,
         id: TopicId,
         partitions: u32,
@@ -430,7 +436,7 @@ impl TopicLayer {
             return Err(ApiError::new(ErrorCode::NotSupported, APPEND_TIME_UNSUPPORTED)
                 .hint("finalize the cluster upgrade"));
         }
-        check_config(&config, rf)?;
+        value_checks::check_min_insync(image, &config, rf, request.accepts_kafka_values)?;
         check_cleanup_policy(&overridden)?;
         settings_stored_in_labels::check_compaction_lags(&overridden, &request.labels)?;
         Ok(CreateTopic {
@@ -543,6 +549,9 @@ impl TopicLayer {
                     &before,
                 )?;
                 let mut set = parse_updated_settings(&request)?;
+                // Mirrors and restores copy settings that a Kafka client may have set.
+                let accepts_kafka_values = request.accepts_kafka_values || is_broker || before.is_restoring();
+                self.check_setting_values(&request.set, accepts_kafka_values, deadline).await?;
                 let mut reset = self.default_settings(&before, &request.reset)?;
                 self.check_settings_supported([&mut set, &mut reset], deadline).await?;
                 let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
@@ -575,6 +584,9 @@ impl TopicLayer {
                         .await?;
                 }
                 let (config, overridden, _) = compute_topic_change(&before, &change)?;
+                if config.min_insync_replicas != before.config.min_insync_replicas {
+                    value_checks::check_min_insync(&image, &config, before.replication_factor, accepts_kafka_values)?;
+                }
                 warnings.extend(key_order::topic_warning(&image, &before.name, &overridden));
                 let after = Topic { config, overridden, ..Topic::clone(&before) };
                 check_partition_growth(&after, request.partitions).map_err(|error| {

@@ -57,7 +57,9 @@ fn extract_label_settings(
         let value = if name == MAX_COMPACTION_LAG {
             parse_max_lag_ms(&value)?.to_string()
         } else {
+            if !kafka_only_settings::has_effect(name) {
             warnings.push(format!("{name} is accepted for compatibility with Kafka and has no effect"));
+            }
             // The CLI sends Kafka's -1 as "none".
             if value == "none" && kafka_only_settings::validate_setting(name, "-1").is_ok() {
                 "-1".to_owned()

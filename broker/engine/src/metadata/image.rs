@@ -301,6 +301,17 @@ impl Topic {
         override_value(&self.overridden, CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
     }
 
+    /// The number of in-sync replicas that a write with `acks=all` requires. As in Kafka, it never exceeds the
+    /// replication factor.
+    pub fn effective_min_insync_replicas(&self) -> u32 {
+        self.config.min_insync_replicas.min(self.replication_factor)
+    }
+
+    /// The configuration that the topic's replicas enforce.
+    pub(crate) fn replica_config(&self) -> TopicConfig {
+        TopicConfig { min_insync_replicas: self.effective_min_insync_replicas(), ..self.config.clone() }
+    }
+
     /// Returns true if the topic has a key index. This is called for every write.
     pub fn has_key_index(&self) -> bool {
         override_value(&self.overridden, KEY_INDEX) == Some("true")

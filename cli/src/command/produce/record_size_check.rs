@@ -63,7 +63,7 @@ mod tests {
         assert!(error.message.contains(&exact.to_string()), "{error}");
         assert!(check(&record(5_000), Compression::Zstd, exact - 1).is_ok());
         // The hint depends on whether any topic could accept the record.
-        for (bytes, advice) in [(3_000_000, "max_batch_bytes=3MiB"), (9_000_000, "smaller records")] {
+        for (bytes, advice) in [(3_000_000, "max_batch_bytes=3MiB"), (12_000_000, "smaller records")] {
             let error = check(&record(bytes), Compression::None, 1 << 20).unwrap_err();
             assert!(error.hint.contains(advice), "{error}");
         }

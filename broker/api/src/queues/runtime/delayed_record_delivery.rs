@@ -17,7 +17,7 @@ use engine::group::Subscription;
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::TopicRole;
-use engine::metadata::topic::config::{BATCH_BYTES_MAX, TopicConfig};
+use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicConfig};
 use engine::queue::{Backoff, QueueDefinition, QueueId, QueueSettings};
 use engine::runtime::TaskScope;
 use futures::StreamExt as _;
@@ -326,7 +326,7 @@ impl QueueLayer {
         let config = TopicConfig {
             retention_ms: None,
             segment_bytes: SEGMENT_BYTES,
-            max_batch_bytes: BATCH_BYTES_MAX,
+            max_batch_bytes: BASELINE_BATCH_BYTES_MAX,
             description: "delayed records awaiting delivery".to_owned(),
             ..TopicConfig::default()
         };

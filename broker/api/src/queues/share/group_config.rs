@@ -7,6 +7,7 @@ use engine::metadata::command::{Command, PutGroupConfig, SerializedQueue};
 use engine::metadata::feature_level::GROUP_CONFIGS;
 use engine::metadata::group_config::GroupConfig;
 use engine::metadata::image::MetadataImage;
+use engine::metadata::topic::config::kafka_only_settings::{DEAD_LETTERS_ENABLED, stored_value};
 use engine::queue::{QueueDefinition, QueueId, QueueSettings};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -87,6 +88,7 @@ impl QueueLayer {
                     && queue.settings.dead_letters != previous.dead_letters
                 {
                     self.authorize_settings(&context, &image, &group, &queue.settings)?;
+                    check_dead_letters_enabled(&image, &queue.settings)?;
                 }
                 validate_settings::check_dlq_topic(&image, &queue.settings)?;
                 validate_target_topics::check_targets(&image, &group, &queue.settings)?;
@@ -206,4 +208,14 @@ impl QueueLayer {
 fn should_retry(error: &ApiError, attempts: &mut usize) -> bool {
     *attempts += 1;
     matches!(error.code, ErrorCode::Conflict | ErrorCode::GroupModeDiffers) && *attempts < MAX_CHANGE_ATTEMPTS
+}
+
+/// Rejects a dead-letter topic whose own settings forbid that use.
+fn check_dead_letters_enabled(image: &MetadataImage, settings: &QueueSettings) -> Result<(), ApiError> {
+    let Some(topic) = settings.dead_letters.as_ref().and_then(|name| image.topic(name)) else { return Ok(()) };
+    if stored_value(&topic.attributes.labels, DEAD_LETTERS_ENABLED).is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+        let message = format!("topic {:?} has {DEAD_LETTERS_ENABLED}=false", topic.name);
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message).hint("set it to true, or choose another topic"));
+    }
+    Ok(())
 }

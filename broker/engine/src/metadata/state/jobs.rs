@@ -154,7 +154,9 @@ impl MetadataState {
             let reason = "the topic is deleted".to_owned();
             return Err(MetadataCommandError::TopicState { name: topic.name.clone(), rule: reason });
         }
-        check_config(&topic.config, factor)?;
+        if factor < topic.replication_factor {
+            check_config(&topic.config, factor)?;
+        }
         if factor > topic.replication_factor {
             let eligible = self.image.brokers.values().filter(|broker| broker.is_eligible());
             let eligible: Vec<BrokerId> = eligible.map(|broker| broker.id).collect();

@@ -21,7 +21,7 @@ use crate::metadata::replica_limit::ReplicaCountsByBroker;
 use crate::metadata::topic::attributes::TopicAttributes;
 use crate::metadata::topic::auto_partitions::AutoPartitionPolicy;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
-use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig};
+use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig, kafka_only_settings};
 use crate::metadata::topic::setting_table::{AUTO_PARTITIONS_MAX, KEY_INDEX};
 
 /// Maximum number of partitions in a topic.
@@ -59,7 +59,7 @@ impl MetadataState {
         if !(1..=REPLICATION_FACTOR_MAX).contains(&topic.replication_factor) {
             return Err(MetadataCommandError::InvalidReplicationFactor { factor: topic.replication_factor });
         }
-        check_config(&topic.config, topic.replication_factor)?;
+        self.check_baseline_limits(&topic.name, &topic.config, topic.replication_factor, &attributes)?;
         check_cleanup_policy(&topic.overridden)?;
         check_labels(&topic.name, &attributes)?;
         let candidates = self.placement_candidates(&topic.name, topic.replication_factor)?;
@@ -196,6 +196,15 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
+    /// Enforces the limits that older brokers enforce, for as long as the cluster can have such brokers.
+    fn check_baseline_limits(&self, name: &str, config: &TopicConfig, factor: u32, attributes: &TopicAttributes) -> Result<(), MetadataCommandError> {
+        if self.image.feature_level >= feature_level::WIDER_TOPIC_SETTINGS {
+            return Ok(());
+        }
+        check_config(config, factor)?;
+        check_label_count(name, attributes.labels.len())
+    }
+
     fn register_topic_name(&mut self, name: String, id: TopicId) {
         let previous = Arc::make_mut(&mut self.image.names).insert(name, id);
         assert_eq!(previous, None, "topic names must be unique");
@@ -204,6 +213,7 @@ impl MetadataState {
     pub(super) fn alter_topic(&mut self, change: &ChangeTopic) -> Result<CommandReply, MetadataCommandError> {
         let before = self.live_topic(change.id)?.clone();
         let (config, overridden, attributes) = compute_topic_change(&before, change)?;
+        self.check_baseline_limits(&before.name, &config, before.replication_factor, &attributes)?;
         if config != before.config || overridden != before.overridden {
             let topic = self.topic_mut(change.id)?;
             (topic.config, topic.overridden) = (config, overridden);
@@ -401,7 +411,6 @@ pub fn compute_topic_change(
         config.set(setting);
         setting.add_override(&mut overridden);
     }
-    check_config(&config, topic.replication_factor)?;
     check_cleanup_policy(&overridden)?;
     let attributes = topic.attributes.with_change(&change.attributes);
     check_labels(&topic.name, &attributes)?;
@@ -418,17 +427,49 @@ pub fn compute_topic_change(
     Ok((config, overridden, attributes))
 }
 
-/// Checks that a topic does not have too many labels.
+/// Checks that a topic does not have too many labels. Those that store Kafka's settings do not count.
 ///
 /// # Errors
 /// [`MetadataCommandError::InvalidConfig`].
 pub fn check_labels(topic: &str, attributes: &TopicAttributes) -> Result<(), MetadataCommandError> {
-    if attributes.labels.len() <= LABELS_MAX {
+    check_label_count(topic, attributes.labels.keys().filter(|key| !kafka_only_settings::is_setting_label(key)).count())
+}
+
+fn check_label_count(topic: &str, count: usize) -> Result<(), MetadataCommandError> {
+    if count <= LABELS_MAX {
         return Ok(());
     }
     Err(MetadataCommandError::InvalidConfig {
         key: "labels".to_owned(),
-        value: attributes.labels.len().to_string(),
+        value: count.to_string(),
         rule: format!("topic {topic:?} can have at most {LABELS_MAX} labels"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::command::Command;
+    use crate::metadata::state::tests::{MetadataFixture, new_topic};
+
+    #[test]
+    fn limits_of_older_brokers_apply_until_the_level_is_raised() {
+        let mut cluster = MetadataFixture::with_brokers(1);
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::WIDER_TOPIC_SETTINGS - 1 });
+        let mut strict = new_topic(1, "strict", 1, 1);
+        strict.config.min_insync_replicas = 2;
+        let with_extra_label = |label: &str| {
+            let keys = (0..LABELS_MAX).map(|n| n.to_string()).chain([label.to_owned()]);
+            let attributes = TopicAttributes::new(keys.map(|key| (key, "1".to_owned())).collect(), false);
+            Command::CreateTopicWithAttributes { topic: new_topic(2, "labeled", 1, 1), tagged_fields: attributes.to_fields().unwrap() }
+        };
+        cluster.apply_err(Command::CreateTopic(strict.clone()));
+        cluster.apply_err(with_extra_label("kafka/segment.ms"));
+
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::WIDER_TOPIC_SETTINGS });
+        cluster.apply_ok(Command::CreateTopic(strict));
+        cluster.apply_err(with_extra_label("kafka/unknown"));
+        cluster.apply_ok(with_extra_label("kafka/segment.ms"));
+        assert_eq!(cluster.state.image().topic("strict").unwrap().replica_config().min_insync_replicas, 1);
+    }
 }

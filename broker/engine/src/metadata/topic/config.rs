@@ -10,9 +10,8 @@ use super::schema_validation::{RecordPart, SchemaValidation, SubjectNameStrategy
 use super::setting_table::{self as table, TIMESTAMP_TYPE, TOPIC_SETTINGS};
 use super::setting_type::{NO_LIMIT, SettingType};
 
-/// Maximum value of `max_batch_bytes`. A batch and its envelope must fit in one Raft entry and in one 16 MiB
-/// message.
-pub const BATCH_BYTES_MAX: u32 = 8 * 1024 * 1024;
+/// The largest `max_batch_bytes` that every feature level supports.
+pub const BASELINE_BATCH_BYTES_MAX: u32 = 8 * 1024 * 1024;
 /// Maximum replication factor, which is also the maximum `min_insync_replicas`.
 pub const REPLICATION_FACTOR_MAX: u32 = 7;
 
@@ -147,7 +146,7 @@ pub fn canonical_key(key: &str) -> Result<&'static str, TopicSettingParseError> 
 }
 
 /// Parses one setting. For example, `retention_ms` accepts `604800000`, `7d` or `none`, and sizes can be
-/// written as `64MiB`.
+/// written as `64MiB`. Also accepts the [values that only Kafka clients may set](TopicSetting::is_kafka_only_value).
 ///
 /// # Errors
 /// [`TopicSettingParseError`], which describes the valid values.
@@ -159,7 +158,8 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettin
     let ignores_case = definition.is_some_and(|row| row.ignores_case);
     let text = if ignores_case { value.to_ascii_lowercase() } else { value.to_owned() };
     let setting = value_type.canonical_value(&text).and_then(|text| TopicSetting::from_canonical(key, &text));
-    setting.ok_or_else(|| TopicSettingParseError::BadValue {
+    let below_minimum = || TopicSetting::from_canonical(key, text.trim()).filter(TopicSetting::is_kafka_only_value);
+    setting.or_else(below_minimum).ok_or_else(|| TopicSettingParseError::BadValue {
         key,
         value: truncate_for_error(value),
         expected: value_type.expected(),
@@ -188,6 +188,21 @@ impl TopicSetting {
             | table::AUTO_PARTITIONS_WINDOW_MS => Self::AutoPartitions(key.to_owned(), value.parse().ok()?),
             _ => Self::KeyValue(key.to_owned(), value.to_owned()),
         })
+    }
+
+    /// True for a value below the setting's minimum that Kafka accepts. The other APIs reject it, because a user who
+    /// takes 0 for "unlimited" would lose every record.
+    pub fn is_kafka_only_value(&self) -> bool {
+        matches!(self, Self::RetentionMs(Some(0)) | Self::RetentionBytes(Some(0)) | Self::MaxBatchBytes(..1024))
+    }
+
+    /// True if the value requires the feature level `WIDER_TOPIC_SETTINGS`.
+    pub fn needs_wider_settings(&self) -> bool {
+        match self {
+            Self::MaxBatchBytes(bytes) if *bytes > BASELINE_BATCH_BYTES_MAX => true,
+            Self::KeyValue(key, value) => key == table::CLEANUP_POLICY && value == NO_LIMIT,
+            other => other.is_kafka_only_value(),
+        }
     }
 
     /// Records this setting in a topic's set of overridden settings.
@@ -368,7 +383,7 @@ mod tests {
             ("retention_bytes", "none", TopicSetting::RetentionBytes(None)),
             ("retention_bytes", "10GiB", TopicSetting::RetentionBytes(Some(10 << 30))),
             ("segment.bytes", "64MiB", TopicSetting::SegmentBytes(64 << 20)),
-            ("max.message.bytes", "8MiB", TopicSetting::MaxBatchBytes(8 << 20)),
+            ("max.message.bytes", "11MiB", TopicSetting::MaxBatchBytes(11 << 20)),
             ("min.insync.replicas", "2", TopicSetting::MinInsyncReplicas(2)),
             ("description", "orders of shops", TopicSetting::Description("orders of shops".into())),
             ("message.timestamp.type", "LogAppendTime", TopicSetting::TimestampType(true)),
@@ -390,13 +405,13 @@ mod tests {
         let long = "x".repeat(1001);
         let cases = [
             ("retention_ms", "soon"),
-            ("retention_ms", "0"),
+            ("retention_ms", "0s"),
             ("retention_ms", "-7"),
             ("retention_bytes", ""),
             ("segment_bytes", "1KiB"),
             ("segment_bytes", "none"),
             ("segment_bytes", "3GiB"),
-            ("max_batch_bytes", "9MiB"),
+            ("max_batch_bytes", "12MiB"),
             ("max_batch_bytes", "5GiB"),
             ("min_insync_replicas", "0"),
             ("min_insync_replicas", "8"),

@@ -73,7 +73,7 @@ topic_settings! {
         "Size at which a partition starts a new segment file. Retention deletes whole segments, so smaller \
          segments follow the retention limits more closely.",
         kafka_name: "segment.bytes";
-    MAX_BATCH_BYTES = "max_batch_bytes", "Maximum batch size", Range(Bytes, "1KiB", "8MiB"), "1048576",
+    MAX_BATCH_BYTES = "max_batch_bytes", "Maximum batch size", Range(Bytes, "1KiB", "11MiB"), "1048576",
         "Maximum size of a record batch, and therefore of a record, measured after compression.",
         kafka_name: "max.message.bytes", aliases: &["message.max.bytes", "batch.max.bytes"];
     MIN_INSYNC_REPLICAS = "min_insync_replicas", "Minimum in-sync replicas", Range(Count, "1", "7"), "1",
@@ -95,7 +95,8 @@ topic_settings! {
         "The subject for values: `TOPIC-value` (`topic`), the record name (`record`) or `TOPIC-NAME` (`topic_record`).",
         kafka_name: "confluent.value.subject.name.strategy", level: 13, link: "schemas.md#validation";
     CLEANUP_POLICY = "cleanup_policy", "Cleanup policy", List(&["compact", "delete"]), "delete",
-        "Whether old records are removed by the retention limits (`delete`), by log compaction (`compact`), or both.",
+        "Whether old records are removed by the retention limits (`delete`), by log compaction (`compact`), by both, \
+         or never (`none`).",
         kafka_name: "cleanup.policy", aliases: &["cleanup"], link: "#log-compaction";
     DIRTY_RATIO = "min_cleanable_dirty_ratio", "Minimum dirty ratio", Fraction, "0.5",
         "Fraction of a partition that must be uncompacted (dirty) before it is compacted again.",

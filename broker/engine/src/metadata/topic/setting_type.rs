@@ -1,6 +1,6 @@
 //! The value types of topic settings: how a value is parsed, and how the valid values are described.
 
-/// The canonical value of a [`SettingType::Limit`] that sets no limit.
+/// The canonical value of a [`SettingType::Limit`] that sets no limit, and of an empty [`SettingType::List`].
 pub const NO_LIMIT: &str = "none";
 
 /// The unit of a numeric setting.
@@ -48,7 +48,7 @@ pub enum SettingType {
     Fraction,
     /// One of these values, each with its name in Kafka, which is also accepted.
     Choice(&'static [(&'static str, &'static str)]),
-    /// One or more of these values, separated by commas.
+    /// One or more of these values, separated by commas, or [`NO_LIMIT`].
     List(&'static [&'static str]),
     /// A single line with at most this many bytes.
     Text(usize),
@@ -80,6 +80,7 @@ impl SettingType {
                 let (name, _) = choices.iter().find(|(name, kafka)| is_match(name) || is_match(kafka))?;
                 Some((*name).to_owned())
             }
+            Self::List(_) if text == NO_LIMIT => Some(NO_LIMIT.into()),
             Self::List(items) => {
                 let list = text.to_ascii_lowercase().replace(' ', "");
                 let known = items.iter().filter(|item| list.split(',').any(|given| given == **item)).count();
@@ -103,7 +104,7 @@ impl SettingType {
             }
             Self::Fraction => "a number from 0 to 1".to_owned(),
             Self::Choice(choices) => join_alternatives(choices.iter().map(|(name, _)| *name).collect()),
-            Self::List(items) => format!("{}, or {}", items.join(", "), items.join(",")),
+            Self::List(items) => format!("{}, {}, or none", items.join(", "), items.join(",")),
             Self::Text(max) => format!("a single line of at most {max} bytes"),
         }
     }

@@ -403,7 +403,7 @@ fn encode_batch_items(kind: u8, flags: u16, time_ms: i64, batches: &[Bytes]) -> 
     let mut body = encode_header(kind, flags, time_ms, count, items_len);
     let mut crc = crc32c::crc32c(&body);
     for batch in batches {
-        // A batch is at most 8 MiB (validated before), so its length always fits.
+        // A batch is at most 11 MiB (validated before), so its length always fits.
         let length = u32::try_from(batch.len()).unwrap_or(u32::MAX).to_le_bytes();
         body.put_slice(&length);
         body.put_slice(batch);

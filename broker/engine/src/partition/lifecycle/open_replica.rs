@@ -61,9 +61,11 @@ pub(crate) enum ReplicaOpenError {
 /// Builds the log configuration from a topic's settings and the broker-wide `base`.
 pub(crate) fn log_config(topic: &Topic, base: LogConfig) -> LogConfig {
     let deletes = topic.cleanup_policy().deletes;
+    // Size retention spares the active segment, but a size of 0 must empty the partition, as in Kafka.
+    let retention_ms = if topic.config.retention_bytes == Some(0) { Some(0) } else { topic.config.retention_ms };
     LogConfig {
         segment_bytes: topic.config.segment_bytes,
-        retention_ms: topic.config.retention_ms.filter(|_| deletes),
+        retention_ms: retention_ms.filter(|_| deletes),
         retention_bytes: topic.config.retention_bytes.filter(|_| deletes),
         ..base
     }
@@ -138,7 +140,7 @@ pub(crate) async fn open(
         partition: local.partition.index,
         id,
         broker: shared.broker,
-        config: ArcSwap::from_pointee(local.topic.config.clone()),
+        config: ArcSwap::from_pointee(local.topic.replica_config()),
         cleanup: ArcSwap::from_pointee(local.topic.cleanup_policy()),
         indexed: watch::Sender::new(None),
         log_start_lock: Arc::default(),

@@ -253,10 +253,10 @@ fn apply_topic_config(replica: &Replica, local: &DesiredLocalReplica) {
     if **core.topic_name.load() != local.topic.name {
         core.topic_name.store(Arc::new(local.topic.name.clone()));
     }
-    let cleanup = local.topic.cleanup_policy();
-    if was_undeleted || **core.config.load() != local.topic.config || **core.cleanup.load() != cleanup {
+    let (config, cleanup) = (local.topic.replica_config(), local.topic.cleanup_policy());
+    if was_undeleted || **core.config.load() != config || **core.cleanup.load() != cleanup {
         core.log.lock().log.configure(open_replica::log_config(&local.topic, core.base_log_config.clone()));
-        core.config.store(Arc::new(local.topic.config.clone()));
+        core.config.store(Arc::new(config));
         core.cleanup.store(Arc::new(cleanup));
         tracing::info!(partition = %replica.name(), "applied new topic configuration");
     }

@@ -12,8 +12,7 @@ use super::super::fetch::{FetchResponseByteBudget, RECORD_OVERHEAD_BYTES};
 /// Response size limit if the client sets none. Most gRPC clients reject messages larger than 4 MiB by
 /// default.
 const DEFAULT_RESPONSE_BYTES: usize = 4 << 20;
-/// Largest response size limit that a client may request. Even with one extra record, the response stays
-/// below the gRPC message limit.
+/// Largest response size limit that a client may request. Only a response with a single record can be larger.
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 /// Returns the response size limit for a receive request.

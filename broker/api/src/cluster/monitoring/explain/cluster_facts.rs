@@ -39,7 +39,7 @@ pub(super) fn build_facts(
                     partition,
                     replica.broker,
                     statuses,
-                    topic.config.min_insync_replicas,
+                    topic.effective_min_insync_replicas(),
                 ) {
                     let broker = facts.brokers.entry(replica.broker.0).or_default();
                     broker.carries_alone = Some(broker.carries_alone.unwrap_or(0) + 1);
@@ -54,7 +54,7 @@ pub(super) fn build_facts(
                 leader: partition.leader_broker().map(|broker| broker.0),
                 replicas: partition.brokers().map(|broker| broker.0).collect(),
                 standing: status,
-                min_in_sync: Some(topic.config.min_insync_replicas.into()),
+                min_in_sync: Some(topic.effective_min_insync_replicas().into()),
                 ..diagnostics::Partition::default()
             };
             let name = TopicPartition { topic: topic.name.clone(), partition: partition.index };

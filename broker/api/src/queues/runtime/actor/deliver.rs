@@ -9,6 +9,7 @@ use engine::queue::{DispatchedRecord, DispatcherInputRecord, OffsetRanges, Queue
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use wire::api_error::ApiError;
+use wire::limits::BATCH_BYTES_MAX;
 use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
@@ -128,8 +129,9 @@ impl PendingLeasedDelivery {
         if self.replica.leader_epoch() == self.epoch { Ok(()) } else { Err(not_leader_error()) }
     }
 
-    /// Loads up to about `budget` bytes of records, and at least one record if any still exists.
-    async fn load(&self, budget: usize) -> Result<DeliveryLoadResult, ApiError> {
+    /// Loads up to about `budget` bytes of records, and at least one record if any still exists and fits into a
+    /// response that already has `used_bytes`.
+    async fn load(&self, budget: usize, used_bytes: usize) -> Result<DeliveryLoadResult, ApiError> {
         let is_missing = |leased: &&DispatchedRecord| leased.record.is_none();
         let mut missing: Vec<u64> =
             self.records.iter().filter(is_missing).map(|leased| leased.offset).collect();
@@ -148,7 +150,10 @@ impl PendingLeasedDelivery {
             loaded.into_iter().map(|record| (record.offset.0, record)).collect();
         let (scanned, deferred) = missing.split_at(scanned);
         // A record after a deferred one may have the same key and must not overtake it.
-        let cutoff = deferred.first().copied().unwrap_or(u64::MAX);
+        let cached = self.records.iter().filter_map(|leased| leased.record.as_ref());
+        let sizes = cached.chain(loaded.values()).map(|record| (record.offset.0, DispatcherInputRecord::size(record)));
+        let overflow = first_overflowing_offset(sizes, used_bytes, cached_bytes + read_bytes);
+        let cutoff = deferred.first().copied().into_iter().chain(overflow).min().unwrap_or(u64::MAX);
         let sent = self.records.iter().filter(|leased| leased.offset < cutoff).filter_map(|leased| {
             let record = leased.record.as_ref().or_else(|| loaded.get(&leased.offset))?.clone();
             let DispatchedRecord { attempt, until_ms, failures, lease, .. } = *leased;
@@ -167,7 +172,7 @@ impl PendingLeasedDelivery {
                 includes_offsets,
             },
             bytes: cached_bytes + read_bytes,
-            removed: scanned.iter().copied().filter(|offset| !loaded.contains_key(offset)).collect(),
+            removed: scanned.iter().copied().filter(|offset| *offset < cutoff && !loaded.contains_key(offset)).collect(),
             deferred: self
                 .records
                 .iter()
@@ -189,6 +194,21 @@ impl PendingLeasedDelivery {
     }
 }
 
+/// Returns the offset from which records must be deferred, so that the response fits into one message between brokers.
+/// `sizes` has the offset and size of each record, and `added_bytes` is their total size.
+fn first_overflowing_offset(sizes: impl Iterator<Item = (u64, usize)>, mut used_bytes: usize, added_bytes: usize) -> Option<u64> {
+    if used_bytes + added_bytes <= BATCH_BYTES_MAX {
+        return None;
+    }
+    for (offset, size) in sizes.collect::<BTreeMap<_, _>>() {
+        if used_bytes > 0 && used_bytes + size > BATCH_BYTES_MAX {
+            return Some(offset);
+        }
+        used_bytes += size;
+    }
+    None
+}
+
 /// Sends leased records to a worker after confirming leadership of each partition. Stops loading once the
 /// response reaches `max_bytes`.
 pub(crate) async fn deliver(
@@ -208,7 +228,7 @@ pub(crate) async fn deliver(
                 undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::NotSent));
                 continue;
             }
-            Ok(()) => delivery.load(budget).await,
+            Ok(()) => delivery.load(budget, max_bytes - budget).await,
             Err(error) => Err(error),
         };
         match loaded {
@@ -231,4 +251,21 @@ pub(crate) async fn deliver(
         undelivered.extend(sent);
     }
     QueueIoCompletion::Delivered(undelivered)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_that_would_overflow_a_response_is_deferred_unless_it_is_the_first() {
+        let overflow = |used_mib: usize, records: &[(u64, usize)]| {
+            let sizes = records.iter().map(|(offset, mib)| (*offset, *mib << 20));
+            first_overflowing_offset(sizes.clone(), used_mib << 20, sizes.map(|(_, size)| size).sum())
+        };
+        assert_eq!(overflow(0, &[(5, 10), (3, 7)]), Some(5));
+        assert_eq!(overflow(7, &[(5, 10)]), Some(5));
+        assert_eq!(overflow(1, &[(5, 10)]), None);
+        assert_eq!(overflow(0, &[(5, 15)]), None);
+    }
 }

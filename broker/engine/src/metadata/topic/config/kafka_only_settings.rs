@@ -1,8 +1,8 @@
 //! Kafka topic settings that are stored as topic labels, so that Kafka tools can read back the values they
 //! set.
 //!
-//! Only [`MAX_COMPACTION_LAG`] has an effect. Every released broker stores it in its label, so it needs no
-//! feature level, and its compaction deadline also applies to topics that already have the label.
+//! Most are tuning hints for Kafka's storage: see [`has_effect`]. Every released broker can store the labels, so they
+//! need no feature level, and mirrors and backups copy them.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,15 @@ pub const LABEL_PREFIX: &str = "kafka/";
 pub const MAX_COMPACTION_LAG: &str = "max.compaction.lag.ms";
 /// The value of [`MAX_COMPACTION_LAG`] that means no deadline in Kafka.
 pub const UNLIMITED_LAG_MS: u64 = i64::MAX.unsigned_abs();
+/// How far a record's timestamp can be ahead of the broker's clock.
+pub const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
+/// How far a record's timestamp can be behind the broker's clock.
+pub const TIMESTAMP_BEFORE_MAX: &str = "message.timestamp.before.max.ms";
+/// The maximum size of a record in a compressed batch.
+pub const DECOMPRESSED_RECORD_BYTES_MAX: &str = "max.decompressed.message.bytes";
+/// Whether a share group can select the topic as its dead-letter topic.
+pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
+const LONG_MAX: &str = "9223372036854775807";
 
 /// Settings that are accepted but not stored. Tools set these lists, which can have any length, during a
 /// reassignment and remove them afterwards.
@@ -23,15 +32,20 @@ const UNSTORED_SETTINGS: [&str; 2] =
 
 /// The values that Kafka accepts for a setting.
 #[derive(Debug, Clone, Copy)]
-enum KafkaSettingType {
+pub enum KafkaSettingType {
+    /// `true` or `false`.
     Boolean,
-    /// A 32-bit integer with this minimum.
-    Int(i32),
+    /// A 32-bit integer with this minimum and maximum.
+    Int(i32, i32),
+    /// 1 to 9, or -1 for the default.
+    GzipLevel,
     /// A 64-bit integer with this minimum.
     Long(i64),
+    /// A Kafka version.
     Version,
     /// A list of `partition:broker` pairs, or `*`.
     Replicas,
+    /// One of these strings.
     OneOf(&'static [&'static str]),
     /// Only `false` is accepted. The string explains why.
     False(&'static str),
@@ -40,34 +54,40 @@ enum KafkaSettingType {
 /// Values of `compression.type`.
 const COMPRESSIONS: [&str; 6] = ["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
-/// Settings that Kafka tools send routinely. They are validated as Kafka does, and only [`MAX_COMPACTION_LAG`] has an effect.
-const SETTINGS: [(&str, KafkaSettingType); 23] = [
-    ("compression.type", KafkaSettingType::OneOf(&COMPRESSIONS)),
-    ("file.delete.delay.ms", KafkaSettingType::Long(0)),
-    ("flush.messages", KafkaSettingType::Long(1)),
-    ("flush.ms", KafkaSettingType::Long(0)),
-    ("follower.replication.throttled.replicas", KafkaSettingType::Replicas),
-    ("index.interval.bytes", KafkaSettingType::Int(0)),
-    ("leader.replication.throttled.replicas", KafkaSettingType::Replicas),
-    ("local.retention.bytes", KafkaSettingType::Long(-2)),
-    ("local.retention.ms", KafkaSettingType::Long(-2)),
-    (MAX_COMPACTION_LAG, KafkaSettingType::Long(1)),
-    ("message.downconversion.enable", KafkaSettingType::Boolean),
-    ("message.format.version", KafkaSettingType::Version),
-    ("message.timestamp.after.max.ms", KafkaSettingType::Long(0)),
-    ("message.timestamp.before.max.ms", KafkaSettingType::Long(0)),
-    ("message.timestamp.difference.max.ms", KafkaSettingType::Long(0)),
-    ("preallocate", KafkaSettingType::Boolean),
-    ("remote.log.copy.disable", KafkaSettingType::Boolean),
-    ("remote.log.delete.on.disable", KafkaSettingType::Boolean),
-    ("remote.storage.enable", KafkaSettingType::False("tiered storage is not supported")),
-    ("segment.index.bytes", KafkaSettingType::Int(4)),
-    ("segment.jitter.ms", KafkaSettingType::Long(0)),
-    ("segment.ms", KafkaSettingType::Long(1)),
-    (
-        "unclean.leader.election.enable",
-        KafkaSettingType::False("only a replica with all committed records can become leader"),
-    ),
+/// The name, type and default of each setting. Those that Kafka 4 has removed have no default.
+///
+/// The metadata state machine exempts these names from the label limit, so a new row needs a feature level.
+pub const SETTINGS: [(&str, KafkaSettingType, Option<&str>); 30] = [
+    ("compression.gzip.level", KafkaSettingType::GzipLevel, Some("-1")),
+    ("compression.lz4.level", KafkaSettingType::Int(1, 17), Some("9")),
+    ("compression.type", KafkaSettingType::OneOf(&COMPRESSIONS), Some("producer")),
+    ("compression.zstd.level", KafkaSettingType::Int(-131_072, 22), Some("3")),
+    (DEAD_LETTERS_ENABLED, KafkaSettingType::Boolean, Some("true")),
+    ("file.delete.delay.ms", KafkaSettingType::Long(0), Some("60000")),
+    ("flush.messages", KafkaSettingType::Long(1), Some(LONG_MAX)),
+    ("flush.ms", KafkaSettingType::Long(0), Some(LONG_MAX)),
+    ("follower.replication.throttled.replicas", KafkaSettingType::Replicas, Some("")),
+    ("index.interval.bytes", KafkaSettingType::Int(0, i32::MAX), Some("4096")),
+    ("leader.replication.throttled.replicas", KafkaSettingType::Replicas, Some("")),
+    ("local.retention.bytes", KafkaSettingType::Long(-2), Some("-2")),
+    ("local.retention.ms", KafkaSettingType::Long(-2), Some("-2")),
+    (MAX_COMPACTION_LAG, KafkaSettingType::Long(1), Some(LONG_MAX)),
+    (DECOMPRESSED_RECORD_BYTES_MAX, KafkaSettingType::Int(1, 2_147_483_639), Some("2147483639")),
+    ("message.downconversion.enable", KafkaSettingType::Boolean, None),
+    ("message.format.version", KafkaSettingType::Version, None),
+    (TIMESTAMP_AFTER_MAX, KafkaSettingType::Long(0), Some(LONG_MAX)),
+    (TIMESTAMP_BEFORE_MAX, KafkaSettingType::Long(0), Some(LONG_MAX)),
+    ("message.timestamp.difference.max.ms", KafkaSettingType::Long(0), None),
+    ("preallocate", KafkaSettingType::Boolean, Some("false")),
+    ("remote.copy.lag.bytes", KafkaSettingType::Long(-1), Some("-1")),
+    ("remote.copy.lag.ms", KafkaSettingType::Long(-1), Some("0")),
+    ("remote.log.copy.disable", KafkaSettingType::Boolean, Some("false")),
+    ("remote.log.delete.on.disable", KafkaSettingType::Boolean, Some("false")),
+    ("remote.storage.enable", KafkaSettingType::False("tiered storage is not supported"), Some("false")),
+    ("segment.index.bytes", KafkaSettingType::Int(4, i32::MAX), Some("10485760")),
+    ("segment.jitter.ms", KafkaSettingType::Long(0), Some("0")),
+    ("segment.ms", KafkaSettingType::Long(1), Some("604800000")),
+    ("unclean.leader.election.enable", KafkaSettingType::False("only a replica with all committed records can become leader"), Some("false")),
 ];
 
 impl KafkaSettingType {
@@ -76,7 +96,8 @@ impl KafkaSettingType {
         let text = text.trim();
         match self {
             Self::Boolean => ["true", "false"].iter().any(|literal| text.eq_ignore_ascii_case(literal)),
-            Self::Int(min) => text.parse().is_ok_and(|number: i32| number >= min),
+            Self::Int(min, max) => text.parse().is_ok_and(|number: i32| (min..=max).contains(&number)),
+ Self::GzipLevel => matches!(text.parse::<i32>(), Ok(-1 | 1..=9)),
             Self::Long(min) => text.parse().is_ok_and(|number: i64| number >= min),
             Self::Version => text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('.'),
             Self::Replicas => text == "*" || text.is_empty() || text.split(',').all(is_replica),
@@ -89,7 +110,8 @@ impl KafkaSettingType {
     fn hint(self) -> String {
         match self {
             Self::Boolean => "true or false".to_owned(),
-            Self::Int(min) => format!("an integer from {min} to {}", i32::MAX),
+            Self::Int(min, max) => format!("an integer from {min} to {max}"),
+Self::GzipLevel => "an integer from 1 to 9, or -1".to_owned(),
             Self::Long(min) => format!("an integer of at least {min}"),
             Self::Version => "a version such as 3.0".to_owned(),
             Self::Replicas => "* or a list of partition:broker pairs, such as 0:1,1:2".to_owned(),
@@ -109,7 +131,7 @@ fn is_replica(text: &str) -> bool {
 /// instead of dots.
 pub fn canonical_name(key: &str) -> Option<&'static str> {
     let dotted = key.trim().to_ascii_lowercase().replace(['_', '-'], ".");
-    SETTINGS.iter().map(|(name, _)| *name).find(|name| *name == dotted)
+    SETTINGS.iter().map(|(name, ..)| *name).find(|name| *name == dotted)
 }
 
 /// The label that stores a setting; `None` if the setting is not stored.
@@ -117,13 +139,28 @@ pub fn label_key(name: &str) -> Option<String> {
     (!UNSTORED_SETTINGS.contains(&name)).then(|| format!("{LABEL_PREFIX}{name}"))
 }
 
+/// True if the label stores one of these settings.
+pub fn is_setting_label(label: &str) -> bool {
+    label.strip_prefix(LABEL_PREFIX).is_some_and(|name| SETTINGS.iter().any(|(known, ..)| *known == name))
+}
+
+/// True if the broker enforces the setting.
+pub fn has_effect(name: &str) -> bool {
+    [MAX_COMPACTION_LAG, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, DECOMPRESSED_RECORD_BYTES_MAX, DEAD_LETTERS_ENABLED].contains(&name)
+}
+
+/// The value that a topic with these labels has for a setting.
+pub fn stored_value<'a>(labels: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+    settings_in_labels(labels).find(|(stored, _)| *stored == name).map(|(_, value)| value.trim())
+}
+
 /// Validates the value of one of these settings. Other names are ignored.
 ///
 /// # Errors
 /// `InvalidConfig`, with the valid values as its hint.
 pub fn validate_setting(name: &str, value: &str) -> Result<(), ApiError> {
-    match SETTINGS.iter().find(|(known, _)| *known == name) {
-        Some((_, value_type)) if !value_type.accepts(value) => {
+    match SETTINGS.iter().find(|(known, ..)| *known == name) {
+        Some((_, value_type, _)) if !value_type.accepts(value) => {
             let message = format!("invalid value {value:?} for {name}");
             Err(ApiError::new(ErrorCode::InvalidConfig, message).hint(value_type.hint()))
         }
@@ -138,8 +175,7 @@ pub fn settings_in_labels(labels: &BTreeMap<String, String>) -> impl Iterator<It
 
 /// The compaction deadline of a topic with these labels; `None` if it has none.
 pub fn max_compaction_lag_ms(labels: &BTreeMap<String, String>) -> Option<u64> {
-    let (_, value) = settings_in_labels(labels).find(|(name, _)| *name == MAX_COMPACTION_LAG)?;
-    value.trim().parse().ok().filter(|lag_ms| (1..UNLIMITED_LAG_MS).contains(lag_ms))
+    stored_value(labels, MAX_COMPACTION_LAG)?.parse().ok().filter(|lag_ms| (1..UNLIMITED_LAG_MS).contains(lag_ms))
 }
 
 #[cfg(test)]
@@ -177,7 +213,7 @@ mod tests {
         assert!(
             SETTINGS
                 .iter()
-                .all(|(_, value_type)| !value_type.accepts("soon") && !value_type.hint().is_empty())
+                .all(|(_, value_type, _)| !value_type.accepts("soon") && !value_type.hint().is_empty())
         );
     }
 }

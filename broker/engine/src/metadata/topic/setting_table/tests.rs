@@ -5,7 +5,7 @@ use std::path::Path;
 use super::*;
 use crate::metadata::feature_level;
 use crate::metadata::topic::config::{
-    BATCH_BYTES_MAX, REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, parse_setting,
+    REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, parse_setting,
 };
 
 /// A key, a value, the replicated bytes, and whether the topic's overridden settings also store the value.
@@ -66,7 +66,7 @@ fn names_are_unique_and_defaults_are_canonical() {
 #[test]
 fn maximums_match_the_limits_of_the_broker() {
     for (key, max) in [
-        (MAX_BATCH_BYTES, BATCH_BYTES_MAX),
+        (MAX_BATCH_BYTES, u32::try_from(wire::limits::BATCH_BYTES_MAX).unwrap()),
         (MIN_INSYNC_REPLICAS, REPLICATION_FACTOR_MAX),
         (AUTO_PARTITIONS_MAX, wire::limits::PARTITIONS_MAX),
     ] {
