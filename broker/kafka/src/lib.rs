@@ -16,6 +16,7 @@
 pub mod codec;
 
 mod acl_conversion;
+mod admin_batch;
 mod advertised_brokers;
 #[doc(hidden)]
 pub mod apis;
@@ -30,6 +31,7 @@ mod leader_epoch_mapping;
 #[doc(hidden)]
 pub mod offset_topics;
 mod quota_entities;
+mod replica_assignment;
 mod request_context;
 mod request_frame_reader;
 mod request_header;

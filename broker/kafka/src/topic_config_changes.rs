@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use api::TopicDescription;
 use engine::metadata::topic::config::kafka_only_settings;
 use engine::metadata::topic::config::kafka_only_settings::LABEL_PREFIX;
+use engine::metadata::topic::setting_table::find_setting;
 use wire::api_error::ApiError;
 
-use crate::topic_configs::translate_config;
+use crate::topic_configs::{kafka_value, translate_config};
 
 /// The timestamp type config and its default value. The native setting does not count as overridden when it
 /// has the default value, so an explicit default is also stored in a label.
@@ -62,6 +63,18 @@ impl TopicConfigChanges {
         Ok(())
     }
 
+    /// Keeps the native values that a client only restates. Kafka's notation cannot distinguish all of them: both modes
+    /// of schema validation are `true`.
+    pub(crate) fn keep_equivalent_values(&mut self, topic: &TopicDescription) {
+        for (key, value) in &mut self.set {
+            if let (Some(setting), Some(current)) = (find_setting(key), topic.config.get(key))
+                && kafka_value(setting.value_type, current) == value.as_str()
+            {
+                value.clone_from(current);
+            }
+        }
+    }
+
     /// Removes every config stored in the topic's labels that these changes do not mention.
     pub(crate) fn remove_unlisted_labels(&mut self, topic: &TopicDescription) {
         for (name, _) in kafka_only_settings::settings_in_labels(&topic.labels) {
@@ -74,6 +87,17 @@ impl TopicConfigChanges {
 mod tests {
     use super::*;
     use crate::topic_configs::{SOURCE_TOPIC, describe_topic_configs};
+
+    #[test]
+    fn restating_the_described_configs_keeps_full_schema_validation() {
+        let config = [("value_schema_validation".to_owned(), "full".to_owned())].into();
+        let topic = TopicDescription { config, ..Default::default() };
+        let described = describe_topic_configs(&topic);
+        let entries = described.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
+        let mut changes = TopicConfigChanges::from_entries(entries).unwrap();
+        changes.keep_equivalent_values(&topic);
+        assert_eq!(changes.set["value_schema_validation"], "full");
+    }
 
     #[test]
     fn native_settings_are_set_and_other_configs_are_stored_in_labels() {

@@ -111,7 +111,7 @@ fn kafka_type(value_type: SettingType) -> ConfigType {
 }
 
 /// Converts a canonical value to Kafka's notation.
-fn kafka_value(value_type: SettingType, value: &str) -> &str {
+pub(crate) fn kafka_value(value_type: SettingType, value: &str) -> &str {
     match value_type {
         SettingType::Limit(_) if value == NO_LIMIT => UNLIMITED,
         SettingType::List(_) if value == NO_LIMIT => "",

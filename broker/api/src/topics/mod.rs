@@ -231,7 +231,7 @@ impl TopicLayer {
     }
 
     /// Waits until the topic has at least `partitions` partitions and each has a leader. Returns `None` on
-    /// timeout.
+    /// timeout, or if the topic is deleted.
     pub async fn wait_for_partition_leaders(
         &self,
         id: TopicId,
@@ -243,9 +243,11 @@ impl TopicLayer {
             leader_count == topic.partitions.len()
                 && u32::try_from(leader_count).is_ok_and(|leader_count| leader_count >= partitions)
         };
-        self.routing
-            .wait_for_image(until, |image| image.topic_by_id(id).filter(has_all_leaders).cloned())
-            .await
+        let outcome = |image: &MetadataImage| match image.topic_by_id(id) {
+            Some(topic) if topic.deleted_ms.is_none() => has_all_leaders(&topic).then(|| Some(topic.clone())),
+            _ => Some(None),
+        };
+        self.routing.wait_for_image(until, outcome).await.flatten()
     }
 
     /// Checks that the cluster supports the cleanup settings. If it does not, fails for a compacted topic and

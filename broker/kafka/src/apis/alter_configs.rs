@@ -9,9 +9,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::describe_configs::{BROKER, GROUP, TOPIC, unsupported_resource_error};
+use crate::admin_batch::{describe_topic, invalid_request, repeated_keys};
 use crate::error_code_mapping;
 use crate::group_configs::alter_group_configs;
-use crate::request_context::KafkaRequestContext;
+use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{
     describe_topic_configs, has_kafka_equivalent, is_list_config, translate_config_error,
@@ -69,33 +70,40 @@ const THROTTLE_RATES: [&str; 3] = [
 /// Handles `AlterConfigs`. Every setting that has a Kafka equivalent and is not in the request is reset to
 /// its default.
 pub(super) async fn handle_replace(call: KafkaRequestContext, request: Request<AlterableConfig>) -> Response {
-    alter(call, request, replacement_changes, replacement_group_configs).await
+    alter(call, request, |config| config.name.as_str(), replacement_changes, replacement_group_configs).await
 }
 
 pub(super) async fn handle_incremental(
     call: KafkaRequestContext,
     request: Request<IncrementalConfigEntry>,
 ) -> Response {
-    alter(call, request, incremental_changes, incremental_group_configs).await
+    alter(call, request, |config| config.name.as_str(), incremental_changes, incremental_group_configs).await
 }
 
 /// Applies the changes that `compute_changes` returns for each resource. `None` means that there is nothing
 /// to change.
-async fn alter<C>(
+async fn alter<C: Send + Sync>(
     call: KafkaRequestContext,
     request: Request<C>,
+    config_name: fn(&C) -> &str,
     compute_changes: fn(
         &KafkaRequestContext,
         &AlterConfigsResource<C>,
     ) -> Result<Option<TopicConfigChanges>, ApiError>,
     group_configs: fn(&[C]) -> GroupConfigChanges<'_>,
 ) -> Response {
-    let mut responses = Vec::with_capacity(request.resources.len());
-    for resource in request.resources {
-        let (error_code, error_message) = if resource.resource_type == GROUP {
+    let (call, dry_run) = (&call, request.validate_only);
+    let repeated = &repeated_keys(request.resources.iter().map(|resource| (resource.resource_type, resource.resource_name.clone())));
+    let changes = request.resources.into_iter().map(|resource| async move {
+        let has_repeated_config = !repeated_keys(resource.configs.iter().map(config_name)).is_empty();
+        let (error_code, error_message) = if repeated.contains(&(resource.resource_type, resource.resource_name.clone())) {
+            invalid_request("the request lists the resource more than once")
+        } else if has_repeated_config {
+            invalid_request("the request lists a config of the resource more than once")
+        } else if resource.resource_type == GROUP {
             let result = match group_configs(&resource.configs) {
                 Ok(configs) => {
-                    alter_group_configs(&call, &resource.resource_name, configs, request.validate_only).await
+                    alter_group_configs(call, &resource.resource_name, configs, dry_run).await
                 }
                 Err(error) => Err(error),
             };
@@ -112,17 +120,18 @@ async fn alter<C>(
                 BROKER => Ok(()),
                 _ => call.api.access.require_current_metadata(call.context.deadline).await,
             };
-            let result = match refreshed.and_then(|()| compute_changes(&call, &resource)) {
+            let result = match refreshed.and_then(|()| compute_changes(call, &resource)) {
                 Ok(Some(changes)) => {
-                    update_topic(&call, resource.resource_name.clone(), changes, request.validate_only).await
+                    update_topic(call, resource.resource_name.clone(), changes, dry_run).await
                 }
                 other => other.map(drop),
             };
             error_code_mapping::code_and_message(&result)
         };
         let AlterConfigsResource { resource_type, resource_name, .. } = resource;
-        responses.push(ResourceResponse { error_code, error_message, resource_type, resource_name });
-    }
+        ResourceResponse { error_code, error_message, resource_type, resource_name }
+    });
+    let responses = run_concurrently(changes).await;
     Response { responses, ..Default::default() }
 }
 
@@ -162,9 +171,7 @@ fn replacement_changes(
     require_topic(resource.resource_type)?;
     let entries = resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
     let mut changes = TopicConfigChanges::from_entries(entries)?;
-    let described =
-        call.api.topics.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
-    let current = described.map(|described| described.result).transpose()?.unwrap_or_default();
+    let current = describe_topic(call, &resource.resource_name)?;
     changes.remove_unlisted_labels(&current);
     let is_omitted = |key: &String| !changes.set.contains_key(key) && has_kafka_equivalent(key);
     changes.reset = current.overridden.into_iter().filter(is_omitted).collect();
@@ -194,13 +201,6 @@ fn incremental_changes(
                     value.unwrap_or_default(),
                     operation == APPEND,
                 );
-                if list.is_empty() {
-                    let message = format!(
-                        "cannot remove {:?} from {name}: the list must not be empty",
-                        value.unwrap_or_default()
-                    );
-                    return Err(ApiError::new(ErrorCode::InvalidConfig, message));
-                }
                 changes.add(name, Some(&list))?;
             }
             other => {
@@ -237,9 +237,7 @@ fn current_list_value(
     resource: &AlterConfigsResource<IncrementalConfigEntry>,
     name: &str,
 ) -> Result<String, ApiError> {
-    let described =
-        call.api.topics.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
-    let topic = described.map(|described| described.result).transpose()?.unwrap_or_default();
+    let topic = describe_topic(call, &resource.resource_name)?;
     let current = describe_topic_configs(&topic).into_iter().find(|config| config.name == name);
     Ok(current.and_then(|config| config.value).unwrap_or_default())
 }
@@ -248,22 +246,27 @@ fn current_list_value(
 fn edit_list(list: &str, elements: &str, add: bool) -> String {
     let split = |text: &str| text.split(',').map(|element| element.trim().to_owned()).collect::<Vec<_>>();
     let (mut list, elements) = (split(list), split(elements));
-    list.retain(|element| !elements.contains(element));
     if add {
         list.extend(elements);
+    } else {
+        list.retain(|element| !elements.contains(element));
     }
-    list.join(",")
+    list.retain(|element| !element.is_empty());
+    deduplicate(list).join(",")
 }
 
 /// Applies config changes to a topic.
 async fn update_topic(
     call: &KafkaRequestContext,
     name: String,
-    changes: TopicConfigChanges,
+    mut changes: TopicConfigChanges,
     dry_run: bool,
 ) -> Result<(), ApiError> {
+    if let Ok(topic) = describe_topic(call, &name) {
+        changes.keep_equivalent_values(&topic);
+    }
     let TopicConfigChanges { set, reset, labels } = changes;
-    let update = UpdateTopicRequest { name, set, reset, labels, dry_run, ..Default::default() };
+    let update = UpdateTopicRequest { name, set, reset, labels, dry_run, accepts_kafka_values: true, ..Default::default() };
     let updated = match call.api.topics.update_topic(&call.context, update.clone()).await {
         // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
         Err(error) if error.code == ErrorCode::NotSupported && !update.labels.is_empty() => {

@@ -3,13 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{JobAction, JobDescription, JobState, StartJobRequest};
+use futures::FutureExt as _;
+use tokio::sync::Semaphore;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
 use crate::advertised_brokers::node_id;
+use crate::admin_batch::{describe_topic, run_partition_changes};
 use crate::error_code_mapping;
-use crate::request_context::{KafkaRequestContext, duration_from_ms, to_topic_partition};
+use crate::replica_assignment::INVALID_REPLICA_ASSIGNMENT;
+use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently, to_topic_partition};
 use crate::shared_structs::{PartitionResult, TopicWithPartitions};
 
 messages! {
@@ -33,35 +37,39 @@ messages! {
     }
 }
 
-const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
+/// Starting a job simulates it on a disk thread, so a request must not occupy many of them.
+const MAX_CONCURRENT_JOB_STARTS: usize = 4;
 
 pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
-    let mut responses = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let factor =
-            new_replication_factor(&call, &topic).filter(|_| request.allow_replication_factor_change);
-        let resized = match factor {
-            Some(factor) => {
-                let spec = JobAction::Replicas { topic: topic.name.clone(), factor };
-                start_job(&call, spec).await
-            }
+    let (call, allows_resize) = (&call, request.allow_replication_factor_change);
+    let permits = &Semaphore::new(MAX_CONCURRENT_JOB_STARTS);
+    let resizes = request.topics.into_iter().map(|topic| async move {
+        let _permit = permits.acquire().await;
+        let resized = match new_replication_factor(call, &topic).filter(|_| allows_resize) {
+            Some(factor) => start_job(call, JobAction::Replicas { topic: topic.name.clone(), factor }).await,
             None => Ok(()),
         };
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for ReassignablePartition { partition_index, replicas } in topic.partitions {
-            let result = match &resized {
-                Ok(()) => {
-                    reassign_or_cancel(&call, to_topic_partition(&topic.name, partition_index), replicas)
-                        .await
-                }
-                Err(error) => Err(error.clone()),
-            };
-            partitions.push(to_partition_result(partition_index, &result));
-        }
-        responses.push(TopicWithPartitions { name: topic.name, partitions });
+        (topic, resized)
+    });
+    let mut moves = Vec::new();
+    for (topic, resized) in run_concurrently(resizes).await {
+        let name = topic.name.clone();
+        moves.push(topic.map(|ReassignablePartition { partition_index, replicas }| {
+            let partition = resized.clone().map(|()| to_topic_partition(&name, partition_index));
+            async move {
+let _permit = permits.acquire().await;
+                let result = match partition {
+                    Ok(partition) => reassign_or_cancel(call, partition, replicas).await,
+                    Err(error) => Err(error),
+                };
+                to_partition_result(partition_index, &result)
+            }
+            .boxed()
+        }));
     }
+    let responses = run_partition_changes(moves).await;
     Response {
         allow_replication_factor_change: request.allow_replication_factor_change,
         responses,
@@ -110,7 +118,7 @@ async fn reassign_or_cancel(
 fn to_partition_result(partition_index: i32, result: &Result<(), ApiError>) -> PartitionResult {
     let error_code = match result {
         Ok(()) => error_code_mapping::NONE,
-        Err(error) if error.code == ErrorCode::InvalidRequest => INVALID_REPLICA_ASSIGNMENT,
+        Err(error) if matches!(error.code, ErrorCode::InvalidRequest | ErrorCode::UnknownBroker) => INVALID_REPLICA_ASSIGNMENT,
         Err(error) if error.code == ErrorCode::UnknownJob => NO_REASSIGNMENT_IN_PROGRESS,
         Err(error) => error_code_mapping::cluster_error_code(error),
     };
@@ -126,6 +134,10 @@ async fn cancel_reassignment(call: &KafkaRequestContext, partition: &TopicPartit
             && job.partition_move.as_ref().is_some_and(|(moved, _)| moved == partition)
     };
     let Some(job) = jobs.iter().find(is_reassigning) else {
+        if partition.partition.0 as usize >= describe_topic(call, &partition.topic)?.partitions.len() {
+            let message = format!("topic {:?} has no partition {}", partition.topic, partition.partition);
+            return Err(ApiError::new(ErrorCode::UnknownPartition, message));
+        }
         let message =
             format!("no reassignment is in progress for {}/{}", partition.topic, partition.partition);
         return Err(ApiError::new(ErrorCode::UnknownJob, message));

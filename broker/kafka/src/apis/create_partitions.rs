@@ -4,8 +4,10 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::error_code_mapping;
-use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::admin_batch::{describe_topic, reject_repeated, to_kafka_error};
+use crate::error_code_mapping::CodeAndMessage;
+use crate::replica_assignment::{check_replicas, invalid_assignment};
+use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently};
 
 messages! {
     struct Request {
@@ -38,12 +40,14 @@ messages! {
 
 pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
-    let mut results = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let (error_code, error_message) =
-            error_code_mapping::code_and_message(&add_partitions(&call, &topic, request.validate_only).await);
-        results.push(TopicResult { name: topic.name, error_code, error_message });
-    }
+    let (call, dry_run) = (&call, request.validate_only);
+    let requested = reject_repeated(request.topics, |topic| topic.name.clone());
+    let changes = requested.into_iter().map(|(topic, unique)| async move {
+        let result = if unique.is_ok() { add_partitions(call, &topic, dry_run).await } else { unique };
+        let (error_code, error_message) = result.err().unwrap_or_default();
+        TopicResult { name: topic.name, error_code, error_message }
+    });
+    let results = run_concurrently(changes).await;
     Response { results, ..Default::default() }
 }
 
@@ -51,19 +55,28 @@ async fn add_partitions(
     call: &KafkaRequestContext,
     topic: &CreatePartitionsTopic,
     dry_run: bool,
-) -> Result<(), ApiError> {
-    let described = call.api.topics.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
-    let current =
-        described.map(|described| described.result).transpose()?.map_or(0, |topic| topic.partitions.len());
+) -> Result<(), CodeAndMessage> {
+    let described = describe_topic(call, &topic.name).map_err(to_kafka_error)?;
+    let current = described.partitions.len();
     let requested = u32::try_from(topic.count).unwrap_or_default();
     if usize::try_from(requested).unwrap_or_default() <= current {
         let message = format!(
             "topic {:?} already has {current} partitions; the new count {} must be greater",
             topic.name, topic.count
         );
-        return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message));
+        return Err(to_kafka_error(ApiError::new(ErrorCode::InvalidPartitionCount, message)));
+    }
+    // Some clients send an empty list instead of null.
+    if let Some(assignments) = topic.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {
+        let added = requested as usize - current;
+        if assignments.len() != added {
+            return Err(invalid_assignment(format!("{added} partitions are added, but {} are assigned", assignments.len())));
+        }
+        for assignment in assignments {
+            check_replicas(&assignment.broker_ids, described.replication_factor as usize)?;
+        }
     }
     let update =
         UpdateTopicRequest { name: topic.name.clone(), partitions: requested, dry_run, ..Default::default() };
-    call.api.topics.update_topic(&call.context, update).await.map(drop)
+    call.api.topics.update_topic(&call.context, update).await.map(drop).map_err(to_kafka_error)
 }

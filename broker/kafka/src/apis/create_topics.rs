@@ -1,17 +1,20 @@
 //! `CreateTopics`: creates topics.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use api::{CreateOrUpdateTopicResult, CreateTopicRequest};
+use api::{CreateTopicRequest, TopicDescription};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::ids::TopicId;
+use wire::topic_name;
 
 use super::alter_configs::AlterableConfig;
 use super::metadata::topic_uuid;
-use crate::error_code_mapping;
-use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::admin_batch::{describe_topic, invalid_request, reject_repeated, to_kafka_error};
+use crate::error_code_mapping::CodeAndMessage;
+use crate::replica_assignment::{check_replicas, invalid_assignment};
+use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently};
 use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{ConfigEntry, describe_topic_configs, translate_config_error};
 
@@ -61,35 +64,55 @@ messages! {
 
 /// The partition count or replication factor that selects the broker's default.
 const USE_DEFAULT: i32 = -1;
+/// The error codes for an invalid partition count, replication factor, assignment, config and request.
+const INVALID_PARAMETER_CODES: [i16; 5] = [37, 38, 39, 40, 42];
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let timeout = duration_from_ms(request.timeout_ms);
-    let call = KafkaRequestContext { context: call.context_with_timeout(timeout), ..call };
-    let mut topics = Vec::with_capacity(request.topics.len());
-    // Create the topics sequentially: each one changes the same metadata, and a duplicate name must see the
-    // topic created earlier.
-    for topic in request.topics {
-        let name = topic.name.clone();
-        topics.push(match create_topic(&call, topic, timeout, request.validate_only).await {
-            Ok(created) => TopicResult {
-                name,
-                topic_id: topic_uuid(&created.topic),
-                num_partitions: i32::try_from(created.topic.partitions.len()).unwrap_or(i32::MAX),
-                replication_factor: i16::try_from(created.topic.replication_factor).unwrap_or(i16::MAX),
-                configs: Some(
-                    describe_topic_configs(&created.topic).into_iter().map(to_topic_config).collect(),
-                ),
-                ..Default::default()
-            },
-            Err(error) => TopicResult {
-                name,
-                error_code: error_code_mapping::kafka_code(&error),
-                error_message: error_code_mapping::client_message(&error),
-                ..Default::default()
-            },
-        });
+    let call = &KafkaRequestContext { context: call.context_with_timeout(timeout), ..call };
+    let dry_run = request.validate_only;
+    let requested = reject_repeated(request.topics, |topic| topic.name.clone());
+    let creations = requested.into_iter().map(|(topic, unique)| async move {
+        let created = match unique {
+            Ok(()) => create_topic(call, &topic, dry_run).await.map_err(|error| prefer_name_error(call, &topic.name, error)),
+            Err(error) => Err(error),
+        };
+        to_result(topic.name, created)
+    });
+    let topics = run_concurrently(creations).await;
+    // Wait only after all topics exist, so that slow elections cannot use up the time for creating the others.
+    for topic in &topics {
+        if !timeout.is_zero() && !topic.topic_id.is_nil() {
+            call.api.topics.wait_for_partition_leaders(TopicId(topic.topic_id), 1, call.context.deadline).await;
+        }
     }
     Response { topics, ..Default::default() }
+}
+
+fn to_result(name: String, created: Result<TopicDescription, CodeAndMessage>) -> TopicResult {
+    match created {
+        Ok(topic) => TopicResult {
+            name,
+            topic_id: topic_uuid(&topic),
+            num_partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
+            replication_factor: i16::try_from(topic.replication_factor).unwrap_or(i16::MAX),
+            configs: Some(describe_topic_configs(&topic).into_iter().map(to_topic_config).collect()),
+            ..Default::default()
+        },
+        Err((error_code, error_message)) => TopicResult { name, error_code, error_message, configs: Some(Vec::new()), ..Default::default() },
+    }
+}
+
+/// Kafka checks the name first, so an application can declare an existing topic with parameters that are invalid.
+fn prefer_name_error(call: &KafkaRequestContext, name: &str, error: CodeAndMessage) -> CodeAndMessage {
+    if !INVALID_PARAMETER_CODES.contains(&error.0) {
+        return error;
+    }
+    match topic_name::validate(name) {
+        Err(invalid) => to_kafka_error(invalid),
+        Ok(()) if describe_topic(call, name).is_ok() => to_kafka_error(ApiError::new(ErrorCode::TopicExists, format!("topic {name:?} already exists"))),
+        Ok(()) => error,
+    }
 }
 
 fn to_topic_config(config: ConfigEntry) -> CreatedTopicConfigEntry {
@@ -97,35 +120,42 @@ fn to_topic_config(config: ConfigEntry) -> CreatedTopicConfigEntry {
     CreatedTopicConfigEntry { name, value, read_only, config_source, is_sensitive }
 }
 
-async fn create_topic(
-    call: &KafkaRequestContext,
-    topic: CreatableTopic,
-    timeout: Duration,
-    dry_run: bool,
-) -> Result<CreateOrUpdateTopicResult, ApiError> {
+/// Returns the partition count and the replication factor. Zero selects the broker's default.
+fn requested_dimensions(topic: &CreatableTopic) -> Result<(u32, u32), CodeAndMessage> {
     let assigned = topic.assignments.first().map(|first| (topic.assignments.len(), first.broker_ids.len()));
-    let ((partitions, replicas), factor) = (assigned.unzip(), topic.replication_factor.into());
-    let resolve_count = |number: i32, assigned: Option<usize>, code, noun| match (number, assigned) {
-        (USE_DEFAULT, None) => Ok(0),
-        (USE_DEFAULT, Some(assigned)) => Ok(u32::try_from(assigned).unwrap_or(u32::MAX)),
-        (number, _) if number > 0 => Ok(number.unsigned_abs()),
-        _ => Err(ApiError::new(code, format!("invalid number of {noun}: {number}"))),
+    let (partitions, replicas) = assigned.unzip();
+    let resolve = |number: i32, assigned: Option<usize>, code: ErrorCode, noun: &str| match assigned {
+        Some(count) if number == USE_DEFAULT || usize::try_from(number) == Ok(count) => Ok(u32::try_from(count).unwrap_or(u32::MAX)),
+        Some(_) => Err(invalid_request(&format!("with a replica assignment, the number of {noun} must be -1"))),
+        None if number == USE_DEFAULT => Ok(0),
+        None if number > 0 => Ok(number.unsigned_abs()),
+        None => Err(to_kafka_error(ApiError::new(code, format!("invalid number of {noun}: {number}")))),
     };
+    let factor = resolve(topic.replication_factor.into(), replicas, ErrorCode::InvalidReplicationFactor, "replicas")?;
+    let partitions = resolve(topic.num_partitions, partitions, ErrorCode::InvalidPartitionCount, "partitions")?;
+    let mut assignments: Vec<_> = topic.assignments.iter().collect();
+    assignments.sort_by_key(|assignment| assignment.partition_index);
+    for (index, assignment) in (0..).zip(assignments) {
+        if assignment.partition_index != index {
+            return Err(invalid_assignment("the partitions must be numbered consecutively from 0".to_owned()));
+        }
+        check_replicas(&assignment.broker_ids, replicas.unwrap_or_default())?;
+    }
+    Ok((partitions, factor))
+}
+
+async fn create_topic(call: &KafkaRequestContext, topic: &CreatableTopic, dry_run: bool) -> Result<TopicDescription, CodeAndMessage> {
     let entries = topic.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
-    let TopicConfigChanges { set: config, labels, .. } = TopicConfigChanges::from_entries(entries)?;
+    let TopicConfigChanges { set: config, labels, .. } = TopicConfigChanges::from_entries(entries).map_err(to_kafka_error)?;
+    let (partitions, replication_factor) = requested_dimensions(topic)?;
     let request = CreateTopicRequest {
-        name: topic.name,
-        partitions: resolve_count(
-            topic.num_partitions,
-            partitions,
-            ErrorCode::InvalidPartitionCount,
-            "partitions",
-        )?,
-        replication_factor: resolve_count(factor, replicas, ErrorCode::InvalidReplicationFactor, "replicas")?,
+        name: topic.name.clone(),
+        partitions,
+        replication_factor,
         config,
         labels: labels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect(),
+        accepts_kafka_values: true,
         dry_run,
-        wait: Some(timeout),
         ..Default::default()
     };
     let created = match call.api.topics.create_topic(&call.context, request.clone()).await {
@@ -136,5 +166,5 @@ async fn create_topic(
         }
         created => created,
     };
-    created.map_err(translate_config_error)
+    created.map(|created| created.topic).map_err(|error| to_kafka_error(translate_config_error(error)))
 }

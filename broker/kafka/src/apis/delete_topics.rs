@@ -2,11 +2,11 @@
 
 use api::DeleteTopicRequest;
 use uuid::Uuid;
-use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
-use crate::error_code_mapping::{self, UNKNOWN_TOPIC_ID};
-use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::admin_batch::{invalid_request, reject_repeated, to_kafka_error};
+use crate::error_code_mapping::{CodeAndMessage, UNKNOWN_TOPIC_ID};
+use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently};
 
 messages! {
     struct Request {
@@ -37,35 +37,32 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let by_name =
         request.topic_names.into_iter().map(|name| TopicToDelete { name: Some(name), topic_id: Uuid::nil() });
     let requested: Vec<TopicToDelete> = request.topics.into_iter().chain(by_name).collect();
-    let context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
-    let mut responses = Vec::with_capacity(requested.len());
-    for TopicToDelete { name, topic_id } in requested {
-        let by_id = match name {
-            Some(_) => Ok(None),
-            None => call
-                .api
-                .records
-                .resolve_topic_names(&call.context, &[TopicId(topic_id)])
-                .map(|mut names| names.pop()),
-        };
-        let error_result = |error: &ApiError| TopicResult {
-            topic_id,
-            error_code: error_code_mapping::kafka_code(error),
-            error_message: error_code_mapping::client_message(error),
-            ..Default::default()
-        };
-        responses.push(match by_id.map(|by_id| name.or(by_id.flatten())) {
-            Err(error) => error_result(&error),
-            Ok(None) => TopicResult { topic_id, error_code: UNKNOWN_TOPIC_ID, ..Default::default() },
-            Ok(Some(topic_name)) => {
-                let args = DeleteTopicRequest { name: topic_name.clone(), dry_run: false };
-                let result = match call.api.topics.delete_topic(&context, args).await {
-                    Ok(deleted) => TopicResult { topic_id: deleted.id.0, ..Default::default() },
-                    Err(error) => error_result(&error),
-                };
-                TopicResult { name: Some(topic_name), ..result }
+    let call = &KafkaRequestContext { context: call.context_with_timeout(duration_from_ms(request.timeout_ms)), ..call };
+    let requested = reject_repeated(requested, |topic| (topic.name.clone(), topic.topic_id));
+    let deletions = requested.into_iter().map(|(topic, unique)| async move {
+        let (name, deleted) = match unique.and_then(|()| resolve_name(call, &topic)) {
+            Ok(name) => {
+                let request = DeleteTopicRequest { name: name.clone(), dry_run: false };
+                (Some(name), call.api.topics.delete_topic(&call.context, request).await.map_err(to_kafka_error))
             }
-        });
-    }
+            Err(error) => (topic.name, Err(error)),
+        };
+        match deleted {
+            Ok(deleted) => TopicResult { name, topic_id: deleted.id.0, ..Default::default() },
+            Err((error_code, error_message)) => TopicResult { name, topic_id: topic.topic_id, error_code, error_message },
+        }
+    });
+    let responses = run_concurrently(deletions).await;
     Response { responses, ..Default::default() }
+}
+
+fn resolve_name(call: &KafkaRequestContext, topic: &TopicToDelete) -> Result<String, CodeAndMessage> {
+    match (&topic.name, topic.topic_id.is_nil()) {
+        (Some(name), true) => Ok(name.clone()),
+        (None, false) => {
+            let names = call.api.records.resolve_topic_names(&call.context, &[TopicId(topic.topic_id)]);
+            names.map_err(to_kafka_error)?.pop().flatten().ok_or((UNKNOWN_TOPIC_ID, None))
+        }
+        _ => Err(invalid_request("specify either the name or the ID of a topic")),
+    }
 }
