@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use api::{BrokerSetting, TopicDescription};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
+use crate::admin_batch::describe_topic;
 use crate::request_context::KafkaRequestContext;
 use crate::topic_configs::{
-    ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs,
+    ConfigEntry, describe_topic_configs,
 };
 use crate::{broker_configs, error_code_mapping, group_configs};
 
@@ -54,7 +54,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         let DescribeConfigsResource { resource_type, resource_name, configuration_keys: requested_keys } =
             resource;
         let result = match resource_type {
-            TOPIC => describe_topic(&call, &resource_name),
+            TOPIC => describe_topic(&call, &resource_name).map(|topic| describe_topic_configs(&topic)),
             BROKER => describe_broker(&call, &resource_name).await,
             GROUP => group_configs::describe_group_configs(&call, &resource_name).await,
             other => Err(unsupported_resource_error(other)),
@@ -87,12 +87,6 @@ pub(super) fn unsupported_resource_error(resource_type: i8) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2), BROKER (4) or GROUP (32)")
 }
 
-fn describe_topic(call: &KafkaRequestContext, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
-    let described = call.api.topics.describe_topics(&call.context, &[name.to_owned()])?.pop();
-    let topic = described.map_or_else(|| Ok(TopicDescription::default()), |described| described.result)?;
-    Ok(describe_topic_configs(&topic))
-}
-
 /// Returns a broker's settings under their native names. The settings that Kafka tools expect are also listed
 /// under their Kafka names.
 async fn describe_broker(call: &KafkaRequestContext, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
@@ -103,23 +97,8 @@ async fn describe_broker(call: &KafkaRequestContext, name: &str) -> Result<Vec<C
     }
     let broker = BrokerId(name.parse().map_err(|_| not_found())?);
     let settings = call.api.describe_broker_settings(&call.context, broker).await?;
-    let source =
-        |setting: &BrokerSetting| if setting.origin == "default" { SOURCE_DEFAULT } else { SOURCE_BROKER };
-    let kafka_configs =
-        broker_configs::kafka_broker_configs(&settings).into_iter().map(|(name, config_type, native)| {
-            let documentation = format!("value of the broker setting {}", native.key);
-            config_entry(name, config_type, native.value.clone(), source(&native), true, &documentation)
-        });
-    let native_configs = settings.iter().map(|setting| {
-        let documentation = format!("set by {}", setting.origin);
-        config_entry(
-            &setting.key,
-            ConfigType::String,
-            setting.value.clone(),
-            source(setting),
-            true,
-            &documentation,
-        )
-    });
-    Ok(native_configs.chain(kafka_configs).collect())
+    let cluster = call.api.records.metadata(&call.context, &[])?;
+    let described = cluster.brokers.iter().find(|described| described.id == broker);
+    let advertised = described.and_then(|described| described.listeners.address(call.session.listener));
+    Ok(broker_configs::describe_broker_configs(&settings, advertised))
 }

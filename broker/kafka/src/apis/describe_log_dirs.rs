@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::DescribePartitionsRequest;
 
+use crate::broker_configs::LOG_DIR_NAME;
 use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, unique_partitions};
 use crate::shared_structs::TopicWithPartitions;
@@ -25,6 +26,7 @@ messages! {
         topics: Vec<TopicWithPartitions<LogDirPartitionSize>> = ..;
         total_bytes: i64 = 4.. => -1;
         usable_bytes: i64 = 4.. => -1;
+        is_cordoned: bool = 5..;
     }
 
     struct LogDirPartitionSize {
@@ -34,9 +36,6 @@ messages! {
         is_future_key: bool = ..;
     }
 }
-
-/// The name reported for the broker's only log directory. The real path is not disclosed to clients.
-pub(super) const LOG_DIR_NAME: &str = "data";
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let local_request = DescribePartitionsRequest { local_only: true, ..Default::default() };

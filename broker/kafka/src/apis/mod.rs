@@ -35,6 +35,7 @@ mod heartbeat;
 mod init_producer_id;
 mod join_group;
 mod leave_group;
+mod list_config_resources;
 pub mod list_groups;
 pub mod list_offsets;
 mod list_partition_reassignments;
@@ -133,7 +134,7 @@ table! {
     "DescribeConfigs" 32, 1..=4, flexible 4 => describe_configs::handle;
     "AlterConfigs" 33, 0..=2, flexible 2 => alter_configs::handle_replace;
     "AlterReplicaLogDirs" 34, 1..=2, flexible 2 => alter_replica_log_dirs::handle;
-    "DescribeLogDirs" 35, 1..=4, flexible 2 => describe_log_dirs::handle;
+    "DescribeLogDirs" 35, 1..=5, flexible 2 => describe_log_dirs::handle;
     "SaslAuthenticate" 36, 0..=2, flexible 2 => sasl_authenticate::handle;
     "CreatePartitions" 37, 0..=3, flexible 2 => create_partitions::handle;
     "DeleteGroups" 42, 0..=3, flexible 2 => delete_groups::handle;
@@ -152,6 +153,7 @@ table! {
     "ListTransactions" 66, 0..=2, flexible 0 => list_transactions::handle;
     "ConsumerGroupHeartbeat" 68, 0..=1, flexible 0 => consumer_group_heartbeat::handle;
     "ConsumerGroupDescribe" 69, 0..=1, flexible 0 => consumer_group_describe::handle;
+    "ListConfigResources" 74, 0..=1, flexible 0 => list_config_resources::handle;
     "ShareGroupHeartbeat" 76, 1..=1, flexible 0 => share_group_heartbeat::handle;
     "ShareGroupDescribe" 77, 1..=1, flexible 0 => share_group_describe::handle;
     "ShareFetch" 78, 1..=2, flexible 0 => share_fetch::handle;

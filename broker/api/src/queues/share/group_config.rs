@@ -56,6 +56,13 @@ impl QueueLayer {
         })
     }
 
+    /// Lists the group IDs that have stored settings, as far as the caller may read those settings.
+    pub fn list_configured_groups(&self, context: &RequestContext) -> Vec<String> {
+        let image = self.access.deps().metadata.image();
+        let groups = image.group_configs.keys().map(|group| group.0.clone());
+        groups.filter(|group| self.access.is_allowed(context, Operation::DescribeShareGroupConfig, group)).collect()
+    }
+
     /// Changes the settings of a group ID, and of its queue if it has one. A change without a value resets its
     /// setting. A new start position applies only to the topics that the queue gains later.
     ///
