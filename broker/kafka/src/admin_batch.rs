@@ -17,11 +17,21 @@ pub(crate) fn repeated_keys<K: Ord>(keys: impl Iterator<Item = K>) -> BTreeSet<K
 }
 
 /// Keeps the first item with each key. As in Kafka, an item whose key is repeated comes with an error.
-pub(crate) fn reject_repeated<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<(T, Result<(), CodeAndMessage>)> {
+pub(crate) fn reject_repeated<T, K: Ord>(
+    items: Vec<T>,
+    key: impl Fn(&T) -> K,
+) -> Vec<(T, Result<(), CodeAndMessage>)> {
     let (repeated, mut seen) = (repeated_keys(items.iter().map(&key)), BTreeSet::new());
     let check = |item: T| {
         let is_repeated = repeated.contains(&key(&item));
-        (item, if is_repeated { Err(invalid_request("the request lists the topic more than once")) } else { Ok(()) })
+        (
+            item,
+            if is_repeated {
+                Err(invalid_request("the request lists the topic more than once"))
+            } else {
+                Ok(())
+            },
+        )
     };
     items.into_iter().filter(|item| seen.insert(key(item))).map(check).collect()
 }
@@ -49,5 +59,8 @@ pub(crate) async fn run_partition_changes<A: Send, F: Future<Output = A> + Send>
         changes.extend(topic.partitions);
     }
     let mut results = run_concurrently(changes).await.into_iter();
-    counts.into_iter().map(|(name, count)| TopicWithPartitions { name, partitions: results.by_ref().take(count).collect() }).collect()
+    counts
+        .into_iter()
+        .map(|(name, count)| TopicWithPartitions { name, partitions: results.by_ref().take(count).collect() })
+        .collect()
 }

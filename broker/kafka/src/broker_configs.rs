@@ -5,7 +5,9 @@ use engine::transaction::TIMEOUT_MAX_MS;
 use settings::RawConfigValue;
 use settings::setting_types::{ByteSizeSetting, MillisSetting, SettingType as _};
 
-use crate::topic_configs::{ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs};
+use crate::topic_configs::{
+    ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs,
+};
 
 /// The name reported for the broker's only log directory. The real path is not disclosed to clients.
 pub(crate) const LOG_DIR_NAME: &str = "data";
@@ -47,19 +49,35 @@ const TOPIC_DEFAULTS: &[(&str, &str)] = &[
 
 /// Returns a broker's settings under their native names, followed by those that Kafka tools read. `advertised` is the
 /// broker's address on the client's listener.
-pub(crate) fn describe_broker_configs(settings: &[BrokerSetting], advertised: Option<&str>) -> Vec<ConfigEntry> {
+pub(crate) fn describe_broker_configs(
+    settings: &[BrokerSetting],
+    advertised: Option<&str>,
+) -> Vec<ConfigEntry> {
     let find = |key: &str| settings.iter().find(|setting| setting.key == key);
-    let source = |setting: &BrokerSetting| if setting.origin == "default" { SOURCE_DEFAULT } else { SOURCE_BROKER };
+    let source =
+        |setting: &BrokerSetting| if setting.origin == "default" { SOURCE_DEFAULT } else { SOURCE_BROKER };
     let mut configs = Vec::new();
     let mut add = |name: &str, config_type: ConfigType, value: &str, source: i8, documentation: &str| {
         configs.push(config_entry(name, config_type, value.to_owned(), source, true, documentation));
     };
     for setting in settings {
-        add(&setting.key, ConfigType::String, &setting.value, source(setting), &format!("set by {}", setting.origin));
+        add(
+            &setting.key,
+            ConfigType::String,
+            &setting.value,
+            source(setting),
+            &format!("set by {}", setting.origin),
+        );
     }
     for &(name, config_type, key) in NATIVE_CONFIGS {
         let Some(setting) = find(key) else { continue };
-        add(name, config_type, &to_kafka_value(name, setting), source(setting), &format!("value of the broker setting {key}"));
+        add(
+            name,
+            config_type,
+            &to_kafka_value(name, setting),
+            source(setting),
+            &format!("value of the broker setting {key}"),
+        );
     }
     for (name, config_type, value) in [
         ("delete.topic.enable", ConfigType::Boolean, "true"),
@@ -78,11 +96,20 @@ pub(crate) fn describe_broker_configs(settings: &[BrokerSetting], advertised: Op
             ("listeners", ConfigType::List, format!("{protocol}://{address}")),
             ("listener.security.protocol.map", ConfigType::String, format!("{protocol}:{protocol}")),
         ] {
-            add(name, config_type, &value, SOURCE_BROKER, "the listener that the client is connected to, as advertised");
+            add(
+                name,
+                config_type,
+                &value,
+                SOURCE_BROKER,
+                "the listener that the client is connected to, as advertised",
+            );
         }
     }
     for mut config in describe_topic_configs(&TopicDescription::default()) {
-        let Some(&(name, _)) = TOPIC_DEFAULTS.iter().find(|(_, topic_config)| *topic_config == config.name) else { continue };
+        let Some(&(name, _)) = TOPIC_DEFAULTS.iter().find(|(_, topic_config)| *topic_config == config.name)
+        else {
+            continue;
+        };
         config.synonyms.iter_mut().for_each(|synonym| name.clone_into(&mut synonym.name));
         configs.push(ConfigEntry { name: name.to_owned(), read_only: true, ..config });
     }
@@ -99,7 +126,9 @@ fn to_kafka_value(name: &str, setting: &BrokerSetting) -> String {
     };
     let number = match setting.value.as_str() {
         "none" => return "-1".to_owned(),
-        _ if setting.key.ends_with("_ms") => MillisSetting::read(&raw).ok().map(|ms: u64| ms.div_ceil(unit_ms)),
+        _ if setting.key.ends_with("_ms") => {
+            MillisSetting::read(&raw).ok().map(|ms: u64| ms.div_ceil(unit_ms))
+        }
         _ if setting.key.ends_with("_bytes") => ByteSizeSetting::read(&raw).ok(),
         _ => None,
     };

@@ -92,7 +92,12 @@ static TOPIC_CONFIGS: LazyLock<Vec<ConfigDef>> = LazyLock::new(|| {
             _ => NO_EFFECT,
         };
         if configs.iter().all(|native| native.name != name) {
-            configs.push(ConfigDef { name, config_type, mapping: ConfigStorage::Label(default), documentation });
+            configs.push(ConfigDef {
+                name,
+                config_type,
+                mapping: ConfigStorage::Label(default),
+                documentation,
+            });
         }
     }
     configs.sort_by_key(|definition| definition.name);
@@ -124,7 +129,9 @@ pub(crate) fn kafka_value(value_type: SettingType, value: &str) -> &str {
 fn native_value(setting: &TopicSettingDefinition, value: &str) -> String {
     let text = value.trim();
     match setting.value_type {
-        SettingType::Limit(SettingUnit::Bytes) if text.parse().is_ok_and(i64::is_negative) => NO_LIMIT.to_owned(),
+        SettingType::Limit(SettingUnit::Bytes) if text.parse().is_ok_and(i64::is_negative) => {
+            NO_LIMIT.to_owned()
+        }
         SettingType::Limit(_) if text == UNLIMITED => NO_LIMIT.to_owned(),
         SettingType::List(_) if text.is_empty() => NO_LIMIT.to_owned(),
         SettingType::List(_) => deduplicate(text.split(',').map(str::trim).collect()).join(","),
@@ -179,10 +186,9 @@ pub fn translate_config(
     }
     match TOPIC_CONFIGS.iter().find(|definition| definition.name == name).map(|definition| definition.mapping)
     {
-        Some(ConfigStorage::Native(setting)) => Ok(Some((
-            setting.key.to_owned(),
-            value.map(|value| native_value(setting, value)),
-        ))),
+        Some(ConfigStorage::Native(setting)) => {
+            Ok(Some((setting.key.to_owned(), value.map(|value| native_value(setting, value)))))
+        }
         Some(ConfigStorage::Label(_)) | None => Err(unknown_config_error(name)),
     }
 }
@@ -242,14 +248,7 @@ pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntr
     let ignored = kafka_only_settings::settings_in_labels(&topic.labels)
         .filter(|(name, _)| !is_listed(name))
         .map(|(name, value)| {
-            config_entry(
-                name,
-                ConfigType::String,
-                value.to_owned(),
-                SOURCE_TOPIC,
-                false,
-                NO_EFFECT,
-            )
+            config_entry(name, ConfigType::String, value.to_owned(), SOURCE_TOPIC, false, NO_EFFECT)
         });
     TOPIC_CONFIGS.iter().map(|definition| effective_config(definition, topic)).chain(ignored).collect()
 }

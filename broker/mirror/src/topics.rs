@@ -7,13 +7,15 @@ use api::{
     CreateTopicRequest, Mirror, MirrorChange, MirrorTopic, MirrorTopicState, TopicDescription, TopicOrigin,
     UpdateTopicRequest,
 };
-use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicSetting, RESTORING, TopicConfig, parse_setting};
+use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
+use engine::metadata::topic::config::{
+    BASELINE_BATCH_BYTES_MAX, RESTORING, TopicConfig, TopicSetting, parse_setting,
+};
+use engine::metadata::topic::setting_table::{CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS};
 use futures::FutureExt as _;
 use mutant::Mutant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
-use engine::metadata::topic::setting_table::{CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS};
 use wire::ids::TopicId;
 use wire::pb;
 use wire::topic_pattern::TopicPattern;
@@ -71,11 +73,16 @@ pub(crate) async fn sync(
 /// Replaces the values that need [`WIDER_TOPIC_SETTINGS`] with the nearest ones that lose no records.
 fn restrict_to_baseline(source: &mut SourceTopicSettings) {
     for (key, value) in source.settings.clone() {
-        let Some(setting) = parse_setting(&key, &value).ok().filter(TopicSetting::needs_wider_settings) else { continue };
+        let Some(setting) = parse_setting(&key, &value).ok().filter(TopicSetting::needs_wider_settings)
+        else {
+            continue;
+        };
         let nearest = match setting {
             TopicSetting::MaxBatchBytes(bytes) => bytes.clamp(1024, BASELINE_BATCH_BYTES_MAX).to_string(),
             _ if key == CLEANUP_POLICY => {
-                source.settings.extend([RETENTION_MS, RETENTION_BYTES].map(|key| (key.to_owned(), "none".to_owned())));
+                source
+                    .settings
+                    .extend([RETENTION_MS, RETENTION_BYTES].map(|key| (key.to_owned(), "none".to_owned())));
                 "delete".to_owned()
             }
             // The copy still follows the log start offset of the source.
@@ -249,12 +256,10 @@ impl ListedTopic<'_> {
                 .is_some_and(|current| parse_setting(key, current) != parse_setting(key, value))
         });
         // The labels of a Kafka source hold those of its settings that have no native equivalent.
-            let labels = &self.settings.labels;
-            let changed = labels
-                .keys()
-                .chain(local.labels.keys())
-                .filter(|key| labels.get(*key) != local.labels.get(*key));
-            request.labels = changed.map(|key| (key.clone(), labels.get(key).cloned())).collect();
+        let labels = &self.settings.labels;
+        let changed =
+            labels.keys().chain(local.labels.keys()).filter(|key| labels.get(*key) != local.labels.get(*key));
+        request.labels = changed.map(|key| (key.clone(), labels.get(key).cloned())).collect();
         if request.partitions == 0 && request.set.is_empty() && request.labels.is_empty() {
             return Ok(());
         }

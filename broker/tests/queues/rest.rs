@@ -59,7 +59,8 @@ async fn topic_limits_apply_to_large_delayed_and_misdated_messages() {
     let broker = start().await;
     let address = http(&broker);
     for (key, value) in [("retention_ms", "0"), ("max_batch_bytes", "0"), ("min_insync_replicas", "2")] {
-        let (status, error) = send(address, "POST /api/v1/topics", json!({"name": "t", "config": {key: value}})).await;
+        let (status, error) =
+            send(address, "POST /api/v1/topics", json!({"name": "t", "config": {key: value}})).await;
         assert_eq!(status, 400, "only Kafka clients may set {key}={value}: {error}");
     }
     let config = json!({"max_batch_bytes": "10MiB", "message.timestamp.before.max.ms": "3600000"});

@@ -210,8 +210,11 @@ impl TopicRestorer<'_> {
             let saved_setting =
                 |key: &str| Some((key.to_owned(), self.selected.topic.config.get(key)?.clone()));
             // Smaller limits are not checked, because a restore accepts some that a new topic cannot have.
-            let large_limit = saved_setting("max_batch_bytes").filter(|(_, bytes)| bytes.parse().is_ok_and(|bytes: usize| bytes > BASELINE_BATCH_BYTES_MAX));
-            self.create(saved_setting("cleanup_policy").into_iter().chain(large_limit).collect(), true).await?;
+            let large_limit = saved_setting("max_batch_bytes").filter(|(_, bytes)| {
+                bytes.parse().is_ok_and(|bytes: usize| bytes > BASELINE_BATCH_BYTES_MAX)
+            });
+            self.create(saved_setting("cleanup_policy").into_iter().chain(large_limit).collect(), true)
+                .await?;
             return Ok(false);
         };
         let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
@@ -271,13 +274,15 @@ impl TopicRestorer<'_> {
         let backup = &self.selected.topic;
         if !is_resumed {
             let none = |key: &str| (key.to_owned(), "none".to_owned());
-            let temporary_config = |max_batch_bytes: usize| BTreeMap::from([
-                none("retention_ms"),
-                none("retention_bytes"),
-                (RESTORING_SETTING.to_owned(), "true".to_owned()),
-                ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
-                ("description".to_owned(), self.restore_description.clone()),
-            ]);
+            let temporary_config = |max_batch_bytes: usize| {
+                BTreeMap::from([
+                    none("retention_ms"),
+                    none("retention_bytes"),
+                    (RESTORING_SETTING.to_owned(), "true".to_owned()),
+                    ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
+                    ("description".to_owned(), self.restore_description.clone()),
+                ])
+            };
             match self.create(temporary_config(BATCH_BYTES_MAX), false).await {
                 Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
                     self.create(temporary_config(BASELINE_BATCH_BYTES_MAX), false).await?

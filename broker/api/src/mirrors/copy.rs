@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
+use engine::metadata::topic::config::BASELINE_BATCH_BYTES_MAX;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicIdPartition};
-use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
-use engine::metadata::topic::config::BASELINE_BATCH_BYTES_MAX;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::{
     BATCH_HEADER_LEN, BatchHeader, Compression, decompress_batch, filler, keys, validate_batch,
@@ -58,9 +58,12 @@ impl MirrorLayer {
             let replica = self.routing.replica(&image, topic, partition.partition)?;
             let (start, mut batches) = make_contiguous(&chunk)?;
             let supports_large_batches = image.feature_level >= WIDER_TOPIC_SETTINGS;
-            let max_bytes = if supports_large_batches { BATCH_BYTES_MAX } else { BASELINE_BATCH_BYTES_MAX as usize };
+            let max_bytes =
+                if supports_large_batches { BATCH_BYTES_MAX } else { BASELINE_BATCH_BYTES_MAX as usize };
             if batches.iter().any(|batch| batch.len() > max_bytes) {
-                let message = format!("batches above {max_bytes} bytes cannot be copied until the cluster upgrade is finalized");
+                let message = format!(
+                    "batches above {max_bytes} bytes cannot be copied until the cluster upgrade is finalized"
+                );
                 return Err(ApiError::new(ErrorCode::NotSupported, message));
             }
             let local = replica.write_mode_status();

@@ -160,7 +160,8 @@ impl RecordsLayer {
         let is_eligible = topic.config.max_batch_bytes >= MIN_TOPIC_BATCH_LIMIT
             && max_encoded_size(record) <= MAX_RECORD_BYTES
             && !topic.is_restoring()
-            && (record.timestamp_ms == 0 || !super::record_limits::RecordLimits::from_topic(topic).restricts_timestamps())
+            && (record.timestamp_ms == 0
+                || !super::record_limits::RecordLimits::from_topic(topic).restricts_timestamps())
             && (record.key.is_some() || !topic.is_compacted());
         if !is_eligible || self.coalescer.tasks.get().is_none() {
             return None;

@@ -25,7 +25,12 @@ pub(super) struct RecordLimits {
 impl RecordLimits {
     pub(super) fn from_topic(topic: &Topic) -> Self {
         let value = |name: &str| stored_value(&topic.attributes.labels, name);
-        let time_limit = |name: &str| value(name)?.parse::<i64>().ok().filter(|ms| (0..i64::MAX).contains(ms) && !topic.has_append_time());
+        let time_limit = |name: &str| {
+            value(name)?
+                .parse::<i64>()
+                .ok()
+                .filter(|ms| (0..i64::MAX).contains(ms) && !topic.has_append_time())
+        };
         let bytes = value(DECOMPRESSED_RECORD_BYTES_MAX).and_then(|bytes| bytes.parse::<usize>().ok());
         Self {
             before_ms: time_limit(TIMESTAMP_BEFORE_MAX),
@@ -60,17 +65,26 @@ impl RecordLimits {
         })?;
         let is_compressed = batch.0.compression()? != Compression::None;
         if let Some(limit) = self.decompressed_bytes.filter(|limit| is_compressed && largest > *limit) {
-            let message = format!("a record of {largest} bytes exceeds the topic's {DECOMPRESSED_RECORD_BYTES_MAX} of {limit}");
-            return Err(ApiError::new(ErrorCode::InvalidRecord, message).hint("send smaller records, or raise the limit"));
+            let message = format!(
+                "a record of {largest} bytes exceeds the topic's {DECOMPRESSED_RECORD_BYTES_MAX} of {limit}"
+            );
+            return Err(ApiError::new(ErrorCode::InvalidRecord, message)
+                .hint("send smaller records, or raise the limit"));
         }
         self.check_timestamp(oldest_ms, now_ms)
     }
 
     fn check_timestamp(&self, timestamp_ms: i64, now_ms: i64) -> Result<(), ApiError> {
-        let (name, limit_ms) = if timestamp_ms < now_ms { (TIMESTAMP_BEFORE_MAX, self.before_ms) } else { (TIMESTAMP_AFTER_MAX, self.after_ms) };
+        let (name, limit_ms) = if timestamp_ms < now_ms {
+            (TIMESTAMP_BEFORE_MAX, self.before_ms)
+        } else {
+            (TIMESTAMP_AFTER_MAX, self.after_ms)
+        };
         match limit_ms {
             Some(ms) if timestamp_ms != NO_TIMESTAMP && timestamp_ms.abs_diff(now_ms) > ms.unsigned_abs() => {
-                let message = format!("timestamp {timestamp_ms} differs from the broker's time {now_ms} by more than the topic's {name} of {ms}");
+                let message = format!(
+                    "timestamp {timestamp_ms} differs from the broker's time {now_ms} by more than the topic's {name} of {ms}"
+                );
                 Err(ApiError::new(ErrorCode::InvalidTimestamp, message))
             }
             _ => Ok(()),
@@ -97,7 +111,7 @@ mod tests {
         ] {
             let mut builder = RecordBatchBuilder::new(compression);
             builder.push(1000, None, None, &[]);
-            builder.push(timestamp_ms, None, Some(&vec![0; size]), &[]);
+            builder.push(timestamp_ms, None, Some(vec![0; size].as_slice()), &[]);
             let batch = builder.build().unwrap();
             let result = limits.check(&[(BatchHeader::parse(&batch).unwrap(), batch)], 1000);
             assert_eq!(result.err().map(|error| error.code), expected, "{timestamp_ms}, {size}");

@@ -23,9 +23,7 @@ use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::placement::eligible_brokers;
 use engine::metadata::replica_limit::ReplicaCountsByBroker;
-use engine::metadata::state::topics::{
-    check_cleanup_policy, check_partition_growth, compute_topic_change,
-};
+use engine::metadata::state::topics::{check_cleanup_policy, check_partition_growth, compute_topic_change};
 use engine::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::{
@@ -552,8 +550,8 @@ impl TopicLayer {
                 )?;
                 let mut set = parse_updated_settings(&request)?;
                 // Mirrors and restores copy settings that a Kafka client may have set.
-                let accepts_kafka_values = request.accepts_kafka_values || is_broker || before.is_restoring();
-                self.check_setting_values(&request.set, accepts_kafka_values, deadline).await?;
+                let is_lenient = request.accepts_kafka_values || is_broker || before.is_restoring();
+                self.check_setting_values(&request.set, is_lenient, deadline).await?;
                 let mut reset = self.default_settings(&before, &request.reset)?;
                 self.check_settings_supported([&mut set, &mut reset], deadline).await?;
                 let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
@@ -587,7 +585,7 @@ impl TopicLayer {
                 }
                 let (config, overridden, _) = compute_topic_change(&before, &change)?;
                 if config.min_insync_replicas != before.config.min_insync_replicas {
-                    value_checks::check_min_insync(&image, &config, before.replication_factor, accepts_kafka_values)?;
+                    value_checks::check_min_insync(&image, &config, before.replication_factor, is_lenient)?;
                 }
                 warnings.extend(key_order::topic_warning(&image, &before.name, &overridden));
                 let after = Topic { config, overridden, ..Topic::clone(&before) };
@@ -602,16 +600,7 @@ impl TopicLayer {
                         self.access.propose_metadata(command, deadline).await?;
                     }
                     if request.partitions > count {
-                        self.access
-                            .propose_metadata(
-                                Command::AddPartitions { id, total: request.partitions },
-                                deadline,
-                            )
-                            .await?;
-                        let until = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
-                        if self.wait_for_partition_leaders(id, request.partitions, until).await.is_none() {
-                            warnings.push(NO_LEADER_WARNING.to_owned());
-                        }
+                        warnings.extend(self.add_partitions(id, request.partitions, deadline).await?);
                     }
                 }
                 let image = self.access.deps().metadata.image();
@@ -619,6 +608,22 @@ impl TopicLayer {
                 Ok(CreateOrUpdateTopicResult { topic: (&**topic).into(), warnings, ready_after: None })
             },
         )
+    }
+
+    /// Grows a topic to `total` partitions. Returns a warning if some of them have no leader yet.
+    async fn add_partitions(
+        &self,
+        id: TopicId,
+        total: u32,
+        deadline: Instant,
+    ) -> Result<Option<String>, ApiError> {
+        self.access.propose_metadata(Command::AddPartitions { id, total }, deadline).await?;
+        let until = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
+        Ok(self
+            .wait_for_partition_leaders(id, total, until)
+            .await
+            .is_none()
+            .then(|| NO_LEADER_WARNING.to_owned()))
     }
 
     /// Validates a new partition count, where 0 means no change. Returns a warning if the topic grows.

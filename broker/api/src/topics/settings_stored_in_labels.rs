@@ -58,7 +58,7 @@ fn extract_label_settings(
             parse_max_lag_ms(&value)?.to_string()
         } else {
             if !kafka_only_settings::has_effect(name) {
-            warnings.push(format!("{name} is accepted for compatibility with Kafka and has no effect"));
+                warnings.push(format!("{name} is accepted for compatibility with Kafka and has no effect"));
             }
             // The CLI sends Kafka's -1 as "none".
             if value == "none" && kafka_only_settings::validate_setting(name, "-1").is_ok() {

@@ -26,10 +26,13 @@ impl TopicLayer {
             let key = definition.key;
             if setting.is_kafka_only_value() && !accepts_kafka_values {
                 let expected = definition.value_type.expected();
-                return Err(TopicSettingParseError::BadValue { key, value: value.to_owned(), expected }.into());
+                return Err(
+                    TopicSettingParseError::BadValue { key, value: value.to_owned(), expected }.into()
+                );
             }
             if setting.needs_wider_settings() {
-                let message = format!("{key}={value} is not available until the cluster upgrade is finalized");
+                let message =
+                    format!("{key}={value} is not available until the cluster upgrade is finalized");
                 self.access.require_feature_level(WIDER_TOPIC_SETTINGS, &message, deadline).await?;
             }
         }

@@ -19,7 +19,17 @@ use super::broker_ids;
 pub(crate) fn create_request(request: pb::CreateTopicRequest, wait: Duration) -> CreateTopicRequest {
     let pb::CreateTopicRequest { name, partitions, replication_factor, config, labels, .. } = request;
     let (protected, dry_run, wait) = (request.protected, request.dry_run, (!wait.is_zero()).then_some(wait));
-    CreateTopicRequest { name, partitions, replication_factor, config, labels, protected, dry_run, wait, accepts_kafka_values: false }
+    CreateTopicRequest {
+        name,
+        partitions,
+        replication_factor,
+        config,
+        labels,
+        protected,
+        dry_run,
+        wait,
+        accepts_kafka_values: false,
+    }
 }
 
 pub(crate) fn created_topic(created_topic: CreateOrUpdateTopicResult) -> pb::CreateTopicResponse {
@@ -36,7 +46,16 @@ pub(crate) fn update_request(request: pb::UpdateTopicRequest) -> UpdateTopicRequ
     let removed = request.remove_labels.into_iter().map(|key| (key, None));
     let added = request.labels.into_iter().map(|(key, value)| (key, Some(value)));
     let labels = removed.chain(added).collect();
-    UpdateTopicRequest { name, partitions, set, reset, labels, protected, dry_run, accepts_kafka_values: false }
+    UpdateTopicRequest {
+        name,
+        partitions,
+        set,
+        reset,
+        labels,
+        protected,
+        dry_run,
+        accepts_kafka_values: false,
+    }
 }
 
 /// Converts the description, or the error, of each requested topic.

@@ -293,7 +293,7 @@ async fn create(req: RestRequest, body: CreateTopicBody) -> Result<JsonResponse<
         protected: body.protected.unwrap_or(false),
         dry_run,
         wait: Some(READY_TIMEOUT),
-accepts_kafka_values: false,
+        accepts_kafka_values: false,
     };
     let topic =
         TopicDocument::from_change(req.api.topics.create_topic(&req.context, request).await?, dry_run);
@@ -329,7 +329,7 @@ async fn update(
         reset,
         labels: change.labels.unwrap_or_default(),
         protected: change.protected,
-accepts_kafka_values: false,
+        accepts_kafka_values: false,
         dry_run,
     };
     let changed = req.api.topics.update_topic(&req.context, request).await?;

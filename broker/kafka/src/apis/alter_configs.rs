@@ -8,7 +8,9 @@ use engine::metadata::group_config::GROUP_SETTINGS;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::describe_configs::{BROKER, GROUP, TOPIC, unsupported_resource_error};
+use super::describe_configs::{
+    BROKER, GROUP, TOPIC, check_topic_name, find_broker, unsupported_resource_error,
+};
 use crate::admin_batch::{describe_topic, invalid_request, repeated_keys};
 use crate::error_code_mapping;
 use crate::group_configs::alter_group_configs;
@@ -93,41 +95,42 @@ async fn alter<C: Send + Sync>(
     group_configs: fn(&[C]) -> GroupConfigChanges<'_>,
 ) -> Response {
     let (call, dry_run) = (&call, request.validate_only);
-    let repeated = &repeated_keys(request.resources.iter().map(|resource| (resource.resource_type, resource.resource_name.clone())));
+    let repeated = &repeated_keys(
+        request.resources.iter().map(|resource| (resource.resource_type, resource.resource_name.clone())),
+    );
     let changes = request.resources.into_iter().map(|resource| async move {
         let has_repeated_config = !repeated_keys(resource.configs.iter().map(config_name)).is_empty();
-        let (error_code, error_message) = if repeated.contains(&(resource.resource_type, resource.resource_name.clone())) {
-            invalid_request("the request lists the resource more than once")
-        } else if has_repeated_config {
-            invalid_request("the request lists a config of the resource more than once")
-        } else if resource.resource_type == GROUP {
-            let result = match group_configs(&resource.configs) {
-                Ok(configs) => {
-                    alter_group_configs(call, &resource.resource_name, configs, dry_run).await
-                }
-                Err(error) => Err(error),
+        let (error_code, error_message) =
+            if repeated.contains(&(resource.resource_type, resource.resource_name.clone())) {
+                invalid_request("the request lists the resource more than once")
+            } else if has_repeated_config {
+                invalid_request("the request lists a config of the resource more than once")
+            } else if resource.resource_type == GROUP {
+                let result = match group_configs(&resource.configs) {
+                    Ok(configs) => alter_group_configs(call, &resource.resource_name, configs, dry_run).await,
+                    Err(error) => Err(error),
+                };
+                let is_group_allowed = call.api.access.is_allowed(
+                    &call.context,
+                    Operation::AlterShareGroupConfig,
+                    &resource.resource_name,
+                );
+                let (code, message) = error_code_mapping::group_config_code_and_message(&result);
+                (error_code_mapping::attribute_denial(code, is_group_allowed), message)
+            } else {
+                // The changes to a topic are computed from its current configs.
+                let refreshed = match resource.resource_type {
+                    BROKER => Ok(()),
+                    _ => call.api.access.require_current_metadata(call.context.deadline).await,
+                };
+                let result = match refreshed.and_then(|()| compute_changes(call, &resource)) {
+                    Ok(Some(changes)) => {
+                        update_topic(call, resource.resource_name.clone(), changes, dry_run).await
+                    }
+                    other => other.map(drop),
+                };
+                error_code_mapping::code_and_message(&result)
             };
-            let is_group_allowed = call.api.access.is_allowed(
-                &call.context,
-                Operation::AlterShareGroupConfig,
-                &resource.resource_name,
-            );
-            let (code, message) = error_code_mapping::group_config_code_and_message(&result);
-            (error_code_mapping::attribute_denial(code, is_group_allowed), message)
-        } else {
-            // The changes to a topic are computed from its current configs.
-            let refreshed = match resource.resource_type {
-                BROKER => Ok(()),
-                _ => call.api.access.require_current_metadata(call.context.deadline).await,
-            };
-            let result = match refreshed.and_then(|()| compute_changes(call, &resource)) {
-                Ok(Some(changes)) => {
-                    update_topic(call, resource.resource_name.clone(), changes, dry_run).await
-                }
-                other => other.map(drop),
-            };
-            error_code_mapping::code_and_message(&result)
-        };
         let AlterConfigsResource { resource_type, resource_name, .. } = resource;
         ResourceResponse { error_code, error_message, resource_type, resource_name }
     });
@@ -169,6 +172,7 @@ fn replacement_changes(
     resource: &AlterConfigsResource<AlterableConfig>,
 ) -> Result<Option<TopicConfigChanges>, ApiError> {
     require_topic(resource.resource_type)?;
+    check_topic_name(&resource.resource_name)?;
     let entries = resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
     let mut changes = TopicConfigChanges::from_entries(entries)?;
     let current = describe_topic(call, &resource.resource_name)?;
@@ -183,14 +187,18 @@ fn incremental_changes(
     resource: &AlterConfigsResource<IncrementalConfigEntry>,
 ) -> Result<Option<TopicConfigChanges>, ApiError> {
     if resource.resource_type == BROKER {
+        find_broker(call, &resource.resource_name)?;
         return resource.configs.iter().try_for_each(check_broker_change).map(|()| None);
     }
     require_topic(resource.resource_type)?;
+    check_topic_name(&resource.resource_name)?;
     let mut changes = TopicConfigChanges::default();
     for IncrementalConfigEntry { name, config_operation, value } in &resource.configs {
         let value = value.as_deref();
         match *config_operation {
-            operation @ (SET | DELETE) => changes.add(name, value.filter(|_| operation != DELETE))?,
+            SET => changes.add(name, value)?,
+            // This fails only for an unknown config, whose deletion Kafka accepts.
+            DELETE => _ = changes.add(name, None),
             APPEND | SUBTRACT if !is_list_config(name) => {
                 let message = format!("cannot append to or subtract from {name}: it is not a list");
                 return Err(ApiError::new(ErrorCode::InvalidConfig, message));
@@ -266,7 +274,15 @@ async fn update_topic(
         changes.keep_equivalent_values(&topic);
     }
     let TopicConfigChanges { set, reset, labels } = changes;
-    let update = UpdateTopicRequest { name, set, reset, labels, dry_run, accepts_kafka_values: true, ..Default::default() };
+    let update = UpdateTopicRequest {
+        name,
+        set,
+        reset,
+        labels,
+        dry_run,
+        accepts_kafka_values: true,
+        ..Default::default()
+    };
     let updated = match call.api.topics.update_topic(&call.context, update.clone()).await {
         // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
         Err(error) if error.code == ErrorCode::NotSupported && !update.labels.is_empty() => {

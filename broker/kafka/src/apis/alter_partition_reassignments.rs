@@ -9,8 +9,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
-use crate::advertised_brokers::node_id;
 use crate::admin_batch::{describe_topic, run_partition_changes};
+use crate::advertised_brokers::node_id;
 use crate::error_code_mapping;
 use crate::replica_assignment::INVALID_REPLICA_ASSIGNMENT;
 use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently, to_topic_partition};
@@ -56,10 +56,23 @@ pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> R
     let mut moves = Vec::new();
     for (topic, resized) in run_concurrently(resizes).await {
         let name = topic.name.clone();
+        let count = match describe_topic(call, &name) {
+            Ok(described) => described.partitions.len(),
+            Err(error) if error.code == ErrorCode::UnknownTopic => 0,
+            // A reassignment needs no permission on the topic.
+            Err(_) => usize::MAX,
+        };
         moves.push(topic.map(|ReassignablePartition { partition_index, replicas }| {
-            let partition = resized.clone().map(|()| to_topic_partition(&name, partition_index));
+            let partition = if usize::try_from(partition_index).is_ok_and(|index| index < count) {
+                resized.clone().map(|()| to_topic_partition(&name, partition_index))
+            } else {
+                Err(ApiError::new(
+                    ErrorCode::UnknownPartition,
+                    format!("partition {name}/{partition_index} does not exist"),
+                ))
+            };
             async move {
-let _permit = permits.acquire().await;
+                let _permit = permits.acquire().await;
                 let result = match partition {
                     Ok(partition) => reassign_or_cancel(call, partition, replicas).await,
                     Err(error) => Err(error),
@@ -93,7 +106,8 @@ fn new_replication_factor(
         .collect();
     let factor = targets.values().next()?.len();
     let are_distinct = |brokers: &Vec<i32>| brokers.iter().collect::<BTreeSet<_>>().len() == factor;
-    let covers_topic = targets.len() == current.partitions.len()
+    let covers_topic = factor > 0
+        && targets.keys().copied().eq((0..).take(current.partitions.len()))
         && targets.values().all(|replicas| {
             replicas.len() == factor && are_distinct(replicas) && replicas.iter().all(broker_exists)
         });
@@ -118,7 +132,9 @@ async fn reassign_or_cancel(
 fn to_partition_result(partition_index: i32, result: &Result<(), ApiError>) -> PartitionResult {
     let error_code = match result {
         Ok(()) => error_code_mapping::NONE,
-        Err(error) if matches!(error.code, ErrorCode::InvalidRequest | ErrorCode::UnknownBroker) => INVALID_REPLICA_ASSIGNMENT,
+        Err(error) if matches!(error.code, ErrorCode::InvalidRequest | ErrorCode::UnknownBroker) => {
+            INVALID_REPLICA_ASSIGNMENT
+        }
         Err(error) if error.code == ErrorCode::UnknownJob => NO_REASSIGNMENT_IN_PROGRESS,
         Err(error) => error_code_mapping::cluster_error_code(error),
     };
@@ -134,10 +150,6 @@ async fn cancel_reassignment(call: &KafkaRequestContext, partition: &TopicPartit
             && job.partition_move.as_ref().is_some_and(|(moved, _)| moved == partition)
     };
     let Some(job) = jobs.iter().find(is_reassigning) else {
-        if partition.partition.0 as usize >= describe_topic(call, &partition.topic)?.partitions.len() {
-            let message = format!("topic {:?} has no partition {}", partition.topic, partition.partition);
-            return Err(ApiError::new(ErrorCode::UnknownPartition, message));
-        }
         let message =
             format!("no reassignment is in progress for {}/{}", partition.topic, partition.partition);
         return Err(ApiError::new(ErrorCode::UnknownJob, message));

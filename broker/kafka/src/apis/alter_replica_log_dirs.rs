@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::broker_configs::LOG_DIR_NAME;
 use crate::admin_batch::describe_topic;
+use crate::broker_configs::LOG_DIR_NAME;
 use crate::error_code_mapping::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::request_context::KafkaRequestContext;
 use crate::shared_structs::TopicWithPartitions;
@@ -60,6 +60,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 
 /// Returns the number of partitions of a topic, or Kafka's error code.
 fn count_partitions(call: &KafkaRequestContext, topic: &str) -> Result<usize, i16> {
-    describe_topic(call, topic).map(|topic| topic.partitions.len())
+    describe_topic(call, topic)
+        .map(|topic| topic.partitions.len())
         .map_err(|error| error_code_mapping::kafka_code(&error))
 }

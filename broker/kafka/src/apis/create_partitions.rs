@@ -70,7 +70,10 @@ async fn add_partitions(
     if let Some(assignments) = topic.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {
         let added = requested as usize - current;
         if assignments.len() != added {
-            return Err(invalid_assignment(format!("{added} partitions are added, but {} are assigned", assignments.len())));
+            return Err(invalid_assignment(format!(
+                "{added} partitions are added, but {} are assigned",
+                assignments.len()
+            )));
         }
         for assignment in assignments {
             check_replicas(&assignment.broker_ids, described.replication_factor as usize)?;

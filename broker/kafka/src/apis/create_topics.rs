@@ -74,7 +74,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let requested = reject_repeated(request.topics, |topic| topic.name.clone());
     let creations = requested.into_iter().map(|(topic, unique)| async move {
         let created = match unique {
-            Ok(()) => create_topic(call, &topic, dry_run).await.map_err(|error| prefer_name_error(call, &topic.name, error)),
+            Ok(()) => create_topic(call, &topic, dry_run)
+                .await
+                .map_err(|error| prefer_name_error(call, &topic.name, error)),
             Err(error) => Err(error),
         };
         to_result(topic.name, created)
@@ -83,7 +85,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     // Wait only after all topics exist, so that slow elections cannot use up the time for creating the others.
     for topic in &topics {
         if !timeout.is_zero() && !topic.topic_id.is_nil() {
-            call.api.topics.wait_for_partition_leaders(TopicId(topic.topic_id), 1, call.context.deadline).await;
+            call.api
+                .topics
+                .wait_for_partition_leaders(TopicId(topic.topic_id), 1, call.context.deadline)
+                .await;
         }
     }
     Response { topics, ..Default::default() }
@@ -99,7 +104,9 @@ fn to_result(name: String, created: Result<TopicDescription, CodeAndMessage>) ->
             configs: Some(describe_topic_configs(&topic).into_iter().map(to_topic_config).collect()),
             ..Default::default()
         },
-        Err((error_code, error_message)) => TopicResult { name, error_code, error_message, configs: Some(Vec::new()), ..Default::default() },
+        Err((error_code, error_message)) => {
+            TopicResult { name, error_code, error_message, configs: Some(Vec::new()), ..Default::default() }
+        }
     }
 }
 
@@ -110,7 +117,9 @@ fn prefer_name_error(call: &KafkaRequestContext, name: &str, error: CodeAndMessa
     }
     match topic_name::validate(name) {
         Err(invalid) => to_kafka_error(invalid),
-        Ok(()) if describe_topic(call, name).is_ok() => to_kafka_error(ApiError::new(ErrorCode::TopicExists, format!("topic {name:?} already exists"))),
+        Ok(()) if describe_topic(call, name).is_ok() => {
+            to_kafka_error(ApiError::new(ErrorCode::TopicExists, format!("topic {name:?} already exists")))
+        }
         Ok(()) => error,
     }
 }
@@ -125,28 +134,41 @@ fn requested_dimensions(topic: &CreatableTopic) -> Result<(u32, u32), CodeAndMes
     let assigned = topic.assignments.first().map(|first| (topic.assignments.len(), first.broker_ids.len()));
     let (partitions, replicas) = assigned.unzip();
     let resolve = |number: i32, assigned: Option<usize>, code: ErrorCode, noun: &str| match assigned {
-        Some(count) if number == USE_DEFAULT || usize::try_from(number) == Ok(count) => Ok(u32::try_from(count).unwrap_or(u32::MAX)),
-        Some(_) => Err(invalid_request(&format!("with a replica assignment, the number of {noun} must be -1"))),
+        Some(count) if number == USE_DEFAULT || usize::try_from(number) == Ok(count) => {
+            Ok(u32::try_from(count).unwrap_or(u32::MAX))
+        }
+        Some(_) => {
+            Err(invalid_request(&format!("with a replica assignment, the number of {noun} must be -1")))
+        }
         None if number == USE_DEFAULT => Ok(0),
         None if number > 0 => Ok(number.unsigned_abs()),
         None => Err(to_kafka_error(ApiError::new(code, format!("invalid number of {noun}: {number}")))),
     };
-    let factor = resolve(topic.replication_factor.into(), replicas, ErrorCode::InvalidReplicationFactor, "replicas")?;
-    let partitions = resolve(topic.num_partitions, partitions, ErrorCode::InvalidPartitionCount, "partitions")?;
+    let factor =
+        resolve(topic.replication_factor.into(), replicas, ErrorCode::InvalidReplicationFactor, "replicas")?;
+    let partitions =
+        resolve(topic.num_partitions, partitions, ErrorCode::InvalidPartitionCount, "partitions")?;
     let mut assignments: Vec<_> = topic.assignments.iter().collect();
     assignments.sort_by_key(|assignment| assignment.partition_index);
     for (index, assignment) in (0..).zip(assignments) {
         if assignment.partition_index != index {
-            return Err(invalid_assignment("the partitions must be numbered consecutively from 0".to_owned()));
+            return Err(invalid_assignment(
+                "the partitions must be numbered consecutively from 0".to_owned(),
+            ));
         }
         check_replicas(&assignment.broker_ids, replicas.unwrap_or_default())?;
     }
     Ok((partitions, factor))
 }
 
-async fn create_topic(call: &KafkaRequestContext, topic: &CreatableTopic, dry_run: bool) -> Result<TopicDescription, CodeAndMessage> {
+async fn create_topic(
+    call: &KafkaRequestContext,
+    topic: &CreatableTopic,
+    dry_run: bool,
+) -> Result<TopicDescription, CodeAndMessage> {
     let entries = topic.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
-    let TopicConfigChanges { set: config, labels, .. } = TopicConfigChanges::from_entries(entries).map_err(to_kafka_error)?;
+    let TopicConfigChanges { set: config, labels, .. } =
+        TopicConfigChanges::from_entries(entries).map_err(to_kafka_error)?;
     let (partitions, replication_factor) = requested_dimensions(topic)?;
     let request = CreateTopicRequest {
         name: topic.name.clone(),

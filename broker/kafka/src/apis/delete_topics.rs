@@ -37,19 +37,27 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let by_name =
         request.topic_names.into_iter().map(|name| TopicToDelete { name: Some(name), topic_id: Uuid::nil() });
     let requested: Vec<TopicToDelete> = request.topics.into_iter().chain(by_name).collect();
-    let call = &KafkaRequestContext { context: call.context_with_timeout(duration_from_ms(request.timeout_ms)), ..call };
+    let call = &KafkaRequestContext {
+        context: call.context_with_timeout(duration_from_ms(request.timeout_ms)),
+        ..call
+    };
     let requested = reject_repeated(requested, |topic| (topic.name.clone(), topic.topic_id));
     let deletions = requested.into_iter().map(|(topic, unique)| async move {
         let (name, deleted) = match unique.and_then(|()| resolve_name(call, &topic)) {
             Ok(name) => {
                 let request = DeleteTopicRequest { name: name.clone(), dry_run: false };
-                (Some(name), call.api.topics.delete_topic(&call.context, request).await.map_err(to_kafka_error))
+                (
+                    Some(name),
+                    call.api.topics.delete_topic(&call.context, request).await.map_err(to_kafka_error),
+                )
             }
             Err(error) => (topic.name, Err(error)),
         };
         match deleted {
             Ok(deleted) => TopicResult { name, topic_id: deleted.id.0, ..Default::default() },
-            Err((error_code, error_message)) => TopicResult { name, topic_id: topic.topic_id, error_code, error_message },
+            Err((error_code, error_message)) => {
+                TopicResult { name, topic_id: topic.topic_id, error_code, error_message }
+            }
         }
     });
     let responses = run_concurrently(deletions).await;

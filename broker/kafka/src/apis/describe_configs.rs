@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use api::BrokerDescription;
+use engine::metadata::state::topics::validate_topic_name;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::BrokerId;
 
 use crate::admin_batch::describe_topic;
 use crate::request_context::KafkaRequestContext;
-use crate::topic_configs::{
-    ConfigEntry, describe_topic_configs,
-};
+use crate::topic_configs::{ConfigEntry, describe_topic_configs};
 use crate::{broker_configs, error_code_mapping, group_configs};
 
 messages! {
@@ -54,7 +53,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         let DescribeConfigsResource { resource_type, resource_name, configuration_keys: requested_keys } =
             resource;
         let result = match resource_type {
-            TOPIC => describe_topic(&call, &resource_name).map(|topic| describe_topic_configs(&topic)),
+            TOPIC => check_topic_name(&resource_name)
+                .and_then(|()| describe_topic(&call, &resource_name))
+                .map(|topic| describe_topic_configs(&topic)),
             BROKER => describe_broker(&call, &resource_name).await,
             GROUP => group_configs::describe_group_configs(&call, &resource_name).await,
             other => Err(unsupported_resource_error(other)),
@@ -87,18 +88,31 @@ pub(super) fn unsupported_resource_error(resource_type: i8) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2), BROKER (4) or GROUP (32)")
 }
 
+/// Rejects a name that no topic can have.
+pub(super) fn check_topic_name(name: &str) -> Result<(), ApiError> {
+    Ok(validate_topic_name(name)?)
+}
+
+/// Returns the broker that a resource name identifies, or `None` for the empty name, which stands for all brokers.
+pub(super) fn find_broker(
+    call: &KafkaRequestContext,
+    name: &str,
+) -> Result<Option<BrokerDescription>, ApiError> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    let cluster = call.api.records.metadata(&call.context, &[])?;
+    let found = cluster.brokers.into_iter().find(|broker| name.parse::<u32>() == Ok(broker.id.0));
+    found
+        .map(Some)
+        .ok_or_else(|| ApiError::new(ErrorCode::InvalidRequest, format!("broker {name:?} does not exist")))
+}
+
 /// Returns a broker's settings under their native names. The settings that Kafka tools expect are also listed
 /// under their Kafka names.
 async fn describe_broker(call: &KafkaRequestContext, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
-    let not_found = || ApiError::new(ErrorCode::UnknownBroker, format!("broker {name:?} does not exist"));
-    if name.is_empty() {
-        // An empty name requests the cluster-wide dynamic defaults, and there are none.
-        return Ok(Vec::new());
-    }
-    let broker = BrokerId(name.parse().map_err(|_| not_found())?);
-    let settings = call.api.describe_broker_settings(&call.context, broker).await?;
-    let cluster = call.api.records.metadata(&call.context, &[])?;
-    let described = cluster.brokers.iter().find(|described| described.id == broker);
-    let advertised = described.and_then(|described| described.listeners.address(call.session.listener));
-    Ok(broker_configs::describe_broker_configs(&settings, advertised))
+    // There are no cluster-wide dynamic defaults.
+    let Some(broker) = find_broker(call, name)? else { return Ok(Vec::new()) };
+    let settings = call.api.describe_broker_settings(&call.context, broker.id).await?;
+    Ok(broker_configs::describe_broker_configs(&settings, broker.listeners.address(call.session.listener)))
 }

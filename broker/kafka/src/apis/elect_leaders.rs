@@ -47,7 +47,8 @@ pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> R
     for topic in requested {
         let description = by_name.get(&*topic.name).copied();
         elections.push(topic.map(|partition_index| async move {
-            let (error_code, error_message) = elect_leader(call, election_type, description, partition_index).await;
+            let (error_code, error_message) =
+                elect_leader(call, election_type, description, partition_index).await;
             PartitionResult { partition_index, error_code, error_message }
         }));
     }
@@ -77,8 +78,7 @@ async fn elect_leader(
     }
     let Some(description) = description else { return (UNKNOWN_TOPIC_OR_PARTITION, None) };
     let index = u32::try_from(partition).map(PartitionIndex).ok();
-    let partitions = description.result.iter()
-        .flat_map(|topic| &topic.partitions);
+    let partitions = description.result.iter().flat_map(|topic| &topic.partitions);
     let Some(current) = partitions.into_iter().find(|candidate| Some(candidate.index) == index) else {
         return (UNKNOWN_TOPIC_OR_PARTITION, None);
     };

@@ -1,6 +1,7 @@
 //! `ListConfigResources`: lists the topics, brokers and groups that have configs.
 
 use api::Operation;
+use engine::security::CLUSTER_RESOURCE;
 
 use super::describe_configs::{BROKER, GROUP, TOPIC};
 use crate::advertised_brokers::broker_endpoints;
@@ -43,12 +44,16 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     for resource_type in types {
         let names: Vec<String> = match resource_type {
             TOPIC => cluster.topics.iter().map(|topic| topic.name.clone()).collect(),
-            BROKER => broker_endpoints(&cluster, call.session.listener).iter().map(|broker| broker.node_id.to_string()).collect(),
+            BROKER => broker_endpoints(&cluster, call.session.listener)
+                .iter()
+                .map(|broker| broker.node_id.to_string())
+                .collect(),
             GROUP => call.api.queues.list_configured_groups(&call.context),
             BROKER_LOGGER | CLIENT_METRICS => Vec::new(),
             _ => return Err(error_response(UNSUPPORTED_VERSION)),
         };
-        config_resources.extend(names.into_iter().map(|resource_name| ConfigResource { resource_name, resource_type }));
+        config_resources
+            .extend(names.into_iter().map(|resource_name| ConfigResource { resource_name, resource_type }));
     }
     Ok(Response { config_resources, ..Default::default() })
 }

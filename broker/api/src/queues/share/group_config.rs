@@ -60,7 +60,9 @@ impl QueueLayer {
     pub fn list_configured_groups(&self, context: &RequestContext) -> Vec<String> {
         let image = self.access.deps().metadata.image();
         let groups = image.group_configs.keys().map(|group| group.0.clone());
-        groups.filter(|group| self.access.is_allowed(context, Operation::DescribeShareGroupConfig, group)).collect()
+        groups
+            .filter(|group| self.access.is_allowed(context, Operation::DescribeShareGroupConfig, group))
+            .collect()
     }
 
     /// Changes the settings of a group ID, and of its queue if it has one. A change without a value resets its
@@ -219,10 +221,16 @@ fn should_retry(error: &ApiError, attempts: &mut usize) -> bool {
 
 /// Rejects a dead-letter topic whose own settings forbid that use.
 fn check_dead_letters_enabled(image: &MetadataImage, settings: &QueueSettings) -> Result<(), ApiError> {
-    let Some(topic) = settings.dead_letters.as_ref().and_then(|name| image.topic(name)) else { return Ok(()) };
-    if stored_value(&topic.attributes.labels, DEAD_LETTERS_ENABLED).is_some_and(|value| value.eq_ignore_ascii_case("false")) {
+    let Some(topic) = settings.dead_letters.as_ref().and_then(|name| image.topic(name)) else {
+        return Ok(());
+    };
+    if stored_value(&topic.attributes.labels, DEAD_LETTERS_ENABLED)
+        .is_some_and(|value| value.eq_ignore_ascii_case("false"))
+    {
         let message = format!("topic {:?} has {DEAD_LETTERS_ENABLED}=false", topic.name);
-        return Err(ApiError::new(ErrorCode::InvalidConfig, message).hint("set it to true, or choose another topic"));
+        return Err(
+            ApiError::new(ErrorCode::InvalidConfig, message).hint("set it to true, or choose another topic")
+        );
     }
     Ok(())
 }

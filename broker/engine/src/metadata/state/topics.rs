@@ -197,7 +197,13 @@ impl MetadataState {
     }
 
     /// Enforces the limits that older brokers enforce, for as long as the cluster can have such brokers.
-    fn check_baseline_limits(&self, name: &str, config: &TopicConfig, factor: u32, attributes: &TopicAttributes) -> Result<(), MetadataCommandError> {
+    fn check_baseline_limits(
+        &self,
+        name: &str,
+        config: &TopicConfig,
+        factor: u32,
+        attributes: &TopicAttributes,
+    ) -> Result<(), MetadataCommandError> {
         if self.image.feature_level >= feature_level::WIDER_TOPIC_SETTINGS {
             return Ok(());
         }
@@ -432,7 +438,10 @@ pub fn compute_topic_change(
 /// # Errors
 /// [`MetadataCommandError::InvalidConfig`].
 pub fn check_labels(topic: &str, attributes: &TopicAttributes) -> Result<(), MetadataCommandError> {
-    check_label_count(topic, attributes.labels.keys().filter(|key| !kafka_only_settings::is_setting_label(key)).count())
+    check_label_count(
+        topic,
+        attributes.labels.keys().filter(|key| !kafka_only_settings::is_setting_label(key)).count(),
+    )
 }
 
 fn check_label_count(topic: &str, count: usize) -> Result<(), MetadataCommandError> {
@@ -461,7 +470,10 @@ mod tests {
         let with_extra_label = |label: &str| {
             let keys = (0..LABELS_MAX).map(|n| n.to_string()).chain([label.to_owned()]);
             let attributes = TopicAttributes::new(keys.map(|key| (key, "1".to_owned())).collect(), false);
-            Command::CreateTopicWithAttributes { topic: new_topic(2, "labeled", 1, 1), tagged_fields: attributes.to_fields().unwrap() }
+            Command::CreateTopicWithAttributes {
+                topic: new_topic(2, "labeled", 1, 1),
+                tagged_fields: attributes.to_fields().unwrap(),
+            }
         };
         cluster.apply_err(Command::CreateTopic(strict.clone()));
         cluster.apply_err(with_extra_label("kafka/segment.ms"));

@@ -158,7 +158,8 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettin
     let ignores_case = definition.is_some_and(|row| row.ignores_case);
     let text = if ignores_case { value.to_ascii_lowercase() } else { value.to_owned() };
     let setting = value_type.canonical_value(&text).and_then(|text| TopicSetting::from_canonical(key, &text));
-    let below_minimum = || TopicSetting::from_canonical(key, text.trim()).filter(TopicSetting::is_kafka_only_value);
+    let below_minimum =
+        || TopicSetting::from_canonical(key, text.trim()).filter(TopicSetting::is_kafka_only_value);
     setting.or_else(below_minimum).ok_or_else(|| TopicSettingParseError::BadValue {
         key,
         value: truncate_for_error(value),
@@ -193,7 +194,10 @@ impl TopicSetting {
     /// True for a value below the setting's minimum that Kafka accepts. The other APIs reject it, because a user who
     /// takes 0 for "unlimited" would lose every record.
     pub fn is_kafka_only_value(&self) -> bool {
-        matches!(self, Self::RetentionMs(Some(0)) | Self::RetentionBytes(Some(0)) | Self::MaxBatchBytes(..1024))
+        matches!(
+            self,
+            Self::RetentionMs(Some(0)) | Self::RetentionBytes(Some(0)) | Self::MaxBatchBytes(..1024)
+        )
     }
 
     /// True if the value requires the feature level `WIDER_TOPIC_SETTINGS`.

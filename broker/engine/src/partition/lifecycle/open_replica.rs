@@ -62,7 +62,8 @@ pub(crate) enum ReplicaOpenError {
 pub(crate) fn log_config(topic: &Topic, base: LogConfig) -> LogConfig {
     let deletes = topic.cleanup_policy().deletes;
     // Size retention spares the active segment, but a size of 0 must empty the partition, as in Kafka.
-    let retention_ms = if topic.config.retention_bytes == Some(0) { Some(0) } else { topic.config.retention_ms };
+    let retention_ms =
+        if topic.config.retention_bytes == Some(0) { Some(0) } else { topic.config.retention_ms };
     LogConfig {
         segment_bytes: topic.config.segment_bytes,
         retention_ms: retention_ms.filter(|_| deletes),

@@ -175,7 +175,13 @@ async fn write_with_split_retry(
 
 /// Returns true if the error depends on the records, so that a subset of them might be accepted.
 fn is_record_error(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::RecordTooLarge | ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp | ErrorCode::SchemaViolation)
+    matches!(
+        code,
+        ErrorCode::RecordTooLarge
+            | ErrorCode::InvalidRecord
+            | ErrorCode::InvalidTimestamp
+            | ErrorCode::SchemaViolation
+    )
 }
 
 #[cfg(test)]

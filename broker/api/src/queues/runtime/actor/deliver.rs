@@ -9,8 +9,8 @@ use engine::queue::{DispatchedRecord, DispatcherInputRecord, OffsetRanges, Queue
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use wire::api_error::ApiError;
-use wire::limits::BATCH_BYTES_MAX;
 use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
+use wire::limits::BATCH_BYTES_MAX;
 use wire::record::OwnedRecord;
 
 use crate::queues::lease_token::{LeaseToken, OffsetRun};
@@ -151,7 +151,9 @@ impl PendingLeasedDelivery {
         let (scanned, deferred) = missing.split_at(scanned);
         // A record after a deferred one may have the same key and must not overtake it.
         let cached = self.records.iter().filter_map(|leased| leased.record.as_ref());
-        let sizes = cached.chain(loaded.values()).map(|record| (record.offset.0, DispatcherInputRecord::size(record)));
+        let sizes = cached
+            .chain(loaded.values())
+            .map(|record| (record.offset.0, DispatcherInputRecord::size(record)));
         let overflow = first_overflowing_offset(sizes, used_bytes, cached_bytes + read_bytes);
         let cutoff = deferred.first().copied().into_iter().chain(overflow).min().unwrap_or(u64::MAX);
         let sent = self.records.iter().filter(|leased| leased.offset < cutoff).filter_map(|leased| {
@@ -172,7 +174,11 @@ impl PendingLeasedDelivery {
                 includes_offsets,
             },
             bytes: cached_bytes + read_bytes,
-            removed: scanned.iter().copied().filter(|offset| *offset < cutoff && !loaded.contains_key(offset)).collect(),
+            removed: scanned
+                .iter()
+                .copied()
+                .filter(|offset| *offset < cutoff && !loaded.contains_key(offset))
+                .collect(),
             deferred: self
                 .records
                 .iter()
@@ -196,7 +202,11 @@ impl PendingLeasedDelivery {
 
 /// Returns the offset from which records must be deferred, so that the response fits into one message between brokers.
 /// `sizes` has the offset and size of each record, and `added_bytes` is their total size.
-fn first_overflowing_offset(sizes: impl Iterator<Item = (u64, usize)>, mut used_bytes: usize, added_bytes: usize) -> Option<u64> {
+fn first_overflowing_offset(
+    sizes: impl Iterator<Item = (u64, usize)>,
+    mut used_bytes: usize,
+    added_bytes: usize,
+) -> Option<u64> {
     if used_bytes + added_bytes <= BATCH_BYTES_MAX {
         return None;
     }

@@ -87,7 +87,11 @@ pub const SETTINGS: [(&str, KafkaSettingType, Option<&str>); 30] = [
     ("segment.index.bytes", KafkaSettingType::Int(4, i32::MAX), Some("10485760")),
     ("segment.jitter.ms", KafkaSettingType::Long(0), Some("0")),
     ("segment.ms", KafkaSettingType::Long(1), Some("604800000")),
-    ("unclean.leader.election.enable", KafkaSettingType::False("only a replica with all committed records can become leader"), Some("false")),
+    (
+        "unclean.leader.election.enable",
+        KafkaSettingType::False("only a replica with all committed records can become leader"),
+        Some("false"),
+    ),
 ];
 
 impl KafkaSettingType {
@@ -97,7 +101,7 @@ impl KafkaSettingType {
         match self {
             Self::Boolean => ["true", "false"].iter().any(|literal| text.eq_ignore_ascii_case(literal)),
             Self::Int(min, max) => text.parse().is_ok_and(|number: i32| (min..=max).contains(&number)),
- Self::GzipLevel => matches!(text.parse::<i32>(), Ok(-1 | 1..=9)),
+            Self::GzipLevel => matches!(text.parse::<i32>(), Ok(-1 | 1..=9)),
             Self::Long(min) => text.parse().is_ok_and(|number: i64| number >= min),
             Self::Version => text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('.'),
             Self::Replicas => text == "*" || text.is_empty() || text.split(',').all(is_replica),
@@ -111,7 +115,7 @@ impl KafkaSettingType {
         match self {
             Self::Boolean => "true or false".to_owned(),
             Self::Int(min, max) => format!("an integer from {min} to {max}"),
-Self::GzipLevel => "an integer from 1 to 9, or -1".to_owned(),
+            Self::GzipLevel => "an integer from 1 to 9, or -1".to_owned(),
             Self::Long(min) => format!("an integer of at least {min}"),
             Self::Version => "a version such as 3.0".to_owned(),
             Self::Replicas => "* or a list of partition:broker pairs, such as 0:1,1:2".to_owned(),
@@ -146,7 +150,14 @@ pub fn is_setting_label(label: &str) -> bool {
 
 /// True if the broker enforces the setting.
 pub fn has_effect(name: &str) -> bool {
-    [MAX_COMPACTION_LAG, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, DECOMPRESSED_RECORD_BYTES_MAX, DEAD_LETTERS_ENABLED].contains(&name)
+    [
+        MAX_COMPACTION_LAG,
+        TIMESTAMP_AFTER_MAX,
+        TIMESTAMP_BEFORE_MAX,
+        DECOMPRESSED_RECORD_BYTES_MAX,
+        DEAD_LETTERS_ENABLED,
+    ]
+    .contains(&name)
 }
 
 /// The value that a topic with these labels has for a setting.
@@ -175,7 +186,10 @@ pub fn settings_in_labels(labels: &BTreeMap<String, String>) -> impl Iterator<It
 
 /// The compaction deadline of a topic with these labels; `None` if it has none.
 pub fn max_compaction_lag_ms(labels: &BTreeMap<String, String>) -> Option<u64> {
-    stored_value(labels, MAX_COMPACTION_LAG)?.parse().ok().filter(|lag_ms| (1..UNLIMITED_LAG_MS).contains(lag_ms))
+    stored_value(labels, MAX_COMPACTION_LAG)?
+        .parse()
+        .ok()
+        .filter(|lag_ms| (1..UNLIMITED_LAG_MS).contains(lag_ms))
 }
 
 #[cfg(test)]
