@@ -646,6 +646,7 @@ fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
         metadata_voters: config.cluster.metadata_voters,
         delete_retention: Duration::from_millis(config.topics.delete_retention_ms),
         offset_retention: Duration::from_millis(config.groups.offset_retention_ms),
+        initial_rebalance_delay: Duration::from_millis(config.groups.initial_rebalance_delay_ms),
         replace_after: Duration::from_millis(config.cluster.replace_after),
         rebalance: config.cluster.rebalance,
         replica_limit: config.limits.replica_limit(),

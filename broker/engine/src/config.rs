@@ -203,6 +203,9 @@ section! {
         /// Interval at which members are asked to send heartbeats. Must be at most one third of the session
         /// timeout.
         pub heartbeat_interval_ms: u64 as MillisSetting [AllowedRange::Between(100, 10 * MINUTE)] = 3 * SECOND;
+        /// How long the first member of an empty group waits for more members before the first rebalance.
+        /// Applies only to Kafka's classic protocol, like `group.initial.rebalance.delay.ms` in Kafka.
+        pub initial_rebalance_delay_ms: u64 as MillisSetting [AllowedRange::Between(0, 5 * MINUTE)] = 3 * SECOND;
         /// How long committed offsets are retained for a group that has no members and receives no commits.
         pub offset_retention_ms: u64 as MillisSetting [AllowedRange::AtLeast(MINUTE)] = 7 * DAY;
     }

@@ -57,6 +57,8 @@ pub struct MetadataConfig {
     pub delete_retention: Duration,
     /// How long the offsets of an unused consumer group are retained.
     pub offset_retention: Duration,
+    /// `groups.initial_rebalance_delay_ms`.
+    pub initial_rebalance_delay: Duration,
     /// `cluster.replace_after`.
     pub replace_after: Duration,
     /// Whether replicas and leaders are balanced across brokers automatically (`cluster.rebalance`).

@@ -133,6 +133,7 @@ async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
         metadata_voters: 3,
         delete_retention: Duration::from_secs(3600),
         offset_retention: Duration::from_secs(3600),
+        initial_rebalance_delay: Duration::from_secs(3),
         replace_after: Duration::from_secs(600),
         rebalance: true,
         replica_limit: u32::MAX,

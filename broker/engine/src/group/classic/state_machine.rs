@@ -16,10 +16,6 @@ use crate::group::consumer_group::limit_error;
 use crate::group::error::GroupError;
 use crate::group::{GROUP_BYTES_MAX, MEMBERS_MAX};
 
-/// How long the first members of an empty group wait for others, so that consumers that start together cause
-/// only one rebalance. Equivalent to Kafka's `group.initial.rebalance.delay.ms`.
-const INITIAL_REBALANCE_DELAY: Duration = Duration::from_secs(3);
-
 #[derive(Debug, Clone, Copy)]
 enum RebalancePhase {
     Empty,
@@ -63,6 +59,9 @@ struct InitialRebalanceDelay {
 pub struct ClassicGroupMachine {
     phase: RebalancePhase,
     now: Duration,
+    /// How long the first members of an empty group wait for others, so that consumers that start together
+    /// cause only one rebalance.
+    initial_delay: Duration,
     generation: i32,
     protocol_type: String,
     protocol: String,
@@ -80,7 +79,7 @@ pub struct ClassicGroupMachine {
 impl ClassicGroupMachine {
     /// Restores a group from its stored state. Every member starts with a full session timeout.
     #[must_use]
-    pub fn from_stored(stored: &ClassicGroup, now: Duration) -> Self {
+    pub fn from_stored(stored: &ClassicGroup, now: Duration, initial_delay: Duration) -> Self {
         let to_live_member = |details: &ClassicMember| MemberRuntimeState {
             details: details.clone(),
             last_seen: now,
@@ -90,6 +89,7 @@ impl ClassicGroupMachine {
         let mut group = Self {
             phase: RebalancePhase::Empty,
             now,
+            initial_delay,
             generation: stored.generation,
             protocol_type: stored.protocol_type.clone(),
             protocol: stored.protocol.clone(),
@@ -530,7 +530,7 @@ impl ClassicGroupMachine {
         }
         match initial_delay {
             Some(initial_delay) if initial_delay.member_joined && !initial_delay.remaining.is_zero() => {
-                let extension = initial_delay.remaining.min(INITIAL_REBALANCE_DELAY);
+                let extension = initial_delay.remaining.min(self.initial_delay);
                 let initial_delay = Some(InitialRebalanceDelay {
                     remaining: initial_delay.remaining - extension,
                     member_joined: false,
@@ -553,9 +553,12 @@ impl ClassicGroupMachine {
     /// Starts the join phase, in which all members must rejoin.
     fn prepare_rebalance(&mut self) {
         self.respond_to_pending_syncs(&ClassicResponse::Rejected(GroupError::Rebalancing.into()));
+        if matches!(self.phase, RebalancePhase::Empty) && self.initial_delay.is_zero() {
+            return self.complete_join();
+        }
         let timeout = self.rebalance_timeout();
         self.phase = if matches!(self.phase, RebalancePhase::Empty) {
-            let delay = INITIAL_REBALANCE_DELAY.min(timeout);
+            let delay = self.initial_delay.min(timeout);
             let initial_delay =
                 Some(InitialRebalanceDelay { remaining: timeout - delay, member_joined: false });
             RebalancePhase::Preparing { deadline: self.now + delay, initial_delay }

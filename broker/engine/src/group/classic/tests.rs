@@ -39,11 +39,12 @@ struct ClassicGroupFixture {
     stored: ClassicGroup,
 }
 
+const INITIAL_DELAY: Duration = Duration::from_secs(3);
 const RANGE: &[(&str, &str)] = &[("range", "r")];
 
 impl ClassicGroupFixture {
     fn new() -> Self {
-        let group = ClassicGroupMachine::from_stored(&ClassicGroup::default(), Duration::ZERO);
+        let group = ClassicGroupMachine::from_stored(&ClassicGroup::default(), Duration::ZERO, INITIAL_DELAY);
         Self { group, now: Duration::ZERO, ticket: 0, stored: ClassicGroup::default() }
     }
 
@@ -153,6 +154,20 @@ fn join_results(responses: &[(PendingRequestId, ClassicResponse)]) -> Vec<&JoinR
         |(_, response)| if let ClassicResponse::Joined(joined) = response { Some(joined) } else { None },
     )
     .collect()
+}
+
+#[test]
+fn first_rebalance_waits_for_the_configured_delay() {
+    for seconds in [0, 1, 5] {
+        let mut fixture = ClassicGroupFixture::new();
+        fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now, Duration::from_secs(seconds));
+        let mut responses = fixture.join(1, false, details("c", None, RANGE));
+        for _ in 0..seconds {
+            assert_eq!(responses, []);
+            responses = fixture.advance_seconds(1);
+        }
+        assert!(matches!(responses[..], [(1, ClassicResponse::Joined(_))]), "{seconds} s: {responses:?}");
+    }
 }
 
 #[test]
@@ -376,7 +391,7 @@ fn members_leave_by_member_id_or_instance_id() {
 #[test]
 fn new_coordinator_resumes_from_stored_state() {
     let mut fixture = ClassicGroupFixture::stable(2);
-    fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now);
+    fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now, INITIAL_DELAY);
     assert_eq!((fixture.heartbeat(1, 1), fixture.heartbeat(2, 1)), (Ok(()), Ok(())));
     assert!(
         matches!(&fixture.sync(2, 1, &[])[..], [(_, ClassicResponse::Synced { assignment, .. })] if assignment == b"2")
@@ -384,7 +399,7 @@ fn new_coordinator_resumes_from_stored_state() {
     // A member leaves, and the coordinator crashes before the group has rebalanced.
     fixture.group.leave(90, &[ClassicLeaveRequest { member: Some(id(2)), instance: None }]);
     fixture.drain_responses();
-    fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now);
+    fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now, INITIAL_DELAY);
     assert_eq!(fixture.heartbeat(1, 1), Err(ErrorCode::RebalanceInProgress));
     assert_eq!(join_results(&fixture.join(1, true, details("c", None, RANGE))).len(), 1);
 }

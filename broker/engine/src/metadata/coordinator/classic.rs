@@ -84,7 +84,7 @@ pub(crate) fn lock_table(
         return Err(ApiError::new(ErrorCode::CoordinatorLoading, message).retry_after_ms(100));
     }
     if table.term != term {
-        table.start_term(term, now, &core.image());
+        table.start_term(term, now, core.config.initial_rebalance_delay, &core.image());
     }
     table.now = now;
     Ok(table)

@@ -63,7 +63,7 @@ impl ClassicGroupSimulation {
         };
         Self {
             random: StdRng::seed_from_u64(seed),
-            group: ClassicGroupMachine::from_stored(&ClassicGroup::default(), Duration::ZERO),
+            group: ClassicGroupMachine::from_stored(&ClassicGroup::default(), Duration::ZERO, INITIAL_DELAY),
             now: Duration::ZERO,
             stored: ClassicGroup::default(),
             pending_writes: VecDeque::new(),
@@ -125,7 +125,7 @@ impl ClassicGroupSimulation {
             self.apply_next_write();
         }
         self.pending_writes.clear();
-        self.group = ClassicGroupMachine::from_stored(&self.stored, self.now);
+        self.group = ClassicGroupMachine::from_stored(&self.stored, self.now, INITIAL_DELAY);
         for (_, n) in std::mem::take(&mut self.pending_requests) {
             self.clients[n].state = ClientState::Joining;
         }

@@ -37,6 +37,8 @@ pub(crate) struct ClassicGroupTable {
     /// The Raft term in which this broker leads the metadata group, or 0 if it is not the leader.
     pub(crate) term: u64,
     pub(crate) now: Duration,
+    /// `groups.initial_rebalance_delay_ms`.
+    initial_delay: Duration,
     pub(crate) groups: BTreeMap<GroupId, ClassicGroupMachine>,
     pub(crate) pending_requests: BTreeMap<PendingRequestId, oneshot::Sender<ClassicResponse>>,
     /// Changes waiting to be persisted. Consecutive snapshots of a group are merged, so the length is bounded
@@ -56,12 +58,13 @@ impl ClassicGroupTable {
     }
 
     /// Starts a new term and restores the groups that earlier coordinators persisted.
-    pub(crate) fn start_term(&mut self, term: u64, now: Duration, image: &MetadataImage) {
+    pub(crate) fn start_term(&mut self, term: u64, now: Duration, initial_delay: Duration, image: &MetadataImage) {
         self.clear();
+        self.initial_delay = initial_delay;
         let classic =
             image.consumer_groups.all().iter().filter(|(_, entry)| entry.classic_member_count() > 0);
         let live = classic.filter_map(|(id, entry)| {
-            Some((id.clone(), ClassicGroupMachine::from_stored(entry.classic.as_deref()?, now)))
+            Some((id.clone(), ClassicGroupMachine::from_stored(entry.classic.as_deref()?, now, initial_delay)))
         });
         (self.term, self.now, self.groups) = (term, now, live.collect());
     }
@@ -78,7 +81,7 @@ impl ClassicGroupTable {
         let now = self.now;
         let restored = || {
             let stored = image.consumer_groups.get(id).and_then(|entry| entry.classic.clone());
-            ClassicGroupMachine::from_stored(&stored.unwrap_or_default(), now)
+            ClassicGroupMachine::from_stored(&stored.unwrap_or_default(), now, self.initial_delay)
         };
         self.groups.entry(id.clone()).or_insert_with(restored).set_time(now)
     }
