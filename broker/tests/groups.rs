@@ -545,6 +545,30 @@ async fn offset_reset_supports_dry_run_and_repositions_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_session_timeout_applies_to_a_running_kafka_consumer() {
+    let mut settings = config();
+    (settings.groups.session_timeout_ms, settings.groups.heartbeat_interval_ms) = (900_000, 300_000);
+    let broker = start_with(settings).await;
+    let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    let mut epoch = 0;
+    for (value, timeout_ms) in [(Some("600000"), 600_000), (None, 900_000)] {
+        let changes = vec![("consumer.session.timeout.ms".to_owned(), value.map(str::to_owned))];
+        broker.node.api().queues.alter_group_config(&context(), "g".into(), changes, false).await.unwrap();
+        let request = api::ConsumerHeartbeatRequest {
+            group: "g".into(),
+            member: "m".into(),
+            epoch,
+            ..Default::default()
+        };
+        let response = broker.node.api().groups.consumer_group_heartbeat(&context(), request).await.unwrap();
+        epoch = response.epoch;
+        assert_eq!(response.heartbeat_interval_ms, timeout_ms / 3);
+        assert_eq!(describe(&broker, "g").await.members[0].session_timeout_ms, timeout_ms);
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_notified_of_pause_and_empty_groups_expire() {
     let mut settings = config();
     settings.groups.offset_retention_ms = 1;

@@ -612,8 +612,8 @@ errors! {
 
     OtherGroupProtocol: "ALT-8016", "other_group_protocol", FAILED_PRECONDITION, http 409, kafka 23, retriable false, definite true,
         "inconsistent group protocol",
-        "All members of a group must use the same protocol: the Altair SDK protocol, Kafka's classic \
-             protocol with a common protocol type and assignor, or Kafka's group.protocol=consumer.",
+        "Members that use Kafka's classic protocol need a common protocol type and assignor. They can share \
+             a group with other protocols only if they are consumers with a standard assignor.",
         "configure the new consumer like the existing members, or stop the existing members first; \
              committed offsets are kept", run "altair-cli group describe <group>";
     IllegalGeneration: "ALT-8017", "illegal_generation", ABORTED, http 409, kafka 22, retriable false, definite true,

@@ -163,6 +163,7 @@ fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupWithOffsets
         paused: group.paused,
         members: count(entry.member_count()),
         assignor: group.assignor,
+        has_classic_members: entry.has_classic_members(),
         client_assignor: describe_classic_members::assignor(entry),
         generation: group.generation.max(classic_generation(entry)),
         partitions: count(topics.values().map(|topic| topic.partitions.len()).sum()),

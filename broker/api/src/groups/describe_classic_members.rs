@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::group::classic::{ClassicGroup, ClassicMember, assigned_partitions, member_topics};
+use engine::group::classic::{CONSUMER_PROTOCOL_TYPE, ClassicGroup, ClassicMember, assigned_partitions, member_topics};
 use engine::group::{GroupPhase, GroupWithOffsets, Member, Subscription};
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberEpoch, MemberId, TopicIdPartition};
@@ -59,7 +59,7 @@ pub(super) fn topics(entry: &GroupWithOffsets) -> BTreeSet<String> {
 
 fn subscribed_topics(classic: &ClassicGroup, member: &ClassicMember) -> Vec<String> {
     // The metadata of other protocol types is opaque to the broker.
-    let is_consumer = classic.protocol_type == "consumer";
+    let is_consumer = classic.protocol_type == CONSUMER_PROTOCOL_TYPE;
     let topics = is_consumer.then(|| member_topics(member.metadata(&classic.protocol))).flatten();
     topics.unwrap_or_default()
 }
@@ -69,7 +69,7 @@ fn owned_partitions(
     classic: &ClassicGroup,
     member: &ClassicMember,
 ) -> BTreeSet<TopicIdPartition> {
-    let is_consumer = classic.protocol_type == "consumer";
+    let is_consumer = classic.protocol_type == CONSUMER_PROTOCOL_TYPE;
     let assigned = is_consumer.then(|| assigned_partitions(&member.assignment)).flatten().unwrap_or_default();
     let resolved = assigned.into_iter().filter_map(|(name, partitions)| {
         let topic = image.topic(&name)?.id;
@@ -91,5 +91,6 @@ fn to_member(classic: &ClassicGroup, member: &ClassicMember) -> Member {
         epoch: MemberEpoch(0),
         joined_ms: member.joined_ms,
         is_away: false,
+        classic: None,
     }
 }

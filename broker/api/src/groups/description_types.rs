@@ -21,6 +21,8 @@ pub struct GroupSummary {
     pub assignor: Assignor,
     /// The client-side assignor, if the members use Kafka's classic protocol and have selected one.
     pub client_assignor: Option<String>,
+    /// True if at least one member uses Kafka's classic protocol.
+    pub has_classic_members: bool,
     /// The number of rebalances so far.
     pub generation: Generation,
     /// The total number of partitions in the topics that the group consumes.

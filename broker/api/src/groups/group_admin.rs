@@ -88,6 +88,6 @@ fn not_pausable_error(group: &str) -> ApiError {
         ErrorCode::OtherGroupProtocol,
         "groups that use the Kafka classic protocol cannot be paused",
     )
-    .reason(format!("the members of group {group:?} assign their partitions themselves"))
+    .reason(format!("members of group {group:?} use that protocol, which has no way to pause them"))
     .hint("stop the consumers, or call pause() and resume() in the application")
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{Generation, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition};
 
 use super::assignor::Assignor;
-use super::classic::ClassicGroup;
+use super::classic::{ClassicGroup, ClassicMember};
 use super::error::GroupError;
 use super::member::Subscription;
 use super::rebalance_reason::RebalanceReason;
@@ -180,6 +180,25 @@ pub enum GroupCommand {
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
+    /// A classic member joins or rejoins a group with broker-side assignment. Requires feature level 13.
+    JoinMixed {
+        /// The member ID.
+        member: MemberId,
+        /// True if the coordinator has generated the ID for this request.
+        is_new_id: bool,
+        /// The member's settings and protocols. `joined_ms` is the time of the request.
+        details: ClassicMember,
+    },
+    /// Like [`GroupCommand::StoreClassic`], but rejected if the broker has assigned the group's partitions in the
+    /// meantime. Requires feature level 13.
+    StoreClassicAtEpoch {
+        /// The complete group state, with all members.
+        group: ClassicGroup,
+        /// The group epoch at which the coordinator loaded the classic group.
+        epoch: MemberEpoch,
+        /// Cluster time, as Unix time in milliseconds.
+        time_ms: i64,
+    },
 }
 
 /// An offset that was rejected from a commit.
@@ -268,6 +287,7 @@ impl GroupCommand {
                 | Self::Delete
                 | Self::SetPaused { .. }
                 | Self::CommitAsKafka(_)
+                | Self::JoinMixed { .. }
         )
     }
 }

@@ -39,6 +39,15 @@ pub enum GroupPhase {
 }
 
 impl GroupPhase {
+    /// The state name that Kafka's tools expect.
+    pub fn kafka_name(self) -> &'static str {
+        match self {
+            Self::Empty => "Empty",
+            Self::Rebalancing => "Reconciling",
+            Self::Stable => "Stable",
+        }
+    }
+
     /// The name shown to users.
     pub fn name(self) -> &'static str {
         match self {
@@ -99,6 +108,17 @@ impl Group {
         Ok(member)
     }
 
+    /// Returns the member after checking that it holds the instance ID, if the request has one.
+    ///
+    /// # Errors
+    /// [`GroupError::UnknownMember`], [`GroupError::UnknownInstance`], [`GroupError::FencedInstance`].
+    pub fn identify_member(&self, id: MemberId, instance: Option<&str>) -> Result<&Member, GroupError> {
+        if let Some(instance) = instance {
+            GroupError::check_instance_holder(instance, self.instance(instance).map(|(holder, _)| holder), id)?;
+        }
+        self.members.get(&id).ok_or(GroupError::UnknownMember { member: id })
+    }
+
     /// Finds the static member with the given instance ID.
     pub fn instance(&self, instance: &str) -> Option<(MemberId, &Member)> {
         let found = self.members.iter().find(|(_, member)| member.instance.as_deref() == Some(instance));
@@ -117,6 +137,8 @@ impl Group {
         let holder = holder.map(|(id, member)| (id, member.clone())).filter(|(id, _)| *id != join.member);
         if let Some((_, old)) = &holder
             && !old.is_away
+            // A static classic member stops without leaving the group.
+            && old.classic.is_none()
             && !join.take_over
         {
             return Err(GroupError::InstanceInUse { instance: join.instance.clone().unwrap_or_default() });
@@ -147,6 +169,7 @@ impl Group {
             epoch,
             joined_ms: existing.as_ref().map_or(join.time_ms, |existing| existing.joined_ms),
             is_away: false,
+            classic: None,
         };
         self.members.insert(join.member, member);
         let client_id = join.client_id.clone();

@@ -134,6 +134,12 @@ pub enum GroupError {
     /// A classic group is rebalancing, and its members must rejoin.
     #[error("the group is rebalancing")]
     Rebalancing,
+    /// The group cannot have both classic members and members of another protocol.
+    #[error("the group cannot mix Kafka's classic protocol with another protocol, because {reason}")]
+    NotConvertible {
+        /// The cause, as a clause about the group.
+        reason: String,
+    },
 }
 
 fn describe_protocol_mismatch(protocol_type: &str) -> String {
@@ -157,6 +163,15 @@ impl GroupError {
         Self::LimitExceeded { resource: resource.to_owned(), limit: u32::try_from(limit).unwrap_or(u32::MAX) }
     }
 
+    /// Fails unless `member` is the current `holder` of an instance ID.
+    pub(super) fn check_instance_holder(instance: &str, holder: Option<MemberId>, member: MemberId) -> Result<(), Self> {
+        match holder {
+            Some(holder) if holder == member => Ok(()),
+            Some(_) => Err(Self::FencedInstance { instance: instance.to_owned() }),
+            None => Err(Self::UnknownInstance { instance: instance.to_owned() }),
+        }
+    }
+
     /// Returns the API error code for this error.
     pub fn code(&self) -> ErrorCode {
         match self {
@@ -172,7 +187,7 @@ impl GroupError {
             Self::MetadataTooLarge { .. } => ErrorCode::CommitMetadataTooLarge,
             Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,
             Self::NotIdle => ErrorCode::Conflict,
-            Self::InconsistentProtocol { .. } => ErrorCode::OtherGroupProtocol,
+            Self::InconsistentProtocol { .. } | Self::NotConvertible { .. } => ErrorCode::OtherGroupProtocol,
             Self::IllegalGeneration { .. } => ErrorCode::IllegalGeneration,
             Self::FencedInstance { .. } => ErrorCode::FencedInstanceId,
             Self::UnknownInstance { .. } => ErrorCode::UnknownMember,

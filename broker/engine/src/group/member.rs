@@ -1,12 +1,14 @@
 //! Consumer group members and their subscriptions.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use wire::ids::{MemberEpoch, TopicId};
 use wire::topic_pattern::TopicPattern;
 
 use super::assignor::Assignor;
+use super::classic::ClassicMember;
 use super::topic_catalog::TopicCatalog;
 
 /// The topics that a member subscribes to, by name and by pattern. Field order is part of the stored format.
@@ -74,4 +76,21 @@ pub struct Member {
     /// True for a static member that has left and is expected to rejoin. Its partitions are not consumed in
     /// the meantime.
     pub is_away: bool,
+    /// Set for a classic member of a mixed group. Snapshots store it in a separate section.
+    #[serde(skip)]
+    pub classic: Option<Arc<ClassicMembership>>,
+}
+
+/// The state of a classic member of a mixed group, as of its last `JoinGroup`. Field order is part of the stored
+/// format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassicMembership {
+    /// The member's protocols, and the assignment that `SyncGroup` returns.
+    pub details: ClassicMember,
+    /// The generation that the member received.
+    pub generation: i32,
+    /// The member epoch of the assignment.
+    pub epoch: MemberEpoch,
+    /// True if the member still owned partitions that the assignment omits.
+    pub is_revoking: bool,
 }

@@ -9,9 +9,9 @@
 //! partition and has received the epoch of that assignment. Committed offsets move backwards only through
 //! [`GroupCommand::Reset`], or if a Kafka client commits an earlier offset.
 //!
-//! This does not apply to members that use Kafka's classic protocol, which assign partitions among themselves
-//! (see [`classic`]). All members of a group use the same protocol at any time, and both protocols share the
-//! group's committed offsets.
+//! If all members use Kafka's classic protocol, they assign partitions among themselves (see [`classic`]). In a
+//! mixed group, the broker assigns their partitions too. In both cases, their commits are fenced by generation
+//! instead of ownership. All protocols share the group's committed offsets.
 //!
 //! **Invariant** (I8): no clock, no randomness, no I/O. A rejected command changes nothing.
 
@@ -22,6 +22,7 @@ mod committed_offsets;
 mod consumer_group;
 mod error;
 mod member;
+mod mixed_group;
 mod partition_ownership;
 mod rebalance_reason;
 mod record_loss;
@@ -39,7 +40,7 @@ pub use command::{
 pub use committed_offsets::{NO_OFFSET, OffsetAndMetadata, TopicOffsets};
 pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;
-pub use member::{Member, Subscription};
+pub use member::{ClassicMembership, Member, Subscription};
 pub use partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 pub use rebalance_reason::RebalanceReason;
 pub use record_loss::{RecordLossByPartition, UnconsumedRecordLoss};

@@ -59,6 +59,22 @@ impl GroupAssignment {
         })
     }
 
+    /// Returns the revoked partitions that a Kafka client at `known_epoch` is not reading: those missing from
+    /// the `owned` partitions that it reports, and those that it never received. A client does not acknowledge
+    /// the latter, because its assignment appears unchanged.
+    pub fn releasable(
+        &self,
+        member: MemberId,
+        known_epoch: MemberEpoch,
+        owned: Option<&BTreeSet<TopicIdPartition>>,
+    ) -> Vec<TopicIdPartition> {
+        let unread = self.owned_by(member).filter(|(tp, owner)| {
+            owner.revoke_epoch.is_some()
+                && owned.map_or(owner.assigned_epoch > known_epoch, |owned| !owned.contains(tp))
+        });
+        unread.map(|(tp, _)| tp).collect()
+    }
+
     /// Returns true if every partition is owned by its target.
     pub fn is_stable(&self) -> bool {
         self.slots.values().all(|slot| slot.owner.map(|owner| owner.member) == slot.target)

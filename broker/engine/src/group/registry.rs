@@ -29,7 +29,7 @@ pub struct GroupWithOffsets {
     pub group: Arc<Group>,
     /// Committed offsets of each topic.
     pub offsets: BTreeMap<TopicId, Arc<TopicOffsets>>,
-    /// The classic-protocol state, if the group has ever had classic members.
+    /// The classic-protocol state, which has members only while all members use that protocol.
     pub classic: Option<Arc<ClassicGroup>>,
     /// Sizes in bytes: first that of `group` plus `classic`, then that of `offsets`.
     sizes: (usize, usize),
@@ -47,7 +47,7 @@ impl GroupWithOffsets {
         self.group.members.len() + self.classic_member_count()
     }
 
-    /// Returns the number of members that use Kafka's classic protocol.
+    /// Returns the number of members of a classic group. It is 0 for a mixed group.
     pub fn classic_member_count(&self) -> usize {
         self.classic.as_ref().map_or(0, |classic| classic.members.len())
     }
@@ -159,7 +159,16 @@ impl ConsumerGroupRegistry {
             }
             GroupCommand::StoreClassic { group, time_ms } => self.store_classic(id, group, *time_ms),
             GroupCommand::RemoveClassic { members, time_ms } => {
-                Ok(self.remove_classic(id, members, *time_ms))
+                Ok(self.remove_classic(id, members, *time_ms, catalog))
+            }
+            GroupCommand::StoreClassicAtEpoch { group, epoch, time_ms } => {
+                if self.get(id).is_some_and(|entry| entry.is_converted_since(*epoch)) {
+                    return Err(GroupError::Rebalancing);
+                }
+                self.store_classic(id, group, *time_ms)
+            }
+            GroupCommand::JoinMixed { member, is_new_id, details } => {
+                self.join_mixed(id, |group| group.join_classic(*member, *is_new_id, details, catalog))
             }
             GroupCommand::Reset { offsets, time_ms } => self.reset(id, offsets, *time_ms, catalog),
             GroupCommand::DeleteOffsets { partitions } => self.delete_offsets(id, partitions, catalog),
@@ -211,6 +220,10 @@ impl ConsumerGroupRegistry {
             }
             _ => None,
         };
+        if let Some(classic) = group.downgrade() {
+            self.set_classic(id, group, Some(classic));
+            return Ok((GroupReply::Done, RebalanceStatus::Completed));
+        }
         let outcome = match pending {
             Some(pending)
                 if timing == RebalanceTiming::Batched && can_defer_rebalance(&group, command, catalog) =>
@@ -364,7 +377,7 @@ impl ConsumerGroupRegistry {
         if let Some((tp, _)) = offsets.iter().find(|(tp, _)| !catalog.has_partition(*tp)) {
             return Err(GroupError::UnknownPartition { topic_partition: *tp });
         }
-        if let Some(entry) = self.get(id).filter(|entry| entry.classic_member_count() > 0) {
+        if let Some(entry) = self.get(id).filter(|entry| entry.has_classic_members()) {
             // Classic members would not notice the reset and would overwrite it with their next commit.
             entry.check_empty()?;
         }
@@ -484,8 +497,8 @@ impl ConsumerGroupRegistry {
         self.update(id, |entry| {
             assert!(entry.group.epoch <= group.epoch, "a group's epoch must not decrease");
             assert!(entry.group.generation <= group.generation, "a group's generation must not decrease");
-            let is_mixed = !group.members.is_empty() && entry.classic_member_count() > 0;
-            assert!(!is_mixed, "a group must not mix classic and non-classic members");
+            let has_both = !group.members.is_empty() && entry.classic_member_count() > 0;
+            assert!(!has_both, "either the broker or the members assign a group's partitions");
             entry.sizes.0 = group.bytes() + entry.classic.as_ref().map_or(0, |classic| classic.bytes());
             entry.group = Arc::new(group);
         });

@@ -34,7 +34,8 @@ impl Subscription {
 impl Member {
     fn bytes(&self) -> usize {
         let instance = self.instance.as_ref().map_or(0, String::len);
-        MEMBER_BYTES + instance + self.client_id.len() + self.host.len() + self.subscription.bytes()
+        let classic = self.classic.as_ref().map_or(0, |classic| MEMBER_BYTES + classic.details.bytes());
+        MEMBER_BYTES + classic + instance + self.client_id.len() + self.host.len() + self.subscription.bytes()
     }
 }
 

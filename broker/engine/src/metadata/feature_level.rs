@@ -103,6 +103,7 @@ features! {
     GROUP_CONFIGS = 13, "group settings that outlive their group, and more settings for Kafka share groups";
     /// Older brokers would store [`crate::group::NO_OFFSET`] as a position.
     OFFSET_CLEARING = 13, "group members and transactions can delete a committed offset by committing a negative one";
+    MIXED_GROUPS = 13, "running consumer groups can switch to and from Kafka's classic protocol";
     /// Older brokers would ignore and drop the setting.
     WEBHOOK_DECODING = 13, "webhook subscriptions that decode records with their schemas";
     MIRROR_STOP_HISTORY = 13, "a mirror keeps the lag time of a stopped topic, and records a failover";

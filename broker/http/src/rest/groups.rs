@@ -61,7 +61,7 @@ document! {
         paused: bool = group.paused,
         /// True if the group can be paused, which is not possible while its members use the Kafka classic
         /// protocol.
-        pausable: bool = group.client_assignor.is_none(),
+        pausable: bool = !group.has_classic_members,
         /// Number of members.
         member_count: u32 = group.members,
         /// Number of partitions in the group's topics.

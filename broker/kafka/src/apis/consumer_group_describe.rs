@@ -64,6 +64,10 @@ messages! {
 
 /// The `member_type` of a member that uses the consumer group protocol.
 const MEMBER_TYPE_CONSUMER: i8 = 1;
+/// The `member_type` of a classic member of a mixed group.
+const MEMBER_TYPE_CLASSIC: i8 = 0;
+/// The `member_epoch` of a static member that has left temporarily.
+const AWAY_EPOCH: i32 = -2;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let groups = deduplicate(request.group_ids).into_iter().map(async |group_id: String| {
@@ -91,6 +95,7 @@ async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGr
     match call.api.groups.describe_kafka_group(&call.context, group.to_owned()).await {
         Err(error) if error.code == ErrorCode::OtherGroupProtocol => {}
         Err(error) => return Err(error),
+        Ok(group) if group.had_broker_assignment => {}
         Ok(_) => {
             let message = "the group uses the classic protocol";
             return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
@@ -102,9 +107,8 @@ async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGr
     let GroupDescription { summary, epoch, members, partitions, .. } = found.ok_or_else(not_found)?.result?;
     let ids = topic_ids(call, &summary.topics)?;
     let epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
-    let is_stable = partitions.iter().all(|entry| entry.next_owner.is_none());
     Ok(DescribedGroup {
-        group_state: if is_stable { "Stable" } else { "Reconciling" }.to_owned(),
+        group_state: summary.phase.kafka_name().to_owned(),
         group_epoch: epoch,
         assignment_epoch: epoch,
         assignor_name: match summary.assignor {
@@ -131,16 +135,22 @@ fn describe_member(
 ) -> Member {
     let current_owner = |partition: &GroupPartitionDescription| partition.owner;
     let target_owner = |partition: &GroupPartitionDescription| partition.next_owner.or(partition.owner);
+    let (member_id, member_type, epoch) = match &group_member.member.classic {
+        Some(classic) => (group_member.id.to_string(), MEMBER_TYPE_CLASSIC, classic.generation),
+        None => (URL_SAFE_NO_PAD.encode(group_member.id.0.as_bytes()), MEMBER_TYPE_CONSUMER, i32::try_from(group_member.member.epoch.0).unwrap_or(i32::MAX)),
+    };
     Member {
-        member_id: URL_SAFE_NO_PAD.encode(group_member.id.0.as_bytes()),
+        member_id,
         instance_id: group_member.member.instance,
-        member_epoch: i32::try_from(group_member.member.epoch.0).unwrap_or(i32::MAX),
+        member_epoch: if group_member.member.is_away { AWAY_EPOCH } else { epoch },
         client_id: group_member.member.client_id,
         client_host: format!("/{}", group_member.member.host),
         subscribed_topic_names: group_member.member.subscription.topics.into_iter().collect(),
+        // The topics that match a regular expression are listed by name.
+        subscribed_topic_regex: Some(String::new()),
         assignment: member_assignment(group_member.id, partitions, ids, current_owner),
         target_assignment: member_assignment(group_member.id, partitions, ids, target_owner),
-        member_type: MEMBER_TYPE_CONSUMER,
+        member_type,
         ..Default::default()
     }
 }

@@ -57,7 +57,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 
 async fn describe(call: &KafkaRequestContext, group_id: String) -> DescribedGroup {
     let description = call.api.groups.describe_kafka_group(&call.context, group_id.clone()).await;
-    let KafkaGroupDescription { phase, group } = match description {
+    let KafkaGroupDescription { phase, group, .. } = match description {
         Ok(description) => description,
         Err(error) => {
             let is_unknown = matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::OtherGroupProtocol);

@@ -85,7 +85,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         generation_id: joined.generation,
         protocol_type: Some(joined.protocol_type),
         protocol_name: Some(joined.protocol),
-        leader: joined.leader.to_string(),
+        leader: if joined.leader.0.is_nil() { String::new() } else { joined.leader.to_string() },
         skip_assignment: joined.skip_assignment,
         member_id: joined.member.to_string(),
         members: joined.members.into_iter().map(member).collect(),

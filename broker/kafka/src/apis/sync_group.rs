@@ -2,6 +2,7 @@
 
 use api::{ClassicMemberIdentity, SyncClassicRequest};
 use bytes::Bytes;
+use wire::error_code::ErrorCode;
 
 use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
@@ -31,7 +32,13 @@ messages! {
     }
 }
 
+/// First version in which the member must name the protocol that it joined with.
+const PROTOCOL_REQUIRED_MIN_VERSION: i16 = 5;
+
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+    if call.version >= PROTOCOL_REQUIRED_MIN_VERSION && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
+        return Response { error_code: ErrorCode::OtherGroupProtocol.kafka_number(), ..Default::default() };
+    }
     let assignments =
         request.assignments.into_iter().map(|entry| (entry.member_id, entry.assignment.to_vec()));
     let sync = SyncClassicRequest {

@@ -10,14 +10,14 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{GroupId, MemberId};
+use wire::ids::GroupId;
 
 use crate::ClassicMemberIdentity;
 use crate::groups::kafka::classic_protocol_types::{
     JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember, SyncClassicReply,
     SyncClassicRequest,
 };
-use crate::groups::kafka::validate;
+use crate::groups::kafka::validate::{self, member_id};
 use crate::groups::{ConsumerGroupLayer, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
 
@@ -71,7 +71,16 @@ impl ConsumerGroupLayer {
                     protocol_type: request.protocol_type,
                     details,
                 };
-                match self.call_classic(group, ClassicRequest::Join(call), REBALANCE_TIMEOUT_MAX_MS).await? {
+                let response = loop {
+                    let join = ClassicRequest::Join(call.clone());
+                    match self.call_classic(group.clone(), join, REBALANCE_TIMEOUT_MAX_MS).await {
+                        // The group was converted during the join. librdkafka would pass this error to the
+                        // application.
+                        Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
+                        result => break result?,
+                    }
+                };
+                match response {
                     ClassicResponse::MemberIdRequired(id) => Ok(JoinClassicReply::IdRequired(id)),
                     ClassicResponse::Joined(joined) => Ok(JoinClassicReply::Joined(joined)),
                     _ => Err(unexpected_response()),
@@ -156,12 +165,7 @@ impl ConsumerGroupLayer {
             self.access.admit(context, Operation::LeaveClassic, &[&request.group]),
             async move {
                 let group = parse_group_id(&request.group)?;
-                // Map a malformed ID to the nil ID, so that the state machine reports an unknown member at the
-                // same position in the results.
-                let id = |id: &str| {
-                    (!id.is_empty())
-                        .then(|| validate::parse_member_id(id).unwrap_or(MemberId(uuid::Uuid::nil())))
-                };
+                let id = |id: &str| (!id.is_empty()).then(|| member_id(id));
                 let leaving = |member: LeavingMember| ClassicLeaveRequest {
                     member: id(&member.id),
                     instance: member.instance,

@@ -12,8 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch, TopicId, TopicPartition};
 
 use crate::groups::kafka::classic_protocol_types::ClassicMemberIdentity;
-use crate::groups::kafka::consumer_protocol::member_id;
-use crate::groups::kafka::validate;
+use crate::groups::kafka::validate::{self, member_id};
 use crate::groups::{
     ConsumerGroupLayer, MAX_REQUEST_PARTITIONS, OffsetCommitProtocol, PartitionCommit, RejectedCommit,
     parse_group_id, resolve_commit, resolve_partition,
@@ -175,7 +174,7 @@ impl ConsumerGroupLayer {
             return Err(GroupError::UnknownGroup { group: group.clone() }.into());
         }
         let member = member_id(&identity.id);
-        if image.consumer_groups.member(group, member).is_some() {
+        if image.consumer_groups.member(group, member).is_some_and(|(_, member)| member.classic.is_none()) {
             let epoch = MemberEpoch(u64::try_from(identity.generation).unwrap_or(0));
             return Ok(CommitterIdentity::Member { member, epoch });
         }

@@ -3,23 +3,23 @@
 //! [`ConsumerGroupLayer::join_group`], [`ConsumerGroupLayer::heartbeat`] and [`ConsumerGroupLayer::leave_group`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
-use engine::group::{Assignor, GroupCommand, JoinCommand, Member, Subscription};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use engine::group::{Assignor, GroupCommand, GroupError, JoinCommand, Member, Subscription};
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use regex::Regex;
 use tokio::time::Instant;
-use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch, MemberId, PartitionIndex, TopicId, TopicIdPartition};
 use wire::topic_name;
 
-use crate::groups::kafka::validate;
+use crate::groups::kafka::validate::{self, member_id};
 use crate::groups::{ConsumerGroupLayer, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
 
@@ -29,7 +29,7 @@ const LEAVE_EPOCH: i32 = -1;
 const STATIC_LEAVE_EPOCH: i32 = -2;
 /// Maximum heartbeat interval during a rebalance, in milliseconds, so that members receive assignment changes
 /// quickly.
-const REBALANCE_HEARTBEAT_INTERVAL_MS: u64 = 500;
+const REBALANCE_HEARTBEAT_INTERVAL_MS: u32 = 500;
 
 /// Partitions of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,26 +76,12 @@ pub struct ConsumerHeartbeatResponse {
     pub assignment: Option<Vec<TopicPartitions>>,
 }
 
-/// Converts a client-chosen member ID to a `MemberId`. Kafka clients encode 16 random bytes as 22 base64
-/// characters. Any other string that is not a UUID is hashed.
-pub(super) fn member_id(client_member_id: &str) -> MemberId {
-    let decoded =
-        URL_SAFE_NO_PAD.decode(client_member_id).or_else(|_| STANDARD_NO_PAD.decode(client_member_id)).ok();
-    let id = decoded
-        .and_then(|bytes| Uuid::from_slice(&bytes).ok())
-        .or_else(|| Uuid::try_parse(client_member_id).ok());
-    let hashed = || {
-        let hash = digest(&SHA256, client_member_id.as_bytes());
-        hash.as_ref().first_chunk().map(|bytes| Uuid::from_bytes(*bytes)).unwrap_or_default()
-    };
-    MemberId(id.unwrap_or_else(hashed))
-}
-
 impl ConsumerGroupLayer {
     /// Handles a `ConsumerGroupHeartbeat`: adds, keeps or removes the member, and returns its assignment.
     ///
     /// # Errors
     /// `UnknownMember` or `FencedMemberEpoch`, after which the member must rejoin; `InstanceIdInUse`,
+    /// `FencedInstanceId`, `UnknownGroup` for a classic group that cannot be converted,
     /// `OtherGroupProtocol`, `UnknownAssignor`, `InvalidTopicPattern`, `GroupLimit`; `NotCoordinator`.
     pub fn consumer_group_heartbeat(
         &self,
@@ -126,6 +112,9 @@ impl ConsumerGroupLayer {
                 request.member.clone()
             };
             let member = member_id(&client_member_id);
+            if request.epoch != 0 {
+                self.check_heartbeat_identity(&group, member, &request).await?;
+            }
             if request.epoch < 0 {
                 self.expressions.remove(&(group.clone(), member));
                 let is_temporary = request.epoch == STATIC_LEAVE_EPOCH;
@@ -144,14 +133,41 @@ impl ConsumerGroupLayer {
                 });
             }
             self.join_if_changed(&context, &group, member, &request).await?;
-            self.release_revoked(&group, member, &request, context.deadline).await?;
             self.renew_member_session(&group, member, context.deadline).await?;
-            let image = self.access.deps().metadata.image();
+            let image = self.release_revoked(&group, member, &request, context.deadline).await?;
             self.heartbeat_response(&image, &group, member, client_member_id, &request)
         })
     }
 
-    /// Joins the group if the member is new or its subscription or assignor has changed.
+    /// Checks the member ID, instance ID and epoch of a member that has already joined.
+    async fn check_heartbeat_identity(
+        &self,
+        group: &GroupId,
+        id: MemberId,
+        request: &ConsumerHeartbeatRequest,
+    ) -> Result<(), ApiError> {
+        let metadata = &self.access.deps().metadata;
+        // A new coordinator may not have applied the member's latest epoch yet.
+        metadata.wait_for_coordinator_load().await;
+        let image = metadata.image();
+        let group = &image.consumer_groups.get(group).ok_or(GroupError::UnknownMember { member: id })?.group;
+        let member = group.identify_member(id, request.instance.as_deref())?;
+        if request.epoch > 0 && group.validate_member(id, request_epoch(request))?.is_away {
+            return Err(GroupError::FencedEpoch { requested: request_epoch(request), current: member.epoch }.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the session timeout and the heartbeat interval in milliseconds. Group settings override the broker's.
+    fn member_timing(&self, image: &MetadataImage, group: &GroupId) -> (u32, u32) {
+        let (broker, config) = (&self.access.deps().config.groups, image.group_config(group));
+        let to_u32 = |ms: u64| u32::try_from(ms).unwrap_or(u32::MAX);
+        let timeout = config.consumer_session_timeout_ms().unwrap_or(to_u32(broker.session_timeout_ms));
+        let interval = config.consumer_heartbeat_interval_ms().filter(|interval| *interval < timeout);
+        (timeout, interval.unwrap_or(to_u32(broker.heartbeat_interval_ms).min(timeout / 3)))
+    }
+
+    /// Joins the group if the member is new or its subscription, assignor or session timeout has changed.
     async fn join_if_changed(
         &self,
         context: &RequestContext,
@@ -162,7 +178,7 @@ impl ConsumerGroupLayer {
         let image = self.access.deps().metadata.image();
         let existing = image.consumer_groups.member(group, member).map(|(_, member)| member);
         if request.epoch > 0 && existing.is_none() {
-            return Err(engine::group::GroupError::UnknownMember { member }.into());
+            return Err(GroupError::UnknownMember { member }.into());
         }
         let regex = self.expressions.update(&image, (group.clone(), member), request.regex.as_deref())?;
         let subscription =
@@ -172,14 +188,14 @@ impl ConsumerGroupLayer {
             Some("uniform") => Some(Assignor::Sticky),
             Some(other) => Some(other.parse()?),
         };
+        let (session_timeout_ms, _) = self.member_timing(&image, group);
         let is_same = |existing: &Member| {
-            existing.subscription == subscription && existing.assignor == assignor && !existing.is_away
+            existing.subscription == subscription && existing.assignor == assignor && existing.session_timeout_ms == session_timeout_ms
         };
         if request.epoch > 0 && existing.is_some_and(is_same) {
             return Ok(());
         }
         let instance = validate_optional_name("group.instance.id", request.instance.clone())?;
-        let timeout = self.access.deps().config.groups.session_timeout_ms;
         let join = JoinCommand {
             member,
             instance: instance.or_else(|| existing.and_then(|existing| existing.instance.clone())),
@@ -187,12 +203,18 @@ impl ConsumerGroupLayer {
             host: context.host.map(|host| host.to_string()).unwrap_or_default(),
             subscription,
             assignor,
-            session_timeout_ms: u32::try_from(timeout).unwrap_or(u32::MAX),
+            session_timeout_ms,
             take_over: false,
             time_ms: self.access.now_ms(),
         };
-        self.change_group(group, GroupCommand::Join(join), context.deadline).await?;
-        Ok(())
+        let can_convert = image.feature_level >= feature_level::MIXED_GROUPS;
+        match self.change_group(group, GroupCommand::Join(join), context.deadline).await {
+            // In Kafka's terms, there is no consumer group with this ID.
+            Err(error) if can_convert && error.code == ErrorCode::OtherGroupProtocol => {
+                Err(ApiError { code: ErrorCode::UnknownGroup, ..error })
+            }
+            result => result.map(drop),
+        }
     }
 
     /// The member's subscription, including the topics that currently match its regular expression.
@@ -220,39 +242,31 @@ impl ConsumerGroupLayer {
         Ok(Subscription { topics, ..Subscription::default() })
     }
 
-    /// Releases the partitions that were revoked from the member and that it no longer reports as owned.
+    /// Releases the partitions that were revoked from the member and that it is not reading. Returns an image
+    /// without such partitions, because the member would not acknowledge them after a response with a later epoch.
     async fn release_revoked(
         &self,
         group: &GroupId,
         member: MemberId,
         request: &ConsumerHeartbeatRequest,
         deadline: Instant,
-    ) -> Result<(), ApiError> {
-        let Some(owned) = &request.owned else { return Ok(()) };
-        let owned: BTreeSet<TopicIdPartition> = owned
-            .iter()
-            .flat_map(|owned_topic| {
-                owned_topic
-                    .partitions
-                    .iter()
-                    .map(|partition| TopicIdPartition { topic: owned_topic.topic, partition: *partition })
-            })
-            .collect();
-        let image = self.access.deps().metadata.image();
-        let Some((entry, existing)) = image.consumer_groups.member(group, member) else { return Ok(()) };
-        let revoking =
-            entry.group.assignment.owned_by(member).filter(|(_, owner)| owner.revoke_epoch.is_some());
-        let partitions: Vec<TopicIdPartition> = revoking
-            .map(|(topic_partition, _)| topic_partition)
-            .filter(|topic_partition| !owned.contains(topic_partition))
-            .collect();
-        if partitions.is_empty() {
-            return Ok(());
+    ) -> Result<Arc<MetadataImage>, ApiError> {
+        let owned: Option<BTreeSet<TopicIdPartition>> = request.owned.as_ref().map(|topics| {
+            let partitions = topics.iter().flat_map(|owned| {
+                owned.partitions.iter().map(|partition| TopicIdPartition { topic: owned.topic, partition: *partition })
+            });
+            partitions.collect()
+        });
+        loop {
+            let image = self.access.deps().metadata.image();
+            let (entry, existing) = image.consumer_groups.member(group, member).ok_or(GroupError::UnknownMember { member })?;
+            let partitions = entry.group.assignment.releasable(member, request_epoch(request), owned.as_ref());
+            if partitions.is_empty() {
+                return Ok(image);
+            }
+            let release = GroupCommand::Release { member, epoch: existing.epoch, partitions };
+            self.change_group(group, release, deadline).await?;
         }
-        // A member that is joining no longer owns any of its previous partitions.
-        let epoch = if request.epoch == 0 { existing.epoch } else { request_epoch(request) };
-        self.change_group(group, GroupCommand::Release { member, epoch, partitions }, deadline).await?;
-        Ok(())
     }
 
     fn heartbeat_response(
@@ -263,14 +277,14 @@ impl ConsumerGroupLayer {
         client_member_id: String,
         request: &ConsumerHeartbeatRequest,
     ) -> Result<ConsumerHeartbeatResponse, ApiError> {
-        let unknown = || engine::group::GroupError::UnknownMember { member };
+        let unknown = || GroupError::UnknownMember { member };
         let (entry, existing) = image.consumer_groups.member(group, member).ok_or_else(unknown)?;
         if request.epoch > 0 {
             entry.group.validate_member(member, request_epoch(request))?;
         }
         let send_assignment =
             request.epoch == 0 || existing.epoch > request_epoch(request) || request.owned.is_some();
-        let interval = self.access.deps().config.groups.heartbeat_interval_ms;
+        let (_, interval) = self.member_timing(image, group);
         let interval = if entry.group.assignment.is_stable() {
             interval
         } else {
@@ -290,7 +304,7 @@ impl ConsumerGroupLayer {
         Ok(ConsumerHeartbeatResponse {
             member: client_member_id,
             epoch: i32::try_from(existing.epoch.0).unwrap_or(i32::MAX),
-            heartbeat_interval_ms: u32::try_from(interval).unwrap_or(u32::MAX),
+            heartbeat_interval_ms: interval,
             assignment: send_assignment.then(|| assigned.collect()),
         })
     }
@@ -298,19 +312,4 @@ impl ConsumerGroupLayer {
 
 fn request_epoch(request: &ConsumerHeartbeatRequest) -> MemberEpoch {
     MemberEpoch(u64::try_from(request.epoch).unwrap_or(0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn member_id_decodes_uuids_and_hashes_other_strings() {
-        let id = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0fff);
-        assert_eq!(member_id(&URL_SAFE_NO_PAD.encode(id.as_bytes())), MemberId(id));
-        assert_eq!(member_id(&STANDARD_NO_PAD.encode(id.as_bytes())), MemberId(id));
-        assert_eq!(member_id(&id.to_string()), MemberId(id));
-        let (first, second) = (member_id("consumer-1"), member_id("consumer-2"));
-        assert!(first != second && first == member_id("consumer-1") && !first.0.is_nil());
-    }
 }

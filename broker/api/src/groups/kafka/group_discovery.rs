@@ -1,7 +1,7 @@
 //! Coordinator lookup, and listing and describing groups in the form that Kafka's admin tools expect.
 
 use engine::group::classic::{ClassicGroup, ClassicPhase};
-use engine::group::{GroupPhase, GroupWithOffsets};
+use engine::group::GroupWithOffsets;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -32,6 +32,8 @@ pub struct KafkaGroupDescription {
     pub phase: ClassicPhase,
     /// The members, with their metadata and assignments.
     pub group: ClassicGroup,
+    /// True for an empty group whose last members had their partitions assigned by the broker.
+    pub had_broker_assignment: bool,
 }
 
 impl ConsumerGroupLayer {
@@ -112,7 +114,7 @@ impl ConsumerGroupLayer {
                 self.access.deps().metadata.wait_for_coordinator_load().await;
                 let mut live = self.access.deps().metadata.classic_groups(std::slice::from_ref(&id))?;
                 if let Some((phase, group)) = live.remove(&id) {
-                    return Ok(KafkaGroupDescription { phase, group });
+                    return Ok(KafkaGroupDescription { phase, group, had_broker_assignment: false });
                 }
                 let image = self.access.deps().metadata.image();
                 let unknown =
@@ -126,7 +128,7 @@ impl ConsumerGroupLayer {
                     return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
                 }
                 let group = entry.classic.as_deref().cloned().unwrap_or_default();
-                Ok(KafkaGroupDescription { phase: ClassicPhase::Empty, group })
+                Ok(KafkaGroupDescription { phase: ClassicPhase::Empty, group, had_broker_assignment: entry.has_broker_assignment() })
             },
         )
     }
@@ -138,15 +140,10 @@ fn classic_listing(id: &GroupId, phase: ClassicPhase, protocol_type: String) -> 
 
 /// The listing for a group that has no active classic members, built from the metadata image.
 fn stored_listing(id: &GroupId, entry: &GroupWithOffsets) -> KafkaGroupListing {
-    let uses_consumer_protocol = !entry.group.members.is_empty();
-    let state = match entry.group.phase() {
-        GroupPhase::Empty => "Empty",
-        GroupPhase::Rebalancing => "Reconciling",
-        GroupPhase::Stable => "Stable",
-    };
+    let uses_consumer_protocol = entry.has_broker_assignment();
+    let state = entry.group.phase().kafka_name();
     let classic_type = entry.classic.as_ref().map(|classic| classic.protocol_type.clone());
-    let had_members = uses_consumer_protocol || entry.group.generation.0 > 0;
-    let protocol_type = if had_members { Some("consumer".to_owned()) } else { classic_type };
+    let protocol_type = if uses_consumer_protocol { Some("consumer".to_owned()) } else { classic_type };
     KafkaGroupListing {
         id: id.clone(),
         protocol_type: protocol_type.unwrap_or_default(),

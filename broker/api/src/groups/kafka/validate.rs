@@ -1,5 +1,8 @@
 //! Validation of group requests from Kafka clients.
 
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use engine::group::GroupError;
 use engine::group::classic::SupportedProtocol;
 use engine::metadata::{ClassicMemberKey, feature_level};
@@ -29,6 +32,21 @@ pub(super) async fn require_kafka_groups(
         .await
 }
 
+/// Converts a client-chosen member ID to a `MemberId`. Kafka clients encode 16 random bytes as 22 base64
+/// characters. Any other string that is not a UUID is hashed.
+pub(super) fn member_id(client_member_id: &str) -> MemberId {
+    let decoded =
+        URL_SAFE_NO_PAD.decode(client_member_id).or_else(|_| STANDARD_NO_PAD.decode(client_member_id)).ok();
+    let id = decoded
+        .and_then(|bytes| Uuid::from_slice(&bytes).ok())
+        .or_else(|| Uuid::try_parse(client_member_id).ok());
+    let hashed = || {
+        let hash = digest(&SHA256, client_member_id.as_bytes());
+        hash.as_ref().first_chunk().map(|bytes| Uuid::from_bytes(*bytes)).unwrap_or_default()
+    };
+    MemberId(id.unwrap_or_else(hashed))
+}
+
 /// Parses a member ID issued by the coordinator. Any other string is reported as an unknown member.
 pub(super) fn parse_member_id(text: &str) -> Result<MemberId, ApiError> {
     let id = Uuid::try_parse(text).ok().filter(|id| !id.is_nil()).map(MemberId);
@@ -37,7 +55,7 @@ pub(super) fn parse_member_id(text: &str) -> Result<MemberId, ApiError> {
 
 pub(super) fn parse_identity(claimed: &ClassicMemberIdentity) -> Result<ClassicMemberKey, ApiError> {
     let instance = validate_optional_name("group.instance.id", claimed.instance.clone())?;
-    Ok(ClassicMemberKey { member: parse_member_id(&claimed.id)?, instance, generation: claimed.generation })
+    Ok(ClassicMemberKey { member: member_id(&claimed.id), instance, generation: claimed.generation })
 }
 
 pub(super) fn session_timeout(requested_ms: i32) -> Result<u32, ApiError> {
@@ -62,4 +80,19 @@ pub(super) fn take_protocols(request: &mut JoinClassicRequest) -> Result<Vec<Sup
         return Err(ApiError::new(ErrorCode::GroupLimit, message));
     }
     Ok(std::mem::take(&mut request.protocols))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_id_decodes_uuids_and_hashes_other_strings() {
+        let id = Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0fff);
+        assert_eq!(member_id(&URL_SAFE_NO_PAD.encode(id.as_bytes())), MemberId(id));
+        assert_eq!(member_id(&STANDARD_NO_PAD.encode(id.as_bytes())), MemberId(id));
+        assert_eq!(member_id(&id.to_string()), MemberId(id));
+        let (first, second) = (member_id("consumer-1"), member_id("consumer-2"));
+        assert!(first != second && first == member_id("consumer-1") && !first.0.is_nil());
+    }
 }

@@ -12,7 +12,6 @@ use super::state_machine_types::{
     MemberRuntimeState, PendingRequestId, REJOIN_GRACE_PERIOD, StoredGroupChange,
 };
 use super::stored_group::{ClassicGroup, ClassicMember};
-use crate::group::consumer_group::limit_error;
 use crate::group::error::GroupError;
 use crate::group::{GROUP_BYTES_MAX, MEMBERS_MAX};
 
@@ -122,6 +121,13 @@ impl ClassicGroupMachine {
         std::mem::take(&mut self.output)
     }
 
+    /// Discards the group, and returns the requests that are waiting for a response.
+    pub(crate) fn into_pending_requests(self) -> impl Iterator<Item = PendingRequestId> {
+        let members = self.members.into_values();
+        let waiting = members.flat_map(|member| member.pending_joins.into_iter().chain(member.pending_syncs));
+        waiting.chain(self.writes_in_flight.into_values().flatten().map(|(ticket, _)| ticket))
+    }
+
     /// Returns true if the group has no state besides what is stored, so that it can be dropped from memory.
     #[must_use]
     pub fn is_idle(&self) -> bool {
@@ -189,7 +195,7 @@ impl ClassicGroupMachine {
             Some(Some(old_id)) => self.replace_static_member(ticket, old_id, request),
             None if request.requires_known_member_id => {
                 if self.pending_members.len() >= MEMBERS_MAX {
-                    return Err(limit_error("members per group", MEMBERS_MAX));
+                    return Err(GroupError::limit("members per group", MEMBERS_MAX));
                 }
                 let session_timeout = Duration::from_millis(u64::from(request.details.session_timeout_ms));
                 let pending = UnjoinedMemberId {
@@ -219,7 +225,7 @@ impl ClassicGroupMachine {
             .map(|(_, member)| member)
             .collect();
         let supported_by_all =
-            |name: &str| others.iter().all(|other| supports_protocol(&other.details, name));
+            |name: &str| others.iter().all(|other| other.details.supports(name));
         let has_common_protocol =
             request.details.protocols.iter().any(|offered| supported_by_all(&offered.name));
         let same_type = others.is_empty() || self.protocol_type == request.protocol_type;
@@ -237,10 +243,10 @@ impl ClassicGroupMachine {
         request: ClassicJoinRequest,
     ) -> Result<(), GroupError> {
         if self.members.len() >= MEMBERS_MAX {
-            return Err(limit_error("members per group", MEMBERS_MAX));
+            return Err(GroupError::limit("members per group", MEMBERS_MAX));
         }
         if self.bytes() + request.details.bytes() > GROUP_BYTES_MAX {
-            return Err(limit_error("bytes of members and assignment per group", GROUP_BYTES_MAX));
+            return Err(GroupError::limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
         self.pending_members.remove(&id);
         if self.members.is_empty() {
@@ -349,7 +355,10 @@ impl ClassicGroupMachine {
         self.check_generation(request.generation)?;
         let differs =
             |sent: &Option<String>, current: &str| sent.as_deref().is_some_and(|sent| sent != current);
-        if differs(&request.protocol_type, &self.protocol_type) || differs(&request.protocol, &self.protocol)
+        // Before a downgrade, each member joined with its own preferred protocol.
+        let is_before_downgrade = matches!(self.phase, RebalancePhase::Preparing { .. })
+            && self.members.get(&id).is_some_and(|member| !differs(&request.protocol, member.details.preferred_protocol()));
+        if differs(&request.protocol_type, &self.protocol_type) || differs(&request.protocol, &self.protocol) && !is_before_downgrade
         {
             return Err(GroupError::InconsistentProtocol { protocol_type: self.protocol_type.clone() });
         }
@@ -362,7 +371,7 @@ impl ClassicGroupMachine {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         (member.last_seen, member.disconnected_at) = (now, None);
         if assignment_bytes > GROUP_BYTES_MAX {
-            return Err(limit_error("bytes of members and assignment per group", GROUP_BYTES_MAX));
+            return Err(GroupError::limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
         member.needs_sync = false;
         let RebalancePhase::Completing { sync_deadline, storing } = self.phase else {
@@ -717,10 +726,8 @@ impl ClassicGroupMachine {
 
     /// Checks that the member exists and that its instance ID has not been taken over by another member.
     fn validate_member(&self, id: MemberId, instance: Option<&str>) -> Result<(), GroupError> {
-        if let Some(instance) = instance
-            && self.static_member_id(instance).is_some_and(|holder| holder != id)
-        {
-            return Err(GroupError::FencedInstance { instance: instance.to_owned() });
+        if let Some(instance) = instance {
+            GroupError::check_instance_holder(instance, self.static_member_id(instance), id)?;
         }
         if self.members.contains_key(&id) { Ok(()) } else { Err(GroupError::UnknownMember { member: id }) }
     }
@@ -750,7 +757,7 @@ impl ClassicGroupMachine {
     /// leader's preference.
     fn elect_protocol(&self) -> String {
         let supported_by_all =
-            |name: &str| self.members.values().all(|member| supports_protocol(&member.details, name));
+            |name: &str| self.members.values().all(|member| member.details.supports(name));
         let leader = self.leader.and_then(|leader| self.members.get(&leader));
         let Some(leader) = leader.or_else(|| self.members.values().next()) else { return String::new() };
         let names = leader.details.protocols.iter().map(|offered| offered.name.as_str());
@@ -773,8 +780,4 @@ impl MemberRuntimeState {
         let assignment = std::mem::take(&mut self.details.assignment);
         self.details = ClassicMember { assignment, joined_ms: self.details.joined_ms, ..details };
     }
-}
-
-fn supports_protocol(member: &ClassicMember, protocol: &str) -> bool {
-    member.protocols.iter().any(|offered| offered.name == protocol)
 }

@@ -45,7 +45,7 @@ pub struct JoinResult {
     pub protocol_type: String,
     /// The selected protocol: the one that most members prefer among those that all support.
     pub protocol: String,
-    /// The group leader, which computes the assignment.
+    /// The group leader, which computes the assignment. The nil ID in a mixed group, which has no leader.
     pub leader: MemberId,
     /// The member that receives this result.
     pub member: MemberId,

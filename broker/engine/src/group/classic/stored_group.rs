@@ -42,6 +42,16 @@ impl ClassicMember {
         found.map_or(&[], |offered| &offered.metadata)
     }
 
+    /// True if the member offers this protocol.
+    pub(crate) fn supports(&self, protocol: &str) -> bool {
+        self.protocols.iter().any(|offered| offered.name == protocol)
+    }
+
+    /// The name of the first protocol that the member offers.
+    pub(crate) fn preferred_protocol(&self) -> &str {
+        self.protocols.first().map_or("", |offered| offered.name.as_str())
+    }
+
     /// Returns an upper bound of the member's stored size, in bytes.
     pub(in crate::group) fn bytes(&self) -> usize {
         let string_bytes =

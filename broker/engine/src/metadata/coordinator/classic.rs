@@ -6,6 +6,8 @@
 //! serves all members of all groups.
 
 pub(crate) mod group_table;
+#[cfg(test)]
+mod tests;
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -18,8 +20,7 @@ use wire::ids::MemberId;
 
 use super::heartbeat_forwarding::no_coordinator;
 use super::session_leases;
-use crate::group::GroupCommand;
-use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredGroupChange};
+use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
 use crate::metadata::command::Command;
 use crate::metadata::replication::pending_leader_requests::ProposeOutcome;
 use crate::metadata::replication::proposer::propose_local;
@@ -60,7 +61,7 @@ pub struct ClassicMemberKey {
     pub generation: i32,
 }
 
-/// Locks the group table and updates it to the current time and Raft term.
+/// Locks the group table and updates it to the current time, Raft term and metadata image.
 ///
 /// # Errors
 /// `NotCoordinator` if this broker is not the metadata leader, or `CoordinatorLoading` until it has applied
@@ -84,9 +85,11 @@ pub(crate) fn lock_table(
         return Err(ApiError::new(ErrorCode::CoordinatorLoading, message).retry_after_ms(100));
     }
     if table.term != term {
-        table.start_term(term, now, core.config.initial_rebalance_delay, &core.image());
+        table.start_term(term, core.config.initial_rebalance_delay);
     }
     table.now = now;
+    // Read the image only after locking the table, so that it includes every write that has completed.
+    table.reconcile(&core.image());
     Ok(table)
 }
 
@@ -126,15 +129,8 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
 /// Persists a batch of group changes in order. Only one batch is in flight at a time, and changes that arrive
 /// meanwhile go into the next batch.
 async fn persist(core: &SharedMetadataContext, term: u64, writes: Vec<QueuedGroupWrite>) {
-    let time_ms = core.now_ms();
-    let command = |write: &QueuedGroupWrite| {
-        let command = match write.change.clone() {
-            StoredGroupChange::Replace(group) => GroupCommand::StoreClassic { group, time_ms },
-            StoredGroupChange::Remove(members) => GroupCommand::RemoveClassic { members, time_ms },
-        };
-        Command::Group { id: write.group.clone(), command }
-    };
-    let commands: Vec<Command> = writes.iter().map(command).collect();
+    let (level, time_ms) = (core.image().feature_level, core.now_ms());
+    let commands: Vec<Command> = writes.iter().map(|write| write.to_command(level, time_ms)).collect();
     let results: Vec<Result<(), ApiError>> = loop {
         match propose_local(core, commands.clone(), PROPOSE_TIMEOUT).await {
             ProposeOutcome::Applied(replies) => {
@@ -145,7 +141,7 @@ async fn persist(core: &SharedMetadataContext, term: u64, writes: Vec<QueuedGrou
                     .collect();
             }
             ProposeOutcome::Rejected(error) => break vec![Err(error); writes.len()],
-            // Retrying is safe because no other change to these groups is persisted in between.
+            // Retrying is safe because only a conversion can change these groups in between, and it fences the write.
             ProposeOutcome::NotLeader | ProposeOutcome::Unknown(_) => {
                 // This broker may still be the leader even though no quorum responds, so check whether the
                 // term has ended.
@@ -161,14 +157,8 @@ async fn persist(core: &SharedMetadataContext, term: u64, writes: Vec<QueuedGrou
     if table.term != term {
         return;
     }
-    let now = table.now;
-    for (write, result) in writes.into_iter().zip(results) {
-        if let Some(group) = table.groups.get_mut(&write.group) {
-            write
-                .sequences
-                .into_iter()
-                .for_each(|number| group.set_time(now).on_write_complete(number, result.clone()));
-        }
-        table.process_output(&write.group);
+    table.reconcile(&core.image());
+    for (write, result) in writes.iter().zip(&results) {
+        table.complete_write(write, result);
     }
 }

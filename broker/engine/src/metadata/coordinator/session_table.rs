@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use mutant::Mutant;
 use tokio::time::Instant;
-use wire::ids::{GroupId, MemberId};
+use wire::ids::{GroupId, MemberEpoch, MemberId};
 
 use crate::group::{ConsumerGroupRegistry, Group};
 
@@ -51,6 +51,8 @@ struct MemberSession {
     /// Time of the member's last heartbeat, on the session clock.
     last_heartbeat: Duration,
     timeout: Duration,
+    /// For a classic member that must rejoin: the epoch of its last join, and the end of its rebalance timeout.
+    rejoin_deadline: Option<(MemberEpoch, Duration)>,
     /// True if the member is being evicted. Its heartbeats must be rejected from then on.
     evicting: bool,
 }
@@ -146,7 +148,7 @@ impl SessionTable {
             tracked.members.iter_mut().map(move |(member, session)| (id, member, session))
         });
         let timed_out =
-            sessions.filter(|(.., session)| clock - session.last_heartbeat >= session.timeout / divisor);
+            sessions.filter(|(.., session)| session.evicting || clock - session.last_heartbeat >= session.timeout / divisor || session.rejoin_deadline.is_some_and(|(_, deadline)| clock >= deadline));
         let expired = timed_out.take(MAX_EVICTIONS_PER_ROUND).map(|(id, member, session)| {
             session.evicting = true;
             (id.clone(), *member)
@@ -164,9 +166,18 @@ impl GroupSessions {
             let session = self.members.entry(*id).or_insert(MemberSession {
                 last_heartbeat: now,
                 timeout,
+                rejoin_deadline: None,
                 evicting: false,
             });
-            session.timeout = timeout;
+            if session.timeout != timeout {
+                // The member has been sending heartbeats at the interval for its previous timeout.
+                (session.timeout, session.last_heartbeat) = (timeout, now);
+            }
+            let running = session.rejoin_deadline;
+            session.rejoin_deadline = member.classic.as_ref().filter(|_| group.must_rejoin(member)).map(|classic| {
+                let deadline = now + Duration::from_millis(classic.details.rebalance_timeout_ms.into());
+                running.filter(|(epoch, _)| *epoch == classic.epoch).unwrap_or((classic.epoch, deadline))
+            });
         }
     }
 }
@@ -179,6 +190,7 @@ mod tests {
     use wire::ids::TopicId;
 
     use super::*;
+    use crate::group::classic::{ClassicMember, SupportedProtocol};
     use crate::group::{
         CatalogTopic, GroupCommand, JoinCommand, RebalanceTiming, Subscription, TopicCatalog,
     };
@@ -284,6 +296,39 @@ mod tests {
         assert!(!fixture.sessions.is_empty(), "this version was already synchronized");
         fixture.sessions.sync_members(3, &groups);
         assert!(fixture.sessions.is_empty());
+    }
+
+    #[test]
+    fn classic_member_of_a_mixed_group_must_rejoin_within_its_rebalance_timeout() {
+        let join_classic = |n| {
+            let protocols = vec![SupportedProtocol { name: "range".into(), metadata: vec![0; 10] }];
+            let details = ClassicMember { session_timeout_ms: 60_000, rebalance_timeout_ms: 2_000, protocols, ..ClassicMember::default() };
+            GroupCommand::JoinMixed { member: member(n), is_new_id: false, details }
+        };
+        let mut groups = ConsumerGroupRegistry::default();
+        for command in [join(1, 60_000), join_classic(2), join_classic(3), join(4, 60_000)] {
+            apply(&mut groups, &command);
+        }
+        let mut fixture = SessionTableFixture::new(&groups);
+        fixture.advance_secs(1, true);
+        apply(&mut groups, &join_classic(2));
+        fixture.sessions.sync_members(2, &groups);
+        assert_eq!(expired_ids(&mut fixture.sessions), [0; 0]);
+        fixture.advance_secs(1, true);
+        assert_eq!(expired_ids(&mut fixture.sessions), [3]);
+    }
+
+    #[test]
+    fn changed_session_timeout_restarts_the_session() {
+        let mut groups = ConsumerGroupRegistry::default();
+        apply(&mut groups, &join(1, 60_000));
+        let mut fixture = SessionTableFixture::new(&groups);
+        fixture.advance_secs(5, true);
+        apply(&mut groups, &join(1, 2_000));
+        fixture.sessions.sync_members(2, &groups);
+        assert_eq!(expired_ids(&mut fixture.sessions), [0; 0]);
+        fixture.advance_secs(2, true);
+        assert_eq!(expired_ids(&mut fixture.sessions), [1]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! [`Metadata`] methods for requests of Kafka's classic group protocol. Only the group coordinator serves
 //! them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,12 +10,18 @@ use disk::locked;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::GroupId;
+use uuid::Uuid;
+use wire::ids::{GroupId, MemberId};
 
 use super::Metadata;
-use crate::group::GroupError;
+use crate::group::{Group, GroupCommand, GroupError, GroupReply};
+use crate::metadata::command::{Command, CommandReply};
+use crate::metadata::coordinator::session_leases;
+use crate::metadata::feature_level::MIXED_GROUPS;
+use crate::metadata::replication::pending_leader_requests::ProposeOutcome;
+use crate::metadata::replication::proposer::propose_local;
 use crate::group::classic::{
-    ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicResponse, PendingRequestId,
+    ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicJoinRequest, ClassicLeaveRequest, ClassicResponse, JoinResult, PendingRequestId,
 };
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::coordinator::classic::{ClassicMemberKey, ClassicRequest, lock_table};
@@ -26,6 +33,8 @@ use crate::metadata::shared_context::SharedMetadataContext;
 const COORDINATOR_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between two checks of whether the coordinator has finished loading.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for the proposal of a change to a mixed group.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Metadata {
     /// Passes a request to a classic protocol group and waits for the response, which may depend on the other
@@ -42,24 +51,31 @@ impl Metadata {
         request: ClassicRequest,
         deadline: Instant,
     ) -> Result<ClassicResponse, ApiError> {
-        let (ticket, response) = {
+        let submitted = {
             let mut table = lock_table(&self.core)?;
-            // Read the image only after locking the table, because a group that was removed from the table is
-            // restored from this image.
-            let image = self.core.image();
             if matches!(request, ClassicRequest::Join(_)) {
-                check_group_protocol(&image, &group)?;
+                check_not_queue(&self.core.image(), &group)?;
                 table.check_limits(&group)?;
             }
-            let (ticket, response) = table.register_request();
-            let live = table.get_or_restore(&group, &image);
-            match request {
-                ClassicRequest::Join(request) => live.join(ticket, request),
-                ClassicRequest::Sync(request) => live.sync(ticket, request),
-                ClassicRequest::Leave(requests) => live.leave(ticket, &requests),
+            if let Some(mixed) = table.broker_assigned(&group) {
+                ControlFlow::Break((mixed, request))
+            } else {
+                let (ticket, response) = table.register_request();
+                let live = table.get_or_restore(&group);
+                match request {
+                    ClassicRequest::Join(request) => live.join(ticket, request),
+                    ClassicRequest::Sync(request) => live.sync(ticket, request),
+                    ClassicRequest::Leave(requests) => live.leave(ticket, &requests),
+                }
+                table.process_output(&group);
+                ControlFlow::Continue((ticket, response))
             }
-            table.process_output(&group);
-            (ticket, response)
+        };
+        let (ticket, response) = match submitted {
+            ControlFlow::Continue(pending) => pending,
+            ControlFlow::Break((mixed, request)) => {
+                return Box::pin(self.handle_mixed_request(&group, &mixed, request)).await;
+            }
         };
         self.core.classic.write_queued.notify_one();
         let _guard = PendingRequestGuard { core: self.core.clone(), id: group, ticket };
@@ -71,6 +87,100 @@ impl Metadata {
                 Err(ApiError::new(ErrorCode::Timeout, "timed out waiting for the other members of the group"))
             }
         }
+    }
+
+    /// Handles a request to a group with broker-side assignment, which never waits for other members.
+    async fn handle_mixed_request(
+        &self,
+        id: &GroupId,
+        group: &Group,
+        request: ClassicRequest,
+    ) -> Result<ClassicResponse, ApiError> {
+        match request {
+            ClassicRequest::Join(request) => self.join_mixed_group(id, group, request).await,
+            ClassicRequest::Sync(request) => {
+                let member = request.member;
+                let response = group.sync_classic(request)?;
+                self.renew_mixed_session(id, member).map(|()| response)
+            }
+            ClassicRequest::Leave(requests) => {
+                let (mut results, mut leaving) = (Vec::new(), BTreeSet::new());
+                for request in &requests {
+                    let member = group.leaving_member(request);
+                    leaving.extend(member.as_ref().ok().copied());
+                    results.push(member.map(drop).map_err(ApiError::from));
+                }
+                // Classic members go first, so that the group is not downgraded for members that also leave.
+                let mut leaving: Vec<MemberId> = leaving.into_iter().collect();
+                leaving
+                    .sort_by_key(|id| group.members.get(id).is_some_and(|member| member.classic.is_none()));
+                for member in leaving {
+                    let time_ms = self.core.now_ms();
+                    self.change_mixed_group(id, GroupCommand::Leave { member, keep_assignment: false, time_ms }).await?;
+                    self.leave_downgraded_group(id, member)?;
+                }
+                Ok(ClassicResponse::Left(results))
+            }
+        }
+    }
+
+    /// Removes a member whose departure was applied just after a downgrade, and therefore had no effect.
+    fn leave_downgraded_group(&self, id: &GroupId, member: MemberId) -> Result<(), ApiError> {
+        let mut table = lock_table(&self.core)?;
+        if table.groups.contains_key(id) {
+            let (ticket, _) = table.register_request();
+            table.get_or_restore(id).leave(ticket, &[ClassicLeaveRequest { member: Some(member), instance: None }]);
+            table.process_output(id);
+        }
+        Ok(())
+    }
+
+    async fn join_mixed_group(
+        &self,
+        id: &GroupId,
+        group: &Group,
+        request: ClassicJoinRequest,
+    ) -> Result<ClassicResponse, ApiError> {
+        if self.core.image().feature_level < MIXED_GROUPS {
+            return Err(GroupError::InconsistentProtocol { protocol_type: String::new() }.into());
+        }
+        let (member, is_new_id) = (group.validate_classic_join(&request)?, request.member.is_none());
+        if is_new_id && request.requires_known_member_id && request.details.instance.is_none() {
+            return Ok(ClassicResponse::MemberIdRequired(member));
+        }
+        if group.members.contains_key(&member) {
+            self.renew_mixed_session(id, member)?;
+        }
+        let protocol = request.details.preferred_protocol().to_owned();
+        let join = GroupCommand::JoinMixed { member, is_new_id, details: request.details };
+        let CommandReply::Group(GroupReply::Joined { generation, .. }) = self.change_mixed_group(id, join).await? else {
+            return Err(ApiError::new(ErrorCode::Internal, "unexpected reply to a join"));
+        };
+        Ok(ClassicResponse::Joined(JoinResult {
+            generation: i32::try_from(generation.0).unwrap_or(i32::MAX),
+            protocol_type: request.protocol_type,
+            protocol,
+            leader: MemberId(Uuid::nil()),
+            member,
+            skip_assignment: false,
+            members: Vec::new(),
+        }))
+    }
+
+    /// Proposes a command without forwarding or retrying it. A join that was applied after the member's next one
+    /// would release partitions that the member is reading.
+    async fn change_mixed_group(&self, id: &GroupId, command: GroupCommand) -> Result<CommandReply, ApiError> {
+        match propose_local(&self.core, vec![Command::Group { id: id.clone(), command }], PROPOSE_TIMEOUT).await {
+            ProposeOutcome::Applied(mut replies) => Ok(replies.results.pop().ok_or_else(no_coordinator)??),
+            ProposeOutcome::Rejected(error) => Err(error),
+            ProposeOutcome::NotLeader | ProposeOutcome::Unknown(_) => Err(no_coordinator()),
+        }
+    }
+
+    /// Fails with a retriable error while the member is being evicted or its group is being converted.
+    fn renew_mixed_session(&self, id: &GroupId, member: MemberId) -> Result<(), ApiError> {
+        let renewed = session_leases::renew(&self.core, &[(id.clone(), member)]);
+        renewed.and_then(|mut renewed| renewed.leases.pop().flatten()).map(drop).ok_or_else(no_coordinator)
     }
 
     /// Waits while this broker is a new coordinator that is still loading, for at most
@@ -94,6 +204,12 @@ impl Metadata {
     /// `CoordinatorLoading`.
     pub fn classic_heartbeat(&self, group: &GroupId, member: &ClassicMemberKey) -> Result<(), ApiError> {
         let mut table = lock_table(&self.core)?;
+        if let Some(mixed) = table.broker_assigned(group) {
+            drop(table);
+            let (stored, _) = mixed.validate_classic_member(member.member, member.instance.as_deref(), member.generation)?;
+            self.renew_mixed_session(group, member.member)?;
+            return if mixed.must_rejoin(stored) { Err(GroupError::Rebalancing.into()) } else { Ok(()) };
+        }
         let now = table.now;
         let unknown = || GroupError::UnknownMember { member: member.member };
         let live = table.groups.get_mut(group).ok_or_else(unknown)?.set_time(now);
@@ -111,6 +227,10 @@ impl Metadata {
         member: Option<&ClassicMemberKey>,
     ) -> Result<(), ApiError> {
         let mut table = lock_table(&self.core)?;
+        if let Some((mixed, member)) = table.broker_assigned(group).zip(member) {
+            mixed.validate_classic_member(member.member, member.instance.as_deref(), member.generation)?;
+            return Ok(());
+        }
         let now = table.now;
         let committer = member.map(|member| (member.member, member.generation));
         match table.groups.get_mut(group) {
@@ -150,21 +270,15 @@ impl Metadata {
     }
 }
 
-/// Fails if the group is a queue or has members that use a different protocol.
-fn check_group_protocol(image: &MetadataImage, id: &GroupId) -> Result<(), MetadataCommandError> {
+/// Fails if the group is a queue.
+fn check_not_queue(image: &MetadataImage, id: &GroupId) -> Result<(), MetadataCommandError> {
     if let Some(queue) = image.queues.get(id) {
         return Err(MetadataCommandError::GroupExists {
             name: id.clone(),
             kind: queue.settings.mode.name().to_owned(),
         });
     }
-    let has_other_members =
-        image.consumer_groups.get(id).is_some_and(|entry| !entry.group.members.is_empty());
-    if has_other_members {
-        Err(MetadataCommandError::Group(GroupError::InconsistentProtocol { protocol_type: String::new() }))
-    } else {
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Withdraws a pending request when dropped, unless it has already been completed.

@@ -42,7 +42,11 @@ impl MetadataState {
         {
             groups.run_pending_rebalance(id, pending, &self.image);
         }
-        let applied = groups.apply(id, command, &self.image, timing);
+        let applied = if self.image.feature_level >= feature_level::MIXED_GROUPS {
+            groups.apply_with_upgrade(id, command, &self.image, timing)
+        } else {
+            groups.apply(id, command, &self.image, timing)
+        };
         self.image.consumer_groups = groups;
         self.sync_creation_marker(id);
         let (groups, with_marker) = (self.image.consumer_groups.all().len(), self.image.group_fields.len());

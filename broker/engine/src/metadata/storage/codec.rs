@@ -46,6 +46,8 @@ pub(crate) const SCHEMAS: u8 = 17;
 pub(crate) const MIRRORS: u8 = 18;
 /// Envelope kind of a snapshot section with the settings of one group ID.
 pub(crate) const GROUP_CONFIG: u8 = 19;
+/// Envelope kind of a snapshot section with the classic members of one mixed group.
+pub(crate) const MIXED_GROUP: u8 = 20;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

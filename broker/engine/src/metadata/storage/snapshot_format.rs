@@ -295,6 +295,7 @@ impl SnapshotDecoder {
                 let (group, config) = codec::decode(codec::GROUP_CONFIG, part)?;
                 Arc::make_mut(&mut image.group_configs).insert(group, config);
             }
+            codec::MIXED_GROUP => self.consumer_groups.decode_mixed_part(part)?,
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,
             codec::TRANSACTIONS => {
                 let stored: Vec<(String, TransactionMetadata)> = codec::decode(codec::TRANSACTIONS, part)?;

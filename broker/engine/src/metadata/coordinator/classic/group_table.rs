@@ -2,16 +2,19 @@
 //! changes.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
-use wire::ids::GroupId;
+use wire::api_error::ApiError;
+use wire::ids::{GroupId, MemberEpoch};
 
 use crate::group::classic::{
     ClassicGroupMachine, ClassicResponse, GroupPersistRequest, PendingRequestId, StoredGroupChange,
 };
-use crate::group::{GROUPS_MAX, GroupError, TOTAL_GROUP_BYTES_MAX};
+use crate::group::{ConsumerGroupRegistry, GROUPS_MAX, Group, GroupCommand, GroupError, TOTAL_GROUP_BYTES_MAX};
+use crate::metadata::command::Command;
+use crate::metadata::feature_level::MIXED_GROUPS;
 use crate::metadata::image::MetadataImage;
 
 /// A group change that is waiting to be persisted.
@@ -21,6 +24,22 @@ pub(crate) struct QueuedGroupWrite {
     /// Sequence numbers of the group's write requests that this change satisfies.
     pub(crate) sequences: Vec<u64>,
     pub(crate) change: StoredGroupChange,
+    /// The group epoch when the change was queued.
+    epoch: MemberEpoch,
+}
+
+impl QueuedGroupWrite {
+    /// The command that persists the change.
+    pub(crate) fn to_command(&self, feature_level: u32, time_ms: i64) -> Command {
+        let command = match self.change.clone() {
+            StoredGroupChange::Replace(group) if feature_level >= MIXED_GROUPS => {
+                GroupCommand::StoreClassicAtEpoch { group, epoch: self.epoch, time_ms }
+            }
+            StoredGroupChange::Replace(group) => GroupCommand::StoreClassic { group, time_ms },
+            StoredGroupChange::Remove(members) => GroupCommand::RemoveClassic { members, time_ms },
+        };
+        Command::Group { id: self.group.clone(), command }
+    }
 }
 
 /// The table of classic protocol groups, and the notification that wakes the task that persists their
@@ -40,6 +59,10 @@ pub(crate) struct ClassicGroupTable {
     /// `groups.initial_rebalance_delay_ms`.
     initial_delay: Duration,
     pub(crate) groups: BTreeMap<GroupId, ClassicGroupMachine>,
+    /// The replicated groups, as of the last call to `reconcile`.
+    stored: ConsumerGroupRegistry,
+    /// The version of the image that `stored` is from.
+    stored_version: Option<u64>,
     pub(crate) pending_requests: BTreeMap<PendingRequestId, oneshot::Sender<ClassicResponse>>,
     /// Changes waiting to be persisted. Consecutive snapshots of a group are merged, so the length is bounded
     /// by the number of groups and departed members.
@@ -57,16 +80,51 @@ impl ClassicGroupTable {
         *self = Self { last_ticket: self.last_ticket, ..Self::default() };
     }
 
-    /// Starts a new term and restores the groups that earlier coordinators persisted.
-    pub(crate) fn start_term(&mut self, term: u64, now: Duration, initial_delay: Duration, image: &MetadataImage) {
+    /// Starts a new term without any groups.
+    pub(crate) fn start_term(&mut self, term: u64, initial_delay: Duration) {
         self.clear();
-        self.initial_delay = initial_delay;
-        let classic =
-            image.consumer_groups.all().iter().filter(|(_, entry)| entry.classic_member_count() > 0);
-        let live = classic.filter_map(|(id, entry)| {
-            Some((id.clone(), ClassicGroupMachine::from_stored(entry.classic.as_deref()?, now, initial_delay)))
-        });
-        (self.term, self.now, self.groups) = (term, now, live.collect());
+        (self.term, self.initial_delay) = (term, initial_delay);
+    }
+
+    /// Discards the groups that have been upgraded, and restores those that an earlier coordinator or a downgrade
+    /// has stored.
+    pub(crate) fn reconcile(&mut self, image: &MetadataImage) {
+        if self.stored_version.replace(image.version) == Some(image.version) {
+            return;
+        }
+        let stored = &image.consumer_groups;
+        let previous = std::mem::replace(&mut self.stored, stored.clone());
+        for change in stored.changes_since(&previous) {
+            let Some(entry) = change.after else { continue };
+            if entry.is_converted_since(change.before.map_or(MemberEpoch(0), |before| before.group.epoch))
+                && let Some(outdated) = self.groups.remove(change.key)
+            {
+                for ticket in outdated.into_pending_requests() {
+                    self.respond(ticket, ClassicResponse::Rejected(GroupError::Rebalancing.into()));
+                }
+            }
+            if entry.classic_member_count() > 0 {
+                self.get_or_restore(change.key);
+            }
+        }
+    }
+
+    /// Returns the group if the broker assigns its partitions. Such a group has no entry in this table.
+    pub(crate) fn broker_assigned(&self, id: &GroupId) -> Option<Arc<Group>> {
+        self.stored.get(id).filter(|entry| !entry.group.members.is_empty()).map(|entry| entry.group.clone())
+    }
+
+    /// Reports the result of a write to the group that requested it, unless that group has been discarded.
+    pub(crate) fn complete_write(&mut self, write: &QueuedGroupWrite, result: &Result<(), ApiError>) {
+        if self.stored.get(&write.group).is_some_and(|entry| entry.is_converted_since(write.epoch)) {
+            return;
+        }
+        if let Some(group) = self.groups.get_mut(&write.group) {
+            for sequence in &write.sequences {
+                group.set_time(self.now).on_write_complete(*sequence, result.clone());
+            }
+        }
+        self.process_output(&write.group);
     }
 
     /// Registers a pending request, and returns its ticket and the receiver for its response.
@@ -77,10 +135,10 @@ impl ClassicGroupTable {
         (self.last_ticket, response)
     }
 
-    pub(crate) fn get_or_restore(&mut self, id: &GroupId, image: &MetadataImage) -> &mut ClassicGroupMachine {
+    pub(crate) fn get_or_restore(&mut self, id: &GroupId) -> &mut ClassicGroupMachine {
         let now = self.now;
         let restored = || {
-            let stored = image.consumer_groups.get(id).and_then(|entry| entry.classic.clone());
+            let stored = self.stored.get(id).and_then(|entry| entry.classic.clone());
             ClassicGroupMachine::from_stored(&stored.unwrap_or_default(), now, self.initial_delay)
         };
         self.groups.entry(id.clone()).or_insert_with(restored).set_time(now)
@@ -94,20 +152,25 @@ impl ClassicGroupTable {
             self.groups.remove(id);
         }
         for (ticket, response) in step.responses {
-            if let Some(sender) = self.pending_requests.remove(&ticket) {
-                // The send fails only if the caller no longer waits for the response.
-                let _ = sender.send(response);
-            }
+            self.respond(ticket, response);
         }
         step.writes.into_iter().for_each(|write| self.enqueue_write(id, write));
     }
 
+    fn respond(&mut self, ticket: PendingRequestId, response: ClassicResponse) {
+        if let Some(sender) = self.pending_requests.remove(&ticket) {
+            // The send fails only if the caller no longer waits for the response.
+            let _ = sender.send(response);
+        }
+    }
+
     /// Queues a write. A group snapshot replaces the group's last queued write if that is also a snapshot.
     fn enqueue_write(&mut self, id: &GroupId, write: GroupPersistRequest) {
+        let epoch = self.stored.get(id).map_or(MemberEpoch(0), |entry| entry.group.epoch);
         let last = self.writes.iter_mut().rev().find(|queued| queued.group == *id);
         match (last, &write.change) {
             (Some(last), StoredGroupChange::Replace(_))
-                if matches!(last.change, StoredGroupChange::Replace(_)) =>
+                if last.epoch == epoch && matches!(last.change, StoredGroupChange::Replace(_)) =>
             {
                 last.sequences.push(write.sequence);
                 last.change = write.change;
@@ -118,6 +181,7 @@ impl ClassicGroupTable {
                     group: id.clone(),
                     sequences: vec![number],
                     change,
+                    epoch,
                 });
             }
         }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use raft_store::envelope_codec::CodecError;
 use serde::{Deserialize, Serialize};
-use wire::ids::{GroupId, PartitionIndex, TopicId};
+use wire::ids::{MemberId, GroupId, PartitionIndex, TopicId};
 
 use crate::group::classic::ClassicGroup;
-use crate::group::{ConsumerGroupRegistry, Group, GroupWithOffsets, OffsetAndMetadata, TopicOffsets};
+use crate::group::{ClassicMembership, ConsumerGroupRegistry, Group, GroupWithOffsets, OffsetAndMetadata, TopicOffsets};
 use crate::metadata::storage::codec;
 use crate::metadata::storage::codec::MetadataDecodeError;
 
@@ -86,6 +86,12 @@ pub(super) fn append_classic(
     if !part.is_empty() {
         snapshot.extend(codec::encode(codec::CLASSIC, &part)?);
     }
+    for (id, entry) in groups.all() {
+        let members: Vec<(MemberId, &ClassicMembership)> = entry.group.classic_members().collect();
+        if !members.is_empty() {
+            snapshot.extend(codec::encode(codec::MIXED_GROUP, &(id, members))?);
+        }
+    }
     Ok(())
 }
 
@@ -148,6 +154,18 @@ impl GroupsSnapshotDecoder {
     /// Decodes one envelope of members that use the classic group protocol.
     pub(super) fn decode_classic_part(&mut self, envelope: &[u8]) -> Result<(), MetadataDecodeError> {
         self.classic.extend(codec::decode::<Vec<(GroupId, ClassicGroup)>>(codec::CLASSIC, envelope)?);
+        Ok(())
+    }
+
+    /// Decodes the classic members of a mixed group, which an earlier part contains.
+    pub(super) fn decode_mixed_part(&mut self, envelope: &[u8]) -> Result<(), MetadataDecodeError> {
+        let (group, members): (GroupId, Vec<(MemberId, ClassicMembership)>) =
+            codec::decode(codec::MIXED_GROUP, envelope)?;
+        for (id, classic) in members {
+            let member = self.groups.get_mut(&group).and_then(|group| group.members.get_mut(&id));
+            let member = member.ok_or(MetadataDecodeError::Inconsistent("unknown member of a mixed group"))?;
+            member.classic = Some(Arc::new(classic));
+        }
         Ok(())
     }
 

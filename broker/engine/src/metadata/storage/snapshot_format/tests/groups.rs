@@ -346,6 +346,22 @@ fn classic_group_members_are_stored_and_share_offsets_with_native_members() {
 }
 
 #[test]
+fn mixed_group_encoding_is_stable() {
+    fn payload<T: serde::Serialize>(value: &T) -> Vec<u8> {
+        codec::encode(codec::FIELD, value).unwrap().split_off(12)
+    }
+    let group = classic_group(3, &[1]);
+    let (details, epoch) = (group.members[&member(1)].clone(), MemberEpoch(7));
+    let (id_bytes, details_bytes, group_bytes) = (payload(&member(1)), payload(&details), payload(&group));
+    let join = GroupCommand::JoinMixed { member: member(1), is_new_id: true, details: details.clone() };
+    assert_eq!(payload(&join), [vec![14], id_bytes, vec![1], details_bytes.clone()].concat());
+    let store = GroupCommand::StoreClassicAtEpoch { group, epoch, time_ms: 9 };
+    assert_eq!(payload(&store), [vec![15], group_bytes, vec![7, 18]].concat());
+    let stored = crate::group::ClassicMembership { details, generation: 3, epoch, is_revoking: true };
+    assert_eq!(payload(&stored), [details_bytes, vec![6, 7, 1]].concat());
+}
+
+#[test]
 fn group_reply_and_error_encoding_is_stable() {
     let rejected = |error| Err(MetadataCommandError::Group(error));
     let (partition, member) = (topic_partition(1, 2), member(3));
