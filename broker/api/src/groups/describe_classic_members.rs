@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::group::classic::{CONSUMER_PROTOCOL_TYPE, ClassicGroup, ClassicMember, assigned_partitions, member_topics};
+use engine::group::classic::{
+    CONSUMER_PROTOCOL_TYPE, ClassicGroup, ClassicMember, assigned_partitions, member_topics,
+};
 use engine::group::{GroupPhase, GroupWithOffsets, Member, Subscription};
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberEpoch, MemberId, TopicIdPartition};

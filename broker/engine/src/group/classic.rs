@@ -19,7 +19,9 @@ mod stored_group;
 #[cfg(test)]
 mod tests;
 
-pub use consumer_protocol::{CONSUMER_PROTOCOL_TYPE, PartitionsByTopicName, assigned_partitions, member_topics};
+pub use consumer_protocol::{
+    CONSUMER_PROTOCOL_TYPE, PartitionsByTopicName, assigned_partitions, member_topics,
+};
 pub(super) use consumer_protocol::{ConsumerSubscription, encode_assignment, has_assignor_data};
 pub use requests::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
 pub use state_machine::ClassicGroupMachine;

@@ -114,7 +114,11 @@ impl Group {
     /// [`GroupError::UnknownMember`], [`GroupError::UnknownInstance`], [`GroupError::FencedInstance`].
     pub fn identify_member(&self, id: MemberId, instance: Option<&str>) -> Result<&Member, GroupError> {
         if let Some(instance) = instance {
-            GroupError::check_instance_holder(instance, self.instance(instance).map(|(holder, _)| holder), id)?;
+            GroupError::check_instance_holder(
+                instance,
+                self.instance(instance).map(|(holder, _)| holder),
+                id,
+            )?;
         }
         self.members.get(&id).ok_or(GroupError::UnknownMember { member: id })
     }

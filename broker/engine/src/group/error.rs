@@ -164,7 +164,11 @@ impl GroupError {
     }
 
     /// Fails unless `member` is the current `holder` of an instance ID.
-    pub(super) fn check_instance_holder(instance: &str, holder: Option<MemberId>, member: MemberId) -> Result<(), Self> {
+    pub(super) fn check_instance_holder(
+        instance: &str,
+        holder: Option<MemberId>,
+        member: MemberId,
+    ) -> Result<(), Self> {
         match holder {
             Some(holder) if holder == member => Ok(()),
             Some(_) => Err(Self::FencedInstance { instance: instance.to_owned() }),

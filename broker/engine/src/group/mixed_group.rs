@@ -18,9 +18,9 @@ use std::sync::Arc;
 use wire::ids::{Generation, MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
 use super::classic::{
-    CONSUMER_PROTOCOL_TYPE, ClassicGroup, ClassicJoinRequest, ClassicLeaveRequest, ClassicMember, ClassicResponse,
-    ClassicSyncRequest, ConsumerSubscription, PartitionsByTopicName, assigned_partitions, encode_assignment,
-    has_assignor_data,
+    CONSUMER_PROTOCOL_TYPE, ClassicGroup, ClassicJoinRequest, ClassicLeaveRequest, ClassicMember,
+    ClassicResponse, ClassicSyncRequest, ConsumerSubscription, PartitionsByTopicName, assigned_partitions,
+    encode_assignment, has_assignor_data,
 };
 use super::command::{GroupReply, JoinCommand};
 use super::consumer_group::Group;
@@ -82,7 +82,11 @@ impl Group {
         if classic.generation < self.classic_generation() && !classic.is_revoking {
             return Err(GroupError::Rebalancing);
         }
-        Ok(ClassicResponse::Synced { protocol_type, protocol, assignment: classic.details.assignment.clone() })
+        Ok(ClassicResponse::Synced {
+            protocol_type,
+            protocol,
+            assignment: classic.details.assignment.clone(),
+        })
     }
 
     /// Finds the member that a `LeaveGroup` request names. Admin tools also remove members of other protocols.
@@ -116,9 +120,11 @@ impl Group {
 
         let is_revoking = self.assignment.owned_by(id).any(|(_, owner)| owner.revoke_epoch.is_some());
         // The generation advances with the release, which fences late commits for the released partitions.
-        let generation =
-            previous.filter(|_| is_revoking).map_or(self.classic_generation(), |previous| previous.generation);
-        let assignment = encode_assignment(subscription.version, &self.active_partitions(id, &subscription, catalog));
+        let generation = previous
+            .filter(|_| is_revoking)
+            .map_or(self.classic_generation(), |previous| previous.generation);
+        let assignment =
+            encode_assignment(subscription.version, &self.active_partitions(id, &subscription, catalog));
         let member = self.members.get_mut(&id).ok_or_else(unknown)?;
         let details = ClassicMember { assignment, joined_ms: member.joined_ms, ..details.clone() };
         let epoch = member.epoch;
@@ -129,7 +135,11 @@ impl Group {
     /// Adds the members of a classic group to this empty group, as the owners of every partition that they may
     /// be reading. The stored state suffices, because no member receives an assignment before it is stored. The
     /// caller must rebalance the group.
-    pub(super) fn upgrade(&mut self, classic: &ClassicGroup, catalog: &dyn TopicCatalog) -> Result<(), GroupError> {
+    pub(super) fn upgrade(
+        &mut self,
+        classic: &ClassicGroup,
+        catalog: &dyn TopicCatalog,
+    ) -> Result<(), GroupError> {
         let not_convertible = |reason: &str| GroupError::NotConvertible { reason: reason.to_owned() };
         if classic.protocol_type != CONSUMER_PROTOCOL_TYPE {
             return Err(not_convertible("its members are not consumers"));
@@ -146,11 +156,13 @@ impl Group {
             for partition in resolve_partitions(&subscription.owned, catalog) {
                 owners.entry(partition).or_insert(*id);
             }
-            owners.extend(resolve_partitions(&assigned, catalog).into_iter().map(|partition| (partition, *id)));
+            owners
+                .extend(resolve_partitions(&assigned, catalog).into_iter().map(|partition| (partition, *id)));
             self.join(&join_command(*id, details, &subscription))?;
             if let Some(member) = self.members.get_mut(id) {
                 let (details, generation, epoch) = (details.clone(), classic.generation, member.epoch);
-                member.classic = Some(Arc::new(ClassicMembership { details, generation, epoch, is_revoking: false }));
+                member.classic =
+                    Some(Arc::new(ClassicMembership { details, generation, epoch, is_revoking: false }));
             }
         }
         self.generation = self.generation.max(Generation(classic.generation.unsigned_abs().into()));
@@ -182,8 +194,14 @@ impl Group {
         i32::try_from(self.generation.0).unwrap_or(i32::MAX)
     }
 
-    fn check_classic_member(&self, id: MemberId, is_new_id: bool, details: &ClassicMember) -> Result<(), GroupError> {
-        let is_replaced = |other: &ClassicMember| details.instance.is_some() && other.instance == details.instance;
+    fn check_classic_member(
+        &self,
+        id: MemberId,
+        is_new_id: bool,
+        details: &ClassicMember,
+    ) -> Result<(), GroupError> {
+        let is_replaced =
+            |other: &ClassicMember| details.instance.is_some() && other.instance == details.instance;
         // The classic members need a common assignor after a downgrade.
         let has_common_protocol = details.protocols.iter().any(|offered| {
             self.classic_members().all(|(other_id, other)| {
@@ -218,13 +236,20 @@ impl Group {
     }
 }
 
-fn join_command(member: MemberId, details: &ClassicMember, subscription: &ConsumerSubscription) -> JoinCommand {
+fn join_command(
+    member: MemberId,
+    details: &ClassicMember,
+    subscription: &ConsumerSubscription,
+) -> JoinCommand {
     JoinCommand {
         member,
         instance: details.instance.clone(),
         client_id: details.client_id.clone(),
         host: details.host.clone(),
-        subscription: Subscription { topics: subscription.topics.iter().cloned().collect(), ..Subscription::default() },
+        subscription: Subscription {
+            topics: subscription.topics.iter().cloned().collect(),
+            ..Subscription::default()
+        },
         assignor: None,
         session_timeout_ms: details.session_timeout_ms,
         // In the classic protocol, the newest process with an instance ID fences the others.
@@ -234,12 +259,16 @@ fn join_command(member: MemberId, details: &ClassicMember, subscription: &Consum
 }
 
 /// Resolves topic names, and skips partitions that do not exist.
-fn resolve_partitions(named: &PartitionsByTopicName, catalog: &dyn TopicCatalog) -> BTreeSet<TopicIdPartition> {
+fn resolve_partitions(
+    named: &PartitionsByTopicName,
+    catalog: &dyn TopicCatalog,
+) -> BTreeSet<TopicIdPartition> {
     let mut resolved = BTreeSet::new();
     for (name, partitions) in named {
         let Some(topic) = catalog.by_name(name) else { continue };
         let existing = partitions.iter().filter(|partition| partition.0 < topic.partitions);
-        resolved.extend(existing.map(|partition| TopicIdPartition { topic: topic.id, partition: *partition }));
+        resolved
+            .extend(existing.map(|partition| TopicIdPartition { topic: topic.id, partition: *partition }));
     }
     resolved
 }

@@ -137,7 +137,11 @@ fn describe_member(
     let target_owner = |partition: &GroupPartitionDescription| partition.next_owner.or(partition.owner);
     let (member_id, member_type, epoch) = match &group_member.member.classic {
         Some(classic) => (group_member.id.to_string(), MEMBER_TYPE_CLASSIC, classic.generation),
-        None => (URL_SAFE_NO_PAD.encode(group_member.id.0.as_bytes()), MEMBER_TYPE_CONSUMER, i32::try_from(group_member.member.epoch.0).unwrap_or(i32::MAX)),
+        None => (
+            URL_SAFE_NO_PAD.encode(group_member.id.0.as_bytes()),
+            MEMBER_TYPE_CONSUMER,
+            i32::try_from(group_member.member.epoch.0).unwrap_or(i32::MAX),
+        ),
     };
     Member {
         member_id,

@@ -47,7 +47,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         call.api.access.is_allowed(&call.context, Operation::HeartbeatAssigned, &request.group_id);
     if let Some(problem) = find_invalid_field(&request, call.version).filter(|_| is_group_allowed) {
         let error_message = Some(problem.to_owned());
-        return Response { error_code: error_code_mapping::INVALID_REQUEST, error_message, ..Default::default() };
+        return Response {
+            error_code: error_code_mapping::INVALID_REQUEST,
+            error_message,
+            ..Default::default()
+        };
     }
     let heartbeat = ConsumerHeartbeatRequest {
         group: request.group_id,
@@ -83,7 +87,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 /// Describes the first field that the protocol does not allow with the request's version and member epoch.
 fn find_invalid_field(request: &Request, version: i16) -> Option<&'static str> {
     let (epoch, is_blank) = (request.member_epoch, |text: &str| text.trim().is_empty());
-    let has_subscription = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
+    let has_subscription =
+        request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
     let owns_nothing = request.topic_partitions.as_ref().is_some_and(Vec::is_empty);
     let checks = [
         (is_blank(&request.group_id), "the group ID is empty"),
@@ -92,7 +97,10 @@ fn find_invalid_field(request: &Request, version: i16) -> Option<&'static str> {
         (request.rack_id.as_deref().is_some_and(is_blank), "the rack ID is empty"),
         (epoch < -2, "the member epoch is below -2"),
         (epoch == -2 && request.instance_id.is_none(), "only a static member can leave temporarily"),
-        (epoch == 0 && request.rebalance_timeout_ms == -1, "a joining member must send its rebalance timeout"),
+        (
+            epoch == 0 && request.rebalance_timeout_ms == -1,
+            "a joining member must send its rebalance timeout",
+        ),
         (epoch == 0 && !has_subscription, "a joining member must send its subscription"),
         (epoch == 0 && !owns_nothing, "a joining member must send an empty list of owned partitions"),
     ];

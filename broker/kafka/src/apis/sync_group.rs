@@ -36,7 +36,9 @@ messages! {
 const PROTOCOL_REQUIRED_MIN_VERSION: i16 = 5;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
-    if call.version >= PROTOCOL_REQUIRED_MIN_VERSION && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
+    if call.version >= PROTOCOL_REQUIRED_MIN_VERSION
+        && (request.protocol_type.is_none() || request.protocol_name.is_none())
+    {
         return Response { error_code: ErrorCode::OtherGroupProtocol.kafka_number(), ..Default::default() };
     }
     let assignments =

@@ -153,7 +153,9 @@ impl ConsumerGroupLayer {
         let group = &image.consumer_groups.get(group).ok_or(GroupError::UnknownMember { member: id })?.group;
         let member = group.identify_member(id, request.instance.as_deref())?;
         if request.epoch > 0 && group.validate_member(id, request_epoch(request))?.is_away {
-            return Err(GroupError::FencedEpoch { requested: request_epoch(request), current: member.epoch }.into());
+            return Err(
+                GroupError::FencedEpoch { requested: request_epoch(request), current: member.epoch }.into()
+            );
         }
         Ok(())
     }
@@ -190,7 +192,9 @@ impl ConsumerGroupLayer {
         };
         let (session_timeout_ms, _) = self.member_timing(&image, group);
         let is_same = |existing: &Member| {
-            existing.subscription == subscription && existing.assignor == assignor && existing.session_timeout_ms == session_timeout_ms
+            existing.subscription == subscription
+                && existing.assignor == assignor
+                && existing.session_timeout_ms == session_timeout_ms
         };
         if request.epoch > 0 && existing.is_some_and(is_same) {
             return Ok(());
@@ -253,14 +257,19 @@ impl ConsumerGroupLayer {
     ) -> Result<Arc<MetadataImage>, ApiError> {
         let owned: Option<BTreeSet<TopicIdPartition>> = request.owned.as_ref().map(|topics| {
             let partitions = topics.iter().flat_map(|owned| {
-                owned.partitions.iter().map(|partition| TopicIdPartition { topic: owned.topic, partition: *partition })
+                owned
+                    .partitions
+                    .iter()
+                    .map(|partition| TopicIdPartition { topic: owned.topic, partition: *partition })
             });
             partitions.collect()
         });
         loop {
             let image = self.access.deps().metadata.image();
-            let (entry, existing) = image.consumer_groups.member(group, member).ok_or(GroupError::UnknownMember { member })?;
-            let partitions = entry.group.assignment.releasable(member, request_epoch(request), owned.as_ref());
+            let (entry, existing) =
+                image.consumer_groups.member(group, member).ok_or(GroupError::UnknownMember { member })?;
+            let partitions =
+                entry.group.assignment.releasable(member, request_epoch(request), owned.as_ref());
             if partitions.is_empty() {
                 return Ok(image);
             }

@@ -1,7 +1,7 @@
 //! Coordinator lookup, and listing and describing groups in the form that Kafka's admin tools expect.
 
-use engine::group::classic::{ClassicGroup, ClassicPhase};
 use engine::group::GroupWithOffsets;
+use engine::group::classic::{ClassicGroup, ClassicPhase};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -128,7 +128,11 @@ impl ConsumerGroupLayer {
                     return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
                 }
                 let group = entry.classic.as_deref().cloned().unwrap_or_default();
-                Ok(KafkaGroupDescription { phase: ClassicPhase::Empty, group, had_broker_assignment: entry.has_broker_assignment() })
+                Ok(KafkaGroupDescription {
+                    phase: ClassicPhase::Empty,
+                    group,
+                    had_broker_assignment: entry.has_broker_assignment(),
+                })
             },
         )
     }

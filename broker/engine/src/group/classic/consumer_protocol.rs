@@ -27,7 +27,8 @@ impl ConsumerSubscription {
         let (version, topics) = (reader.read_version()?, reader.read_topics()?);
         reader.skip_user_data()?;
         // Some eager clients declare version 1 but omit the owned partitions.
-        let owned = if version == 0 || reader.0.is_empty() { Vec::new() } else { reader.read_partitions()? };
+        let owned =
+            if version == 0 || reader.0.is_empty() { Vec::new() } else { reader.read_partitions()? };
         Some(Self { version, topics, owned })
     }
 }

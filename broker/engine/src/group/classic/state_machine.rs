@@ -224,8 +224,7 @@ impl ClassicGroupMachine {
             .filter(|(id, member)| !is_same_member(id, member))
             .map(|(_, member)| member)
             .collect();
-        let supported_by_all =
-            |name: &str| others.iter().all(|other| other.details.supports(name));
+        let supported_by_all = |name: &str| others.iter().all(|other| other.details.supports(name));
         let has_common_protocol =
             request.details.protocols.iter().any(|offered| supported_by_all(&offered.name));
         let same_type = others.is_empty() || self.protocol_type == request.protocol_type;
@@ -357,8 +356,12 @@ impl ClassicGroupMachine {
             |sent: &Option<String>, current: &str| sent.as_deref().is_some_and(|sent| sent != current);
         // Before a downgrade, each member joined with its own preferred protocol.
         let is_before_downgrade = matches!(self.phase, RebalancePhase::Preparing { .. })
-            && self.members.get(&id).is_some_and(|member| !differs(&request.protocol, member.details.preferred_protocol()));
-        if differs(&request.protocol_type, &self.protocol_type) || differs(&request.protocol, &self.protocol) && !is_before_downgrade
+            && self
+                .members
+                .get(&id)
+                .is_some_and(|member| !differs(&request.protocol, member.details.preferred_protocol()));
+        if differs(&request.protocol_type, &self.protocol_type)
+            || differs(&request.protocol, &self.protocol) && !is_before_downgrade
         {
             return Err(GroupError::InconsistentProtocol { protocol_type: self.protocol_type.clone() });
         }
@@ -756,8 +759,7 @@ impl ClassicGroupMachine {
     /// Selects the protocol that most members prefer among those that all members support. Ties follow the
     /// leader's preference.
     fn elect_protocol(&self) -> String {
-        let supported_by_all =
-            |name: &str| self.members.values().all(|member| member.details.supports(name));
+        let supported_by_all = |name: &str| self.members.values().all(|member| member.details.supports(name));
         let leader = self.leader.and_then(|leader| self.members.get(&leader));
         let Some(leader) = leader.or_else(|| self.members.values().next()) else { return String::new() };
         let names = leader.details.protocols.iter().map(|offered| offered.name.as_str());

@@ -160,7 +160,8 @@ fn join_results(responses: &[(PendingRequestId, ClassicResponse)]) -> Vec<&JoinR
 fn first_rebalance_waits_for_the_configured_delay() {
     for seconds in [0, 1, 5] {
         let mut fixture = ClassicGroupFixture::new();
-        fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now, Duration::from_secs(seconds));
+        fixture.group =
+            ClassicGroupMachine::from_stored(&fixture.stored, fixture.now, Duration::from_secs(seconds));
         let mut responses = fixture.join(1, false, details("c", None, RANGE));
         for _ in 0..seconds {
             assert_eq!(responses, []);

@@ -89,7 +89,11 @@ impl ConsumerGroupRegistry {
             group.upgrade(classic, catalog)?;
         }
         group.join(join)?;
-        group.rebalance(catalog, RebalanceReason::Joined { client_id: join.client_id.clone() }, Some(join.time_ms));
+        group.rebalance(
+            catalog,
+            RebalanceReason::Joined { client_id: join.client_id.clone() },
+            Some(join.time_ms),
+        );
         self.check_size_limits(id, &group)?;
         let reply = group.join_reply(join.member);
         self.set_classic(id, group, None);
@@ -122,7 +126,9 @@ impl ConsumerGroupRegistry {
         if matches!(command, GroupCommand::SetPaused { paused: true })
             && self.get(id).is_some_and(|entry| entry.group.classic_members().next().is_some())
         {
-            return Err(GroupError::InconsistentProtocol { protocol_type: CONSUMER_PROTOCOL_TYPE.to_owned() });
+            return Err(GroupError::InconsistentProtocol {
+                protocol_type: CONSUMER_PROTOCOL_TYPE.to_owned(),
+            });
         }
         let classic = self.get(id).and_then(|entry| entry.classic.as_ref());
         let Some(classic) = classic.filter(|classic| !classic.members.is_empty()) else { return Ok(()) };
@@ -193,7 +199,13 @@ impl ConsumerGroupRegistry {
     }
 
     /// Removes members from the group's classic-protocol state.
-    pub(super) fn remove_classic(&mut self, id: &GroupId, members: &[MemberId], time_ms: i64, catalog: &dyn TopicCatalog) -> GroupReply {
+    pub(super) fn remove_classic(
+        &mut self,
+        id: &GroupId,
+        members: &[MemberId],
+        time_ms: i64,
+        catalog: &dyn TopicCatalog,
+    ) -> GroupReply {
         // The group may have been converted after the coordinator removed the members.
         for member in members {
             if let Some((entry, Member { classic: Some(_), .. })) = self.member(id, *member) {

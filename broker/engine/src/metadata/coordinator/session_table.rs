@@ -147,8 +147,11 @@ impl SessionTable {
         let sessions = self.groups.iter_mut().flat_map(|(id, tracked)| {
             tracked.members.iter_mut().map(move |(member, session)| (id, member, session))
         });
-        let timed_out =
-            sessions.filter(|(.., session)| session.evicting || clock - session.last_heartbeat >= session.timeout / divisor || session.rejoin_deadline.is_some_and(|(_, deadline)| clock >= deadline));
+        let timed_out = sessions.filter(|(.., session)| {
+            session.evicting
+                || clock - session.last_heartbeat >= session.timeout / divisor
+                || session.rejoin_deadline.is_some_and(|(_, deadline)| clock >= deadline)
+        });
         let expired = timed_out.take(MAX_EVICTIONS_PER_ROUND).map(|(id, member, session)| {
             session.evicting = true;
             (id.clone(), *member)
@@ -174,10 +177,11 @@ impl GroupSessions {
                 (session.timeout, session.last_heartbeat) = (timeout, now);
             }
             let running = session.rejoin_deadline;
-            session.rejoin_deadline = member.classic.as_ref().filter(|_| group.must_rejoin(member)).map(|classic| {
-                let deadline = now + Duration::from_millis(classic.details.rebalance_timeout_ms.into());
-                running.filter(|(epoch, _)| *epoch == classic.epoch).unwrap_or((classic.epoch, deadline))
-            });
+            session.rejoin_deadline =
+                member.classic.as_ref().filter(|_| group.must_rejoin(member)).map(|classic| {
+                    let deadline = now + Duration::from_millis(classic.details.rebalance_timeout_ms.into());
+                    running.filter(|(epoch, _)| *epoch == classic.epoch).unwrap_or((classic.epoch, deadline))
+                });
         }
     }
 }
@@ -302,7 +306,12 @@ mod tests {
     fn classic_member_of_a_mixed_group_must_rejoin_within_its_rebalance_timeout() {
         let join_classic = |n| {
             let protocols = vec![SupportedProtocol { name: "range".into(), metadata: vec![0; 10] }];
-            let details = ClassicMember { session_timeout_ms: 60_000, rebalance_timeout_ms: 2_000, protocols, ..ClassicMember::default() };
+            let details = ClassicMember {
+                session_timeout_ms: 60_000,
+                rebalance_timeout_ms: 2_000,
+                protocols,
+                ..ClassicMember::default()
+            };
             GroupCommand::JoinMixed { member: member(n), is_new_id: false, details }
         };
         let mut groups = ConsumerGroupRegistry::default();

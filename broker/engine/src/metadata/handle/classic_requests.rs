@@ -8,25 +8,26 @@ use std::time::Duration;
 
 use disk::locked;
 use tokio::time::Instant;
+use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use uuid::Uuid;
 use wire::ids::{GroupId, MemberId};
 
 use super::Metadata;
+use crate::group::classic::{
+    ClassicGroup, ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicPhase,
+    ClassicResponse, JoinResult, PendingRequestId,
+};
 use crate::group::{Group, GroupCommand, GroupError, GroupReply};
 use crate::metadata::command::{Command, CommandReply};
-use crate::metadata::coordinator::session_leases;
-use crate::metadata::feature_level::MIXED_GROUPS;
-use crate::metadata::replication::pending_leader_requests::ProposeOutcome;
-use crate::metadata::replication::proposer::propose_local;
-use crate::group::classic::{
-    ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicJoinRequest, ClassicLeaveRequest, ClassicResponse, JoinResult, PendingRequestId,
-};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::coordinator::classic::{ClassicMemberKey, ClassicRequest, lock_table};
 use crate::metadata::coordinator::heartbeat_forwarding::no_coordinator;
+use crate::metadata::coordinator::session_leases;
+use crate::metadata::feature_level::MIXED_GROUPS;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::replication::pending_leader_requests::ProposeOutcome;
+use crate::metadata::replication::proposer::propose_local;
 use crate::metadata::shared_context::SharedMetadataContext;
 
 /// Maximum time to wait for a new coordinator to finish loading.
@@ -116,7 +117,11 @@ impl Metadata {
                     .sort_by_key(|id| group.members.get(id).is_some_and(|member| member.classic.is_none()));
                 for member in leaving {
                     let time_ms = self.core.now_ms();
-                    self.change_mixed_group(id, GroupCommand::Leave { member, keep_assignment: false, time_ms }).await?;
+                    self.change_mixed_group(
+                        id,
+                        GroupCommand::Leave { member, keep_assignment: false, time_ms },
+                    )
+                    .await?;
                     self.leave_downgraded_group(id, member)?;
                 }
                 Ok(ClassicResponse::Left(results))
@@ -129,7 +134,9 @@ impl Metadata {
         let mut table = lock_table(&self.core)?;
         if table.groups.contains_key(id) {
             let (ticket, _) = table.register_request();
-            table.get_or_restore(id).leave(ticket, &[ClassicLeaveRequest { member: Some(member), instance: None }]);
+            table
+                .get_or_restore(id)
+                .leave(ticket, &[ClassicLeaveRequest { member: Some(member), instance: None }]);
             table.process_output(id);
         }
         Ok(())
@@ -153,7 +160,9 @@ impl Metadata {
         }
         let protocol = request.details.preferred_protocol().to_owned();
         let join = GroupCommand::JoinMixed { member, is_new_id, details: request.details };
-        let CommandReply::Group(GroupReply::Joined { generation, .. }) = self.change_mixed_group(id, join).await? else {
+        let CommandReply::Group(GroupReply::Joined { generation, .. }) =
+            self.change_mixed_group(id, join).await?
+        else {
             return Err(ApiError::new(ErrorCode::Internal, "unexpected reply to a join"));
         };
         Ok(ClassicResponse::Joined(JoinResult {
@@ -169,9 +178,17 @@ impl Metadata {
 
     /// Proposes a command without forwarding or retrying it. A join that was applied after the member's next one
     /// would release partitions that the member is reading.
-    async fn change_mixed_group(&self, id: &GroupId, command: GroupCommand) -> Result<CommandReply, ApiError> {
-        match propose_local(&self.core, vec![Command::Group { id: id.clone(), command }], PROPOSE_TIMEOUT).await {
-            ProposeOutcome::Applied(mut replies) => Ok(replies.results.pop().ok_or_else(no_coordinator)??),
+    async fn change_mixed_group(
+        &self,
+        id: &GroupId,
+        command: GroupCommand,
+    ) -> Result<CommandReply, ApiError> {
+        match propose_local(&self.core, vec![Command::Group { id: id.clone(), command }], PROPOSE_TIMEOUT)
+            .await
+        {
+            ProposeOutcome::Applied(mut replies) => {
+                Ok(replies.results.pop().ok_or_else(no_coordinator)??)
+            }
             ProposeOutcome::Rejected(error) => Err(error),
             ProposeOutcome::NotLeader | ProposeOutcome::Unknown(_) => Err(no_coordinator()),
         }
@@ -206,7 +223,11 @@ impl Metadata {
         let mut table = lock_table(&self.core)?;
         if let Some(mixed) = table.broker_assigned(group) {
             drop(table);
-            let (stored, _) = mixed.validate_classic_member(member.member, member.instance.as_deref(), member.generation)?;
+            let (stored, _) = mixed.validate_classic_member(
+                member.member,
+                member.instance.as_deref(),
+                member.generation,
+            )?;
             self.renew_mixed_session(group, member.member)?;
             return if mixed.must_rejoin(stored) { Err(GroupError::Rebalancing.into()) } else { Ok(()) };
         }

@@ -12,7 +12,9 @@ use wire::ids::{GroupId, MemberEpoch};
 use crate::group::classic::{
     ClassicGroupMachine, ClassicResponse, GroupPersistRequest, PendingRequestId, StoredGroupChange,
 };
-use crate::group::{ConsumerGroupRegistry, GROUPS_MAX, Group, GroupCommand, GroupError, TOTAL_GROUP_BYTES_MAX};
+use crate::group::{
+    ConsumerGroupRegistry, GROUPS_MAX, Group, GroupCommand, GroupError, TOTAL_GROUP_BYTES_MAX,
+};
 use crate::metadata::command::Command;
 use crate::metadata::feature_level::MIXED_GROUPS;
 use crate::metadata::image::MetadataImage;

@@ -10,7 +10,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch, MemberId, Offset, PartitionIndex, TopicId, TopicIdPartition};
 
 use crate::group::classic::{ClassicGroup, ClassicMember, SupportedProtocol};
-use crate::group::{CommitterIdentity, GroupCommand, GroupReply, GroupWithOffsets, JoinCommand, Subscription};
+use crate::group::{
+    CommitterIdentity, GroupCommand, GroupReply, GroupWithOffsets, JoinCommand, Subscription,
+};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::feature_level::MIXED_GROUPS;
 use crate::metadata::state::tests::{MetadataFixture, new_topic};
@@ -43,9 +45,16 @@ fn assignment(partitions: &BTreeSet<u32>, user_data: &[u8]) -> Vec<u8> {
 }
 
 fn classic_member(instance: Option<String>, owned: &BTreeSet<u32>) -> ClassicMember {
-    let metadata = [b"\0\x01\0\0\0\x01\0\x01t".to_vec(), NULL_USER_DATA.to_vec(), partition_list(owned)].concat();
+    let metadata =
+        [b"\0\x01\0\0\0\x01\0\x01t".to_vec(), NULL_USER_DATA.to_vec(), partition_list(owned)].concat();
     let protocols = vec![SupportedProtocol { name: "range".into(), metadata }];
-    ClassicMember { instance, protocols, session_timeout_ms: 10_000, rebalance_timeout_ms: 60_000, ..ClassicMember::default() }
+    ClassicMember {
+        instance,
+        protocols,
+        session_timeout_ms: 10_000,
+        rebalance_timeout_ms: 60_000,
+        ..ClassicMember::default()
+    }
 }
 
 fn consumer_join(member: MemberId, instance: Option<String>) -> GroupCommand {
@@ -148,6 +157,10 @@ fn mixed_group_fences_late_commits_and_late_classic_writes() {
     }
     cluster.apply(GroupCommand::Expire { member: member(2), time_ms: 1 }).unwrap();
     assert_eq!((cluster.entry().classic_member_count(), cluster.check_commit(member(1), 6)), (1, Ok(())));
-    let late = GroupCommand::StoreClassicAtEpoch { group: classic_group(&NULL_USER_DATA), epoch: MemberEpoch(0), time_ms: 1 };
+    let late = GroupCommand::StoreClassicAtEpoch {
+        group: classic_group(&NULL_USER_DATA),
+        epoch: MemberEpoch(0),
+        time_ms: 1,
+    };
     assert_eq!(cluster.apply(late), Err(ErrorCode::RebalanceInProgress));
 }

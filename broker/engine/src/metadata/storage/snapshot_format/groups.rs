@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use raft_store::envelope_codec::CodecError;
 use serde::{Deserialize, Serialize};
-use wire::ids::{MemberId, GroupId, PartitionIndex, TopicId};
+use wire::ids::{GroupId, MemberId, PartitionIndex, TopicId};
 
 use crate::group::classic::ClassicGroup;
-use crate::group::{ClassicMembership, ConsumerGroupRegistry, Group, GroupWithOffsets, OffsetAndMetadata, TopicOffsets};
+use crate::group::{
+    ClassicMembership, ConsumerGroupRegistry, Group, GroupWithOffsets, OffsetAndMetadata, TopicOffsets,
+};
 use crate::metadata::storage::codec;
 use crate::metadata::storage::codec::MetadataDecodeError;
 
@@ -163,7 +165,8 @@ impl GroupsSnapshotDecoder {
             codec::decode(codec::MIXED_GROUP, envelope)?;
         for (id, classic) in members {
             let member = self.groups.get_mut(&group).and_then(|group| group.members.get_mut(&id));
-            let member = member.ok_or(MetadataDecodeError::Inconsistent("unknown member of a mixed group"))?;
+            let member =
+                member.ok_or(MetadataDecodeError::Inconsistent("unknown member of a mixed group"))?;
             member.classic = Some(Arc::new(classic));
         }
         Ok(())

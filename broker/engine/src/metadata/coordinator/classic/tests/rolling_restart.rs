@@ -9,7 +9,8 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::*;
 use crate::group::classic::{
-    ClassicJoinRequest, ClassicLeaveRequest, ClassicResponse, ClassicSyncRequest, JoinResultMember, assigned_partitions,
+    ClassicJoinRequest, ClassicLeaveRequest, ClassicResponse, ClassicSyncRequest, JoinResultMember,
+    assigned_partitions,
 };
 use crate::group::{Group, GroupError};
 use crate::metadata::coordinator::classic::group_table::ClassicGroupTable;
@@ -66,7 +67,11 @@ impl SimulatedClient {
         let has_revoked = !self.reading.is_subset(&partitions);
         self.has_changed = self.reading != partitions;
         self.reading = partitions;
-        if has_revoked && self.protocol != ClientProtocol::Consumer { NextStep::Join } else { NextStep::Heartbeat }
+        if has_revoked && self.protocol != ClientProtocol::Consumer {
+            NextStep::Join
+        } else {
+            NextStep::Heartbeat
+        }
     }
 
     fn sync_request(&self, assignments: Vec<(MemberId, Vec<u8>)>) -> ClassicSyncRequest {
@@ -76,7 +81,12 @@ impl SimulatedClient {
 }
 
 fn decode(assignment: &[u8]) -> BTreeSet<u32> {
-    assigned_partitions(assignment).unwrap().into_iter().flat_map(|(_, indexes)| indexes).map(|index| index.0).collect()
+    assigned_partitions(assignment)
+        .unwrap()
+        .into_iter()
+        .flat_map(|(_, indexes)| indexes)
+        .map(|index| index.0)
+        .collect()
 }
 
 /// The leader's assignor. It withholds the partitions that another member still owns.
@@ -85,8 +95,10 @@ fn assign(members: &[JoinResultMember]) -> Vec<(MemberId, Vec<u8>)> {
     let owned = |member: &JoinResultMember| decode(&[&member.metadata[..2], &member.metadata[13..]].concat());
     let mut assignments = Vec::new();
     for (position, member) in members.iter().enumerate() {
-        let taken: BTreeSet<u32> = members.iter().filter(|other| other.id != member.id).flat_map(owned).collect();
-        let share = (0..PARTITIONS).skip(position).step_by(members.len()).filter(|index| !taken.contains(index));
+        let taken: BTreeSet<u32> =
+            members.iter().filter(|other| other.id != member.id).flat_map(owned).collect();
+        let share =
+            (0..PARTITIONS).skip(position).step_by(members.len()).filter(|index| !taken.contains(index));
         assignments.push((member.id, assignment(&share.collect(), &NULL_USER_DATA)));
     }
     assignments
@@ -141,7 +153,11 @@ impl SimulatedCoordinator {
         }
     }
 
-    fn classic_request(&mut self, client: &mut SimulatedClient, step: NextStep) -> Result<NextStep, ErrorCode> {
+    fn classic_request(
+        &mut self,
+        client: &mut SimulatedClient,
+        step: NextStep,
+    ) -> Result<NextStep, ErrorCode> {
         if matches!(step, NextStep::Heartbeat) {
             let group = self.table.get_or_restore(&group_id());
             let result = group.heartbeat(client.id.unwrap(), client.instance.as_deref(), client.generation);
@@ -158,7 +174,12 @@ impl SimulatedCoordinator {
         Ok(NextStep::Receive(response))
     }
 
-    fn mixed_request(&mut self, client: &mut SimulatedClient, step: NextStep, group: &Group) -> Result<NextStep, ErrorCode> {
+    fn mixed_request(
+        &mut self,
+        client: &mut SimulatedClient,
+        step: NextStep,
+        group: &Group,
+    ) -> Result<NextStep, ErrorCode> {
         let code = |error: GroupError| error.code();
         match step {
             NextStep::Sync(assignments) => {
@@ -167,15 +188,23 @@ impl SimulatedCoordinator {
             }
             NextStep::Heartbeat => {
                 let id = client.id.unwrap();
-                let (stored, _) = group.validate_classic_member(id, client.instance.as_deref(), client.generation).map_err(code)?;
+                let (stored, _) = group
+                    .validate_classic_member(id, client.instance.as_deref(), client.generation)
+                    .map_err(code)?;
                 assert_eq!(self.cluster.check_commit(id, client.generation), Ok(()));
                 Ok(if group.must_rejoin(stored) { NextStep::Join } else { NextStep::Heartbeat })
             }
             _ => {
                 let request = self.join_request(client);
                 let member = group.validate_classic_join(&request).map_err(code)?;
-                let join = GroupCommand::JoinMixed { member, is_new_id: request.member.is_none(), details: request.details };
-                let GroupReply::Joined { generation, .. } = self.cluster.apply(join)? else { panic!("not a join reply") };
+                let join = GroupCommand::JoinMixed {
+                    member,
+                    is_new_id: request.member.is_none(),
+                    details: request.details,
+                };
+                let GroupReply::Joined { generation, .. } = self.cluster.apply(join)? else {
+                    panic!("not a join reply")
+                };
                 client.generation = i32::try_from(generation.0).unwrap();
                 Ok(NextStep::Sync(Vec::new()))
             }
@@ -192,7 +221,9 @@ impl SimulatedCoordinator {
         let group = self.cluster.entry().group.clone();
         let partitions = group.assignment.releasable(id, client.epoch, client.has_changed.then_some(&owned));
         if !partitions.is_empty() {
-            self.cluster.apply(GroupCommand::Release { member: id, epoch: group.members[&id].epoch, partitions }).unwrap();
+            self.cluster
+                .apply(GroupCommand::Release { member: id, epoch: group.members[&id].epoch, partitions })
+                .unwrap();
         }
         let group = &self.cluster.entry().group;
         client.epoch = group.members[&id].epoch;
@@ -204,12 +235,15 @@ impl SimulatedCoordinator {
     fn remove_stopped_member(&mut self, clients: &[SimulatedClient]) {
         self.table.reconcile(self.cluster.0.state.image());
         let is_stopped = |id: &MemberId| clients.iter().all(|client| client.id != Some(*id));
-        let classic = self.table.groups.get(&group_id()).map(|group| group.to_stored().members).unwrap_or_default();
+        let classic =
+            self.table.groups.get(&group_id()).map(|group| group.to_stored().members).unwrap_or_default();
         let assigned = self.cluster.entry().group.members.keys().copied().find(is_stopped);
         if let Some(member) = assigned {
             self.cluster.apply(GroupCommand::Expire { member, time_ms: 1 }).unwrap();
         } else if let Some(id) = classic.into_keys().find(is_stopped) {
-            self.table.get_or_restore(&group_id()).leave(0, &[ClassicLeaveRequest { member: Some(id), instance: None }]);
+            self.table
+                .get_or_restore(&group_id())
+                .leave(0, &[ClassicLeaveRequest { member: Some(id), instance: None }]);
             self.table.process_output(&group_id());
         }
     }
@@ -223,7 +257,8 @@ impl SimulatedCoordinator {
 
     /// Continues on a broker that has installed a snapshot.
     fn fail_over(&mut self) {
-        let applied = AppliedMetadataState { state: self.cluster.0.state.clone(), ..AppliedMetadataState::default() };
+        let applied =
+            AppliedMetadataState { state: self.cluster.0.state.clone(), ..AppliedMetadataState::default() };
         let restored = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
         assert_eq!(restored.state.image().consumer_groups, applied.state.image().consumer_groups);
         self.table.start_term(self.table.term + 1, Duration::ZERO);
@@ -236,14 +271,16 @@ fn partitions_have_one_reader_while_members_change_protocols() {
     for seed in 0..100 {
         let mut random = StdRng::seed_from_u64(seed);
         let cluster = ReplicatedGroup::new(MIXED_GROUPS, ClassicGroup::default());
-        let mut coordinator = SimulatedCoordinator { cluster, table: ClassicGroupTable::default(), last_id: 0 };
+        let mut coordinator =
+            SimulatedCoordinator { cluster, table: ClassicGroupTable::default(), last_id: 0 };
         let mut clients: [SimulatedClient; CLIENTS] = Default::default();
         for step in 0..1_500 {
             let (n, has_faults) = (random.random_range(0..CLIENTS), step < 1_000);
             let was_assigned = coordinator.cluster.entry().has_broker_assignment();
             match random.random_range(0..100) {
                 0..3 if has_faults => {
-                    let protocols = [ClientProtocol::Eager, ClientProtocol::Cooperative, ClientProtocol::Consumer];
+                    let protocols =
+                        [ClientProtocol::Eager, ClientProtocol::Cooperative, ClientProtocol::Consumer];
                     let protocol = protocols[random.random_range(0..protocols.len())];
                     let instance = (n == 0).then(|| "static".to_owned());
                     clients[n] = SimulatedClient { protocol, instance, ..SimulatedClient::default() };
@@ -255,12 +292,17 @@ fn partitions_have_one_reader_while_members_change_protocols() {
             }
             downgrades += u32::from(was_assigned && coordinator.cluster.entry().classic_member_count() > 0);
             let mut seen = BTreeSet::new();
-            let is_exclusive = clients.iter().flat_map(|client| &client.reading).all(|index| seen.insert(*index));
+            let is_exclusive =
+                clients.iter().flat_map(|client| &client.reading).all(|index| seen.insert(*index));
             assert!(is_exclusive, "seed {seed}, step {step}: {clients:?}");
         }
         let shares = clients.each_ref().map(|client| client.reading.len());
         let entry = coordinator.cluster.entry();
-        assert_eq!((shares, entry.member_count()), ([2; CLIENTS], CLIENTS), "seed {seed}: {clients:?} {entry:?}");
+        assert_eq!(
+            (shares, entry.member_count()),
+            ([2; CLIENTS], CLIENTS),
+            "seed {seed}: {clients:?} {entry:?}"
+        );
         let has_consumer = clients.iter().any(|client| client.protocol == ClientProtocol::Consumer);
         assert_eq!(entry.has_broker_assignment(), has_consumer, "seed {seed}");
     }
