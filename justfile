@@ -200,6 +200,12 @@ kafka-suites:
     cargo build --release --locked --bin altair
     bash .ci/kafka "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release/altair" all
 
+# Compare 200 request sequences per area with a running Apache Kafka, and record its responses for CI.
+[group('full')]
+kafka-differential *ARGS="--seeds 200 --record":
+    cargo build --release --locked --bin altair
+    bash .ci/kafka-differential "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release/altair" live {{ARGS}}
+
 # Build the Debian package, run lintian, test it in a copy of this system, and check that it is reproducible.
 [group('full')]
 debian:
