@@ -38,6 +38,7 @@ mod routing;
 mod schemas;
 mod topics;
 mod transactions;
+mod wake_tracked_future;
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -159,6 +160,7 @@ pub use topics::{
     TopicWatcher, UndeleteTopicRequest, UpdateTopicRequest,
 };
 pub use transactions::TransactionLayer;
+pub use wake_tracked_future::WakeTrackedFuture;
 pub use transactions::describe::TransactionDescription;
 pub use transactions::lifecycle::InitTransactionalProducerRequest;
 

@@ -3,7 +3,9 @@
 //! Produce requests are pipelined: each is submitted to its partitions in order, without waiting for earlier
 //! ones to reach disk. Every other request waits for all earlier requests to complete, as on a Kafka broker.
 
-use std::io;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::{io, iter};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +14,13 @@ use bytes::Bytes;
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
 use futures::future::{BoxFuture, FutureExt as _, ready};
-use futures::stream::{FuturesOrdered, StreamExt as _};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, WriteHalf};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::apis::{self, ResponseAction, ResponseFuture};
 use crate::codec::{ChunkedBuf, total_len};
+use crate::in_flight_requests::InFlightRequests;
 use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerState, KafkaRequestContext};
 use crate::request_frame_reader::{FrameReader, MIN_REQUEST_BYTES, RequestFrame};
 use crate::request_header::{RequestDecodeError, RequestHeader};
@@ -94,8 +96,10 @@ impl KafkaConnection {
         if self.session.authenticate(&self.api, None, "").await.is_err() {
             tracing::debug!("client certificate does not identify a valid user");
         }
-        let auth_deadline = Instant::now() + AUTHENTICATION_TIMEOUT;
-        let mut in_flight: FuturesOrdered<InFlightResponseFuture> = FuturesOrdered::new();
+        let mut auth_timeout = pin!(tokio::time::sleep(AUTHENTICATION_TIMEOUT));
+let mut cancelled = pin!(shutdown.cancelled());
+let mut context = RequestContext { host: Some(self.session.peer_addr.ip()), ..RequestContext::anonymous(self.session.listener, Instant::now()) };
+        let mut in_flight = InFlightRequests::new();
         let (mut is_producing, mut disconnected) = (true, false);
         let mut next_frame: Option<RequestFrame> = None;
         loop {
@@ -110,7 +114,8 @@ impl KafkaConnection {
                 let can_pipeline = is_producing && header.key == apis::PRODUCE;
                 if in_flight.is_empty() || can_pipeline {
                     is_producing = header.key == apis::PRODUCE;
-                    in_flight.push_back(self.start_request(header, frame)?);
+                    self.update_context(&mut context, &header);
+in_flight.push(self.start_request(context.clone(), header, frame)?);
                 } else {
                     next_frame = Some(frame);
                 }
@@ -119,7 +124,8 @@ impl KafkaConnection {
                 && !disconnected
                 && in_flight.len() < MAX_IN_FLIGHT_REQUESTS
                 && !shutdown.is_cancelled();
-            let max_length = if self.needs_authentication() {
+            let needs_authentication = self.needs_authentication();
+let max_length = if needs_authentication {
                 MAX_UNAUTHENTICATED_BYTES
             } else {
                 self.settings.max_message_bytes
@@ -128,12 +134,12 @@ impl KafkaConnection {
                 if self.session.expects_raw_token() { 1 } else { MIN_REQUEST_BYTES }..=max_length,
             );
             let has_in_flight = !in_flight.is_empty();
-            let mut completed = (&mut in_flight).ready_chunks(MAX_IN_FLIGHT_REQUESTS);
             tokio::select! {
                 biased;
-                () = shutdown.cancelled(), if !has_in_flight => return Ok(()),
-                Some(finished) = completed.next(), if has_in_flight => {
-                    let (responses, guards): (Vec<_>, Vec<_>) = finished.into_iter().unzip();
+                () = &mut cancelled, if !has_in_flight => return Ok(()),
+                () = poll_fn(|task| in_flight.poll_oldest(task)), if has_in_flight => {
+                    let (responses, guards): (Vec<_>, Vec<_>) =
+                        iter::from_fn(|| in_flight.pop_completed()).unzip();
                     responses.iter().for_each(|_| self.session.order.complete_request());
                     send_responses(responses, &mut writer).await?;
                     drop(guards);
@@ -146,7 +152,7 @@ impl KafkaConnection {
                     None if is_producing && has_in_flight => disconnected = true,
                     None => return Ok(()),
                 },
-                () = tokio::time::sleep_until(auth_deadline), if self.needs_authentication() => {
+                () = &mut auth_timeout, if needs_authentication => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for authentication"));
                 }
             }
@@ -157,10 +163,11 @@ impl KafkaConnection {
         self.api.access.is_security_enabled() && self.session.principal() == Principal::Anonymous
     }
 
-    /// Starts processing a request and polls it once. By the time this returns, a produce request has fixed
+    /// Decodes a request and returns its future. With the first poll of that future, a produce request fixes
     /// its position in the append order, unless it must first look up its topic or producer.
     fn start_request(
         &self,
+context: RequestContext,
         header: RequestHeader,
         frame: RequestFrame,
     ) -> io::Result<InFlightResponseFuture> {
@@ -177,21 +184,17 @@ impl KafkaConnection {
             session: self.session.clone(),
             sequence: self.session.order.next_sequence(),
             version: header.version,
-            context: self.request_context(&header),
+            context,
         };
         let (api, context, key) = (self.api.clone(), call.context.clone(), header.key);
         if !apis::is_allowed_unauthenticated(key) && api.access.check_credentials(&context).is_err() {
             // Queued like a response, so that the writes in flight are acknowledged first.
             return Ok(ready((close_ended_session(), guard)).boxed());
         }
-        let mut future: ResponseFuture =
+        let future: ResponseFuture =
             apis::dispatch_request(call, header, &bytes).map_err(invalid_data_error)?;
-        let response = future.as_mut().now_or_never();
         Ok(async move {
-            let response = match response {
-                Some(response) => response,
-                None => future.await,
-            };
+            let response = future.await;
             if !apis::responds_after_session_ends(key) && api.access.check_credentials(&context).is_err() {
                 return (close_ended_session(), guard);
             }
@@ -212,16 +215,16 @@ impl KafkaConnection {
         .boxed())
     }
 
-    fn request_context(&self, header: &RequestHeader) -> RequestContext {
+    /// Turns the context of the previous request into that of the next, which usually has the same client id.
+    fn update_context(&self, context: &mut RequestContext, header: &RequestHeader) {
         let client_id = header.client_id.as_deref().unwrap_or_default();
-        let is_valid_id = client_id.len() <= NAME_BYTES_MAX && !client_id.contains(char::is_control);
-        RequestContext {
-            principal: self.session.principal(),
-            client_id: if is_valid_id { client_id.trim().into() } else { Arc::default() },
-            host: Some(self.session.peer_addr.ip()),
-            throttle_delay: Some(Arc::default()),
-            ..RequestContext::anonymous(self.session.listener, Instant::now() + DEFAULT_REQUEST_TIMEOUT)
+        if *context.client_id != *client_id {
+            let is_valid_id = client_id.len() <= NAME_BYTES_MAX && !client_id.contains(char::is_control);
+            context.client_id = if is_valid_id { client_id.trim().into() } else { Arc::default() };
         }
+        context.principal = self.session.principal();
+        context.throttle_delay = Some(Arc::default());
+        context.deadline = Instant::now() + DEFAULT_REQUEST_TIMEOUT;
     }
 }
 

@@ -27,6 +27,7 @@ mod connection;
 #[doc(hidden)]
 pub mod error_code_mapping;
 mod group_configs;
+mod in_flight_requests;
 mod leader_epoch_mapping;
 #[doc(hidden)]
 pub mod offset_topics;

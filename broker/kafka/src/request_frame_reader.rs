@@ -3,13 +3,14 @@
 
 use std::io;
 use std::ops::RangeInclusive;
+use std::pin::Pin;
 use std::time::Duration;
 
 use api::{InFlightLimiter, InFlightRequestPermit};
 use bytes::{Buf as _, Bytes, BytesMut};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncReadExt as _, ReadHalf};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, Sleep, sleep};
 use wire::api_error::ApiError;
 
 /// Minimum length of a request: the API key, API version and correlation id.
@@ -29,6 +30,8 @@ const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// regardless of the length that a request declares.
 const MAX_INITIAL_BUFFER_BYTES: usize = 1 << 20;
 const INITIAL_RESERVATION_BYTES: usize = 64 << 10;
+/// Free buffer space for the first read of a request, so that a small request needs one system call.
+const FIRST_READ_BYTES: usize = 4 << 10;
 
 /// A complete request and its reservation in the in-flight budget.
 #[derive(Debug)]
@@ -48,6 +51,8 @@ pub(crate) struct FrameReader {
     /// The request being received, once its length prefix has been read.
     partial: Option<PartialFrame>,
     last_activity: Instant,
+    /// Expires at or before the read deadline. It is not moved for every request, which would lock the timer wheel.
+    timer: Pin<Box<Sleep>>,
 }
 
 struct PartialFrame {
@@ -65,7 +70,7 @@ impl FrameReader {
 
     pub(crate) fn new(stream: ReadHalf<BoxStream>, in_flight: InFlightLimiter) -> Self {
         let (buffer, allowed_lengths) = (BytesMut::new(), MIN_REQUEST_BYTES..=MIN_REQUEST_BYTES);
-        Self { stream, buffer, allowed_lengths, in_flight, partial: None, last_activity: Instant::now() }
+        Self { stream, buffer, allowed_lengths, in_flight, partial: None, last_activity: Instant::now(), timer: Box::pin(sleep(IDLE_TIMEOUT)) }
     }
 
     /// Reads the next request. Returns `None` if the client disconnected or was idle for too long. If
@@ -107,7 +112,9 @@ impl FrameReader {
                 }
                 let missing = (PREFIX_BYTES + length).saturating_sub(self.buffer.len());
                 self.buffer.reserve(missing.min(MAX_INITIAL_BUFFER_BYTES.max(self.buffer.len())));
-            }
+            } else {
+self.buffer.reserve(FIRST_READ_BYTES);
+}
             let deadline = match &self.partial {
                 None if self.buffer.is_empty() && awaiting_response => Instant::now() + IDLE_TIMEOUT,
                 None if self.buffer.is_empty() => self.last_activity + IDLE_TIMEOUT,
@@ -116,14 +123,32 @@ impl FrameReader {
                     (self.last_activity + READ_STALL_TIMEOUT).min(partial.started_at + FRAME_TIMEOUT)
                 }
             };
-            match timeout_at(deadline, self.stream.read_buf(&mut self.buffer)).await {
-                Err(_) if self.buffer.is_empty() => return Ok(None),
-                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading a request")),
-                Ok(Ok(0)) if self.buffer.is_empty() => return Ok(None),
-                Ok(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(result) => _ = result?,
+            match self.read_until(deadline).await {
+                None if self.buffer.is_empty() => return Ok(None),
+                None => return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading a request")),
+                Some(Ok(0)) if self.buffer.is_empty() => return Ok(None),
+                Some(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Some(result) => _ = result?,
             }
             self.last_activity = Instant::now();
+        }
+    }
+
+    /// Reads into the buffer. Returns `None` at the deadline.
+    async fn read_until(&mut self, deadline: Instant) -> Option<io::Result<usize>> {
+        if deadline < self.timer.deadline() {
+            self.timer.as_mut().reset(deadline);
+        }
+        loop {
+            tokio::select! {
+                biased;
+                result = self.stream.read_buf(&mut self.buffer) => return Some(result),
+                () = &mut self.timer => {}
+            }
+            if self.timer.deadline() >= deadline {
+                return None;
+            }
+            self.timer.as_mut().reset(deadline);
         }
     }
 
