@@ -1,6 +1,7 @@
 //! Tests the Kafka frontend with hand-encoded requests: input that no client library would send, and
 //! behaviour that all of them rely on.
 
+pub mod fetch_sessions;
 mod follower_fetch;
 pub mod share_consumer;
 mod share_groups;

@@ -103,7 +103,7 @@ pub use groups::{
     PauseGroupRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest, ResetPartitionSelection,
     ResetTarget,
 };
-pub use metrics::ApiMetrics;
+pub use metrics::{ApiMetrics, FetchSessionMetrics};
 pub use mirrors::{
     CopiedChunk, CopyCheckpoint, CreateMirrorRequest, Mirror, MirrorChange, MirrorId, MirrorLayer,
     MirrorProgress, MirrorRegistry, MirrorRunner, MirrorSource, MirrorSpec, MirrorState, MirrorStatus,
@@ -130,7 +130,8 @@ pub use queues::{
     WebhookHealthReport, WebhookPusher,
 };
 pub use records::RecordsLayer;
-pub use records::fetch::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
+pub use records::polled_partition::PolledPartition;
+pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::fetch_filter::parse_filter;
 pub use records::key_types::{GetKeyRequest, KeyRecord, PutKeyRequest, PutKeyResult};
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};

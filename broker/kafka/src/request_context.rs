@@ -10,6 +10,7 @@ use futures::stream::{self, StreamExt as _};
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 
+use crate::fetch_session_cache::FetchSessionCache;
 use crate::request_header::SupportedApi;
 use crate::request_ordering::RequestOrderPosition;
 use crate::session::KafkaConnectionSession;
@@ -31,6 +32,7 @@ pub(crate) struct KafkaListenerState {
     pub(crate) log_limiter: WarningDeduplicator,
     /// The APIs and versions advertised to clients.
     pub(crate) apis: Vec<SupportedApi>,
+pub(crate) fetch_sessions: Arc<FetchSessionCache>,
     pub(crate) share_sessions: Arc<ShareSessionCache>,
 }
 

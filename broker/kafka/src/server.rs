@@ -25,7 +25,8 @@ pub fn frontend(
         auto_create: config.auto_create,
         log_limiter: WarningDeduplicator::default(),
         apis: apis::supported_apis().copied().collect(),
-        share_sessions: Arc::default(),
+        fetch_sessions: Arc::default(),
+share_sessions: Arc::default(),
     });
     UnboundFrontend::new(listener, address, move |api, _| {
         Ok(Arc::new(KafkaServer { api: api.clone(), settings }))

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use api::{Api, ConnectionAuth, ConnectionTlsInfo, PresentedCredentials, Principal};
 use wire::api_error::ApiError;
 
+use crate::fetch_session_cache::FetchSessionOwner;
 use crate::request_ordering::ConnectionOrderState;
 use crate::share_sessions::ShareSessionOwner;
 
@@ -20,6 +21,8 @@ pub(crate) struct KafkaConnectionSession {
     connection: Arc<ConnectionAuth>,
     state: Mutex<SaslSessionState>,
     pub(crate) order: ConnectionOrderState,
+    /// Closes the fetch sessions of this connection when it ends.
+pub(crate) fetch_owner: OnceLock<FetchSessionOwner>,
     /// Closes the share sessions of this connection when it ends.
     pub(crate) share_owner: OnceLock<ShareSessionOwner>,
 }
@@ -49,7 +52,8 @@ impl KafkaConnectionSession {
             connection,
             state: Mutex::default(),
             order: ConnectionOrderState::default(),
-            share_owner: OnceLock::new(),
+            fetch_owner: OnceLock::new(),
+share_owner: OnceLock::new(),
         }
     }
 

@@ -5,6 +5,7 @@ use serde_json::json;
 use tokio::time::timeout;
 use wire::record::Compression;
 
+use super::fetch_sessions::SessionConsumer;
 use crate::support::kafka::{FETCH, RawKafkaClient, batch, encode_string};
 use crate::support::rest::{cluster_with, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker};
@@ -65,9 +66,14 @@ async fn consumer_reads_from_the_in_sync_replica_in_its_rack() {
     }
     assert_eq!(fetch(&leader, &follower_rack, 9).await, (OFFSET_OUT_OF_RANGE, -1, false));
 
+    let mut session = SessionConsumer::new(RawKafkaClient::connect(&follower).await);
+    session.request.rack_id.clone_from(&follower_rack);
+    assert_eq!(session.fetch(&[(0, 1)]).await.len(), 1);
+
     other.stop().await;
     wait_for_outcome(&leader, &other_rack, (0, -1, true)).await;
     leader.node.kill();
     wait_for_outcome(&follower, &follower_rack, (NOT_LEADER_OR_FOLLOWER, -1, false)).await;
+assert_eq!(session.fetch(&[]).await[0].error_code, NOT_LEADER_OR_FOLLOWER, "an idle partition of a session");
     follower.stop().await;
 }

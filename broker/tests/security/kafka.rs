@@ -16,6 +16,7 @@ use wire::scram;
 
 use super::sample_requests::{TOPIC, generous_quota};
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
+use crate::kafka::fetch_sessions::SessionConsumer;
 use crate::support::kafka::{
     METADATA, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body,
     request,
@@ -439,4 +440,25 @@ async fn authorized_operations_follow_the_acls_and_are_not_audited() {
     let first_denial =
         super::audit_log::wait_for_entry(api, |entry| entry.to_string().contains("refused")).await;
     assert!(first_denial.to_string().contains("forbidden"), "{first_denial}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acl_changes_apply_to_the_idle_partitions_of_a_fetch_session() {
+    const CREATE: i16 = 30;
+    const DELETE: i16 = 31;
+    let broker = start().await;
+    let wait = Some(crate::support::TEST_TIMEOUT);
+    let topic = CreateTopicRequest { name: TOPIC.into(), partitions: 1, wait, ..Default::default() };
+    broker.node.api().topics.create_topic(&broker_context(), topic).await.unwrap();
+    create_user(broker.node.api(), "anna", "pencil").await;
+    let (mut admin, _) = log_in(&broker, PASSWORD).await;
+    let mut anna = SessionConsumer::new(log_in_with_scram(&broker, "anna", "pencil").await.0);
+    assert_eq!(anna.fetch(&[(0, 0)]).await[0].error_code, 29);
+    // This ACL lets anna read `orders`.
+    let acl = [&[2][..], &encode_string(TOPIC), &[3], &encode_string("User:anna"), &encode_string("*"), &[3, 3]].concat();
+    for (change, error) in [(CREATE, 0), (DELETE, 29), (CREATE, 0)] {
+        admin.call(change, 1, &array(&[&acl])).await;
+        assert_eq!(anna.fetch(&[]).await[0].error_code, error);
+        assert_eq!(anna.fetch(&[]).await.is_empty(), error == 0, "only errors are repeated");
+    }
 }

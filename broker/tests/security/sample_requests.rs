@@ -56,6 +56,7 @@ pub async fn call_operation(
         Operation::Produce
         | Operation::ProduceAtomically
         | Operation::Fetch
+        | Operation::PollPartitions
         | Operation::BeginReading
         | Operation::ListOffsets
         | Operation::FindEpochEnd
@@ -307,25 +308,7 @@ async fn call_record_operation(
             };
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         }
-        Operation::Fetch => {
-            let item = PartitionFetchRequest {
-                topic,
-                partition,
-                offset: Offset(0),
-                max_bytes: 9,
-                leader_epoch: None,
-            };
-            let request = FetchRequest {
-                items: vec![item],
-                min_bytes: 0,
-                max_bytes: 9,
-                wait: Duration::ZERO,
-                isolation: Isolation::Committed,
-                filter: None,
-            };
-            let items = api.records.fetch(context, request).await?;
-            items.into_iter().try_for_each(|item| item.result.map(drop))
-        }
+Operation::Fetch | Operation::PollPartitions => call_fetch_operation(api, context, operation).await,
         Operation::BeginReading => api.records.authorize_fetch(context, &topic),
         Operation::ListOffsets => {
             let queries = vec![OffsetQuery { topic, partition, spec: OffsetSpec::Latest }];
@@ -719,4 +702,14 @@ async fn call_transaction_operation(
         Operation::AbortTransaction => api.transactions.abort_transaction(context, id).await,
         _ => api.transactions.describe_transactions(context, &[id]).map(drop),
     }
+}
+
+async fn call_fetch_operation(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+    let item = PartitionFetchRequest { topic: TOPIC.to_owned(), partition: PartitionIndex(0), offset: Offset(0), max_bytes: 9, leader_epoch: None };
+    let request = FetchRequest { items: vec![item.clone()], min_bytes: 0, max_bytes: 9, wait: Duration::ZERO, isolation: Isolation::Committed, filter: None };
+    if operation == Operation::Fetch {
+        return api.records.fetch(context, request).await?.remove(0).result.map(drop);
+    }
+    let polled = api.records.poll_partitions(context, request, vec![api::PolledPartition::new(item)], Default::default());
+    polled.await?.remove(0).take_result().map(drop)
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use kafka_server::codec::{MessageVersion, Reader, WireField, Writer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -79,6 +80,16 @@ impl RawKafkaClient {
             self.receive().await.expect("the broker closed the connection without responding");
         assert_eq!(correlation_id, 7);
         response
+    }
+
+    /// Sends a request of a flexible API version, using the broker's own message declarations.
+    pub async fn call_flexible<R: WireField>(&mut self, api_key: i16, number: i16, request: &impl WireField) -> R {
+        let version = MessageVersion { number, is_flexible: true };
+        let mut writer = Writer::new(version);
+        writer.write_tagged_fields(Vec::new());
+        request.write(&mut writer);
+        let response = self.call(api_key, number, &writer.into_chunks().concat()).await;
+        R::read(&mut Reader::new(response.slice(1..), version)).unwrap()
     }
 
     /// Produces encoded record batches to a partition. Returns the error code and the base offset.

@@ -29,6 +29,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "new_member_id",
     "watch_topics",
     "topic_created_ms",
+    "live_topic_name",
     "set_pusher",
     "set_process_info",
     "watch_push_queues",

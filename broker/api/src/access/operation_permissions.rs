@@ -41,6 +41,8 @@ operations! {
     ProduceAtomically: Write Topic,
     /// Read records.
     Fetch: Read Topic,
+    /// Read records from partitions whose state the caller keeps between fetches.
+    PollPartitions: Read Topic,
     /// Look up the newest record of a key.
     GetKey: Read Topic,
     /// Write or delete one key, optionally under a condition.

@@ -1,5 +1,6 @@
 //! The Prometheus metrics served at `/metrics`: traffic, errors, latency and broker state.
 
+mod fetch_sessions;
 mod groups;
 mod keys;
 mod queues;
@@ -15,6 +16,7 @@ use prometheus_client::registry::Registry;
 use wire::error_code::ErrorCode;
 
 use crate::metrics::schemas::SchemaMetrics;
+pub use fetch_sessions::FetchSessionMetrics;
 pub(crate) use groups::{FloatGauge, GroupLabels, GroupMetrics};
 pub(crate) use queues::{QueueLabel, QueueMetrics};
 pub(crate) use topics::{TopicCompactionStats, TopicMetrics};
@@ -81,6 +83,8 @@ pub struct ApiMetrics {
     pub(crate) raft_leaders: Gauge,
     pub(crate) raft_apply_lag: Gauge,
     pub(crate) uptime_seconds: Gauge,
+    /// Set by the Kafka frontend.
+    pub fetch_sessions: FetchSessionMetrics,
     pub(crate) groups: GroupMetrics,
     pub(crate) keys: keys::KeyMetrics,
     pub(crate) queues: QueueMetrics,
@@ -125,7 +129,8 @@ impl ApiMetrics {
             raft_leaders: Gauge::default(),
             raft_apply_lag: Gauge::default(),
             uptime_seconds: Gauge::default(),
-            groups: GroupMetrics::default(),
+            fetch_sessions: FetchSessionMetrics::default(),
+groups: GroupMetrics::default(),
             keys: keys::KeyMetrics::new(latency_histogram()),
             queues: QueueMetrics::default(),
             schemas: SchemaMetrics::default(),
@@ -144,7 +149,8 @@ impl ApiMetrics {
         }
         metrics.register_traffic(registry);
         metrics.register_state(registry);
-        metrics.groups.register(registry);
+        metrics.fetch_sessions.register(registry);
+metrics.groups.register(registry);
         metrics.keys.register(registry);
         metrics.queues.register(registry);
         metrics.schemas.register(registry);

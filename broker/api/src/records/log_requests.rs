@@ -11,7 +11,7 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::ProducerStamp;
 
 use crate::records::RecordsLayer;
-use crate::records::fetch::check_leader_epoch;
+use crate::records::polled_partition::check_leader_epoch;
 use crate::topics::read_only_checks::reject_if_read_only;
 use crate::topics::reject_internal_topic;
 use crate::{Operation, RequestContext};
@@ -218,14 +218,10 @@ impl RecordsLayer {
         ids: &[TopicId],
     ) -> Result<Vec<Option<String>>, ApiError> {
         self.access.admit(context, Operation::NameTopics, &[])?;
-        let image = self.access.deps().metadata.image();
-        let name = |id: &TopicId| {
-            let topic = image
-                .topic_by_id(*id)
-                .filter(|topic| image.topic(&topic.name).is_some_and(|live| live.id == *id))?;
-            self.access.authorize(context, Operation::NameTopics, &topic.name).ok()?;
-            Some(topic.name.clone())
-        };
+let name = |id: &TopicId| {
+let name = self.topics.live_topic_name(*id);
+name.filter(|name| self.access.authorize(context, Operation::NameTopics, name).is_ok())
+};
         Ok(ids.iter().map(name).collect())
     }
 }

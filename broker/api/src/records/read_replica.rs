@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use crate::records::RecordsLayer;
-use crate::records::fetch::PartitionFetchRequest;
+use crate::records::fetch_types::PartitionFetchRequest;
 use crate::{Operation, RequestContext};
 
 /// The broker that should serve a consumer's fetch from one partition.

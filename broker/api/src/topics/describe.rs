@@ -147,6 +147,15 @@ impl TopicLayer {
         self.access.deps().metadata.image().topic(name).map(|topic| topic.created_ms)
     }
 
+    /// The name of the topic with this ID, unless it is deleted. No permission is checked, so the caller must not
+    /// disclose the name.
+    #[must_use]
+    pub fn live_topic_name(&self, id: TopicId) -> Option<String> {
+        let image = self.access.deps().metadata.image();
+        let name = &image.topic_by_id(id)?.name;
+        (image.topic(name)?.id == id).then(|| name.clone())
+    }
+
     /// Describes topics subject to the caller's permissions. A listing omits topics that the caller may not
     /// see; a topic requested by name gets an authorization error.
     pub(crate) fn visible_topics(

@@ -1,11 +1,15 @@
-//! `Fetch`: returns record batches in their stored format.
+//! `Fetch`: returns record batches in their stored format. In an incremental fetch (KIP-227), the request and the
+//! response list only the partitions that have changed.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use api::{FetchRequest, FetchResult, Isolation, PartitionFetchRequest, ReadReplicaSelection};
+use api::{FetchRequest, FetchResult, Isolation, PartitionFetchRequest, PolledPartition, ReadReplicaSelection};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::limits::TOPIC_NAME_LEN_MAX;
 use wire::ids::{Offset, PartitionIndex, TopicId};
 
 use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects, node_id};
@@ -13,6 +17,8 @@ use crate::codec::FetchedRecordBatches;
 use crate::error_code_mapping::{
     self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
+use crate::fetch_session::{FetchPartitionKey, FetchSession, FetchTopicKey, SessionPartition};
+use crate::fetch_session_cache::{FETCH_SESSION_ID_NOT_FOUND, FetchSessionOwner, NO_SESSION};
 use crate::leader_epoch_mapping;
 use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaRequestContext, duration_from_ms};
 
@@ -76,131 +82,216 @@ messages! {
 }
 
 pub const OFFSET_OUT_OF_RANGE: i16 = 1;
-const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
-/// Session epochs of a request that lists all its partitions, so that its session id does not matter (KIP-227).
-const FULL_FETCH_EPOCHS: [i32; 2] = [-1, 0];
+const FENCED_LEADER_EPOCH: i16 = 74;
+const INCONSISTENT_TOPIC_ID: i16 = 103;
+/// The session epochs of a request that lists all its partitions. Both close the given session, and the first opens
+/// a new one.
+const INITIAL_EPOCH: i32 = 0;
+const FINAL_EPOCH: i32 = -1;
+/// Replaces a negative offset. It is out of range too, and errors of the topic or the leader epoch take precedence.
+pub(super) const NEGATIVE_OFFSET: Offset = Offset(u64::MAX);
 /// First version whose clients receive `OFFSET_NOT_AVAILABLE` from a replica that has not caught up. Older
 /// clients get `LEADER_NOT_AVAILABLE`.
 const OFFSET_NOT_AVAILABLE_MIN_VERSION: i16 = 10;
 /// First version that identifies topics by id.
 pub const TOPIC_ID_MIN_VERSION: i16 = 13;
 
-pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
-    if request.session_id != 0 && !FULL_FETCH_EPOCHS.contains(&request.session_epoch) {
-        // This broker never creates fetch sessions, so the session id must come from another broker.
-        return Err(Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() });
-    }
-    let error_response =
-        |error| Response { error_code: error_code_mapping::kafka_code(&error), ..Default::default() };
-    let names = resolve_topic_names(&call, &request).map_err(error_response)?;
-    let (mut responses, mut items, mut positions) = (Vec::new(), Vec::new(), Vec::new());
-    for (topic_pos, (topic, name)) in request.topics.into_iter().zip(names).enumerate() {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for (partition_pos, partition) in topic.partitions.into_iter().enumerate() {
-            let (error_code, item) = match &name {
-                None => (UNKNOWN_TOPIC_ID, None),
-                Some(name) => to_fetch_item(&call, name, &partition),
-            };
-            let mut data = empty_partition_data(partition.partition, error_code);
-            if let Some(item) =
-                item.filter(|item| !redirect_by_rack(&call, &request.rack_id, item, &mut data))
-            {
-                positions.push((topic_pos, partition_pos));
-                items.push(item);
-            }
-            partitions.push(data);
+pub(super) async fn handle(call: KafkaRequestContext, mut request: Request) -> Result<Response, Response> {
+    let error_response = |error_code| Response { error_code, ..Default::default() };
+    let owner = call.session.fetch_owner.get_or_init(|| {
+        FetchSessionOwner::new(call.settings.fetch_sessions.clone(), call.api.access.metrics().fetch_sessions.clone())
+    });
+    let (session_id, mut session) = check_out_session(&call, owner, &mut request).map_err(error_response)?;
+    let response = read_partitions(&call, &request, &mut session).await.map_err(|error| {
+        owner.close(session_id);
+        error_response(error_code_mapping::kafka_code(&error))
+    })?;
+    if session_id != NO_SESSION {
+        if request.session_epoch != INITIAL_EPOCH {
+            session.rotate_served();
         }
-        responses.push(FetchRequestTopic { topic: topic.topic, topic_id: topic.topic_id, partitions });
+        owner.check_in(session_id, session);
     }
-    // If any partition has already failed or was redirected, respond without waiting for `min_bytes`.
-    let partition_count: usize = responses.iter().map(|topic| topic.partitions.len()).sum();
-    let wait = if items.len() < partition_count || request.min_bytes <= 0 {
-        Duration::ZERO
-    } else {
-        duration_from_ms(request.max_wait_ms)
+    Ok(Response { session_id, ..response })
+}
+
+/// Moves the request's partitions into its session, which is temporary if the returned ID is [`NO_SESSION`].
+fn check_out_session(
+    call: &KafkaRequestContext,
+    owner: &FetchSessionOwner,
+    request: &mut Request,
+) -> Result<(i32, FetchSession), i16> {
+    let (id, epoch) = (request.session_id, request.session_epoch);
+    let (principal, uses_topic_ids) = (&call.context.principal, call.version >= TOPIC_ID_MIN_VERSION);
+    let changed = drain_partitions(&mut request.topics, |topic, partition| SessionPartition {
+        key: (partition.partition, topic),
+        offset: partition.fetch_offset,
+        max_bytes: partition.partition_max_bytes,
+        leader_epoch: partition.current_leader_epoch,
+        reported_offsets: None,
+        was_served: false,
+        polled: None,
+    });
+    if id == NO_SESSION || matches!(epoch, INITIAL_EPOCH | FINAL_EPOCH) {
+        if id != NO_SESSION {
+            owner.close(id);
+        }
+        if epoch != INITIAL_EPOCH {
+            return Ok((NO_SESSION, FetchSession { partitions: changed, ..Default::default() }));
+        }
+        let mut session = FetchSession::default();
+        session.update(changed, &BTreeSet::new());
+        return Ok((owner.open(principal, uses_topic_ids, &session), session));
+    }
+    let mut session = owner.check_out((id, epoch), principal, uses_topic_ids)?;
+    let forgotten: Vec<FetchPartitionKey> = drain_partitions(&mut request.forgotten_topics_data, |topic, index| (index, topic));
+    session.update(changed, &BTreeSet::from_iter(forgotten));
+    if session.partitions.is_empty() {
+        owner.close(id);
+        return Ok((NO_SESSION, session));
+    }
+    if owner.reserve(id, &session) { Ok((id, session)) } else { Err(FETCH_SESSION_ID_NOT_FOUND) }
+}
+
+fn drain_partitions<P, T>(topics: &mut Vec<FetchRequestTopic<P>>, convert: impl Fn(Arc<FetchTopicKey>, P) -> T) -> Vec<T> {
+    let mut converted = Vec::new();
+    for FetchRequestTopic { topic, topic_id, partitions } in topics.drain(..) {
+        let key = Arc::new(FetchTopicKey { id: topic_id, name: topic });
+        converted.extend(partitions.into_iter().map(|partition| convert(key.clone(), partition)));
+    }
+    converted
+}
+
+/// The decision for one partition before the fetch.
+enum PartitionPlan {
+    /// Read the partition. Has the ID of the topic to which the consumer's position refers, if that is known.
+    Read(Option<TopicId>),
+    /// Respond with this error code.
+    Fail(i16),
+    /// Send the consumer to the replica on the given broker.
+    Redirect(i32),
+}
+
+async fn read_partitions(
+    call: &KafkaRequestContext,
+    request: &Request,
+    session: &mut FetchSession,
+) -> Result<Response, ApiError> {
+    let mut polled = Vec::with_capacity(session.partitions.len());
+    let plans: Vec<PartitionPlan> = session.partitions.iter_mut().map(|partition| plan_partition(call, &request.rack_id, partition, &mut polled)).collect();
+    let wait = match duration_from_ms(request.max_wait_ms) {
+        // A partition has already failed or was redirected.
+        _ if polled.len() < plans.len() || request.min_bytes <= 0 => Duration::ZERO,
+        // The request only closes a session.
+        _ if plans.is_empty() && request.session_id > 0 => Duration::ZERO,
+        wait if plans.is_empty() => wait.min(DEFAULT_REQUEST_TIMEOUT),
+        wait => wait,
     };
-    let fetch_request = FetchRequest {
-        items,
+    let limits = FetchRequest {
+        items: Vec::new(),
         min_bytes: to_byte_count(request.min_bytes),
         max_bytes: to_byte_count(request.max_bytes).min(call.settings.max_message_bytes),
         wait,
         isolation: if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stable },
         filter: None,
     };
-    let fetched = if fetch_request.items.is_empty() {
-        tokio::select! {
-            () = tokio::time::sleep(wait.min(DEFAULT_REQUEST_TIMEOUT)) => {}
-            () = call.api.access.stopping() => {}
+    let context = call.context_with_timeout(wait + DEFAULT_REQUEST_TIMEOUT);
+    let mut polled = call.api.records.poll_partitions(&context, limits, polled, session.task.clone()).await?.into_iter();
+    let (mut responses, mut leaders) = (Vec::new(), LeaderRedirects::default());
+    for (partition, plan) in session.partitions.iter_mut().zip(plans) {
+        let mut data = empty_partition_data(partition.key.0);
+        match plan {
+            PartitionPlan::Fail(error_code) => data.error_code = error_code,
+            PartitionPlan::Redirect(broker) => data.preferred_read_replica = broker,
+            PartitionPlan::Read(expected_id) => {
+                let Some(mut read) = polled.next() else { break };
+                let result = read.take_result();
+                let is_recreated = expected_id.zip(read.topic_id()).is_some_and(|(old, new)| old != new);
+                if is_recreated && call.version >= TOPIC_ID_MIN_VERSION {
+                    data.error_code = INCONSISTENT_TOPIC_ID;
+                } else if is_recreated && partition.leader_epoch >= 0 {
+                    data.error_code = FENCED_LEADER_EPOCH;
+                } else {
+                    leaders.record(&read.item().topic, result.as_ref().err());
+                    fill_partition_data(call, &mut data, read.item(), result);
+                }
+                partition.polled = (data.error_code == NONE).then_some(read);
+            }
         }
-        Vec::new()
-    } else {
-        call.api
-            .records
-            .fetch(&call.context_with_timeout(wait + DEFAULT_REQUEST_TIMEOUT), fetch_request)
-            .await
-            .map_err(error_response)?
-    };
-    let mut leaders = LeaderRedirects::default();
-    for ((topic, partition), item) in positions.into_iter().zip(fetched) {
-        leaders.record(&item.topic, item.result.as_ref().err());
-        let topic = responses.get_mut(topic);
-        if let Some(data) = topic.and_then(|topic| topic.partitions.get_mut(partition)) {
-            fill_partition_data(&call, data, &item.topic, item.result);
-        }
+        push_if_changed(&mut responses, partition, data);
     }
-    Ok(Response { responses, node_endpoints: leaders.endpoints(&call), ..Default::default() })
+    Ok(Response { responses, node_endpoints: leaders.endpoints(call), ..Default::default() })
 }
 
-/// Resolves the name of each requested topic. An unknown topic id yields `None`.
-fn resolve_topic_names(
-    call: &KafkaRequestContext,
-    request: &Request,
-) -> Result<Vec<Option<String>>, ApiError> {
-    if call.version < TOPIC_ID_MIN_VERSION {
-        return Ok(request.topics.iter().map(|topic| Some(topic.topic.clone())).collect());
-    }
-    let ids: Vec<TopicId> = request.topics.iter().map(|topic| TopicId(topic.topic_id)).collect();
-    call.api.records.resolve_topic_names(&call.context, &ids)
-}
-
-/// Builds the fetch item for a partition, or returns an error code if its index or offset is negative.
-fn to_fetch_item(
-    call: &KafkaRequestContext,
-    topic: &str,
-    partition: &FetchRequestPartition,
-) -> (i16, Option<PartitionFetchRequest>) {
-    let Ok(index) = u32::try_from(partition.partition) else { return (UNKNOWN_TOPIC_OR_PARTITION, None) };
-    let Ok(offset) = u64::try_from(partition.fetch_offset) else { return (OFFSET_OUT_OF_RANGE, None) };
-    let item = PartitionFetchRequest {
-        topic: topic.to_owned(),
-        partition: PartitionIndex(index),
-        offset: Offset(offset),
-        max_bytes: to_byte_count(partition.partition_max_bytes),
-        leader_epoch: leader_epoch_mapping::from_client(&call.api, topic, partition.current_leader_epoch),
-    };
-    (NONE, Some(item))
-}
-
-/// Redirects the consumer to the replica in its rack, or from a stale follower back to the leader (KIP-392).
-/// Returns false if this broker serves the partition.
-fn redirect_by_rack(
+/// Appends the partition to `polled` if this broker reads it. Redirects the consumer to the replica in its rack, or
+/// from a stale follower back to the leader (KIP-392).
+fn plan_partition(
     call: &KafkaRequestContext,
     rack: &str,
-    item: &PartitionFetchRequest,
-    data: &mut PartitionData,
-) -> bool {
-    match call.api.records.select_read_replica(&call.context, item, rack, call.session.listener) {
-        ReadReplicaSelection::Local => return false,
-        ReadReplicaSelection::Follower(broker) => data.preferred_read_replica = node_id(broker),
-        ReadReplicaSelection::Leader(error) => data.error_code = error_code_mapping::fetch_error_code(&error),
+    partition: &mut SessionPartition,
+    polled: &mut Vec<PolledPartition>,
+) -> PartitionPlan {
+    let read = match partition.polled.take() {
+        Some(read) => read,
+        None => match to_fetch_item(call, partition) {
+            Ok(item) => PolledPartition::new(item),
+            Err(error_code) => return PartitionPlan::Fail(error_code),
+        },
+    };
+    match call.api.records.select_read_replica(&call.context, read.item(), rack, call.session.listener) {
+        ReadReplicaSelection::Follower(broker) => PartitionPlan::Redirect(node_id(broker)),
+        ReadReplicaSelection::Leader(error) => PartitionPlan::Fail(error_code_mapping::fetch_error_code(&error)),
+        ReadReplicaSelection::Local => {
+            let requested_id = (call.version >= TOPIC_ID_MIN_VERSION).then_some(TopicId(partition.key.1.id));
+            let plan = PartitionPlan::Read(requested_id.or(read.topic_id()));
+            polled.push(read);
+            plan
+        }
     }
-    true
 }
 
-fn empty_partition_data(partition_index: i32, error_code: i16) -> PartitionData {
+/// Builds the fetch item for a partition, or returns an error code.
+fn to_fetch_item(call: &KafkaRequestContext, partition: &SessionPartition) -> Result<PartitionFetchRequest, i16> {
+    let (index, key) = &partition.key;
+    let topic = if call.version >= TOPIC_ID_MIN_VERSION {
+        call.api.topics.live_topic_name(TopicId(key.id)).ok_or(UNKNOWN_TOPIC_ID)?
+    } else if key.name.len() > TOPIC_NAME_LEN_MAX {
+        return Err(UNKNOWN_TOPIC_OR_PARTITION);
+    } else {
+        key.name.clone()
+    };
+    Ok(PartitionFetchRequest {
+        partition: PartitionIndex(u32::try_from(*index).map_err(|_| UNKNOWN_TOPIC_OR_PARTITION)?),
+        offset: u64::try_from(partition.offset).map_or(NEGATIVE_OFFSET, Offset),
+        max_bytes: to_byte_count(partition.max_bytes),
+        leader_epoch: leader_epoch_mapping::from_client(&call.api, &topic, partition.leader_epoch),
+        topic,
+    })
+}
+
+/// Adds a partition to the response, unless it has no records and the consumer already knows its offsets.
+fn push_if_changed(
+    responses: &mut Vec<FetchRequestTopic<PartitionData>>,
+    partition: &mut SessionPartition,
+    data: PartitionData,
+) {
+    let was_read = data.error_code == NONE && data.preferred_read_replica < 0;
+    let offsets = was_read.then_some([data.high_watermark, data.last_stable_offset, data.log_start_offset]);
+    partition.was_served = !data.records.0.is_empty();
+    if was_read && !partition.was_served && partition.reported_offsets == offsets {
+        return;
+    }
+    partition.reported_offsets = offsets;
+    let FetchTopicKey { id, name } = &*partition.key.1;
+    match responses.last_mut() {
+        Some(last) if last.topic_id == *id && last.topic == *name => last.partitions.push(data),
+        _ => responses.push(FetchRequestTopic { topic: name.clone(), topic_id: *id, partitions: vec![data] }),
+    }
+}
+
+fn empty_partition_data(partition_index: i32) -> PartitionData {
     PartitionData {
-        partition_index,
-        error_code,
+partition_index,
         high_watermark: -1,
         aborted_transactions: Some(Vec::new()),
         ..Default::default()
@@ -210,8 +301,8 @@ fn empty_partition_data(partition_index: i32, error_code: i16) -> PartitionData 
 fn fill_partition_data(
     call: &KafkaRequestContext,
     data: &mut PartitionData,
-    topic: &str,
-    result: Result<FetchResult, ApiError>,
+item: &PartitionFetchRequest,
+result: Result<FetchResult, ApiError>,
 ) {
     let offset = |offset: Offset| i64::try_from(offset.0).unwrap_or(i64::MAX);
     match result {
@@ -228,13 +319,14 @@ fn fill_partition_data(
         }
         Err(error) => {
             data.error_code = match error.code {
-                ErrorCode::NotReady if call.version >= OFFSET_NOT_AVAILABLE_MIN_VERSION => {
+                ErrorCode::NotReady if item.offset == NEGATIVE_OFFSET => OFFSET_OUT_OF_RANGE,
+ErrorCode::NotReady if call.version >= OFFSET_NOT_AVAILABLE_MIN_VERSION => {
                     error_code_mapping::kafka_code(&error)
                 }
                 ErrorCode::NotReady => LEADER_NOT_AVAILABLE,
                 _ => error_code_mapping::fetch_error_code(&error),
             };
-            data.current_leader = LeaderIdAndEpoch::from_error(&error, call, topic);
+            data.current_leader = LeaderIdAndEpoch::from_error(&error, call, &item.topic);
         }
     }
 }

@@ -105,7 +105,7 @@ macro_rules! table {
 
 table! {
     "Produce" 0, 3..=12, flexible 9 => produce::handle;
-    "Fetch" 1, 4..=17, flexible 12 => fetch::handle;
+    "Fetch" 1, 4..=18, flexible 12 => fetch::handle;
     "ListOffsets" 2, 1..=10, flexible 6 => list_offsets::handle;
     "Metadata" 3, 0..=13, flexible 9 => metadata::handle;
     "OffsetCommit" 8, 2..=10, flexible 8 => offset_commit::handle;

@@ -2,6 +2,7 @@
 //!
 //! **Invariant (I5):** the high watermark never decreases, and consumers see nothing at or above it.
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use wire::ids::Offset;
 
@@ -39,6 +40,14 @@ impl OffsetWatermark {
     #[must_use]
     pub fn has_waiters(&self) -> bool {
         self.value.receiver_count() > 0
+    }
+
+    /// Returns a future that completes when the watermark is greater than `offset` or has been dropped.
+    pub fn watch_past(&self, offset: Offset) -> BoxFuture<'static, ()> {
+        let mut receiver = self.value.subscribe();
+        Box::pin(async move {
+            let _ = receiver.wait_for(|value| *value > offset.0).await;
+        })
     }
 
     /// Waits until the watermark is greater than `offset`, and returns its value.

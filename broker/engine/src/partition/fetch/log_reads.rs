@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use mutant::Mutant;
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -325,15 +326,13 @@ impl Replica {
     /// # Cancel safety
     /// Changes nothing; can be dropped at any time.
     pub async fn wait_readable(&self, offset: Offset) {
-        self.wait_readable_isolated(offset, Isolation::Committed).await;
+        self.watermark_for(Isolation::Committed).wait_past(offset).await;
     }
 
-    /// Like [`Replica::wait_readable`], with an explicit isolation level.
-    ///
-    /// # Cancel safety
-    /// As [`Replica::wait_readable`].
-    pub async fn wait_readable_isolated(&self, offset: Offset, isolation: Isolation) {
-        self.watermark_for(isolation).wait_past(offset).await;
+    /// Like [`Replica::wait_readable`], with an explicit isolation level. The future does not keep the replica
+    /// open, and also completes when the replica is dropped.
+    pub fn watch_readable(&self, offset: Offset, isolation: Isolation) -> BoxFuture<'static, ()> {
+        self.watermark_for(isolation).watch_past(offset)
     }
 
     /// Validates an offset beyond this replica's high watermark. The offset is out of range only if a quorum
