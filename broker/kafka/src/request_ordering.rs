@@ -17,6 +17,8 @@ const MAX_REJECTIONS: usize = 1000;
 /// How long a rejection is tracked. By then, all batches that the client sent before it saw the rejection
 /// have arrived, and it resends starting from the rejected batch.
 const REJECTION_TTL: Duration = Duration::from_secs(5);
+/// The topic name of a rejection that applies to every topic.
+pub(crate) const ANY_TOPIC: &str = "";
 
 /// The position of a request in the order of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,9 +113,12 @@ impl ConnectionOrderState {
     /// Returns true if no earlier batch of this producer is awaiting a retry.
     pub(crate) fn is_next_batch(&self, partition: &TopicPartition, stamp: &ProducerStamp) -> bool {
         let rejections = self.lock_rejections();
-        let earliest = rejections.get(&(partition.clone(), stamp.id, stamp.epoch));
-        rejections.len() < MAX_REJECTIONS
-            && earliest.is_none_or(|(earliest, _)| !sequence_precedes(*earliest, stamp.first_sequence))
+let is_blocked = [partition.topic.as_str(), ANY_TOPIC].into_iter().any(|topic| {
+let partition = TopicPartition { topic: topic.to_owned(), partition: partition.partition };
+let earliest = rejections.get(&(partition, stamp.id, stamp.epoch));
+earliest.is_some_and(|(earliest, _)| sequence_precedes(*earliest, stamp.first_sequence))
+});
+rejections.len() < MAX_REJECTIONS && !is_blocked
     }
 }
 
@@ -162,6 +167,14 @@ mod tests {
         assert!(order.is_next_batch(&partition, &batch(4)));
         order.record_outcome(partition.clone(), &batch(0x7fff_ffff), false);
         assert!(!order.is_next_batch(&partition, &batch(0)), "sequence 0 follows the maximum sequence");
+    }
+
+    #[test]
+    fn batch_is_not_next_after_an_earlier_batch_had_an_unknown_topic_id() {
+        let order = ConnectionOrderState::default();
+        let partition = |topic: &str| TopicPartition { topic: topic.into(), partition: PartitionIndex(0) };
+        order.record_outcome(partition(ANY_TOPIC), &batch(3), false);
+        assert_eq!([3, 4].map(|sequence| order.is_next_batch(&partition("orders"), &batch(sequence))), [true, false]);
     }
 
     #[test]

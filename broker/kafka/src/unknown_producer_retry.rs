@@ -11,7 +11,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::record::{BatchHeader, ProducerStamp};
 
-use crate::request_context::KafkaRequestContext;
+use crate::request_context::{KafkaRequestContext, to_topic_partition};
+use crate::request_ordering::ANY_TOPIC;
 use crate::transaction_conversions::is_unmapped_producer;
 
 /// Writes records and returns one outcome per item. `transaction` holds the transactional id and whether the
@@ -143,6 +144,14 @@ fn record_batch_outcome(call: &KafkaRequestContext, item: &ProduceItem, is_writt
     }
     if let Some((partition, stamp)) = first_batch_stamp(item) {
         order.record_outcome(partition, &stamp, is_written);
+    }
+}
+
+/// Records a batch that was rejected for its topic id. The topic is unknown, so the rejection applies to this
+/// partition index in every topic.
+pub(crate) fn record_unknown_topic(call: &KafkaRequestContext, index: i32, batches: &[u8]) {
+    if let Some(stamp) = BatchHeader::parse(batches).ok().and_then(|header| header.producer()) {
+        call.session.order.record_outcome(to_topic_partition(ANY_TOPIC, index), &stamp, false);
     }
 }
 

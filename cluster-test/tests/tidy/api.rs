@@ -30,6 +30,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "watch_topics",
     "topic_created_ms",
     "live_topic_name",
+    "local_log_start",
     "set_pusher",
     "set_process_info",
     "watch_push_queues",

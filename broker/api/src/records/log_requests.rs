@@ -207,6 +207,13 @@ impl RecordsLayer {
         )
     }
 
+    /// The log start offset of the local replica, for the response to a write that has succeeded.
+    #[must_use]
+    pub fn local_log_start(&self, topic: &str, partition: PartitionIndex) -> Option<Offset> {
+        let id = self.access.deps().metadata.image().topic(topic)?.id;
+        Some(self.access.deps().partitions.get(id, partition)?.log_start())
+    }
+
     /// Resolves topic ids to names. An entry is `None` if the topic does not exist or is not visible to the
     /// caller.
     ///

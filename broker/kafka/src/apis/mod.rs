@@ -104,7 +104,7 @@ macro_rules! table {
 }
 
 table! {
-    "Produce" 0, 3..=12, flexible 9 => produce::handle;
+    "Produce" 0, 3..=13, flexible 9 => produce::handle;
     "Fetch" 1, 4..=18, flexible 12 => fetch::handle;
     "ListOffsets" 2, 1..=10, flexible 6 => list_offsets::handle;
     "Metadata" 3, 0..=13, flexible 9 => metadata::handle;

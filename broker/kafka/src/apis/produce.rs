@@ -2,18 +2,18 @@
 
 use api::{Acks, PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest};
 use bytes::Bytes;
+use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::PartitionIndex;
+use wire::ids::{PartitionIndex, TopicId};
 use wire::record::{RecordError, clear_stray_producer_fields, split_batches, validate_batch};
 
 use super::ResponseAction;
 use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
 use crate::error_code_mapping::{
-    self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION,
+    self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
-use crate::shared_structs::TopicWithPartitions;
 use crate::transaction_conversions::{
     INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
 };
@@ -24,7 +24,13 @@ messages! {
         transactional_id: Option<String> = ..;
         acks: i16 = ..;
         timeout_ms: i32 = ..;
-        topic_data: Vec<TopicWithPartitions<PartitionProduceData>> = ..;
+        topic_data: Vec<ProduceTopic<PartitionProduceData>> = ..;
+    }
+
+    struct ProduceTopic<P> {
+        name: String = ..=12;
+        topic_id: Uuid = 13..;
+        partitions: Vec<P> = ..;
     }
 
     struct PartitionProduceData {
@@ -33,7 +39,7 @@ messages! {
     }
 
     struct Response {
-        responses: Vec<TopicWithPartitions<PartitionResponse>> = ..;
+        responses: Vec<ProduceTopic<PartitionResponse>> = ..;
         throttle_time_ms: i32 = ..;
     }
     tags {
@@ -60,6 +66,8 @@ messages! {
 }
 
 const CORRUPT_MESSAGE: i16 = 2;
+/// First version that identifies topics by id.
+const TOPIC_ID_MIN_VERSION: i16 = 13;
 /// First version in which a produce request adds its partitions to the transaction implicitly (KIP-890).
 const IMPLICIT_TXN_MIN_VERSION: i16 = 12;
 const TRANSACTION_ABORTABLE: i16 = 120;
@@ -70,7 +78,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let (expects_response, timeout) = (request.acks != 0, duration_from_ms(request.timeout_ms));
     let transaction =
         request.transactional_id.clone().map(|id| (id, call.version >= IMPLICIT_TXN_MIN_VERSION));
-    let (mut builder, produce_request) = ResponseBuilder::from_request(request);
+    let (mut builder, produce_request) = ResponseBuilder::from_request(&call, request);
     // The client's timeout matters only when it waits for a quorum. Other clients may send 0.
     let context = call.context_with_timeout(timeout);
     let outcomes = if produce_request.items.is_empty() {
@@ -109,7 +117,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 /// Builds the produce response from the outcomes of the submitted items.
 #[derive(Debug, Default)]
 struct ResponseBuilder {
-    responses: Vec<TopicWithPartitions<PartitionResponse>>,
+    responses: Vec<ProduceTopic<PartitionResponse>>,
     /// For each submitted item: the positions of its topic and partition in `responses`, and its records.
     submitted: Vec<(usize, usize, Bytes)>,
 }
@@ -117,7 +125,7 @@ struct ResponseBuilder {
 impl ResponseBuilder {
     /// Splits a Kafka request into the items to write and a response builder. The builder already holds the
     /// errors for invalid partitions.
-    fn from_request(request: Request) -> (Self, ProduceRequest) {
+    fn from_request(call: &KafkaRequestContext, request: Request) -> (Self, ProduceRequest) {
         let acks = match request.acks {
             0 => Ok(Acks::None),
             // `acks=1` is treated as `acks=all`, because the response needs the offset, which is known only
@@ -127,18 +135,23 @@ impl ResponseBuilder {
         };
         let (mut builder, mut items) = (Self::default(), Vec::new());
         for (topic_pos, topic) in request.topic_data.into_iter().enumerate() {
+let name = if call.version < TOPIC_ID_MIN_VERSION { Some(topic.name) } else { call.api.topics.live_topic_name(TopicId(topic.topic_id)) };
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for (partition_pos, PartitionProduceData { index, records }) in
                 topic.partitions.into_iter().enumerate()
             {
-                let error_code = match (acks, u32::try_from(index), records) {
+                let error_code = match (acks, &name, u32::try_from(index), records) {
                     (Err(error), ..) => error,
-                    (_, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
+                    (_, None, _, records) => {
+unknown_producer_retry::record_unknown_topic(call, index, &records.unwrap_or_default());
+UNKNOWN_TOPIC_ID
+}
+(_, _, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
                     (.., None) => INVALID_RECORD,
-                    (Ok(_), Ok(partition), Some(records)) => {
+                    (Ok(_), Some(name), Ok(partition), Some(records)) => {
                         let records = clear_stray_producer_fields(records);
                         builder.submitted.push((topic_pos, partition_pos, records.clone()));
-                        let (topic, partition) = (topic.name.clone(), Some(PartitionIndex(partition)));
+                        let (topic, partition) = (name.clone(), Some(PartitionIndex(partition)));
                         let payload = ProducePayload::Batches(records);
                         items.push(ProduceItem { topic, partition, payload });
                         NONE
@@ -147,7 +160,7 @@ impl ResponseBuilder {
                 let response = PartitionResponse { index, error_code, base_offset: -1, ..Default::default() };
                 partitions.push(response);
             }
-            builder.responses.push(TopicWithPartitions { name: topic.name, partitions });
+            builder.responses.push(ProduceTopic { name: name.unwrap_or_default(), topic_id: topic.topic_id, partitions });
         }
         (builder, ProduceRequest { acks: acks.unwrap_or_default(), items, idempotency_key: None })
     }
@@ -161,6 +174,8 @@ impl ResponseBuilder {
             Ok(receipt) => {
                 let offset = receipt.base_offset.and_then(|offset| i64::try_from(offset.0).ok());
                 partition.base_offset = offset.unwrap_or(-1);
+let log_start = call.api.records.local_log_start(&outcome.topic, outcome.partition);
+partition.log_start_offset = log_start.map_or(-1, |offset| offset.0.cast_signed());
             }
             Err(error) => set_partition_error(call, partition, &outcome.topic, records, error),
         }
@@ -191,7 +206,9 @@ fn set_partition_error(
         _ if is_unmapped_producer(error) => INVALID_PRODUCER_ID_MAPPING,
         _ => error_code_mapping::produce_error_code(error),
     };
-    partition.error_message = error_code_mapping::client_message(error);
+    // A denial must not disclose the name of a topic to a client that knows only its id.
+    let hides_name = call.version >= TOPIC_ID_MIN_VERSION && error.code == ErrorCode::Denied && !api::is_producer_denial(error);
+    partition.error_message = if hides_name { None } else { error_code_mapping::client_message(error) };
     partition.current_leader = LeaderIdAndEpoch::from_error(error, call, topic);
 }
 
