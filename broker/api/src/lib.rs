@@ -130,6 +130,7 @@ pub use queues::{
     WebhookHealthReport, WebhookPusher,
 };
 pub use records::RecordsLayer;
+pub use records::invalid_records::InvalidRecordBudget;
 pub use records::polled_partition::PolledPartition;
 pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::fetch_filter::parse_filter;

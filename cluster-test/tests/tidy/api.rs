@@ -31,6 +31,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "topic_created_ms",
     "live_topic_name",
     "local_log_start",
+    "find_invalid_records",
     "set_pusher",
     "set_process_info",
     "watch_push_queues",

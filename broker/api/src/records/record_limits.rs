@@ -55,23 +55,23 @@ impl RecordLimits {
     }
 
     fn check_records(&self, batch: &(BatchHeader, Bytes), now_ms: i64) -> Result<(), ApiError> {
-        let (mut oldest_ms, mut largest) = (now_ms, 0_usize);
-        admit_and_visit(batch.clone(), &mut { INFLATED_BYTES_MAX }, &mut |record: &RecordView<'_>| {
-            let timestamp_ms = record.timestamp_ms(&batch.0);
-            if timestamp_ms != NO_TIMESTAMP {
-                oldest_ms = oldest_ms.min(timestamp_ms);
-            }
-            largest = largest.max(record.body_len());
-        })?;
-        let is_compressed = batch.0.compression()? != Compression::None;
-        if let Some(limit) = self.decompressed_bytes.filter(|limit| is_compressed && largest > *limit) {
+let mut result: Result<(), ApiError> = Ok(());
+admit_and_visit(batch.clone(), &mut { INFLATED_BYTES_MAX }, &mut |record: &RecordView<'_>| {
+if result.is_ok() { result = self.check_record(&batch.0, record, now_ms); }
+})?;
+result
+}
+
+pub(super) fn check_record(&self, header: &BatchHeader, record: &RecordView<'_>, now_ms: i64) -> Result<(), ApiError> {
+let (bytes, is_compressed) = (record.body_len(), header.compression()? != Compression::None);
+        if let Some(limit) = self.decompressed_bytes.filter(|limit| is_compressed && bytes > *limit) {
             let message = format!(
-                "a record of {largest} bytes exceeds the topic's {DECOMPRESSED_RECORD_BYTES_MAX} of {limit}"
+                "a record of {bytes} bytes exceeds the topic's {DECOMPRESSED_RECORD_BYTES_MAX} of {limit}"
             );
             return Err(ApiError::new(ErrorCode::InvalidRecord, message)
                 .hint("send smaller records, or raise the limit"));
         }
-        self.check_timestamp(oldest_ms, now_ms)
+        self.check_timestamp(record.timestamp_ms(header), now_ms)
     }
 
     fn check_timestamp(&self, timestamp_ms: i64, now_ms: i64) -> Result<(), ApiError> {

@@ -125,10 +125,14 @@ fn require_keys_if_compacted(
     if !has_keyless_record {
         return Ok(validated);
     }
+Err(missing_key_error(topic))
+}
+
+pub(super) fn missing_key_error(topic: &Topic) -> ApiError {
     let message = format!("topic {:?} is compacted, and a record has no key", topic.name);
-    Err(ApiError::new(ErrorCode::InvalidRecord, message)
+    ApiError::new(ErrorCode::InvalidRecord, message)
         .reason("compaction keeps the newest record of each key")
-        .hint("give every record a key, or set cleanup_policy to delete"))
+        .hint("give every record a key, or set cleanup_policy to delete")
 }
 
 /// Rejects a record of an indexed topic that is not in its key's murmur2 partition, where lookups search for it.
@@ -163,15 +167,18 @@ pub(crate) fn check_key_partition(
     } else {
         find_misplaced()
     };
-    let Some(expected) = expected? else { return Ok(()) };
+expected?.map_or(Ok(()), |expected| Err(misplaced_key_error(topic, partition, expected)))
+}
+
+pub(super) fn misplaced_key_error(topic: &Topic, partition: PartitionIndex, expected: PartitionIndex) -> ApiError {
     let message = format!(
         "topic {:?} has a key index, and a record for partition {partition} has a key that belongs in \
          partition {expected}",
         topic.name
     );
-    Err(ApiError::new(ErrorCode::InvalidRecord, message)
+    ApiError::new(ErrorCode::InvalidRecord, message)
         .reason("key lookups search only the partition that the murmur2 hash of the key selects")
-        .hint("do not choose the partition yourself; with librdkafka, set partitioner=murmur2_random"))
+        .hint("do not choose the partition yourself; with librdkafka, set partitioner=murmur2_random")
 }
 
 /// Runs `work` on the current thread after handing this thread's other tasks to another worker.

@@ -1,6 +1,6 @@
 //! `Produce`: appends record batches without re-encoding them.
 
-use api::{Acks, PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest};
+use api::{Acks, InvalidRecordBudget, PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest};
 use bytes::Bytes;
 use uuid::Uuid;
 use wire::api_error::ApiError;
@@ -66,6 +66,8 @@ messages! {
 }
 
 const CORRUPT_MESSAGE: i16 = 2;
+/// First version that reports which records of a batch are invalid (KIP-467).
+const RECORD_ERRORS_MIN_VERSION: i16 = 8;
 /// First version that identifies topics by id.
 const TOPIC_ID_MIN_VERSION: i16 = 13;
 /// First version in which a produce request adds its partitions to the transaction implicitly (KIP-890).
@@ -115,11 +117,13 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 }
 
 /// Builds the produce response from the outcomes of the submitted items.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct ResponseBuilder {
     responses: Vec<ProduceTopic<PartitionResponse>>,
     /// For each submitted item: the positions of its topic and partition in `responses`, and its records.
     submitted: Vec<(usize, usize, Bytes)>,
+    /// Created for the first rejected item.
+budget: Option<InvalidRecordBudget>,
 }
 
 impl ResponseBuilder {
@@ -177,7 +181,13 @@ UNKNOWN_TOPIC_ID
 let log_start = call.api.records.local_log_start(&outcome.topic, outcome.partition);
 partition.log_start_offset = log_start.map_or(-1, |offset| offset.0.cast_signed());
             }
-            Err(error) => set_partition_error(call, partition, &outcome.topic, records, error),
+            Err(error) => {
+set_partition_error(call, partition, &outcome.topic, records, error);
+if call.version >= RECORD_ERRORS_MIN_VERSION {
+let invalid = call.api.records.find_invalid_records(outcome, records, self.budget.get_or_insert_default());
+partition.record_errors = invalid.into_iter().map(to_record_error).collect();
+}
+}
         }
     }
 
@@ -187,6 +197,10 @@ partition.log_start_offset = log_start.map_or(-1, |offset| offset.0.cast_signed(
             .filter(|partition| partition.error_code == NONE)
             .for_each(|partition| set_partition_error(call, partition, "", &Bytes::new(), error));
     }
+}
+
+fn to_record_error((index, error): (usize, ApiError)) -> BatchIndexAndErrorMessage {
+BatchIndexAndErrorMessage { batch_index: i32::try_from(index).unwrap_or(i32::MAX), batch_index_error_message: error_code_mapping::client_message(&error) }
 }
 
 fn set_partition_error(
