@@ -2,6 +2,7 @@
 
 use wire::ids::Offset;
 
+use super::fetch::NEGATIVE_OFFSET;
 use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
@@ -31,7 +32,6 @@ messages! {
 
 /// Sentinel offset that deletes all records up to the high watermark.
 const HIGH_WATERMARK: i64 = -1;
-const OFFSET_OUT_OF_RANGE: i16 = 1;
 
 pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
@@ -48,11 +48,7 @@ async fn delete_from_partition(
 ) -> PartitionResult {
     let DeleteRecordsPartition { partition_index, offset } = partition;
     let result = |low_watermark, error_code| PartitionResult { partition_index, low_watermark, error_code };
-    let before = match (offset, u64::try_from(offset)) {
-        (HIGH_WATERMARK, _) => None,
-        (_, Ok(offset)) => Some(Offset(offset)),
-        _ => return result(-1, OFFSET_OUT_OF_RANGE),
-    };
+let before = (offset != HIGH_WATERMARK).then(|| u64::try_from(offset).map_or(NEGATIVE_OFFSET, Offset));
     match call
         .api
         .records

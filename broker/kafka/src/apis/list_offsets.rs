@@ -1,10 +1,11 @@
 //! `ListOffsets`: looks up the earliest offset, the latest offset, or the offset for a timestamp.
 
-use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
+use api::{FoundOffset, Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
-use wire::ids::{LeaderEpoch, Offset, TopicPartition};
+use wire::ids::TopicPartition;
 
-use crate::error_code_mapping::{self, INVALID_REQUEST};
+use crate::error_code_mapping::{self, UNSUPPORTED_VERSION};
+use crate::leader_epoch_mapping;
 use crate::request_context::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -44,6 +45,9 @@ const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 /// The last offset in tiered storage, which never exists.
 const LATEST_TIERED: i64 = -5;
+/// The first offset that waits for its upload to tiered storage, which never exists.
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+const UNKNOWN_LEADER_EPOCH: i16 = 75;
 
 pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
@@ -59,70 +63,53 @@ async fn list_partition_offset(
     partition: ListOffsetsRequestPartition,
     isolation: Isolation,
 ) -> PartitionResponse {
-    let ListOffsetsRequestPartition { partition_index, timestamp, .. } = partition;
-    let mut response = PartitionResponse { partition_index, ..Default::default() };
+    let ListOffsetsRequestPartition { partition_index, timestamp, current_leader_epoch } = partition;
+let known_epoch = leader_epoch_mapping::from_client(&call.api, &topic, current_leader_epoch);
+    let response = PartitionResponse { partition_index, ..Default::default() };
     let topic_partition = to_topic_partition(topic, partition_index);
     let (latest, at_time) = match isolation {
         Isolation::Uncommitted => (OffsetSpec::End, OffsetSpec::UncommittedTimestamp(timestamp)),
         Isolation::Committed | Isolation::Stable => (OffsetSpec::Latest, OffsetSpec::Timestamp(timestamp)),
     };
-    let found = match timestamp {
-        LATEST => find_offset(call, topic_partition, latest).await,
-        EARLIEST | EARLIEST_LOCAL => find_offset(call, topic_partition, OffsetSpec::Earliest).await,
-        MAX_TIMESTAMP => find_max_timestamp(call, topic_partition, isolation).await,
-        LATEST_TIERED => Ok(None),
-        time if time >= 0 => find_offset(call, topic_partition, at_time).await,
-        _ => return PartitionResponse { error_code: INVALID_REQUEST, ..response },
+    let spec = match timestamp {
+        LATEST => latest,
+        // For the last three, this lookup only checks the partition and returns its leader epoch.
+        EARLIEST | EARLIEST_LOCAL | MAX_TIMESTAMP | LATEST_TIERED | EARLIEST_PENDING_UPLOAD => OffsetSpec::Earliest,
+        0.. => at_time,
+        _ => return PartitionResponse { error_code: UNSUPPORTED_VERSION, ..response },
     };
-    match found {
-        Ok(Some(OffsetAndTimestamp { offset, timestamp_ms, epoch })) => {
-            response.offset = i64::try_from(offset.0).unwrap_or(i64::MAX);
-            response.timestamp = timestamp_ms.unwrap_or(-1);
-            response.leader_epoch = epoch.map_or(-1, |epoch| i32::try_from(epoch.0).unwrap_or(i32::MAX));
-        }
-        Ok(None) => {}
-        Err(error) => response.error_code = error_code_mapping::fetch_error_code(&error),
+    let failed = |error_code| PartitionResponse { partition_index, error_code, ..Default::default() };
+    let found = match find_offset(call, topic_partition.clone(), spec).await {
+        Ok(Some(found)) => found,
+        Ok(None) => return response,
+        Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
+    };
+    // An older epoch is accepted, because a quorum has confirmed that the result is current.
+    if known_epoch.is_some_and(|known| known > found.leader_epoch) {
+        return failed(UNKNOWN_LEADER_EPOCH);
     }
-    response
-}
-
-struct OffsetAndTimestamp {
-    offset: Offset,
-    timestamp_ms: Option<i64>,
-    epoch: Option<LeaderEpoch>,
+    let leader_epoch = i32::try_from(found.leader_epoch.0).unwrap_or(i32::MAX);
+    let record = match timestamp {
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => None,
+        MAX_TIMESTAMP => match call.api.records.newest_record(&call.context, topic_partition, isolation).await {
+            Ok(newest) => newest.map(|(offset, timestamp_ms)| (offset, timestamp_ms, -1)),
+            Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
+        },
+        // If no record is at or after the timestamp, the result has an offset but no timestamp. Kafka reports
+        // that as not found.
+        0.. => found.timestamp_ms.map(|timestamp_ms| (found.offset, timestamp_ms, leader_epoch)),
+        _ => Some((found.offset, -1, leader_epoch)),
+    };
+    let Some((offset, timestamp, leader_epoch)) = record else { return response };
+    PartitionResponse { offset: i64::try_from(offset.0).unwrap_or(i64::MAX), timestamp, leader_epoch, ..response }
 }
 
 async fn find_offset(
     call: &KafkaRequestContext,
     topic_partition: TopicPartition,
     spec: OffsetSpec,
-) -> Result<Option<OffsetAndTimestamp>, ApiError> {
+) -> Result<Option<FoundOffset>, ApiError> {
     let query = OffsetQuery { topic: topic_partition.topic, partition: topic_partition.partition, spec };
     let request = ListOffsetsRequest { queries: vec![query], linearizable: true };
-    let Some(item) = call.api.records.list_offsets(&call.context, request).await?.pop() else {
-        return Ok(None);
-    };
-    let found = item.result?;
-    // If no record is at or after the timestamp, the result has an offset but no timestamp. Kafka reports
-    // that as not found.
-    let no_match = matches!(spec, OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_))
-        && found.timestamp_ms.is_none();
-    Ok((!no_match).then_some(OffsetAndTimestamp {
-        offset: found.offset,
-        timestamp_ms: found.timestamp_ms,
-        epoch: Some(found.leader_epoch),
-    }))
-}
-
-async fn find_max_timestamp(
-    call: &KafkaRequestContext,
-    topic_partition: TopicPartition,
-    isolation: Isolation,
-) -> Result<Option<OffsetAndTimestamp>, ApiError> {
-    let found = call.api.records.newest_record(&call.context, topic_partition, isolation).await?;
-    Ok(found.map(|(offset, timestamp_ms)| OffsetAndTimestamp {
-        offset,
-        timestamp_ms: Some(timestamp_ms),
-        epoch: None,
-    }))
+    call.api.records.list_offsets(&call.context, request).await?.pop().map(|item| item.result).transpose()
 }

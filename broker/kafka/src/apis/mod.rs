@@ -106,7 +106,7 @@ macro_rules! table {
 table! {
     "Produce" 0, 3..=13, flexible 9 => produce::handle;
     "Fetch" 1, 4..=18, flexible 12 => fetch::handle;
-    "ListOffsets" 2, 1..=10, flexible 6 => list_offsets::handle;
+    "ListOffsets" 2, 1..=11, flexible 6 => list_offsets::handle;
     "Metadata" 3, 0..=13, flexible 9 => metadata::handle;
     "OffsetCommit" 8, 2..=10, flexible 8 => offset_commit::handle;
     "OffsetFetch" 9, 1..=10, flexible 6 => offset_fetch::handle;
