@@ -26,7 +26,7 @@ async fn unsupported_api_versions_request_returns_supported_range() {
     let mut client = RawKafkaClient::connect(&broker).await;
     // Like Kafka, the broker responds with the error and the supported version range of ApiVersions itself.
     let response = client.call(API_VERSIONS, 77, &[]).await;
-    assert_eq!(response.as_ref(), [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
+    assert_eq!(response.as_ref(), [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5]);
     let mut response = client.call(API_VERSIONS, 0, &[]).await;
     assert_eq!((response.get_i16(), response.get_i32() > 20), (0, true));
     // librdkafka clients compress only if the version range of Produce starts at 0.
@@ -155,7 +155,7 @@ async fn invalid_batch_is_rejected_with_kafka_error_code() {
 async fn auto_creation_of_invalid_or_reserved_topic_returns_invalid_topic() {
     let broker = start_with(support::config()).await;
     let mut client = RawKafkaClient::connect(&broker).await;
-    for (name, may_create, error) in [("a b", 1, 17), ("__audit", 1, 17), ("a b", 0, 3), ("__audit", 0, 3)] {
+    for (name, may_create, error) in [("a b", 1, 17), ("__audit", 1, 17), ("a b", 0, 17), ("__audit", 0, 3)] {
         let body = [&1_i32.to_be_bytes()[..], &encode_string(name), &[may_create]].concat();
         let mut response = client.call(METADATA, 4, &body).await;
         // Skip the broker list: the only topic entry is at the end of the response.

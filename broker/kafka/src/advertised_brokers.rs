@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::{BrokerDescription, BrokerState, ClusterMetadata};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use uuid::Uuid;
 use wire::api_error::{ApiError, LeaderHint};
 use wire::ids::BrokerId;
 
@@ -65,8 +66,8 @@ pub(crate) fn controller_id(map: &ClusterMetadata, nodes: &[BrokerEndpoint]) -> 
 }
 
 /// Encodes the cluster id in Kafka's format: 22 characters of URL-safe Base64.
-pub(crate) fn cluster_id(map: &ClusterMetadata) -> String {
-    URL_SAFE_NO_PAD.encode(map.cluster_id.as_bytes())
+pub(crate) fn encode_cluster_id(id: Uuid) -> String {
+    URL_SAFE_NO_PAD.encode(id.as_bytes())
 }
 
 /// Converts a broker id to a Kafka node id.
@@ -99,7 +100,6 @@ impl LeaderRedirects {
 #[cfg(test)]
 mod tests {
     use api::MetadataRole;
-    use uuid::Uuid;
 
     use super::*;
 

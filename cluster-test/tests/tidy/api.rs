@@ -15,6 +15,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "begin_shutdown",
     "is_stopping",
     "stopping",
+    "identity",
     "health",
     "readiness",
     "check_joined",

@@ -159,6 +159,12 @@ impl AccessLayer {
         self.stopping.cancelled()
     }
 
+    /// The IDs of the cluster and of this broker.
+    #[must_use]
+    pub fn identity(&self) -> (uuid::Uuid, BrokerId) {
+        (self.deps().metadata.image().cluster_id, self.broker_id)
+    }
+
     /// Proposes a metadata change. On success, this broker's metadata image already includes the change.
     pub(crate) async fn propose_metadata(
         &self,

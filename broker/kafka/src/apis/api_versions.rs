@@ -2,7 +2,8 @@
 
 use std::ops::RangeFrom;
 
-use crate::error_code_mapping::{NONE, UNSUPPORTED_VERSION};
+use crate::advertised_brokers::{encode_cluster_id, node_id};
+use crate::error_code_mapping::{INVALID_REQUEST, NONE, UNSUPPORTED_VERSION};
 use crate::request_context::KafkaRequestContext;
 use crate::request_header::SupportedApi;
 
@@ -10,6 +11,8 @@ messages! {
     struct Request {
         client_software_name: String = 3..;
         client_software_version: String = 3..;
+        cluster_id: Option<String> = 5..;
+        node_id: i32 = 5.. => -1;
     }
 
     struct Response {
@@ -52,13 +55,19 @@ const SUPPORTED_FEATURES_VERSIONS: RangeFrom<i16> = 4..;
 const TRANSACTION_VERSION: i16 = 2;
 /// The `share.version` that enables share groups (KIP-932).
 const SHARE_VERSION: i16 = 1;
+/// The `group.version` that enables the consumer group protocol (KIP-848).
+const GROUP_VERSION: i16 = 1;
+const REBOOTSTRAP_REQUIRED: i16 = 129;
 
-pub(super) async fn handle(call: KafkaRequestContext, _: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+if let Err(error_code) = check_expected_broker(&call, &request) {
+return Response { error_code, ..Default::default() };
+}
     let api_keys = call.settings.apis.iter().map(to_api_version).collect();
     let response = Response { error_code: NONE, api_keys, ..Default::default() };
     let Some(level) = call.api.transactions.level_with_transactions() else { return response };
     let share = call.api.queues.supports_share_groups().then_some(("share.version", SHARE_VERSION));
-    let features = [("transaction.version", TRANSACTION_VERSION)].into_iter().chain(share);
+    let features = [("group.version", GROUP_VERSION), ("transaction.version", TRANSACTION_VERSION)].into_iter().chain(share);
     let (supported_features, finalized_features) = features
         .map(|(name, version)| {
             let supported = SupportedFeature { name: name.to_owned(), min_version: 0, max_version: version };
@@ -73,6 +82,17 @@ pub(super) async fn handle(call: KafkaRequestContext, _: Request) -> Response {
         })
         .unzip();
     Response { supported_features, finalized_features_epoch: level.into(), finalized_features, ..response }
+}
+
+/// Sends a client back to its bootstrap servers if it expected another broker at this address (KIP-1242).
+fn check_expected_broker(call: &KafkaRequestContext, request: &Request) -> Result<(), i16> {
+    let (cluster, broker) = call.api.access.identity();
+    match (&request.cluster_id, request.node_id) {
+        (None, -1) => Ok(()),
+        (None, _) | (_, -1) => Err(INVALID_REQUEST),
+        (Some(expected), node) if *expected == encode_cluster_id(cluster) && node == node_id(broker) => Ok(()),
+        _ => Err(REBOOTSTRAP_REQUIRED),
+    }
 }
 
 /// Builds the response to an unsupported version of `ApiVersions`. It is encoded as version 0, and the client

@@ -2,7 +2,7 @@
 
 use api::BrokerState;
 
-use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id};
+use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, encode_cluster_id, controller_id};
 use crate::authorized_operations;
 use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
@@ -36,7 +36,9 @@ messages! {
 
 /// The endpoint type for brokers. The other type is for KRaft controllers, which Altair does not have.
 const ENDPOINT_TYPE_BROKER: i8 = 1;
+const ENDPOINT_TYPE_CONTROLLER: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
+const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let error_response = |error_code, error_message| Response {
@@ -45,10 +47,14 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         endpoint_type: request.endpoint_type,
         ..Default::default()
     };
-    if request.endpoint_type != ENDPOINT_TYPE_BROKER {
+    if request.endpoint_type == ENDPOINT_TYPE_CONTROLLER {
         let message = "controller endpoints are not supported: connect with bootstrap.servers";
         return Err(error_response(MISMATCHED_ENDPOINT_TYPE, Some(message.to_owned())));
     }
+if request.endpoint_type != ENDPOINT_TYPE_BROKER {
+let message = format!("unknown endpoint type {}", request.endpoint_type);
+return Err(error_response(UNSUPPORTED_ENDPOINT_TYPE, Some(message)));
+}
     let cluster = call.api.records.metadata(&call.context, &[]);
     let cluster = cluster.map_err(|error| {
         error_response(error_code_mapping::kafka_code(&error), error_code_mapping::client_message(&error))
@@ -60,7 +66,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         Some(Broker { broker_id: node_id, host, port, rack, is_fenced })
     });
     Ok(Response {
-        cluster_id: cluster_id(&cluster),
+        cluster_id: encode_cluster_id(cluster.cluster_id),
         cluster_authorized_operations: authorized_operations::for_cluster(
             &call,
             request.include_cluster_authorized_operations,

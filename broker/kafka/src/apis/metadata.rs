@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use api::{ClusterMetadata, CreateTopicRequest, DescribeTopicResult, PartitionDescription, TopicDescription};
+use tokio::time::Instant;
 use uuid::Uuid;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicId};
 use wire::topic_name;
 
-use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id, node_id};
+use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, encode_cluster_id, controller_id, node_id};
 use crate::authorized_operations;
 use crate::error_code_mapping::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
 use crate::leader_epoch_mapping;
-use crate::request_context::{KafkaRequestContext, run_concurrently};
+use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 
 messages! {
     struct Request {
@@ -57,7 +58,7 @@ messages! {
     }
 }
 
-/// How long to wait for an auto-created topic to elect leaders. It is short because the client retries
+/// How long to wait for auto-created topics to elect leaders. It is short because the client retries
 /// anyway.
 const AUTO_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -68,8 +69,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         requested => requested,
     };
     let no_topics_requested = requested.as_ref().is_some_and(Vec::is_empty);
-    let by_id = |topic: &RequestTopic| topic.name.is_none().then_some(TopicId(topic.topic_id));
-    let ids: Vec<TopicId> = requested.iter().flatten().filter_map(by_id).collect();
+    let ids: Vec<TopicId> = deduplicate(requested.iter().flatten().filter_map(requested_id).collect());
     let error_response =
         |error| Response { error_code: error_code_mapping::kafka_code(&error), ..Default::default() };
     let resolved_names = call.api.records.resolve_topic_names(&call.context, &ids).map_err(error_response)?;
@@ -85,7 +85,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
             }),
         }
     }
-    names.extend(requested.into_iter().flatten().filter_map(|topic| topic.name));
+    names.extend(requested.into_iter().flatten().filter(|topic| requested_id(topic).is_none()).filter_map(|topic| topic.name));
     names.sort_unstable();
     names.dedup();
     let mut cluster = call.api.records.metadata(&call.context, &names).map_err(error_response)?;
@@ -107,7 +107,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     });
     let topics = topics.chain(unknown).collect();
     Ok(Response {
-        cluster_id: Some(cluster_id(&cluster)),
+        cluster_id: Some(encode_cluster_id(cluster.cluster_id)),
         cluster_authorized_operations: authorized_operations::for_cluster(
             &call,
             request.include_cluster_authorized_operations,
@@ -119,6 +119,12 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     })
 }
 
+/// Returns the topic's id if the request has no name for it. The Java client then sends an empty name.
+fn requested_id(topic: &RequestTopic) -> Option<TopicId> {
+    let is_unnamed = topic.name.as_ref().is_none_or(|name| name.is_empty() && !topic.topic_id.is_nil());
+    is_unnamed.then_some(TopicId(topic.topic_id))
+}
+
 /// Creates the requested topics that do not exist. Returns true if at least one of them exists afterwards.
 async fn create_missing_topics(call: &KafkaRequestContext, cluster: &ClusterMetadata) -> bool {
     let is_missing = |topic: &&DescribeTopicResult| {
@@ -128,24 +134,30 @@ async fn create_missing_topics(call: &KafkaRequestContext, cluster: &ClusterMeta
     let create = |topic: &DescribeTopicResult| {
         let name = topic.name.clone();
         let args =
-            CreateTopicRequest { name: name.clone(), wait: Some(AUTO_CREATE_TIMEOUT), ..Default::default() };
+            CreateTopicRequest { name: name.clone(), ..Default::default() };
         let created = call.api.topics.create_topic(&call.context, args);
         async move {
             match created.await {
-                Ok(_) => true,
+                Ok(created) => (true, created.topic.id),
                 // Another client created the topic first.
-                Err(error) if error.code == ErrorCode::TopicExists => true,
+                Err(error) if error.code == ErrorCode::TopicExists => (true, None),
                 Err(error) => {
                     tracing::info!(topic = name, %error, "failed to auto-create topic");
-                    false
+(false, None)
                 }
             }
         }
     };
-    run_concurrently(cluster.topics.iter().filter(is_missing).map(create)).await.contains(&true)
+let deadline = Instant::now() + AUTO_CREATE_TIMEOUT;
+let created = run_concurrently(cluster.topics.iter().filter(is_missing).map(create)).await;
+// Wait only after all topics exist, so that their elections run concurrently.
+for (_, id) in &created {
+if let Some(id) = id { call.api.topics.wait_for_partition_leaders(*id, 1, deadline).await; }
+}
+created.iter().any(|(exists, _)| *exists)
 }
 
-fn topic_metadata(
+pub(super) fn topic_metadata(
     call: &KafkaRequestContext,
     named_topic: &DescribeTopicResult,
     nodes: &[BrokerEndpoint],
@@ -169,10 +181,11 @@ fn topic_metadata(
             ..Default::default()
         },
         Err(error) => {
-            // If the topic cannot be auto-created because its name is invalid, report that, so that the
-            // client stops waiting for it.
+            // Report an invalid name, so that the client stops waiting for the topic. A reserved name is invalid
+            // only for creating a topic.
+let is_checked = may_create || !named_topic.name.starts_with(topic_name::INTERNAL_PREFIX);
             let name_error = topic_name::validate(&named_topic.name).err();
-            let name_error = name_error.filter(|_| error.code == ErrorCode::UnknownTopic && may_create);
+            let name_error = name_error.filter(|_| error.code == ErrorCode::UnknownTopic && is_checked);
             let error_code = error_code_mapping::kafka_code(name_error.as_ref().unwrap_or(error));
             MetadataResponseTopic { error_code, name, ..Default::default() }
         }

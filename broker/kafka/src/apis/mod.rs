@@ -118,7 +118,7 @@ table! {
     "DescribeGroups" 15, 0..=6, flexible 5 => describe_groups::handle;
     "ListGroups" 16, 0..=5, flexible 3 => list_groups::handle;
     "SaslHandshake" 17, 0..=1, flexible NEVER => sasl_handshake::handle;
-    "ApiVersions" 18, 0..=4, flexible 3 => api_versions::handle;
+    "ApiVersions" 18, 0..=5, flexible 3 => api_versions::handle;
     "CreateTopics" 19, 2..=7, flexible 5 => create_topics::handle;
     "DeleteTopics" 20, 1..=6, flexible 4 => delete_topics::handle;
     "DeleteRecords" 21, 0..=2, flexible 2 => delete_records::handle;
