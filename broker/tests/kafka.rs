@@ -3,6 +3,7 @@
 
 pub mod fetch_sessions;
 mod follower_fetch;
+mod leadership;
 mod record_errors;
 pub mod share_consumer;
 mod share_groups;

@@ -70,6 +70,7 @@ pub use backup::reads::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest,
 };
 pub use backup::restore::{RestoreRecordsRequest, SetStartOffsetRequest};
+pub use cluster::metadata_quorum::{MetadataQuorumDescription, QuorumMemberDescription};
 pub use cluster::upgrade::{BrokerVersion, FeatureLevelChange, UpgradePhase, UpgradeStatus};
 pub use cluster::{
     Api, ApiState, BrokerDebugInfo, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,

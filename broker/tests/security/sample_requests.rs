@@ -251,6 +251,7 @@ pub async fn call_operation(
         Operation::DescribeBrokerSettings => {
             api.describe_broker_settings(context, BrokerId(1)).await.map(drop)
         }
+Operation::DescribeQuorum => api.describe_quorum(context).await.map(drop),
         Operation::ClusterStatus => api.cluster_status(context).await.map(drop),
         Operation::Explain => {
             let subject = api::DiagnosisSubject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };

@@ -101,6 +101,8 @@ operations! {
     DescribeBrokerSettings: DescribeConfigs Cluster,
     /// Get the cluster's status.
     ClusterStatus: Describe Cluster,
+    /// Describe the metadata Raft group.
+    DescribeQuorum: Describe Cluster,
     /// Get the cluster's recent throughput.
     ClusterTraffic: Describe Cluster,
     /// Diagnose problems with one resource.

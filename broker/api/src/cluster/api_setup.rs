@@ -12,7 +12,7 @@ use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::monitoring::throughput_history::ThroughputHistory;
 use crate::cluster::monitoring::timeseries::TimeSeriesStore;
-use crate::cluster::{Api, ApiState, DiskEncryption, encryption, rpc};
+use crate::cluster::{Api, ApiState, DiskEncryption, encryption, metadata_quorum, rpc};
 use crate::groups::ConsumerGroupLayer;
 use crate::mirrors::MirrorLayer;
 use crate::produce::ProduceHandler;
@@ -81,6 +81,7 @@ impl PeerService for PeerRpcHandler {
 fn register(handlers: &mut PeerHandlers<Api>) {
     rpc::register(handlers);
     encryption::rpc::register(handlers);
+    metadata_quorum::register(handlers);
     handlers.nest(topics::data_loss_estimate::register, |api| api.topics.clone());
     handlers.nest(topics::key_placement::register, |api| api.topics.clone());
     handlers.nest(records::rpc::register, |api| api.records.clone());
@@ -125,6 +126,7 @@ mod tests {
             "40 Control EncryptionStatusRequest",
             "41 Control EncryptionStatusRequest",
             "50 Bulk Vec<u8>",
+"55 Bulk DescribeQuorumRequest",
             "76 Control ListQueueMembersRequest",
         ];
         let handlers = PeerHandlers::new(register);

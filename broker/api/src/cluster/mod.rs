@@ -6,6 +6,7 @@ mod compaction_driver;
 mod debug_bundle;
 mod encryption;
 mod host_process;
+pub(crate) mod metadata_quorum;
 mod monitoring;
 mod partition_growth;
 mod reassignment_jobs;

@@ -25,6 +25,8 @@ pub mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
 mod describe_producers;
+mod describe_quorum;
+mod describe_topic_partitions;
 mod describe_transactions;
 mod describe_user_scram_credentials;
 mod elect_leaders;
@@ -147,6 +149,7 @@ table! {
     "AlterClientQuotas" 49, 0..=1, flexible 1 => alter_client_quotas::handle;
     "DescribeUserScramCredentials" 50, 0..=0, flexible 0 => describe_user_scram_credentials::handle;
     "AlterUserScramCredentials" 51, 0..=0, flexible 0 => alter_user_scram_credentials::handle;
+    "DescribeQuorum" 55, 0..=2, flexible 0 => describe_quorum::handle;
     "DescribeCluster" 60, 0..=2, flexible 0 => describe_cluster::handle;
     "DescribeProducers" 61, 0..=0, flexible 0 => describe_producers::handle;
     "DescribeTransactions" 65, 0..=0, flexible 0 => describe_transactions::handle;
@@ -154,6 +157,7 @@ table! {
     "ConsumerGroupHeartbeat" 68, 0..=1, flexible 0 => consumer_group_heartbeat::handle;
     "ConsumerGroupDescribe" 69, 0..=1, flexible 0 => consumer_group_describe::handle;
     "ListConfigResources" 74, 0..=1, flexible 0 => list_config_resources::handle;
+    "DescribeTopicPartitions" 75, 0..=0, flexible 0 => describe_topic_partitions::handle;
     "ShareGroupHeartbeat" 76, 1..=1, flexible 0 => share_group_heartbeat::handle;
     "ShareGroupDescribe" 77, 1..=1, flexible 0 => share_group_describe::handle;
     "ShareFetch" 78, 1..=2, flexible 0 => share_fetch::handle;

@@ -34,7 +34,7 @@ macro_rules! numbers {
     )+ };
 }
 
-numbers!(i8, i16, i32, i64, f64);
+numbers!(i8, i16, u16, i32, i64, f64);
 
 impl WireField for bool {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {

@@ -1,0 +1,51 @@
+//! How Kafka clients observe the leaders of a cluster with three brokers.
+
+use api::{RequestContext, TransferLeaderRequest};
+use kafka_server::apis::metadata;
+use serde_json::json;
+use tokio::time::Instant;
+use wire::ids::BrokerId;
+
+use super::fetch_sessions::SessionConsumer;
+use crate::support::kafka::{METADATA, RawKafkaClient};
+use crate::support::rest::{cluster_with, http, send};
+use crate::support::{TEST_TIMEOUT, TestBroker, poll_until};
+
+const FENCED_LEADER_EPOCH: i16 = 74;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions() {
+    let brokers = cluster_with(3, |_| {}).await;
+    let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    for broker in &brokers {
+        let caught_up_voters = async || {
+            let quorum = broker.node.api().describe_quorum(&context()).await.unwrap_or_default();
+            let voters = quorum.members.iter().filter(|member| member.is_voter && member.last_contact_ms.is_some());
+            voters.filter(|voter| voter.log_end >= Some(quorum.committed_end)).count()
+        };
+        poll_until(caught_up_voters, |count| *count == 3).await;
+    }
+
+    let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
+    assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
+    let mut consumer = SessionConsumer::new(RawKafkaClient::connect(&brokers[0]).await);
+    let leader = fetch_in_current_epoch(&brokers[0], &mut consumer).await;
+    let to = Some(BrokerId(leader.unsigned_abs() % 3 + 1));
+    let request = TransferLeaderRequest { topic_partition: kafka_server::to_topic_partition("orders", 0), to };
+    poll_until(async || brokers[0].node.api().transfer_leader(&context(), request.clone()).await, Result::is_ok).await;
+    let changed = poll_until(async || consumer.fetch(&[]).await, |changed| !changed.is_empty()).await;
+    assert_eq!(changed[0].error_code, FENCED_LEADER_EPOCH);
+    fetch_in_current_epoch(&brokers[0], &mut consumer).await;
+}
+
+/// Refreshes the consumer's leader epoch until a fetch succeeds, and returns the leader.
+async fn fetch_in_current_epoch(broker: &TestBroker, consumer: &mut SessionConsumer) -> i32 {
+    let mut client = RawKafkaClient::connect(broker).await;
+    let attempt = async || {
+        let described: metadata::Response = client.call_flexible(METADATA, 9, &metadata::Request::default()).await;
+        let partition = &described.topics[0].partitions[0];
+        consumer.leader_epoch = partition.leader_epoch;
+        (partition.leader_id, consumer.fetch(&[(0, 0)]).await.iter().all(|data| data.error_code == 0))
+    };
+    poll_until(attempt, |(leader, has_succeeded)| *leader > 0 && *has_succeeded).await.0
+}
