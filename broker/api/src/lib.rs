@@ -131,14 +131,14 @@ pub use queues::{
     WebhookHealthReport, WebhookPusher,
 };
 pub use records::RecordsLayer;
-pub use records::invalid_records::InvalidRecordBudget;
-pub use records::polled_partition::PolledPartition;
-pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::fetch_filter::parse_filter;
+pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
+pub use records::invalid_records::InvalidRecordBudget;
 pub use records::key_types::{GetKeyRequest, KeyRecord, PutKeyRequest, PutKeyResult};
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
 pub use records::log_requests::EpochEndOffsetQuery;
 pub use records::metadata_request::ClusterMetadata;
+pub use records::polled_partition::PolledPartition;
 pub use records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord,
 };
@@ -163,9 +163,9 @@ pub use topics::{
     TopicWatcher, UndeleteTopicRequest, UpdateTopicRequest,
 };
 pub use transactions::TransactionLayer;
-pub use wake_tracked_future::WakeTrackedFuture;
 pub use transactions::describe::TransactionDescription;
 pub use transactions::lifecycle::InitTransactionalProducerRequest;
+pub use wake_tracked_future::WakeTrackedFuture;
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};
 pub use engine::metadata::image::BrokerState;

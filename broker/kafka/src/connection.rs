@@ -5,9 +5,9 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::{io, iter};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, iter};
 
 use api::{AdmittedClientConnection, Api, InFlightRequestPermit, Principal, RequestContext};
 use bytes::Bytes;
@@ -97,8 +97,11 @@ impl KafkaConnection {
             tracing::debug!("client certificate does not identify a valid user");
         }
         let mut auth_timeout = pin!(tokio::time::sleep(AUTHENTICATION_TIMEOUT));
-let mut cancelled = pin!(shutdown.cancelled());
-let mut context = RequestContext { host: Some(self.session.peer_addr.ip()), ..RequestContext::anonymous(self.session.listener, Instant::now()) };
+        let mut cancelled = pin!(shutdown.cancelled());
+        let mut context = RequestContext {
+            host: Some(self.session.peer_addr.ip()),
+            ..RequestContext::anonymous(self.session.listener, Instant::now())
+        };
         let mut in_flight = InFlightRequests::new();
         let (mut is_producing, mut disconnected) = (true, false);
         let mut next_frame: Option<RequestFrame> = None;
@@ -115,7 +118,7 @@ let mut context = RequestContext { host: Some(self.session.peer_addr.ip()), ..Re
                 if in_flight.is_empty() || can_pipeline {
                     is_producing = header.key == apis::PRODUCE;
                     self.update_context(&mut context, &header);
-in_flight.push(self.start_request(context.clone(), header, frame)?);
+                    in_flight.push(self.start_request(context.clone(), header, frame)?);
                 } else {
                     next_frame = Some(frame);
                 }
@@ -125,7 +128,7 @@ in_flight.push(self.start_request(context.clone(), header, frame)?);
                 && in_flight.len() < MAX_IN_FLIGHT_REQUESTS
                 && !shutdown.is_cancelled();
             let needs_authentication = self.needs_authentication();
-let max_length = if needs_authentication {
+            let max_length = if needs_authentication {
                 MAX_UNAUTHENTICATED_BYTES
             } else {
                 self.settings.max_message_bytes
@@ -167,7 +170,7 @@ let max_length = if needs_authentication {
     /// its position in the append order, unless it must first look up its topic or producer.
     fn start_request(
         &self,
-context: RequestContext,
+        context: RequestContext,
         header: RequestHeader,
         frame: RequestFrame,
     ) -> io::Result<InFlightResponseFuture> {

@@ -52,7 +52,8 @@ impl FetchSession {
             }
         }
         self.partitions.reserve_exact(by_key.len());
-        let added = changed.into_iter().enumerate().filter(|(index, new)| by_key.get(&new.key) == Some(index));
+        let added =
+            changed.into_iter().enumerate().filter(|(index, new)| by_key.get(&new.key) == Some(index));
         self.partitions.extend(added.map(|(_, partition)| partition));
         if !forgotten.is_empty() {
             self.partitions.retain(|partition| !forgotten.contains(&partition.key));

@@ -173,8 +173,10 @@ impl FetchSessionOwner {
             return;
         }
         table.next_eviction = Some(now + EVICTION_INTERVAL);
-        let is_unused = |cached: &CachedSession| cached.session.is_some() && now >= cached.last_used + MIN_EVICTION_AGE;
-        let unused: Vec<SessionKey> = table.sessions.iter().filter(|(_, cached)| is_unused(cached)).map(|(key, _)| *key).collect();
+        let is_unused =
+            |cached: &CachedSession| cached.session.is_some() && now >= cached.last_used + MIN_EVICTION_AGE;
+        let unused: Vec<SessionKey> =
+            table.sessions.iter().filter(|(_, cached)| is_unused(cached)).map(|(key, _)| *key).collect();
         for key in unused {
             self.remove(table, key);
             self.metrics.evictions.inc();
@@ -215,7 +217,10 @@ mod tests {
     }
 
     fn session(count: usize) -> FetchSession {
-        FetchSession { partitions: (0..count).map(|_| SessionPartition::default()).collect(), ..Default::default() }
+        FetchSession {
+            partitions: (0..count).map(|_| SessionPartition::default()).collect(),
+            ..Default::default()
+        }
     }
 
     fn open(owner: &FetchSessionOwner, count: usize) -> i32 {
@@ -230,7 +235,10 @@ mod tests {
         let ([owner, other], metrics) = connections();
         let id = open(&owner, 3);
         assert_eq!(other.check_out((id, 1), USER, true).err(), Some(FETCH_SESSION_ID_NOT_FOUND));
-        assert_eq!(owner.check_out((id, 1), &Principal::Broker, true).err(), Some(FETCH_SESSION_ID_NOT_FOUND));
+        assert_eq!(
+            owner.check_out((id, 1), &Principal::Broker, true).err(),
+            Some(FETCH_SESSION_ID_NOT_FOUND)
+        );
         other.close(id);
         drop(other);
         assert_eq!(owner.check_out((id, 1), USER, true).unwrap().partitions.len(), 3);
@@ -243,10 +251,14 @@ mod tests {
     fn one_connection_has_bounded_memory() {
         let ([owner], metrics) = connections();
         let mut long_name = session(1);
-        long_name.partitions[0].key.1 = Arc::new(FetchTopicKey { name: "x".repeat(300), ..Default::default() });
+        long_name.partitions[0].key.1 =
+            Arc::new(FetchTopicKey { name: "x".repeat(300), ..Default::default() });
         assert_eq!(owner.open(USER, false, &long_name), NO_SESSION);
         let ids = [1; MAX_CONNECTION_SESSIONS + 1].map(|count| open(&owner, count));
-        assert_eq!(ids.map(|id| owner.check_out((id, 1), USER, true).is_ok()), [false, true, true, true, true]);
+        assert_eq!(
+            ids.map(|id| owner.check_out((id, 1), USER, true).is_ok()),
+            [false, true, true, true, true]
+        );
         assert!(!owner.reserve(ids[1], &session(MAX_SESSION_PARTITIONS + 1)));
         assert_eq!((metrics.partitions.get(), metrics.evictions.get(), metrics.rejections.get()), (3, 1, 2));
     }

@@ -26,9 +26,9 @@ mod config;
 mod connection;
 #[doc(hidden)]
 pub mod error_code_mapping;
-mod group_configs;
 mod fetch_session;
 mod fetch_session_cache;
+mod group_configs;
 mod in_flight_requests;
 mod leader_epoch_mapping;
 #[doc(hidden)]

@@ -32,7 +32,7 @@ pub(crate) struct KafkaListenerState {
     pub(crate) log_limiter: WarningDeduplicator,
     /// The APIs and versions advertised to clients.
     pub(crate) apis: Vec<SupportedApi>,
-pub(crate) fetch_sessions: Arc<FetchSessionCache>,
+    pub(crate) fetch_sessions: Arc<FetchSessionCache>,
     pub(crate) share_sessions: Arc<ShareSessionCache>,
 }
 

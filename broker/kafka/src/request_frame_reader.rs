@@ -70,7 +70,15 @@ impl FrameReader {
 
     pub(crate) fn new(stream: ReadHalf<BoxStream>, in_flight: InFlightLimiter) -> Self {
         let (buffer, allowed_lengths) = (BytesMut::new(), MIN_REQUEST_BYTES..=MIN_REQUEST_BYTES);
-        Self { stream, buffer, allowed_lengths, in_flight, partial: None, last_activity: Instant::now(), timer: Box::pin(sleep(IDLE_TIMEOUT)) }
+        Self {
+            stream,
+            buffer,
+            allowed_lengths,
+            in_flight,
+            partial: None,
+            last_activity: Instant::now(),
+            timer: Box::pin(sleep(IDLE_TIMEOUT)),
+        }
     }
 
     /// Reads the next request. Returns `None` if the client disconnected or was idle for too long. If
@@ -113,8 +121,8 @@ impl FrameReader {
                 let missing = (PREFIX_BYTES + length).saturating_sub(self.buffer.len());
                 self.buffer.reserve(missing.min(MAX_INITIAL_BUFFER_BYTES.max(self.buffer.len())));
             } else {
-self.buffer.reserve(FIRST_READ_BYTES);
-}
+                self.buffer.reserve(FIRST_READ_BYTES);
+            }
             let deadline = match &self.partial {
                 None if self.buffer.is_empty() && awaiting_response => Instant::now() + IDLE_TIMEOUT,
                 None if self.buffer.is_empty() => self.last_activity + IDLE_TIMEOUT,

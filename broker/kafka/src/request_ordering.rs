@@ -113,12 +113,12 @@ impl ConnectionOrderState {
     /// Returns true if no earlier batch of this producer is awaiting a retry.
     pub(crate) fn is_next_batch(&self, partition: &TopicPartition, stamp: &ProducerStamp) -> bool {
         let rejections = self.lock_rejections();
-let is_blocked = [partition.topic.as_str(), ANY_TOPIC].into_iter().any(|topic| {
-let partition = TopicPartition { topic: topic.to_owned(), partition: partition.partition };
-let earliest = rejections.get(&(partition, stamp.id, stamp.epoch));
-earliest.is_some_and(|(earliest, _)| sequence_precedes(*earliest, stamp.first_sequence))
-});
-rejections.len() < MAX_REJECTIONS && !is_blocked
+        let is_blocked = [partition.topic.as_str(), ANY_TOPIC].into_iter().any(|topic| {
+            let partition = TopicPartition { topic: topic.to_owned(), partition: partition.partition };
+            let earliest = rejections.get(&(partition, stamp.id, stamp.epoch));
+            earliest.is_some_and(|(earliest, _)| sequence_precedes(*earliest, stamp.first_sequence))
+        });
+        rejections.len() < MAX_REJECTIONS && !is_blocked
     }
 }
 
@@ -174,7 +174,10 @@ mod tests {
         let order = ConnectionOrderState::default();
         let partition = |topic: &str| TopicPartition { topic: topic.into(), partition: PartitionIndex(0) };
         order.record_outcome(partition(ANY_TOPIC), &batch(3), false);
-        assert_eq!([3, 4].map(|sequence| order.is_next_batch(&partition("orders"), &batch(sequence))), [true, false]);
+        assert_eq!(
+            [3, 4].map(|sequence| order.is_next_batch(&partition("orders"), &batch(sequence))),
+            [true, false]
+        );
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub fn frontend(
         log_limiter: WarningDeduplicator::default(),
         apis: apis::supported_apis().copied().collect(),
         fetch_sessions: Arc::default(),
-share_sessions: Arc::default(),
+        share_sessions: Arc::default(),
     });
     UnboundFrontend::new(listener, address, move |api, _| {
         Ok(Arc::new(KafkaServer { api: api.clone(), settings }))

@@ -22,7 +22,7 @@ pub(crate) struct KafkaConnectionSession {
     state: Mutex<SaslSessionState>,
     pub(crate) order: ConnectionOrderState,
     /// Closes the fetch sessions of this connection when it ends.
-pub(crate) fetch_owner: OnceLock<FetchSessionOwner>,
+    pub(crate) fetch_owner: OnceLock<FetchSessionOwner>,
     /// Closes the share sessions of this connection when it ends.
     pub(crate) share_owner: OnceLock<ShareSessionOwner>,
 }
@@ -53,7 +53,7 @@ impl KafkaConnectionSession {
             state: Mutex::default(),
             order: ConnectionOrderState::default(),
             fetch_owner: OnceLock::new(),
-share_owner: OnceLock::new(),
+            share_owner: OnceLock::new(),
         }
     }
 

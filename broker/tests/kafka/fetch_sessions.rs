@@ -15,7 +15,11 @@ pub struct SessionConsumer {
 
 impl SessionConsumer {
     pub fn new(client: RawKafkaClient) -> Self {
-        Self { client, request: Request { session_epoch: 0, isolation_level: 1, min_bytes: 1, ..Default::default() }, leader_epoch: -1 }
+        Self {
+            client,
+            request: Request { session_epoch: 0, isolation_level: 1, min_bytes: 1, ..Default::default() },
+            leader_epoch: -1,
+        }
     }
 
     /// Sends the given partitions with their offsets, and returns the partitions of the response.
@@ -27,7 +31,11 @@ impl SessionConsumer {
             partition_max_bytes: 1 << 20,
             ..Default::default()
         });
-        let topic = FetchRequestTopic { topic: "orders".into(), partitions: partitions.collect(), ..Default::default() };
+        let topic = FetchRequestTopic {
+            topic: "orders".into(),
+            partitions: partitions.collect(),
+            ..Default::default()
+        };
         self.request.topics = vec![topic];
         let response: Response = self.client.call_flexible(FETCH, 12, &self.request).await;
         assert!(response.error_code == 0 && response.session_id != 0, "{response:?}");
@@ -54,7 +62,8 @@ async fn idle_partitions_are_omitted_and_still_end_the_wait() {
     for index in [5, 2, 2, 7, 5] {
         let (fetched, (error, offset)) =
             tokio::join!(consumer.fetch(&changed), producer.produce("orders", index, -1, &record));
-        let returned: Vec<_> = fetched.iter().map(|data| (data.partition_index, data.high_watermark)).collect();
+        let returned: Vec<_> =
+            fetched.iter().map(|data| (data.partition_index, data.high_watermark)).collect();
         changed = vec![(index, offset + 1)];
         assert_eq!((error, &returned), (0, &changed));
     }

@@ -74,6 +74,10 @@ async fn consumer_reads_from_the_in_sync_replica_in_its_rack() {
     wait_for_outcome(&leader, &other_rack, (0, -1, true)).await;
     leader.node.kill();
     wait_for_outcome(&follower, &follower_rack, (NOT_LEADER_OR_FOLLOWER, -1, false)).await;
-assert_eq!(session.fetch(&[]).await[0].error_code, NOT_LEADER_OR_FOLLOWER, "an idle partition of a session");
+    assert_eq!(
+        session.fetch(&[]).await[0].error_code,
+        NOT_LEADER_OR_FOLLOWER,
+        "an idle partition of a session"
+    );
     follower.stop().await;
 }

@@ -20,7 +20,8 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
     for broker in &brokers {
         let caught_up_voters = async || {
             let quorum = broker.node.api().describe_quorum(&context()).await.unwrap_or_default();
-            let voters = quorum.members.iter().filter(|member| member.is_voter && member.last_contact_ms.is_some());
+            let voters =
+                quorum.members.iter().filter(|member| member.is_voter && member.last_contact_ms.is_some());
             voters.filter(|voter| voter.log_end >= Some(quorum.committed_end)).count()
         };
         poll_until(caught_up_voters, |count| *count == 3).await;
@@ -31,8 +32,13 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
     let mut consumer = SessionConsumer::new(RawKafkaClient::connect(&brokers[0]).await);
     let leader = fetch_in_current_epoch(&brokers[0], &mut consumer).await;
     let to = Some(BrokerId(leader.unsigned_abs() % 3 + 1));
-    let request = TransferLeaderRequest { topic_partition: kafka_server::to_topic_partition("orders", 0), to };
-    poll_until(async || brokers[0].node.api().transfer_leader(&context(), request.clone()).await, Result::is_ok).await;
+    let request =
+        TransferLeaderRequest { topic_partition: kafka_server::to_topic_partition("orders", 0), to };
+    poll_until(
+        async || brokers[0].node.api().transfer_leader(&context(), request.clone()).await,
+        Result::is_ok,
+    )
+    .await;
     let changed = poll_until(async || consumer.fetch(&[]).await, |changed| !changed.is_empty()).await;
     assert_eq!(changed[0].error_code, FENCED_LEADER_EPOCH);
     fetch_in_current_epoch(&brokers[0], &mut consumer).await;
@@ -42,7 +48,8 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
 async fn fetch_in_current_epoch(broker: &TestBroker, consumer: &mut SessionConsumer) -> i32 {
     let mut client = RawKafkaClient::connect(broker).await;
     let attempt = async || {
-        let described: metadata::Response = client.call_flexible(METADATA, 9, &metadata::Request::default()).await;
+        let described: metadata::Response =
+            client.call_flexible(METADATA, 9, &metadata::Request::default()).await;
         let partition = &described.topics[0].partitions[0];
         consumer.leader_epoch = partition.leader_epoch;
         (partition.leader_id, consumer.fetch(&[(0, 0)]).await.iter().all(|data| data.error_code == 0))

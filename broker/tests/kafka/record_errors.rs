@@ -13,7 +13,8 @@ use crate::support::{self, start_with};
 async fn rejected_batch_identifies_schema_violations_and_misplaced_keys() {
     let broker = start_with(support::config()).await;
     let mut client = RawKafkaClient::connect(&broker).await;
-    let [own, foreign] = [0, 1].map(|index| (0..=u8::MAX).find(|key| partition_for_key(&[*key], 2).0 == index).unwrap());
+    let [own, foreign] =
+        [0, 1].map(|index| (0..=u8::MAX).find(|key| partition_for_key(&[*key], 2).0 == index).unwrap());
     let mut builder = RecordBatchBuilder::new(Compression::Gzip);
     // Both validations accept every tombstone.
     for (key, value) in [(foreign, None), (own, Some("text")), (own, None), (foreign, Some("text"))] {

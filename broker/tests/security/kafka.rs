@@ -455,7 +455,9 @@ async fn acl_changes_apply_to_the_idle_partitions_of_a_fetch_session() {
     let mut anna = SessionConsumer::new(log_in_with_scram(&broker, "anna", "pencil").await.0);
     assert_eq!(anna.fetch(&[(0, 0)]).await[0].error_code, 29);
     // This ACL lets anna read `orders`.
-    let acl = [&[2][..], &encode_string(TOPIC), &[3], &encode_string("User:anna"), &encode_string("*"), &[3, 3]].concat();
+    let acl =
+        [&[2][..], &encode_string(TOPIC), &[3], &encode_string("User:anna"), &encode_string("*"), &[3, 3]]
+            .concat();
     for (change, error) in [(CREATE, 0), (DELETE, 29), (CREATE, 0)] {
         admin.call(change, 1, &array(&[&acl])).await;
         assert_eq!(anna.fetch(&[]).await[0].error_code, error);

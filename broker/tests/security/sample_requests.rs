@@ -251,7 +251,7 @@ pub async fn call_operation(
         Operation::DescribeBrokerSettings => {
             api.describe_broker_settings(context, BrokerId(1)).await.map(drop)
         }
-Operation::DescribeQuorum => api.describe_quorum(context).await.map(drop),
+        Operation::DescribeQuorum => api.describe_quorum(context).await.map(drop),
         Operation::ClusterStatus => api.cluster_status(context).await.map(drop),
         Operation::Explain => {
             let subject = api::DiagnosisSubject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
@@ -309,7 +309,7 @@ async fn call_record_operation(
             };
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         }
-Operation::Fetch | Operation::PollPartitions => call_fetch_operation(api, context, operation).await,
+        Operation::Fetch | Operation::PollPartitions => call_fetch_operation(api, context, operation).await,
         Operation::BeginReading => api.records.authorize_fetch(context, &topic),
         Operation::ListOffsets => {
             let queries = vec![OffsetQuery { topic, partition, spec: OffsetSpec::Latest }];
@@ -705,12 +705,34 @@ async fn call_transaction_operation(
     }
 }
 
-async fn call_fetch_operation(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
-    let item = PartitionFetchRequest { topic: TOPIC.to_owned(), partition: PartitionIndex(0), offset: Offset(0), max_bytes: 9, leader_epoch: None };
-    let request = FetchRequest { items: vec![item.clone()], min_bytes: 0, max_bytes: 9, wait: Duration::ZERO, isolation: Isolation::Committed, filter: None };
+async fn call_fetch_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
+    let item = PartitionFetchRequest {
+        topic: TOPIC.to_owned(),
+        partition: PartitionIndex(0),
+        offset: Offset(0),
+        max_bytes: 9,
+        leader_epoch: None,
+    };
+    let request = FetchRequest {
+        items: vec![item.clone()],
+        min_bytes: 0,
+        max_bytes: 9,
+        wait: Duration::ZERO,
+        isolation: Isolation::Committed,
+        filter: None,
+    };
     if operation == Operation::Fetch {
         return api.records.fetch(context, request).await?.remove(0).result.map(drop);
     }
-    let polled = api.records.poll_partitions(context, request, vec![api::PolledPartition::new(item)], Default::default());
+    let polled = api.records.poll_partitions(
+        context,
+        request,
+        vec![api::PolledPartition::new(item)],
+        Default::default(),
+    );
     polled.await?.remove(0).take_result().map(drop)
 }

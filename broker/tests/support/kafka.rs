@@ -83,7 +83,12 @@ impl RawKafkaClient {
     }
 
     /// Sends a request of a flexible API version, using the broker's own message declarations.
-    pub async fn call_flexible<R: WireField>(&mut self, api_key: i16, number: i16, request: &impl WireField) -> R {
+    pub async fn call_flexible<R: WireField>(
+        &mut self,
+        api_key: i16,
+        number: i16,
+        request: &impl WireField,
+    ) -> R {
         let version = MessageVersion { number, is_flexible: true };
         let mut writer = Writer::new(version);
         writer.write_tagged_fields(Vec::new());

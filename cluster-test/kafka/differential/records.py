@@ -51,20 +51,25 @@ def build_batch(
     values: Sequence[bytes | None],
     *,
     key: bytes | None = None,
+    keys: Sequence[bytes | None] = (),
     timestamp: int = TIMESTAMP_MS,
     producer_id: int = -1,
     epoch: int = -1,
     sequence: int = -1,
     attributes: int = 0,
 ) -> bytes:
-    """Returns a batch in which record `i` has the timestamp `timestamp + i`."""
+    """Returns a batch in which record `i` has the timestamp `timestamp + i`. `keys` overrides `key`."""
     last = len(values) - 1
     body = struct.pack(
         ">hiqqqhii", attributes, last, timestamp, timestamp + last, producer_id, epoch, sequence, last + 1
     )
     for index, value in enumerate(values):
         body += _encode_bytes(
-            b"\0" + 2 * _encode_signed(index) + _encode_bytes(key) + _encode_bytes(value) + b"\0"
+            b"\0"
+            + 2 * _encode_signed(index)
+            + _encode_bytes(keys[index] if keys else key)
+            + _encode_bytes(value)
+            + b"\0"
         )
     return struct.pack(">qiibI", 0, len(body) + 9, -1, 2, crc32c(body)) + body
 

@@ -126,7 +126,7 @@ mod tests {
             "40 Control EncryptionStatusRequest",
             "41 Control EncryptionStatusRequest",
             "50 Bulk Vec<u8>",
-"55 Bulk DescribeQuorumRequest",
+            "55 Bulk DescribeQuorumRequest",
             "76 Control ListQueueMembersRequest",
         ];
         let handlers = PeerHandlers::new(register);

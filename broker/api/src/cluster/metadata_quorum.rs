@@ -68,22 +68,33 @@ impl Api {
     ///
     /// # Cancel safety
     /// Cancel safe: this only reads.
-    pub fn describe_quorum(&self, context: &RequestContext) -> BoxFuture<'_, Result<MetadataQuorumDescription, ApiError>> {
+    pub fn describe_quorum(
+        &self,
+        context: &RequestContext,
+    ) -> BoxFuture<'_, Result<MetadataQuorumDescription, ApiError>> {
         let deadline = context.deadline;
-        self.access.run_admitted(self.access.admit(context, Operation::DescribeQuorum, &[CLUSTER_RESOURCE]), async move {
-            let leader = self.access.controller().ok_or_else(no_leader_error)?;
-            if leader == self.access.broker_id {
-                return self.describe_quorum_local();
-            }
-            self.routing.call_peer(leader, DESCRIBE_QUORUM, &DescribeQuorumRequest {}, deadline).await.map_err(map_read_error)
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::DescribeQuorum, &[CLUSTER_RESOURCE]),
+            async move {
+                let leader = self.access.controller().ok_or_else(no_leader_error)?;
+                if leader == self.access.broker_id {
+                    return self.describe_quorum_local();
+                }
+                self.routing
+                    .call_peer(leader, DESCRIBE_QUORUM, &DescribeQuorumRequest {}, deadline)
+                    .await
+                    .map_err(map_read_error)
+            },
+        )
     }
 
     fn describe_quorum_local(&self) -> Result<MetadataQuorumDescription, ApiError> {
         let deps = self.access.deps();
-        let status = deps.groups.status(RaftGroupId::METADATA).filter(|status| status.role == RaftRole::Leader);
+        let status =
+            deps.groups.status(RaftGroupId::METADATA).filter(|status| status.role == RaftRole::Leader);
         let status = status.ok_or_else(no_leader_error)?;
-        let (image, peers, now_ms) = (deps.metadata.image(), deps.groups.peers().health(), self.access.now_ms());
+        let (image, peers, now_ms) =
+            (deps.metadata.image(), deps.groups.peers().health(), self.access.now_ms());
         let describe = |member: &RaftMember| {
             let (last_index, silence_ms) = if member.replica == status.replica {
                 (status.last_index, Some(0))
@@ -123,8 +134,19 @@ mod tests {
 
     #[test]
     fn response_matches_golden_bytes() {
-        let member = QuorumMemberDescription { broker: 4, is_voter: true, log_end: Some(5), last_contact_ms: Some(6), incarnation: vec![7], peer_address: "a".to_owned() };
-        let quorum = MetadataQuorumDescription { leader: 1, term: 2, committed_end: 3, members: vec![member] };
-        assert_eq!(quorum.encode_to_vec(), [8, 1, 16, 2, 24, 3, 34, 14, 8, 4, 16, 1, 24, 5, 32, 6, 42, 1, 7, 50, 1, b'a']);
+        let member = QuorumMemberDescription {
+            broker: 4,
+            is_voter: true,
+            log_end: Some(5),
+            last_contact_ms: Some(6),
+            incarnation: vec![7],
+            peer_address: "a".to_owned(),
+        };
+        let quorum =
+            MetadataQuorumDescription { leader: 1, term: 2, committed_end: 3, members: vec![member] };
+        assert_eq!(
+            quorum.encode_to_vec(),
+            [8, 1, 16, 2, 24, 3, 34, 14, 8, 4, 16, 1, 24, 5, 32, 6, 42, 1, 7, 50, 1, b'a']
+        );
     }
 }

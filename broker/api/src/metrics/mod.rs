@@ -130,7 +130,7 @@ impl ApiMetrics {
             raft_apply_lag: Gauge::default(),
             uptime_seconds: Gauge::default(),
             fetch_sessions: FetchSessionMetrics::default(),
-groups: GroupMetrics::default(),
+            groups: GroupMetrics::default(),
             keys: keys::KeyMetrics::new(latency_histogram()),
             queues: QueueMetrics::default(),
             schemas: SchemaMetrics::default(),
@@ -150,7 +150,7 @@ groups: GroupMetrics::default(),
         metrics.register_traffic(registry);
         metrics.register_state(registry);
         metrics.fetch_sessions.register(registry);
-metrics.groups.register(registry);
+        metrics.groups.register(registry);
         metrics.keys.register(registry);
         metrics.queues.register(registry);
         metrics.schemas.register(registry);

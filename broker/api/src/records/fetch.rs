@@ -105,12 +105,14 @@ impl RecordsLayer {
             let restricted = (!self.access.is_unrestricted()).then_some(&context);
             self.long_poll(&request, &mut partitions, &task, until, restricted).await;
             self.record_fetch(&partitions, started, Some(&context));
-            for partition in partitions.iter().filter(|partition| restricted.is_some() && partition.bytes() > 0) {
+            for partition in
+                partitions.iter().filter(|partition| restricted.is_some() && partition.bytes() > 0)
+            {
                 let (topic, bytes) = (&partition.item.topic, partition.bytes());
                 self.access.charge_quota_after_read(&context, QuotaMetric::Fetched, topic, bytes);
             }
-Ok(partitions)
-})
+            Ok(partitions)
+        })
     }
 
     fn authorize_item(&self, context: &RequestContext, item: &PartitionFetchRequest) -> Result<(), ApiError> {
@@ -137,8 +139,8 @@ Ok(partitions)
         let image = self.access.deps().metadata.image();
         for (item, response) in request.items.iter().zip(&mut fetched) {
             if let Some(topic) = image.topic(&item.topic)
-&& !topic.is_restoring()
-&& let Ok(replica) = self.routing.readable_replica(&image, topic, item.partition)
+                && !topic.is_restoring()
+                && let Ok(replica) = self.routing.readable_replica(&image, topic, item.partition)
                 && !replica.is_leader()
             {
                 // A follower may be missing records that its leader has acknowledged.
@@ -173,7 +175,8 @@ Ok(partitions)
     ) {
         loop {
             let bytes = self.read_changed(request, partitions, restricted).await;
-            if can_respond(request, partitions, bytes) || Instant::now() >= until || self.access.is_stopping() {
+            if can_respond(request, partitions, bytes) || Instant::now() >= until || self.access.is_stopping()
+            {
                 break;
             }
             if partitions.iter().any(PolledPartition::has_more_to_scan) {
@@ -227,7 +230,8 @@ Ok(partitions)
     /// Returns true if neither the metadata, which includes the ACLs, nor the replica has changed since the last read.
     fn is_unchanged(&self, image: &MetadataImage, partition: &PolledPartition, isolation: Isolation) -> bool {
         let topic = partition.topic_id().filter(|_| partition.checked_version == image.version);
-        let replica = topic.and_then(|topic| self.access.deps().partitions.get(topic, partition.item.partition));
+        let replica =
+            topic.and_then(|topic| self.access.deps().partitions.get(topic, partition.item.partition));
         replica.is_some_and(|replica| partition.is_current(&replica, isolation))
     }
 
@@ -242,13 +246,19 @@ Ok(partitions)
         partition.is_denied = authorized.is_err();
         authorized?;
         let topic = self.routing.topic(image, &partition.item.topic)?;
-        partition.shape = Some(CatalogTopic { id: topic.id, partitions: crate::count(topic.partitions.len()) });
+        partition.shape =
+            Some(CatalogTopic { id: topic.id, partitions: crate::count(topic.partitions.len()) });
         reject_if_restoring(topic)?;
         self.routing.readable_replica(image, topic, partition.item.partition)
     }
 
     /// Updates the metrics, and the statistics of the caller in each replica.
-    fn record_fetch(&self, partitions: &[PolledPartition], started: Instant, caller: Option<&RequestContext>) {
+    fn record_fetch(
+        &self,
+        partitions: &[PolledPartition],
+        started: Instant,
+        caller: Option<&RequestContext>,
+    ) {
         let metrics = self.access.metrics();
         for partition in partitions {
             let Some(fetched) = partition.fetched() else { continue };
@@ -256,7 +266,9 @@ Ok(partitions)
                 let bytes = u64::try_from(fetched_bytes(fetched)).unwrap_or(u64::MAX);
                 metrics.topics.record_fetched(&partition.item.topic, bytes);
                 metrics.fetched_bytes.inc_by(bytes);
-                metrics.messages_fetched.inc_by(fetched.batches.iter().map(|batch| u64::from(records_in(batch))).sum());
+                metrics
+                    .messages_fetched
+                    .inc_by(fetched.batches.iter().map(|batch| u64::from(records_in(batch))).sum());
             }
             if let (Some(reader), Some(replica)) = (caller, partition.replica.upgrade()) {
                 let from = partition.item.offset;

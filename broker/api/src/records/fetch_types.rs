@@ -54,4 +54,3 @@ pub struct PartitionFetchResult {
     /// The batches and watermarks, or the partition's error.
     pub result: Result<FetchResult, ApiError>,
 }
-

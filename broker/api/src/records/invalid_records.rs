@@ -13,7 +13,9 @@ use wire::record::{RecordView, admit_and_visit, split_batches};
 use crate::records::RecordsLayer;
 use crate::records::produce_types::PartitionProduceOutcome;
 use crate::records::record_limits::RecordLimits;
-use crate::records::validate_batches::{RequestBudget, misplaced_key_error, missing_key_error, run_blocking_in_place};
+use crate::records::validate_batches::{
+    RequestBudget, misplaced_key_error, missing_key_error, run_blocking_in_place,
+};
 use crate::schemas::validator::is_unknown_id;
 
 /// Maximum number of invalid records that are reported for one request, which bounds the size of its response.
@@ -37,9 +39,12 @@ impl RecordsLayer {
     ) -> Vec<(usize, ApiError)> {
         let image = self.access.deps().metadata.image();
         let rejection = outcome.result.as_ref().err().filter(|error| is_record_error(error));
-        let (Some(rejection), Some(topic)) = (rejection, image.topic(&outcome.topic)) else { return Vec::new() };
+        let (Some(rejection), Some(topic)) = (rejection, image.topic(&outcome.topic)) else {
+            return Vec::new();
+        };
         // An unknown schema id is certain only if a quorum has confirmed that the local registry is current.
-        let is_certain = |error: &ApiError| is_record_error(error) && (is_unknown_id(rejection) || !is_unknown_id(error));
+        let is_certain =
+            |error: &ApiError| is_record_error(error) && (is_unknown_id(rejection) || !is_unknown_id(error));
         let mut schemas = self.schemas.validator(&image, topic, budget.validation.deadline);
         let (limits, capacity) = (RecordLimits::from_topic(topic), MAX_REPORTED_RECORDS - budget.reported);
         let (mut invalid, mut index) = (Vec::<(usize, ApiError)>::new(), 0);
@@ -57,7 +62,9 @@ impl RecordsLayer {
                     }
                     index += 1;
                 };
-                if admit_and_visit(batch.clone(), &mut budget.validation.decompress_bytes, &mut check).is_err() {
+                if admit_and_visit(batch.clone(), &mut budget.validation.decompress_bytes, &mut check)
+                    .is_err()
+                {
                     break;
                 }
             }

@@ -225,10 +225,10 @@ impl RecordsLayer {
         ids: &[TopicId],
     ) -> Result<Vec<Option<String>>, ApiError> {
         self.access.admit(context, Operation::NameTopics, &[])?;
-let name = |id: &TopicId| {
-let name = self.topics.live_topic_name(*id);
-name.filter(|name| self.access.authorize(context, Operation::NameTopics, name).is_ok())
-};
+        let name = |id: &TopicId| {
+            let name = self.topics.live_topic_name(*id);
+            name.filter(|name| self.access.authorize(context, Operation::NameTopics, name).is_ok())
+        };
         Ok(ids.iter().map(name).collect())
     }
 }

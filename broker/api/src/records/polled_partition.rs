@@ -74,12 +74,19 @@ impl PolledPartition {
             return Ok(idle.clone());
         }
         (self.watch, self.is_denied) = (None, false);
-        self.result.take().unwrap_or_else(|| Err(ApiError::new(ErrorCode::Internal, "the partition was not read")))
+        self.result
+            .take()
+            .unwrap_or_else(|| Err(ApiError::new(ErrorCode::Internal, "the partition was not read")))
     }
 
     pub(super) fn into_result(mut self) -> PartitionFetchResult {
         let result = self.take_result();
-        PartitionFetchResult { topic: self.item.topic, partition: self.item.partition, shape: self.shape, result }
+        PartitionFetchResult {
+            topic: self.item.topic,
+            partition: self.item.partition,
+            shape: self.shape,
+            result,
+        }
     }
 
     /// The latest read, if it succeeded.
@@ -98,7 +105,8 @@ impl PolledPartition {
 
     /// Returns true if the filter dropped every record that was read.
     fn is_all_filtered(&self) -> bool {
-        self.scan_offset > self.item.offset && self.fetched().is_some_and(|fetched| fetched.batches.is_empty())
+        self.scan_offset > self.item.offset
+            && self.fetched().is_some_and(|fetched| fetched.batches.is_empty())
     }
 
     /// If the filter dropped every record, inserts an empty batch that advances the consumer past them.
@@ -113,18 +121,21 @@ impl PolledPartition {
 
     /// Returns true if the filter dropped every record so far and the log has more to scan.
     pub(super) fn has_more_to_scan(&self) -> bool {
-        self.is_all_filtered() && self.fetched().is_some_and(|fetched| self.scan_offset < fetched.readable_end)
+        self.is_all_filtered()
+            && self.fetched().is_some_and(|fetched| self.scan_offset < fetched.readable_end)
     }
 
     /// Returns true if a size limit excluded available records, so waiting longer would not add any.
     pub(super) fn is_truncated(&self) -> bool {
-        self.fetched().is_some_and(|fetched| self.next_offset().unwrap_or(self.item.offset) < fetched.readable_end)
+        self.fetched()
+            .is_some_and(|fetched| self.next_offset().unwrap_or(self.item.offset) < fetched.readable_end)
     }
 
     /// Returns true if reading from `replica` again would give the same result.
     pub(super) fn is_current(&self, replica: &Arc<Replica>, isolation: Isolation) -> bool {
         let Some(fetched) = self.fetched() else { return false };
-        let (stable, high_watermark) = (replica.readable_end(Isolation::Stable), replica.readable_end(Isolation::Uncommitted));
+        let (stable, high_watermark) =
+            (replica.readable_end(Isolation::Stable), replica.readable_end(Isolation::Uncommitted));
         let readable_end = if isolation == Isolation::Uncommitted { high_watermark } else { stable };
         std::ptr::eq(self.replica.as_ptr(), Arc::as_ptr(replica))
             && self.isolation == isolation
@@ -152,9 +163,12 @@ impl PolledPartition {
         let remaining = request.max_bytes.saturating_sub(used_bytes);
         // The first batch of a response is returned whatever its size. If the response is already full, no
         // records are read.
-        let max_bytes = if remaining == 0 && used_bytes > 0 { 0 } else { item.max_bytes.min(remaining).max(1) };
+        let max_bytes =
+            if remaining == 0 && used_bytes > 0 { 0 } else { item.max_bytes.min(remaining).max(1) };
         let result = replica.fetch_isolated(from, max_bytes, request.isolation).await;
-        let check_epoch = |epoch| check_leader_epoch(|| format!("{}/{}", item.topic, item.partition), item.leader_epoch, epoch);
+        let check_epoch = |epoch| {
+            check_leader_epoch(|| format!("{}/{}", item.topic, item.partition), item.leader_epoch, epoch)
+        };
         match &result {
             Ok(fetched) => check_epoch(fetched.leader_epoch)?,
             // A consumer with stale metadata must refresh it before it resets its position.
@@ -164,7 +178,8 @@ impl PolledPartition {
         let mut fetched = result?;
         if let Some(filter) = &request.filter {
             let mut batches = std::mem::take(&mut fetched.batches).into();
-            self.scan_offset = apply_filter(&mut batches, filter, from, fetched.leader_epoch)?.unwrap_or(from);
+            self.scan_offset =
+                apply_filter(&mut batches, filter, from, fetched.leader_epoch)?.unwrap_or(from);
             fetched.batches = batches.into();
         }
         if used_bytes > 0 && fetched_bytes(&fetched) > remaining {
@@ -180,7 +195,8 @@ impl PolledPartition {
             && let Some(end) = self.fetched().map(|fetched| fetched.readable_end)
             && let Some(replica) = self.replica.upgrade()
         {
-            self.watch = Some(WakeTrackedFuture::new(replica.watch_readable(end, self.isolation), task.clone()));
+            self.watch =
+                Some(WakeTrackedFuture::new(replica.watch_readable(end, self.isolation), task.clone()));
         }
         self.watch.take_if(|watch| watch.poll_if_woken().is_ready()).is_some()
     }
@@ -219,4 +235,3 @@ pub(crate) fn check_leader_epoch(
     }
     Ok(())
 }
-

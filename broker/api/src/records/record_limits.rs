@@ -55,15 +55,22 @@ impl RecordLimits {
     }
 
     fn check_records(&self, batch: &(BatchHeader, Bytes), now_ms: i64) -> Result<(), ApiError> {
-let mut result: Result<(), ApiError> = Ok(());
-admit_and_visit(batch.clone(), &mut { INFLATED_BYTES_MAX }, &mut |record: &RecordView<'_>| {
-if result.is_ok() { result = self.check_record(&batch.0, record, now_ms); }
-})?;
-result
-}
+        let mut result: Result<(), ApiError> = Ok(());
+        admit_and_visit(batch.clone(), &mut { INFLATED_BYTES_MAX }, &mut |record: &RecordView<'_>| {
+            if result.is_ok() {
+                result = self.check_record(&batch.0, record, now_ms);
+            }
+        })?;
+        result
+    }
 
-pub(super) fn check_record(&self, header: &BatchHeader, record: &RecordView<'_>, now_ms: i64) -> Result<(), ApiError> {
-let (bytes, is_compressed) = (record.body_len(), header.compression()? != Compression::None);
+    pub(super) fn check_record(
+        &self,
+        header: &BatchHeader,
+        record: &RecordView<'_>,
+        now_ms: i64,
+    ) -> Result<(), ApiError> {
+        let (bytes, is_compressed) = (record.body_len(), header.compression()? != Compression::None);
         if let Some(limit) = self.decompressed_bytes.filter(|limit| is_compressed && bytes > *limit) {
             let message = format!(
                 "a record of {bytes} bytes exceeds the topic's {DECOMPRESSED_RECORD_BYTES_MAX} of {limit}"

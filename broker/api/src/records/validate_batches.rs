@@ -125,7 +125,7 @@ fn require_keys_if_compacted(
     if !has_keyless_record {
         return Ok(validated);
     }
-Err(missing_key_error(topic))
+    Err(missing_key_error(topic))
 }
 
 pub(super) fn missing_key_error(topic: &Topic) -> ApiError {
@@ -167,10 +167,14 @@ pub(crate) fn check_key_partition(
     } else {
         find_misplaced()
     };
-expected?.map_or(Ok(()), |expected| Err(misplaced_key_error(topic, partition, expected)))
+    expected?.map_or(Ok(()), |expected| Err(misplaced_key_error(topic, partition, expected)))
 }
 
-pub(super) fn misplaced_key_error(topic: &Topic, partition: PartitionIndex, expected: PartitionIndex) -> ApiError {
+pub(super) fn misplaced_key_error(
+    topic: &Topic,
+    partition: PartitionIndex,
+    expected: PartitionIndex,
+) -> ApiError {
     let message = format!(
         "topic {:?} has a key index, and a record for partition {partition} has a key that belongs in \
          partition {expected}",

@@ -60,14 +60,16 @@ const GROUP_VERSION: i16 = 1;
 const REBOOTSTRAP_REQUIRED: i16 = 129;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
-if let Err(error_code) = check_expected_broker(&call, &request) {
-return Response { error_code, ..Default::default() };
-}
+    if let Err(error_code) = check_expected_broker(&call, &request) {
+        return Response { error_code, ..Default::default() };
+    }
     let api_keys = call.settings.apis.iter().map(to_api_version).collect();
     let response = Response { error_code: NONE, api_keys, ..Default::default() };
     let Some(level) = call.api.transactions.level_with_transactions() else { return response };
     let share = call.api.queues.supports_share_groups().then_some(("share.version", SHARE_VERSION));
-    let features = [("group.version", GROUP_VERSION), ("transaction.version", TRANSACTION_VERSION)].into_iter().chain(share);
+    let features = [("group.version", GROUP_VERSION), ("transaction.version", TRANSACTION_VERSION)]
+        .into_iter()
+        .chain(share);
     let (supported_features, finalized_features) = features
         .map(|(name, version)| {
             let supported = SupportedFeature { name: name.to_owned(), min_version: 0, max_version: version };
@@ -90,7 +92,9 @@ fn check_expected_broker(call: &KafkaRequestContext, request: &Request) -> Resul
     match (&request.cluster_id, request.node_id) {
         (None, -1) => Ok(()),
         (None, _) | (_, -1) => Err(INVALID_REQUEST),
-        (Some(expected), node) if *expected == encode_cluster_id(cluster) && node == node_id(broker) => Ok(()),
+        (Some(expected), node) if *expected == encode_cluster_id(cluster) && node == node_id(broker) => {
+            Ok(())
+        }
         _ => Err(REBOOTSTRAP_REQUIRED),
     }
 }

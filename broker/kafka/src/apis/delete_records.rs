@@ -48,7 +48,7 @@ async fn delete_from_partition(
 ) -> PartitionResult {
     let DeleteRecordsPartition { partition_index, offset } = partition;
     let result = |low_watermark, error_code| PartitionResult { partition_index, low_watermark, error_code };
-let before = (offset != HIGH_WATERMARK).then(|| u64::try_from(offset).map_or(NEGATIVE_OFFSET, Offset));
+    let before = (offset != HIGH_WATERMARK).then(|| u64::try_from(offset).map_or(NEGATIVE_OFFSET, Offset));
     match call
         .api
         .records

@@ -2,7 +2,7 @@
 
 use api::BrokerState;
 
-use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, encode_cluster_id, controller_id};
+use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, controller_id, encode_cluster_id};
 use crate::authorized_operations;
 use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
@@ -51,10 +51,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         let message = "controller endpoints are not supported: connect with bootstrap.servers";
         return Err(error_response(MISMATCHED_ENDPOINT_TYPE, Some(message.to_owned())));
     }
-if request.endpoint_type != ENDPOINT_TYPE_BROKER {
-let message = format!("unknown endpoint type {}", request.endpoint_type);
-return Err(error_response(UNSUPPORTED_ENDPOINT_TYPE, Some(message)));
-}
+    if request.endpoint_type != ENDPOINT_TYPE_BROKER {
+        let message = format!("unknown endpoint type {}", request.endpoint_type);
+        return Err(error_response(UNSUPPORTED_ENDPOINT_TYPE, Some(message)));
+    }
     let cluster = call.api.records.metadata(&call.context, &[]);
     let cluster = cluster.map_err(|error| {
         error_response(error_code_mapping::kafka_code(&error), error_code_mapping::client_message(&error))

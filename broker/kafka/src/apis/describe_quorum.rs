@@ -66,9 +66,15 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         error_message: error_code_mapping::client_message(&error),
         ..Default::default()
     })?;
-    let is_metadata = |topic: &TopicWithPartitions<RequestPartition>| topic.name == METADATA_TOPIC && topic.partitions == [RequestPartition { partition_index: 0 }];
+    let is_metadata = |topic: &TopicWithPartitions<RequestPartition>| {
+        topic.name == METADATA_TOPIC && topic.partitions == [RequestPartition { partition_index: 0 }]
+    };
     if request.topics.len() != 1 || !request.topics.iter().all(is_metadata) {
-        let unknown = |RequestPartition { partition_index }| QuorumPartition { partition_index, error_code: UNKNOWN_TOPIC_OR_PARTITION, ..Default::default() };
+        let unknown = |RequestPartition { partition_index }| QuorumPartition {
+            partition_index,
+            error_code: UNKNOWN_TOPIC_OR_PARTITION,
+            ..Default::default()
+        };
         let topics = request.topics.into_iter().map(|topic| topic.map(unknown)).collect();
         return Err(Response { topics, ..Default::default() });
     }

@@ -57,12 +57,17 @@ const MAX_PAGE_PARTITIONS: usize = 2_000;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let error_response = |error_code| {
-        let failed = |topic: &RequestTopic| DescribedTopic { error_code, name: Some(topic.name.clone()), ..Default::default() };
+        let failed = |topic: &RequestTopic| DescribedTopic {
+            error_code,
+            name: Some(topic.name.clone()),
+            ..Default::default()
+        };
         Response { topics: request.topics.iter().map(failed).collect(), ..Default::default() }
     };
     let mut names: Vec<String> = deduplicate(request.topics.iter().map(|topic| topic.name.clone()).collect());
     let cursor = request.cursor.clone().unwrap_or_default();
-    let is_cursor_requested = request.cursor.is_none() || names.is_empty() || names.contains(&cursor.topic_name);
+    let is_cursor_requested =
+        request.cursor.is_none() || names.is_empty() || names.contains(&cursor.topic_name);
     if cursor.partition_index < 0 || !is_cursor_requested {
         return Err(error_response(INVALID_REQUEST));
     }
@@ -72,17 +77,20 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     cluster.topics.retain(|topic| topic.name >= cursor.topic_name);
     cluster.topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let nodes = broker_endpoints(&cluster, call.session.listener);
-    let mut remaining = usize::try_from(request.response_partition_limit).unwrap_or(0).clamp(1, MAX_PAGE_PARTITIONS);
+    let mut remaining =
+        usize::try_from(request.response_partition_limit).unwrap_or(0).clamp(1, MAX_PAGE_PARTITIONS);
     let mut response = Response::default();
     for topic in &cluster.topics {
-        let cursor_at = |partition_index| Some(PartitionCursor { topic_name: topic.name.clone(), partition_index });
+        let cursor_at =
+            |partition_index| Some(PartitionCursor { topic_name: topic.name.clone(), partition_index });
         if remaining == 0 {
             response.next_cursor = cursor_at(0);
             break;
         }
         let first = if topic.name == cursor.topic_name { cursor.partition_index } else { 0 };
         let described = topic_metadata(&call, topic, &nodes, false);
-        let mut rest = described.partitions.into_iter().filter(|partition| partition.partition_index >= first);
+        let mut rest =
+            described.partitions.into_iter().filter(|partition| partition.partition_index >= first);
         let partitions: Vec<_> = rest.by_ref().take(remaining).map(to_described_partition).collect();
         remaining -= partitions.len();
         response.topics.push(DescribedTopic {

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{FetchRequest, FetchResult, Isolation, PartitionFetchRequest, PolledPartition, ReadReplicaSelection};
+use api::{
+    FetchRequest, FetchResult, Isolation, PartitionFetchRequest, PolledPartition, ReadReplicaSelection,
+};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::limits::TOPIC_NAME_LEN_MAX;
 use wire::ids::{Offset, PartitionIndex, TopicId};
+use wire::limits::TOPIC_NAME_LEN_MAX;
 
 use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects, node_id};
 use crate::codec::FetchedRecordBatches;
@@ -99,7 +101,10 @@ pub const TOPIC_ID_MIN_VERSION: i16 = 13;
 pub(super) async fn handle(call: KafkaRequestContext, mut request: Request) -> Result<Response, Response> {
     let error_response = |error_code| Response { error_code, ..Default::default() };
     let owner = call.session.fetch_owner.get_or_init(|| {
-        FetchSessionOwner::new(call.settings.fetch_sessions.clone(), call.api.access.metrics().fetch_sessions.clone())
+        FetchSessionOwner::new(
+            call.settings.fetch_sessions.clone(),
+            call.api.access.metrics().fetch_sessions.clone(),
+        )
     });
     let (session_id, mut session) = check_out_session(&call, owner, &mut request).map_err(error_response)?;
     let response = read_partitions(&call, &request, &mut session).await.map_err(|error| {
@@ -144,7 +149,8 @@ fn check_out_session(
         return Ok((owner.open(principal, uses_topic_ids, &session), session));
     }
     let mut session = owner.check_out((id, epoch), principal, uses_topic_ids)?;
-    let forgotten: Vec<FetchPartitionKey> = drain_partitions(&mut request.forgotten_topics_data, |topic, index| (index, topic));
+    let forgotten: Vec<FetchPartitionKey> =
+        drain_partitions(&mut request.forgotten_topics_data, |topic, index| (index, topic));
     session.update(changed, &BTreeSet::from_iter(forgotten));
     if session.partitions.is_empty() {
         owner.close(id);
@@ -153,7 +159,10 @@ fn check_out_session(
     if owner.reserve(id, &session) { Ok((id, session)) } else { Err(FETCH_SESSION_ID_NOT_FOUND) }
 }
 
-fn drain_partitions<P, T>(topics: &mut Vec<FetchRequestTopic<P>>, convert: impl Fn(Arc<FetchTopicKey>, P) -> T) -> Vec<T> {
+fn drain_partitions<P, T>(
+    topics: &mut Vec<FetchRequestTopic<P>>,
+    convert: impl Fn(Arc<FetchTopicKey>, P) -> T,
+) -> Vec<T> {
     let mut converted = Vec::new();
     for FetchRequestTopic { topic, topic_id, partitions } in topics.drain(..) {
         let key = Arc::new(FetchTopicKey { id: topic_id, name: topic });
@@ -178,7 +187,11 @@ async fn read_partitions(
     session: &mut FetchSession,
 ) -> Result<Response, ApiError> {
     let mut polled = Vec::with_capacity(session.partitions.len());
-    let plans: Vec<PartitionPlan> = session.partitions.iter_mut().map(|partition| plan_partition(call, &request.rack_id, partition, &mut polled)).collect();
+    let plans: Vec<PartitionPlan> = session
+        .partitions
+        .iter_mut()
+        .map(|partition| plan_partition(call, &request.rack_id, partition, &mut polled))
+        .collect();
     let wait = match duration_from_ms(request.max_wait_ms) {
         // A partition has already failed or was redirected.
         _ if polled.len() < plans.len() || request.min_bytes <= 0 => Duration::ZERO,
@@ -196,7 +209,8 @@ async fn read_partitions(
         filter: None,
     };
     let context = call.context_with_timeout(wait + DEFAULT_REQUEST_TIMEOUT);
-    let mut polled = call.api.records.poll_partitions(&context, limits, polled, session.task.clone()).await?.into_iter();
+    let mut polled =
+        call.api.records.poll_partitions(&context, limits, polled, session.task.clone()).await?.into_iter();
     let (mut responses, mut leaders) = (Vec::new(), LeaderRedirects::default());
     for (partition, plan) in session.partitions.iter_mut().zip(plans) {
         let mut data = empty_partition_data(partition.key.0);
@@ -240,7 +254,9 @@ fn plan_partition(
     };
     match call.api.records.select_read_replica(&call.context, read.item(), rack, call.session.listener) {
         ReadReplicaSelection::Follower(broker) => PartitionPlan::Redirect(node_id(broker)),
-        ReadReplicaSelection::Leader(error) => PartitionPlan::Fail(error_code_mapping::fetch_error_code(&error)),
+        ReadReplicaSelection::Leader(error) => {
+            PartitionPlan::Fail(error_code_mapping::fetch_error_code(&error))
+        }
         ReadReplicaSelection::Local => {
             let requested_id = (call.version >= TOPIC_ID_MIN_VERSION).then_some(TopicId(partition.key.1.id));
             let plan = PartitionPlan::Read(requested_id.or(read.topic_id()));
@@ -251,7 +267,10 @@ fn plan_partition(
 }
 
 /// Builds the fetch item for a partition, or returns an error code.
-fn to_fetch_item(call: &KafkaRequestContext, partition: &SessionPartition) -> Result<PartitionFetchRequest, i16> {
+fn to_fetch_item(
+    call: &KafkaRequestContext,
+    partition: &SessionPartition,
+) -> Result<PartitionFetchRequest, i16> {
     let (index, key) = &partition.key;
     let topic = if call.version >= TOPIC_ID_MIN_VERSION {
         call.api.topics.live_topic_name(TopicId(key.id)).ok_or(UNKNOWN_TOPIC_ID)?
@@ -291,7 +310,7 @@ fn push_if_changed(
 
 fn empty_partition_data(partition_index: i32) -> PartitionData {
     PartitionData {
-partition_index,
+        partition_index,
         high_watermark: -1,
         aborted_transactions: Some(Vec::new()),
         ..Default::default()
@@ -301,8 +320,8 @@ partition_index,
 fn fill_partition_data(
     call: &KafkaRequestContext,
     data: &mut PartitionData,
-item: &PartitionFetchRequest,
-result: Result<FetchResult, ApiError>,
+    item: &PartitionFetchRequest,
+    result: Result<FetchResult, ApiError>,
 ) {
     let offset = |offset: Offset| i64::try_from(offset.0).unwrap_or(i64::MAX);
     match result {
@@ -320,7 +339,7 @@ result: Result<FetchResult, ApiError>,
         Err(error) => {
             data.error_code = match error.code {
                 ErrorCode::NotReady if item.offset == NEGATIVE_OFFSET => OFFSET_OUT_OF_RANGE,
-ErrorCode::NotReady if call.version >= OFFSET_NOT_AVAILABLE_MIN_VERSION => {
+                ErrorCode::NotReady if call.version >= OFFSET_NOT_AVAILABLE_MIN_VERSION => {
                     error_code_mapping::kafka_code(&error)
                 }
                 ErrorCode::NotReady => LEADER_NOT_AVAILABLE,

@@ -64,7 +64,7 @@ async fn list_partition_offset(
     isolation: Isolation,
 ) -> PartitionResponse {
     let ListOffsetsRequestPartition { partition_index, timestamp, current_leader_epoch } = partition;
-let known_epoch = leader_epoch_mapping::from_client(&call.api, &topic, current_leader_epoch);
+    let known_epoch = leader_epoch_mapping::from_client(&call.api, &topic, current_leader_epoch);
     let response = PartitionResponse { partition_index, ..Default::default() };
     let topic_partition = to_topic_partition(topic, partition_index);
     let (latest, at_time) = match isolation {
@@ -74,7 +74,9 @@ let known_epoch = leader_epoch_mapping::from_client(&call.api, &topic, current_l
     let spec = match timestamp {
         LATEST => latest,
         // For the last three, this lookup only checks the partition and returns its leader epoch.
-        EARLIEST | EARLIEST_LOCAL | MAX_TIMESTAMP | LATEST_TIERED | EARLIEST_PENDING_UPLOAD => OffsetSpec::Earliest,
+        EARLIEST | EARLIEST_LOCAL | MAX_TIMESTAMP | LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
+            OffsetSpec::Earliest
+        }
         0.. => at_time,
         _ => return PartitionResponse { error_code: UNSUPPORTED_VERSION, ..response },
     };
@@ -91,17 +93,24 @@ let known_epoch = leader_epoch_mapping::from_client(&call.api, &topic, current_l
     let leader_epoch = i32::try_from(found.leader_epoch.0).unwrap_or(i32::MAX);
     let record = match timestamp {
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => None,
-        MAX_TIMESTAMP => match call.api.records.newest_record(&call.context, topic_partition, isolation).await {
-            Ok(newest) => newest.map(|(offset, timestamp_ms)| (offset, timestamp_ms, -1)),
-            Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
-        },
+        MAX_TIMESTAMP => {
+            match call.api.records.newest_record(&call.context, topic_partition, isolation).await {
+                Ok(newest) => newest.map(|(offset, timestamp_ms)| (offset, timestamp_ms, -1)),
+                Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
+            }
+        }
         // If no record is at or after the timestamp, the result has an offset but no timestamp. Kafka reports
         // that as not found.
         0.. => found.timestamp_ms.map(|timestamp_ms| (found.offset, timestamp_ms, leader_epoch)),
         _ => Some((found.offset, -1, leader_epoch)),
     };
     let Some((offset, timestamp, leader_epoch)) = record else { return response };
-    PartitionResponse { offset: i64::try_from(offset.0).unwrap_or(i64::MAX), timestamp, leader_epoch, ..response }
+    PartitionResponse {
+        offset: i64::try_from(offset.0).unwrap_or(i64::MAX),
+        timestamp,
+        leader_epoch,
+        ..response
+    }
 }
 
 async fn find_offset(

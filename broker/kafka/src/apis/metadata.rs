@@ -9,7 +9,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicId};
 use wire::topic_name;
 
-use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, encode_cluster_id, controller_id, node_id};
+use crate::advertised_brokers::{
+    BrokerEndpoint, broker_endpoints, controller_id, encode_cluster_id, node_id,
+};
 use crate::authorized_operations;
 use crate::error_code_mapping::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
 use crate::leader_epoch_mapping;
@@ -85,7 +87,13 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
             }),
         }
     }
-    names.extend(requested.into_iter().flatten().filter(|topic| requested_id(topic).is_none()).filter_map(|topic| topic.name));
+    names.extend(
+        requested
+            .into_iter()
+            .flatten()
+            .filter(|topic| requested_id(topic).is_none())
+            .filter_map(|topic| topic.name),
+    );
     names.sort_unstable();
     names.dedup();
     let mut cluster = call.api.records.metadata(&call.context, &names).map_err(error_response)?;
@@ -133,8 +141,7 @@ async fn create_missing_topics(call: &KafkaRequestContext, cluster: &ClusterMeta
     };
     let create = |topic: &DescribeTopicResult| {
         let name = topic.name.clone();
-        let args =
-            CreateTopicRequest { name: name.clone(), ..Default::default() };
+        let args = CreateTopicRequest { name: name.clone(), ..Default::default() };
         let created = call.api.topics.create_topic(&call.context, args);
         async move {
             match created.await {
@@ -143,18 +150,20 @@ async fn create_missing_topics(call: &KafkaRequestContext, cluster: &ClusterMeta
                 Err(error) if error.code == ErrorCode::TopicExists => (true, None),
                 Err(error) => {
                     tracing::info!(topic = name, %error, "failed to auto-create topic");
-(false, None)
+                    (false, None)
                 }
             }
         }
     };
-let deadline = Instant::now() + AUTO_CREATE_TIMEOUT;
-let created = run_concurrently(cluster.topics.iter().filter(is_missing).map(create)).await;
-// Wait only after all topics exist, so that their elections run concurrently.
-for (_, id) in &created {
-if let Some(id) = id { call.api.topics.wait_for_partition_leaders(*id, 1, deadline).await; }
-}
-created.iter().any(|(exists, _)| *exists)
+    let deadline = Instant::now() + AUTO_CREATE_TIMEOUT;
+    let created = run_concurrently(cluster.topics.iter().filter(is_missing).map(create)).await;
+    // Wait only after all topics exist, so that their elections run concurrently.
+    for (_, id) in &created {
+        if let Some(id) = id {
+            call.api.topics.wait_for_partition_leaders(*id, 1, deadline).await;
+        }
+    }
+    created.iter().any(|(exists, _)| *exists)
 }
 
 pub(super) fn topic_metadata(
@@ -183,7 +192,7 @@ pub(super) fn topic_metadata(
         Err(error) => {
             // Report an invalid name, so that the client stops waiting for the topic. A reserved name is invalid
             // only for creating a topic.
-let is_checked = may_create || !named_topic.name.starts_with(topic_name::INTERNAL_PREFIX);
+            let is_checked = may_create || !named_topic.name.starts_with(topic_name::INTERNAL_PREFIX);
             let name_error = topic_name::validate(&named_topic.name).err();
             let name_error = name_error.filter(|_| error.code == ErrorCode::UnknownTopic && is_checked);
             let error_code = error_code_mapping::kafka_code(name_error.as_ref().unwrap_or(error));

@@ -56,8 +56,8 @@ async fn epoch_end_offset(
     };
     let mut result = EpochEndOffset { partition: requested.partition, ..Default::default() };
     match call.api.records.epoch_end(&call.context, query).await {
-// An undefined epoch has an undefined end.
-Ok(_) if requested.leader_epoch < 0 => {}
+        // An undefined epoch has an undefined end.
+        Ok(_) if requested.leader_epoch < 0 => {}
         Ok((epoch, end)) => {
             result.leader_epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
             result.end_offset = i64::try_from(end.0).unwrap_or(i64::MAX);

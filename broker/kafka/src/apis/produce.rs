@@ -123,7 +123,7 @@ struct ResponseBuilder {
     /// For each submitted item: the positions of its topic and partition in `responses`, and its records.
     submitted: Vec<(usize, usize, Bytes)>,
     /// Created for the first rejected item.
-budget: Option<InvalidRecordBudget>,
+    budget: Option<InvalidRecordBudget>,
 }
 
 impl ResponseBuilder {
@@ -139,7 +139,11 @@ impl ResponseBuilder {
         };
         let (mut builder, mut items) = (Self::default(), Vec::new());
         for (topic_pos, topic) in request.topic_data.into_iter().enumerate() {
-let name = if call.version < TOPIC_ID_MIN_VERSION { Some(topic.name) } else { call.api.topics.live_topic_name(TopicId(topic.topic_id)) };
+            let name = if call.version < TOPIC_ID_MIN_VERSION {
+                Some(topic.name)
+            } else {
+                call.api.topics.live_topic_name(TopicId(topic.topic_id))
+            };
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for (partition_pos, PartitionProduceData { index, records }) in
                 topic.partitions.into_iter().enumerate()
@@ -147,10 +151,14 @@ let name = if call.version < TOPIC_ID_MIN_VERSION { Some(topic.name) } else { ca
                 let error_code = match (acks, &name, u32::try_from(index), records) {
                     (Err(error), ..) => error,
                     (_, None, _, records) => {
-unknown_producer_retry::record_unknown_topic(call, index, &records.unwrap_or_default());
-UNKNOWN_TOPIC_ID
-}
-(_, _, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
+                        unknown_producer_retry::record_unknown_topic(
+                            call,
+                            index,
+                            &records.unwrap_or_default(),
+                        );
+                        UNKNOWN_TOPIC_ID
+                    }
+                    (_, _, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
                     (.., None) => INVALID_RECORD,
                     (Ok(_), Some(name), Ok(partition), Some(records)) => {
                         let records = clear_stray_producer_fields(records);
@@ -164,7 +172,11 @@ UNKNOWN_TOPIC_ID
                 let response = PartitionResponse { index, error_code, base_offset: -1, ..Default::default() };
                 partitions.push(response);
             }
-            builder.responses.push(ProduceTopic { name: name.unwrap_or_default(), topic_id: topic.topic_id, partitions });
+            builder.responses.push(ProduceTopic {
+                name: name.unwrap_or_default(),
+                topic_id: topic.topic_id,
+                partitions,
+            });
         }
         (builder, ProduceRequest { acks: acks.unwrap_or_default(), items, idempotency_key: None })
     }
@@ -178,16 +190,20 @@ UNKNOWN_TOPIC_ID
             Ok(receipt) => {
                 let offset = receipt.base_offset.and_then(|offset| i64::try_from(offset.0).ok());
                 partition.base_offset = offset.unwrap_or(-1);
-let log_start = call.api.records.local_log_start(&outcome.topic, outcome.partition);
-partition.log_start_offset = log_start.map_or(-1, |offset| offset.0.cast_signed());
+                let log_start = call.api.records.local_log_start(&outcome.topic, outcome.partition);
+                partition.log_start_offset = log_start.map_or(-1, |offset| offset.0.cast_signed());
             }
             Err(error) => {
-set_partition_error(call, partition, &outcome.topic, records, error);
-if call.version >= RECORD_ERRORS_MIN_VERSION {
-let invalid = call.api.records.find_invalid_records(outcome, records, self.budget.get_or_insert_default());
-partition.record_errors = invalid.into_iter().map(to_record_error).collect();
-}
-}
+                set_partition_error(call, partition, &outcome.topic, records, error);
+                if call.version >= RECORD_ERRORS_MIN_VERSION {
+                    let invalid = call.api.records.find_invalid_records(
+                        outcome,
+                        records,
+                        self.budget.get_or_insert_default(),
+                    );
+                    partition.record_errors = invalid.into_iter().map(to_record_error).collect();
+                }
+            }
         }
     }
 
@@ -200,7 +216,10 @@ partition.record_errors = invalid.into_iter().map(to_record_error).collect();
 }
 
 fn to_record_error((index, error): (usize, ApiError)) -> BatchIndexAndErrorMessage {
-BatchIndexAndErrorMessage { batch_index: i32::try_from(index).unwrap_or(i32::MAX), batch_index_error_message: error_code_mapping::client_message(&error) }
+    BatchIndexAndErrorMessage {
+        batch_index: i32::try_from(index).unwrap_or(i32::MAX),
+        batch_index_error_message: error_code_mapping::client_message(&error),
+    }
 }
 
 fn set_partition_error(
@@ -221,7 +240,9 @@ fn set_partition_error(
         _ => error_code_mapping::produce_error_code(error),
     };
     // A denial must not disclose the name of a topic to a client that knows only its id.
-    let hides_name = call.version >= TOPIC_ID_MIN_VERSION && error.code == ErrorCode::Denied && !api::is_producer_denial(error);
+    let hides_name = call.version >= TOPIC_ID_MIN_VERSION
+        && error.code == ErrorCode::Denied
+        && !api::is_producer_denial(error);
     partition.error_message = if hides_name { None } else { error_code_mapping::client_message(error) };
     partition.current_leader = LeaderIdAndEpoch::from_error(error, call, topic);
 }

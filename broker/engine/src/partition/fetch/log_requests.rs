@@ -52,9 +52,9 @@ impl Replica {
         epoch: LeaderEpoch,
         deadline: Instant,
     ) -> Result<(LeaderEpoch, Offset), ApiError> {
-self.read_index(deadline).await?;
-// A consumer of uncommitted records can be beyond the last stable offset.
-let (log, end) = (&self.core().log, self.readable_end(Isolation::Uncommitted));
+        self.read_index(deadline).await?;
+        // A consumer of uncommitted records can be beyond the last stable offset.
+        let (log, end) = (&self.core().log, self.readable_end(Isolation::Uncommitted));
         let epochs = log.lock().log.epochs();
         Ok(epochs.end_offset_for(epoch, log.log_start()..end))
     }
