@@ -215,6 +215,10 @@ impl TransactionLayer {
                 }
             }
         }
+        // An empty commit would create the group when the transaction commits.
+        if accepted.is_empty() && !is_owner {
+            return Ok(rejected);
+        }
         let partition_ids: Vec<TopicIdPartition> =
             accepted.iter().map(|offset| offset.topic_partition).collect();
         let time_ms = self.access.now_ms();

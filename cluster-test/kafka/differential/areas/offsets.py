@@ -259,7 +259,8 @@ def script_member_of_a_missing_group(s: Session) -> None:
     for version, transactional_version in (8, 5), (10, 6):
         group.commit(topics, "m", 1, version)
         group.commit_in_transaction(topics, "m", 1, transactional_version)
-    group.end_transaction(commit=False)
+    group.commit_in_transaction(topics[1:])
+    group.end_transaction(commit=True)
     group.delete_offsets([])
     group.join("connect")
     group.delete_offsets(topics)
@@ -276,6 +277,7 @@ def script_unchecked_member(s: Session) -> None:
             {"Groups": [{"GroupId": group.id, "MemberId": member, "MemberEpoch": 99, "Topics": None}]},
         )
     group.commit([group.topic("a", {0: 1})], group.member, group.epoch, 8)
+    group.commit([group.topic("a", {0: 1}, "x" * 4097)], group.member, 99)
 
 
 def script_unassigned_partition(s: Session) -> None:

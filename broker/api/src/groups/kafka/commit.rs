@@ -176,7 +176,9 @@ impl ConsumerGroupLayer {
         let member = member_id(&identity.id);
         if image.consumer_groups.member(group, member).is_some_and(|(_, member)| member.classic.is_none()) {
             let epoch = MemberEpoch(u64::try_from(identity.generation).unwrap_or(0));
-            return Ok(CommitterIdentity::Member { member, epoch });
+            let committer = CommitterIdentity::Member { member, epoch };
+            image.consumer_groups.check_commit(group, Some(committer), &[], &*image)?;
+            return Ok(committer);
         }
         let member = validate::parse_identity(identity)?;
         metadata.check_classic_commit(group, Some(&member))?;
