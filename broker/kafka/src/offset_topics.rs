@@ -1,10 +1,10 @@
 //! The topics of offset requests, which older versions identify by name and newer versions by ID.
 
-use api::TopicDescription;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
+use crate::admin_batch::describe_topic;
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -38,16 +38,7 @@ pub(crate) fn resolve_names<P>(
     Ok(())
 }
 
-/// Looks up a topic that the caller may describe.
-pub(crate) fn describe_topic(
-    call: &KafkaRequestContext,
-    name: &str,
-) -> Result<Option<TopicDescription>, ApiError> {
-    let described = call.api.topics.describe_topics(&call.context, &[name.to_owned()])?.pop();
-    described.map(|described| described.result).transpose()
-}
-
 /// Looks up the ID of a topic that the caller may describe.
 pub(crate) fn topic_id(call: &KafkaRequestContext, name: &str) -> Result<Uuid, ApiError> {
-    Ok(describe_topic(call, name)?.and_then(|topic| topic.id).map(|id| id.0).unwrap_or_default())
+    Ok(describe_topic(call, name)?.id.map(|id| id.0).unwrap_or_default())
 }

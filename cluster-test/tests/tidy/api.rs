@@ -39,6 +39,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "leads_first_partition",
     "serve_queues",
     "is_share_group",
+    "group_defaults",
     "supports_share_groups",
     "receive_local",
     "settle_local",

@@ -8,10 +8,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicId};
 
+use crate::admin_batch::describe_topic;
 use crate::error_code_mapping::{
     self, GROUP_ID_NOT_FOUND, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
-use crate::offset_topics::{OffsetTopic, TOPIC_ID_MIN_VERSION, describe_topic, resolve_names};
+use crate::offset_topics::{OffsetTopic, TOPIC_ID_MIN_VERSION, resolve_names};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 
 messages! {
@@ -122,9 +123,9 @@ impl RequestedCommit {
             rejected.map(|entry| (entry.topic_partition, partition_code(&entry.error))).collect();
         let mut partition_counts = BTreeMap::new();
         for topic in self.request.topics.iter().filter(|_| checks_partitions) {
-            partition_counts.entry(&topic.name).or_insert_with(|| {
-                describe_topic(call, &topic.name).map(|found| found.map_or(0, |found| found.partitions.len()))
-            });
+            partition_counts
+                .entry(&topic.name)
+                .or_insert_with(|| describe_topic(call, &topic.name).map(|found| found.partitions.len()));
         }
         let topics = self.request.topics.iter().map(|topic| {
             topic.map(|partition| {
