@@ -29,6 +29,7 @@ use mutant::Mutant;
 
 use crate::file_header::FileHeader;
 use crate::file_keys::{FileKeys, SharedFileState};
+use crate::parallel::for_each_in_parallel;
 use crate::xts::{BLOCK_BYTES, CipherDirection, UNIT_BYTES, XtsContext};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -37,6 +38,8 @@ const UNIT: u64 = UNIT_BYTES as u64;
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Maximum bytes per direct write. It is larger, because each one waits for the device.
 const DIRECT_CHUNK_BYTES: u64 = 8 << 20;
+/// A large direct write is encrypted in parts of this size, each of which takes far longer than starting a thread.
+const PARALLEL_PART_BYTES: u64 = 1 << 20;
 
 static ZEROS: [u8; UNIT_BYTES] = [0; UNIT_BYTES];
 
@@ -162,8 +165,8 @@ impl EncryptedFile {
         let direct = self.direct_for(&range);
         let stored_end = if range.end > len && direct.is_none() { range.end + BLOCK } else { blocks.end };
         let base = round_down(range.start, UNIT);
-        with_ciphertext_buffer(stored_end - base, |ciphertext| {
-            let mut staged = [0; UNIT_BYTES];
+        let encrypt = |source: &mut GatherCursor<'_>, range: Range<u64>, ciphertext: &mut [u8]| {
+            let (base, mut staged) = (round_down(range.start, UNIT), [0; UNIT_BYTES]);
             state.cipher.with_context(CipherDirection::Encrypt, |context| {
                 for part in split_into_chunks(range.clone(), UNIT) {
                     let unit_start = round_down(part.start, UNIT);
@@ -176,10 +179,23 @@ impl EncryptedFile {
                     );
                 }
             });
-            let padding = &mut ciphertext[memory_len(blocks.end - base)..];
+            let end = range.end.next_multiple_of(BLOCK);
+            let padding = &mut ciphertext[memory_len(end - base)..];
             padding.fill(0);
-            if mutant::is_active(Mutant::LastBlockPlain) && range.end < blocks.end {
-                padding.copy_from_slice(&staged[memory_len((blocks.end - BLOCK) % UNIT)..][..padding.len()]);
+            if mutant::is_active(Mutant::LastBlockPlain) && range.end < end {
+                padding.copy_from_slice(&staged[memory_len((end - BLOCK) % UNIT)..][..padding.len()]);
+            }
+        };
+        with_ciphertext_buffer(stored_end - base, |ciphertext| {
+            if direct.is_some() && range.end - range.start >= 2 * PARALLEL_PART_BYTES {
+                let parts = split_into_chunks(range.clone(), PARALLEL_PART_BYTES)
+                    .zip(ciphertext.chunks_mut(memory_len(PARALLEL_PART_BYTES)))
+                    .map(|(part, output)| (source.split_off(output.len()), part, output));
+                for_each_in_parallel(parts.collect(), |(mut source, part, output)| {
+                    encrypt(&mut source, part, output)
+                });
+            } else {
+                encrypt(source, range.clone(), ciphertext);
             }
             let stored = &ciphertext[memory_len(blocks.start - base)..];
             let write = || {
@@ -353,6 +369,7 @@ impl fmt::Debug for EncryptedFile {
 }
 
 /// The unwritten bytes of a vectored write.
+#[derive(Clone)]
 struct GatherCursor<'a> {
     current: &'a [u8],
     rest: std::slice::Iter<'a, &'a [u8]>,
@@ -361,6 +378,27 @@ struct GatherCursor<'a> {
 impl<'a> GatherCursor<'a> {
     fn new(bufs: &'a [&'a [u8]]) -> Self {
         Self { current: &[], rest: bufs.iter() }
+    }
+
+    /// Consumes up to `max_len` contiguous bytes.
+    fn next_bytes(&mut self, max_len: usize) -> &'a [u8] {
+        while self.current.is_empty() {
+            let next = self.rest.next();
+            assert!(next.is_some(), "the buffers must cover the written range");
+            self.current = next.copied().unwrap_or_default();
+        }
+        let (bytes, rest) = self.current.split_at(self.current.len().min(max_len));
+        self.current = rest;
+        bytes
+    }
+
+    /// Skips `len` bytes, and returns a cursor at the first of them.
+    fn split_off(&mut self, mut len: usize) -> Self {
+        let start = self.clone();
+        while len > 0 {
+            len -= self.next_bytes(len).len();
+        }
+        start
     }
 
     /// Consumes the bytes for `range` of a unit and returns the unit's plaintext up to the end of the range's
@@ -378,13 +416,7 @@ impl<'a> GatherCursor<'a> {
     {
         let mut position = range.start;
         while position < range.end {
-            while self.current.is_empty() {
-                let next = self.rest.next();
-                assert!(next.is_some(), "the buffers must cover the written range");
-                self.current = next.copied().unwrap_or_default();
-            }
-            let (bytes, rest) = self.current.split_at(self.current.len().min(range.end - position));
-            self.current = rest;
+            let bytes = self.next_bytes(range.end - position);
             if bytes.len() == UNIT_BYTES {
                 return bytes;
             }

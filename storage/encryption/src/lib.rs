@@ -22,6 +22,7 @@ mod file_header;
 mod file_keys;
 mod key_source;
 mod keyring;
+mod parallel;
 mod root_key;
 pub mod sealed;
 mod xts;
