@@ -209,7 +209,7 @@ impl WalFiles {
     pub(crate) fn return_to_pool(&self, next_file: NextWalFileSource) {
         match next_file {
             NextWalFileSource::Spare(number) | NextWalFileSource::Preallocated(number) => {
-                drop(self.lock().spare.insert(number))
+                self.lock().spare.insert(number);
             }
             NextWalFileSource::OnDemand(number) => {
                 drop(self.disk.remove(&data_dir_layout::recycle_file(&self.root, number)))
