@@ -38,7 +38,8 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
         async || brokers[0].node.api().transfer_leader(&context(), request.clone()).await,
         Result::is_ok,
     )
-    .await;
+    .await
+    .unwrap();
     let changed = poll_until(async || consumer.fetch(&[]).await, |changed| !changed.is_empty()).await;
     assert_eq!(changed[0].error_code, FENCED_LEADER_EPOCH);
     fetch_in_current_epoch(&brokers[0], &mut consumer).await;
