@@ -293,8 +293,8 @@ function partitionAndSettingsSections(topic, cluster, refresh) {
             cells: [
               setting ? settingLabel(setting.label, key) : key,
               (value === "none" && setting?.noneLabel) || setting?.format(value) || UNKNOWN,
-              key.startsWith("retention_") && topic.config.cleanup_policy === "compact"
-                ? { content: "no effect on a compacted topic", className: "muted" }
+              key.startsWith("retention_") && topic.config.cleanup_policy?.includes("delete") === false
+                ? { content: "no effect with this cleanup policy", className: "muted" }
                 : topic.overridden.includes(key)
                   ? "topic override"
                   : { content: "default", className: "muted" },
