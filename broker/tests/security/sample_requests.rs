@@ -248,6 +248,7 @@ pub async fn call_operation(
         Operation::DescribeBroker => api.routing.describe_broker(context, BrokerId(1)).map(drop),
         Operation::BrokerHealth => api.broker_health(context, BrokerId(1)).await.map(drop),
         Operation::InspectBroker => api.inspect_broker(context, BrokerId(1)).await.map(drop),
+        Operation::ListConfigResources => api.queues.list_configured_groups(context).map(drop),
         Operation::DescribeBrokerSettings => {
             api.describe_broker_settings(context, BrokerId(1)).await.map(drop)
         }

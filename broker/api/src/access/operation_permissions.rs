@@ -99,6 +99,8 @@ operations! {
     InspectBroker: Alter Cluster,
     /// Read the settings of one broker.
     DescribeBrokerSettings: DescribeConfigs Cluster,
+    /// List the resources that have settings.
+    ListConfigResources: DescribeConfigs Cluster,
     /// Get the cluster's status.
     ClusterStatus: Describe Cluster,
     /// Describe the metadata Raft group.

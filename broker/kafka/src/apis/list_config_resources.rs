@@ -1,11 +1,8 @@
 //! `ListConfigResources`: lists the topics, brokers and groups that have configs.
 
-use api::Operation;
-use engine::security::CLUSTER_RESOURCE;
-
 use super::describe_configs::{BROKER, GROUP, TOPIC};
 use crate::advertised_brokers::broker_endpoints;
-use crate::error_code_mapping::{self, CLUSTER_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION};
+use crate::error_code_mapping::{self, UNSUPPORTED_VERSION};
 use crate::request_context::{KafkaRequestContext, deduplicate};
 
 messages! {
@@ -30,16 +27,15 @@ const CLIENT_METRICS: i8 = 16;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let error_response = |error_code| Response { error_code, ..Default::default() };
-    if !call.api.access.is_allowed(&call.context, Operation::DescribeBrokerSettings, CLUSTER_RESOURCE) {
-        return Err(error_response(CLUSTER_AUTHORIZATION_FAILED));
-    }
+    let to_response = |error| error_response(error_code_mapping::cluster_error_code(&error));
+    // This call authorizes the whole request.
+    let groups = call.api.queues.list_configured_groups(&call.context).map_err(to_response)?;
     let types = match call.version {
         0 => vec![CLIENT_METRICS],
         _ if request.resource_types.is_empty() => vec![TOPIC, BROKER, GROUP],
         _ => deduplicate(request.resource_types),
     };
-    let cluster = call.api.records.metadata(&call.context, &[]);
-    let cluster = cluster.map_err(|error| error_response(error_code_mapping::cluster_error_code(&error)))?;
+    let cluster = call.api.records.metadata(&call.context, &[]).map_err(to_response)?;
     let mut config_resources = Vec::new();
     for resource_type in types {
         let names: Vec<String> = match resource_type {
@@ -48,7 +44,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
                 .iter()
                 .map(|broker| broker.node_id.to_string())
                 .collect(),
-            GROUP => call.api.queues.list_configured_groups(&call.context),
+            GROUP => groups.clone(),
             BROKER_LOGGER | CLIENT_METRICS => Vec::new(),
             _ => return Err(error_response(UNSUPPORTED_VERSION)),
         };

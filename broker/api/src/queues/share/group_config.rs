@@ -9,6 +9,7 @@ use engine::metadata::group_config::GroupConfig;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::topic::config::kafka_only_settings::{DEAD_LETTERS_ENABLED, stored_value};
 use engine::queue::{QueueDefinition, QueueId, QueueSettings};
+use engine::security::{CLUSTER_RESOURCE, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -56,13 +57,15 @@ impl QueueLayer {
         })
     }
 
-    /// Lists the group IDs that have stored settings, as far as the caller may read those settings.
-    pub fn list_configured_groups(&self, context: &RequestContext) -> Vec<String> {
+    /// Lists the group IDs that have stored settings, as far as the caller may describe them.
+    ///
+    /// # Errors
+    /// `Denied` without the permission to read the cluster's settings.
+    pub fn list_configured_groups(&self, context: &RequestContext) -> Result<Vec<String>, ApiError> {
+        self.access.admit(context, Operation::ListConfigResources, &[CLUSTER_RESOURCE])?;
         let image = self.access.deps().metadata.image();
         let groups = image.group_configs.keys().map(|group| group.0.clone());
-        groups
-            .filter(|group| self.access.is_allowed(context, Operation::DescribeShareGroupConfig, group))
-            .collect()
+        Ok(groups.filter(|group| self.access.may_describe(context, ResourceKind::Group, group)).collect())
     }
 
     /// Changes the settings of a group ID, and of its queue if it has one. A change without a value resets its
