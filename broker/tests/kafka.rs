@@ -7,6 +7,7 @@ mod leadership;
 mod record_errors;
 pub mod share_consumer;
 mod share_groups;
+mod topic_admin;
 
 use api::{DeleteTopicRequest, FetchRequest, Isolation, PartitionFetchRequest, RequestContext};
 use bytes::Buf as _;
@@ -312,6 +313,7 @@ async fn reassigning_all_partitions_changes_replication_factor() {
         response.advance(1 + 4 + 2 + 1 + 1 + 7 + 1 + 4);
         response.get_i16()
     };
+    assert_eq!(reassign(&[7, 8]).await, 3, "unknown partitions must not change the replication factor");
     assert_eq!(reassign(&[0]).await, 39, "the replication factor can change only for a whole topic");
     assert_eq!(reassign(&[0, 1]).await, 0);
     let deadline = Instant::now() + support::TEST_TIMEOUT;

@@ -41,9 +41,14 @@ async fn topic_stops_if_kafka_compacted_it_during_a_pause() {
     };
     poll_until(compact, |count| *count == Some(2)).await;
     source.send("PATCH topics/table", json!({ "config": { "delete_retention_ms": "1d" } })).await;
+    source.send("PATCH topics/uncompacted", json!({ "config": { "max_compaction_lag_ms": "9d" } })).await;
     target.resume().await;
     target.expect_stopped("table", "tombstones").await;
     target.expect_values("uncompacted", 0, "abp").await;
+    // The other topic continues, and also receives changes to the settings that are stored in labels.
+    let images = target.api().mirrors.watch();
+    let labels = async || images.borrow().topic("uncompacted").unwrap().attributes.labels.clone();
+    poll_until(labels, |labels| labels.contains_key("kafka/max.compaction.lag.ms")).await;
     join(source.stop(), target.stop()).await;
 }
 

@@ -230,22 +230,22 @@ impl TopicLayer {
 
     /// Waits until the topic has at least `partitions` partitions and each has a leader. Returns `None` on
     /// timeout, or if the topic is deleted.
-    pub async fn wait_for_partition_leaders(
+    pub fn wait_for_partition_leaders(
         &self,
         id: TopicId,
         partitions: u32,
         until: Instant,
-    ) -> Option<Arc<Topic>> {
-        let has_all_leaders = |topic: &&Arc<Topic>| {
+    ) -> BoxFuture<'_, Option<Arc<Topic>>> {
+        let has_all_leaders = move |topic: &&Arc<Topic>| {
             let leader_count = topic.partitions.iter().filter(|partition| partition.leader.is_some()).count();
             leader_count == topic.partitions.len()
                 && u32::try_from(leader_count).is_ok_and(|leader_count| leader_count >= partitions)
         };
-        let outcome = |image: &MetadataImage| match image.topic_by_id(id) {
+        let outcome = move |image: &MetadataImage| match image.topic_by_id(id) {
             Some(topic) if topic.deleted_ms.is_none() => has_all_leaders(&topic).then(|| Some(topic.clone())),
             _ => Some(None),
         };
-        self.routing.wait_for_image(until, outcome).await.flatten()
+        Box::pin(async move { self.routing.wait_for_image(until, outcome).await.flatten() })
     }
 
     /// Checks that the cluster supports the cleanup settings. If it does not, fails for a compacted topic and

@@ -203,6 +203,12 @@ fn incremental_changes(
                 let message = format!("cannot append to or subtract from {name}: it is not a list");
                 return Err(ApiError::new(ErrorCode::InvalidConfig, message));
             }
+            APPEND if value.is_none_or(|elements| elements.trim().is_empty()) => {
+                return Err(ApiError::new(
+                    ErrorCode::InvalidConfig,
+                    format!("cannot append an empty value to {name}"),
+                ));
+            }
             operation @ (APPEND | SUBTRACT) => {
                 let list = edit_list(
                     &current_list_value(call, resource, name)?,

@@ -59,12 +59,21 @@ def overrides(result: Message) -> Message:
 
 
 def describe(s: Session, name: str) -> None:
-    s.send("DescribeConfigs", describe_request(name), s.version("DescribeConfigs"), view=lambda response: overrides(response["Results"][0]))
+    s.send(
+        "DescribeConfigs",
+        describe_request(name),
+        s.version("DescribeConfigs"),
+        view=lambda response: overrides(response["Results"][0]),
+    )
 
 
 def create(s: Session, name: str, configs: list[Message], *, dry_run: bool = False) -> None:
     topic = {"Name": name, "NumPartitions": 1, "ReplicationFactor": 1, "Configs": configs}
-    s.send("CreateTopics", {"Topics": [topic], "validateOnly": dry_run}, view=lambda response: overrides(response["Topics"][0]))
+    s.send(
+        "CreateTopics",
+        {"Topics": [topic], "validateOnly": dry_run},
+        view=lambda response: overrides(response["Topics"][0]),
+    )
 
 
 def set_config(s: Session, target: Message, name: str, value: str, *, dry_run: bool = False) -> None:
@@ -90,7 +99,9 @@ def generate(s: Session) -> None:
             config["ConfigOperation"] = s.pick(APPEND, SUBTRACT) if is_edit else s.pick(SET, SET, SET, DELETE)
         resources = [resource(topic) | {"Configs": configs}]
         if s.chance(0.2):
-            other = s.pick(resource(topic), resource(s.name("missing")), resource(topic, 0), resource(s.name("in valid")))
+            other = s.pick(
+                resource(topic), resource(s.name("missing")), resource(topic, 0), resource(s.name("in valid"))
+            )
             resources.append(other | {"Configs": [{"Name": "segment.ms", "Value": "1000"}]})
         s.send(api, {"Resources": resources, "ValidateOnly": s.chance(0.15)}, s.version(api))
         describe(s, topic if s.chance(0.9) else s.name(s.pick("missing", "in valid")))
@@ -103,7 +114,10 @@ def script_described_configs_round_trip(s: Session) -> None:
     copy, _ = s.create_topic("copy", configs=values)
     copied = s.call("DescribeConfigs", describe_request(copy))["Results"][0]["Configs"]
     s.observe("changed", [config["Name"] for config in copied if config["Value"] != values[config["Name"]]])
-    s.send("DescribeConfigs", describe_request(copy, keys=["segment.bytes", "unknown"]) | {"IncludeSynonyms": True})
+    s.send(
+        "DescribeConfigs",
+        describe_request(copy, keys=["segment.bytes", "unknown"]) | {"IncludeSynonyms": True},
+    )
 
 
 def script_different_ranges(s: Session) -> None:
@@ -126,14 +140,26 @@ def script_effects(s: Session) -> None:
     limits = {f"message.timestamp.{side}.max.ms": str(hour_ms) for side in ("before", "after")}
     limits |= {"min.insync.replicas": "2", "max.message.bytes": "100", "cleanup.policy": ""}
     topic, _ = s.create_topic("t", configs=limits)
-    for timestamp, size in (now_ms, 1), (-1, 1), (now_ms - 2 * hour_ms, 1), (now_ms + 2 * hour_ms, 1), (now_ms, 100):
+    for timestamp, size in (
+        (now_ms, 1),
+        (-1, 1),
+        (now_ms - 2 * hour_ms, 1),
+        (now_ms + 2 * hour_ms, 1),
+        (now_ms, 100),
+    ):
         data = [{"Index": 0, "Records": build_batch([b"x" * size], timestamp=timestamp)}]
-        s.send("Produce", {"Acks": -1, "TimeoutMs": 60_000, "TopicData": [{"Name": topic, "PartitionData": data}]}, 9)
+        s.send(
+            "Produce",
+            {"Acks": -1, "TimeoutMs": 60_000, "TopicData": [{"Name": topic, "PartitionData": data}]},
+            9,
+        )
     deletion = {"Name": topic, "Partitions": [{"PartitionIndex": 0, "Offset": 1}]}
     s.send("DeleteRecords", {"Topics": [deletion], "TimeoutMs": 60_000})
     for enabled in "true", "false":
         set_config(s, resource(topic), "errors.deadletterqueue.group.enable", enabled)
-        set_config(s, resource(s.name(enabled), GROUP), "errors.deadletterqueue.topic.name", topic, dry_run=True)
+        set_config(
+            s, resource(s.name(enabled), GROUP), "errors.deadletterqueue.topic.name", topic, dry_run=True
+        )
 
 
 def script_brokers(s: Session) -> None:

@@ -14,7 +14,12 @@ def assignments(*partitions: tuple[int, list[int]]) -> list[Message]:
 
 
 def new_topic(name: str, partitions: int = 1, factor: int = 1, *assigned: tuple[int, list[int]]) -> Message:
-    return {"Name": name, "NumPartitions": partitions, "ReplicationFactor": factor, "Assignments": assignments(*assigned)}
+    return {
+        "Name": name,
+        "NumPartitions": partitions,
+        "ReplicationFactor": factor,
+        "Assignments": assignments(*assigned),
+    }
 
 
 def pick_names(s: Session) -> list[str]:
@@ -22,7 +27,9 @@ def pick_names(s: Session) -> list[str]:
 
 
 def pick_partitions(s: Session, name_field: str, list_field: str) -> list[Message]:
-    return [{name_field: name, list_field: s.pick([0], [0, 1], [-1], [9])} for name in sorted(set(pick_names(s)))]
+    return [
+        {name_field: name, list_field: s.pick([0], [0, 1], [-1], [9])} for name in sorted(set(pick_names(s)))
+    ]
 
 
 def list_topics(s: Session) -> dict[str, UUID]:
@@ -64,8 +71,14 @@ def delete(s: Session) -> None:
     ids, names = list_topics(s), pick_names(s)
     fields = s.pick(["Name"], ["TopicId"], ["TopicId"], ["Name", "TopicId"], [])
     topics = [{"Name": name, "TopicId": ids.get(name, UNKNOWN_ID)} for name in names]
-    topics = [{field: topic[field] for field in fields} for topic in (topics if len(fields) == 1 else topics[:1])]
-    s.send("DeleteTopics", {"Topics": topics, "TopicNames": names} | TIMEOUT, s.pick(6, s.version("DeleteTopics")))
+    topics = [
+        {field: topic[field] for field in fields} for topic in (topics if len(fields) == 1 else topics[:1])
+    ]
+    s.send(
+        "DeleteTopics",
+        {"Topics": topics, "TopicNames": names} | TIMEOUT,
+        s.pick(6, s.version("DeleteTopics")),
+    )
 
 
 def elect(s: Session) -> None:
@@ -76,7 +89,10 @@ def elect(s: Session) -> None:
 def reassign(s: Session) -> None:
     topics = pick_partitions(s, "Name", "Partitions")
     for topic in topics:
-        topic["Partitions"] = [{"PartitionIndex": index, "Replicas": s.pick(None, [1], [], [1, 1], [7], [-1])} for index in topic["Partitions"]]
+        topic["Partitions"] = [
+            {"PartitionIndex": index, "Replicas": s.pick(None, [1], [], [1, 1], [7], [-1])}
+            for index in topic["Partitions"]
+        ]
     s.send("AlterPartitionReassignments", {"Topics": topics}, s.version("AlterPartitionReassignments"))
     listing = [{"Name": topic["Name"], "PartitionIndexes": [0, 1]} for topic in topics]
     s.send("ListPartitionReassignments", {"Topics": listing}, until=lambda response: not response["Topics"])
@@ -84,15 +100,27 @@ def reassign(s: Session) -> None:
 
 def use_log_dirs(s: Session) -> None:
     request = {"Topics": pick_partitions(s, "Topic", "Partitions")}
-    described = s.send("DescribeLogDirs", request, s.version("DescribeLogDirs"), ignore=["LogDir", "TotalBytes", "UsableBytes"])
-    move = {"Path": s.pick(described["Results"][0]["LogDir"], "/unknown"), "Topics": pick_partitions(s, "Name", "Partitions")}
-    s.send("AlterReplicaLogDirs", {"Dirs": [move]}, s.version("AlterReplicaLogDirs"), ignore=["Path"], retry=())
+    described = s.send(
+        "DescribeLogDirs",
+        request,
+        s.version("DescribeLogDirs"),
+        ignore=["LogDir", "TotalBytes", "UsableBytes"],
+    )
+    move = {
+        "Path": s.pick(described["Results"][0]["LogDir"], "/unknown"),
+        "Topics": pick_partitions(s, "Name", "Partitions"),
+    }
+    s.send(
+        "AlterReplicaLogDirs", {"Dirs": [move]}, s.version("AlterReplicaLogDirs"), ignore=["Path"], retry=()
+    )
 
 
 def generate(s: Session) -> None:
     s.create_topic("a")
     for _ in range(12):
-        s.pick(create_random, create_random, create_random, grow, grow, delete, elect, reassign, use_log_dirs)(s)
+        s.pick(
+            create_random, create_random, create_random, grow, grow, delete, elect, reassign, use_log_dirs
+        )(s)
     list_topics(s)
 
 

@@ -1,0 +1,43 @@
+//! Effects of `CreateTopics` that its response does not show.
+
+use futures::future::join;
+use wire::record::Compression;
+
+use crate::support::kafka::{RawKafkaClient, batch, encode_string};
+use crate::support::{poll_until, start};
+
+const CREATE_TOPICS: i16 = 19;
+const OFFSET_OUT_OF_RANGE: i16 = 1;
+
+// With one thread, the handler submits all of its commands before the proposer runs.
+#[tokio::test]
+async fn topics_of_a_request_are_created_together_and_zero_retention_empties_them() {
+    let broker = start().await;
+    broker.topic("first", 1).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    // Each topic is named after the config that it sets to 0.
+    let names = ["retention.ms", "retention.bytes"];
+    let (one, zero) = (1_i32.to_be_bytes(), [0; 4]);
+    let topics = names
+        .map(encode_string)
+        .map(|name| [&name[..], &one, &[0, 1], &zero, &one, &name, &encode_string("0")].concat());
+    let request = [&2_i32.to_be_bytes()[..], &topics.concat(), &60_000_i32.to_be_bytes(), &[0]].concat();
+
+    let mut images = broker.node.api().mirrors.watch();
+    let created_together = async {
+        let image = images.wait_for(|image| image.topic(names[0]).is_some()).await.unwrap();
+        assert!(image.topic(names[1]).is_some(), "both topics must be in one metadata entry");
+    };
+    let create = async {
+        let response = client.call(CREATE_TOPICS, 2, &request).await;
+        assert!(!String::from_utf8_lossy(&response).contains("ALT-"), "{response:?}");
+    };
+    join(created_together, create).await;
+
+    for name in names {
+        assert_eq!(client.produce(name, 0, -1, &batch(&["a"], Compression::None)).await, (0, 0));
+    }
+    for name in names {
+        poll_until(async || client.fetch(name, 0).await.0, |code| *code == OFFSET_OUT_OF_RANGE).await;
+    }
+}
