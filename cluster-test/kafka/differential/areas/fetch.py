@@ -16,7 +16,7 @@ class LogClient:
         self.name, self.id = s.create_topic("t")
         described = s.call("Metadata", {"Topics": [{"Name": self.name}]}, 9)
         self.epoch: int = described["Topics"][0]["Partitions"][0]["LeaderEpoch"]
-        self.end = 0
+        self.start, self.end = 0, 0
 
     def pick_target(self) -> tuple[str, UUID, int]:
         if self.s.chance(0.85):
@@ -61,6 +61,8 @@ class LogClient:
         s, (name, _, index) = self.s, self.pick_target()
         version = s.version("ListOffsets")
         sentinels = [value for value, since in {-3: 7, -4: 8, -5: 9, -6: 11}.items() if version >= since]
+        if self.start > 0:  # See script_max_timestamp_of_deleted_record.
+            sentinels = sentinels[1:]
         times = [TIMESTAMP_MS + delta for delta in (1, 10, 15, 99)]
         partition = {
             "PartitionIndex": index,
@@ -74,7 +76,9 @@ class LogClient:
     def delete_records(self) -> None:
         name, _, index = self.pick_target()
         topics = [{"Name": name, "Partitions": [{"PartitionIndex": index, "Offset": self.pick_offset()}]}]
-        self.s.send("DeleteRecords", {"Topics": topics, "TimeoutMs": 60_000}, self.s.version("DeleteRecords"))
+        request = {"Topics": topics, "TimeoutMs": 60_000}
+        response = self.s.send("DeleteRecords", request, self.s.version("DeleteRecords"))
+        self.start = max(self.start, response["Topics"][0]["Partitions"][0]["LowWatermark"])
 
     def find_epoch_end(self) -> None:
         s, (name, _, index) = self.s, self.pick_target()
@@ -97,3 +101,16 @@ def script_future_epoch(s: Session) -> None:
     log = LogClient(s)
     topics = [{"Topic": log.name, "Partitions": [{"LeaderEpoch": log.epoch + 1}]}]
     s.send("OffsetForLeaderEpoch", {"Topics": topics}, ignore=EPOCH_FIELDS)
+
+
+def script_max_timestamp_of_deleted_record(s: Session) -> None:
+    name, _ = s.create_topic("t")
+    s.produce(name, 0, [b"old", b"newest"])
+    s.produce(name, 0, [b"old"])
+    s.send("DeleteRecords", {"Topics": [{"Name": name, "Partitions": [{"Offset": 2}]}], "TimeoutMs": 60_000})
+    request = {"ReplicaId": -1, "Topics": [{"Name": name, "Partitions": [{"Timestamp": -3}]}]}
+    s.send(
+        "ListOffsets",
+        request,
+        view=lambda response: {"Offset": response["Topics"][0]["Partitions"][0]["Offset"]},
+    )

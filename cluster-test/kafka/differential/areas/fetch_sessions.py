@@ -8,6 +8,14 @@ from records import TRANSACTIONAL, build_batch, read_records
 from session import Session
 
 
+def replace_null_lists(response: Message) -> Message:
+    """Kafka reports the absence of aborted transactions either as null or as an empty list."""
+    for topic in response["Responses"]:
+        for partition in topic["Partitions"]:
+            partition["AbortedTransactions"] = partition["AbortedTransactions"] or []
+    return response
+
+
 class SessionConsumer:
     """Like a client, it sends only the positions that have changed since its last request."""
 
@@ -33,7 +41,7 @@ class SessionConsumer:
             "ForgottenTopicsData": [{**topic, "Partitions": list(forget)}] if forget else [],
             **fields,
         }
-        response = self.s.send("Fetch", request, version or self.version, retry=())
+        response = self.s.send("Fetch", request, version or self.version, retry=(), view=replace_null_lists)
         if response["ErrorCode"] != "NONE":
             return
         self.id, self.changed = response["SessionId"], {}
