@@ -48,13 +48,14 @@ const MAX_CALLS_PER_CONNECTION: usize = 50;
 struct PooledConnection {
     generation: u64,
     connect_future: ConnectFuture,
-    /// Cloned for each in-flight call, so its reference count tracks the number of calls.
+    /// Cloned for each in-flight call, and for each operation of a batch, so its reference count tracks them.
     in_flight: Arc<()>,
 }
 
 impl PooledConnection {
-    fn has_capacity(&self) -> bool {
-        Arc::strong_count(&self.in_flight) <= MAX_CALLS_PER_CONNECTION
+    fn has_capacity(&self, requests: usize) -> bool {
+        // One reference is the pool's own.
+        Arc::strong_count(&self.in_flight) - 1 + requests <= MAX_CALLS_PER_CONNECTION
     }
 
     fn acquire(&self, requests: usize) -> (u64, ConnectFuture, Vec<Arc<()>>) {
@@ -171,13 +172,13 @@ impl ConnectionPool {
         }
     }
 
-    /// Reserves capacity for one call on the first connection that has any, or starts opening a new
+    /// Reserves capacity for `requests` on the first connection that has enough, or starts opening a new
     /// connection.
     fn acquire(&self, address: &str, requests: usize) -> (u64, ConnectFuture, Vec<Arc<()>>) {
         let mut connections = self.pool.lock();
         let connections = connections.entry(address.to_owned()).or_default();
         let existing =
-            connections.iter().find(|pooled| pooled.has_capacity()).map(|pooled| pooled.acquire(requests));
+            connections.iter().find(|pooled| pooled.has_capacity(requests)).map(|pooled| pooled.acquire(requests));
         existing.unwrap_or_else(|| {
             let pooled = PooledConnection {
                 generation: self.opened.fetch_add(1, Ordering::Relaxed),
@@ -429,6 +430,15 @@ mod tests {
         assert_eq!(order(), "cab", "the most recently failed address is tried last");
         connections.mark_healthy("a");
         assert_eq!(order(), "acb");
+    }
+
+    #[test]
+    fn batch_uses_a_connection_only_if_all_of_its_requests_fit() {
+        let connections = ConnectionPool::new(ClientConfig::default());
+        // The connect futures are never polled.
+        let acquired = [48, 48, 3, 2, 1].map(|requests| connections.acquire("127.0.0.1:1", requests));
+        assert_eq!(acquired.map(|(generation, ..)| generation), [0, 1, 2, 0, 1]);
+        assert_eq!(connections.acquire("127.0.0.1:1", 48).0, 0, "completed batches release their capacity");
     }
 
     #[test]

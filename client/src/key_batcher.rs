@@ -27,7 +27,7 @@ use crate::connection_pool::{CheckedOutConnection, ConnectionPool};
 use crate::error::CallFailure;
 use crate::non_poisoning_locks::Mutex;
 
-/// With the other calls of its connection, a batch stays within the default of `limits.in_flight_requests`.
+/// A batch must fit into the pool's limit of in-flight requests per connection.
 const MAX_BATCH_OPERATIONS: usize = 48;
 /// A batch is full at this size. With one more operation, it is still below the lowest message size limit.
 const FULL_BATCH_BYTES: usize = 40 << 10;
