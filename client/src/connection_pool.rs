@@ -177,8 +177,10 @@ impl ConnectionPool {
     fn acquire(&self, address: &str, requests: usize) -> (u64, ConnectFuture, Vec<Arc<()>>) {
         let mut connections = self.pool.lock();
         let connections = connections.entry(address.to_owned()).or_default();
-        let existing =
-            connections.iter().find(|pooled| pooled.has_capacity(requests)).map(|pooled| pooled.acquire(requests));
+        let existing = connections
+            .iter()
+            .find(|pooled| pooled.has_capacity(requests))
+            .map(|pooled| pooled.acquire(requests));
         existing.unwrap_or_else(|| {
             let pooled = PooledConnection {
                 generation: self.opened.fetch_add(1, Ordering::Relaxed),
