@@ -152,6 +152,10 @@ impl Group {
             if has_assignor_data(&details.assignment) && classic.protocol != COOPERATIVE_STICKY {
                 return Err(not_convertible("its assignor sends custom data to the members"));
             }
+            // The join would remove the other member, which owns partitions. Older brokers can store such a group.
+            if details.instance.as_deref().is_some_and(|instance| self.instance(instance).is_some()) {
+                return Err(not_convertible("two of its members have the same instance ID"));
+            }
             // A cooperative member may still be revoking partitions that this generation assigned to no member.
             for partition in resolve_partitions(&subscription.owned, catalog) {
                 owners.entry(partition).or_insert(*id);

@@ -185,6 +185,11 @@ impl ClassicGroupMachine {
         self.check_protocols(&request)?;
         if let Some(id) = request.member {
             if self.pending_members.contains_key(&id) {
+                if let Some(instance) = &request.details.instance
+                    && self.static_member_id(instance).is_some()
+                {
+                    return Err(GroupError::FencedInstance { instance: instance.clone() });
+                }
                 return self.add_member(ticket, id, request);
             }
             self.validate_member(id, request.details.instance.as_deref())?;

@@ -424,3 +424,21 @@ fn write_failure_is_returned_to_pending_syncs() {
     assert_eq!(rejections(&fixture.drain_responses()), [(50, ErrorCode::GroupLimit)]);
     assert_eq!(fixture.group.phase(), ClassicPhase::PreparingRebalance);
 }
+
+#[test]
+fn pending_member_cannot_join_with_an_instance_id_that_is_in_use() {
+    let mut fixture = ClassicGroupFixture::new();
+    fixture.join(1, false, details("c", Some("i"), RANGE));
+    let request = ClassicJoinRequest {
+        member: None,
+        new_member_id: id(2),
+        requires_known_member_id: true,
+        supports_skip_assignment: true,
+        protocol_type: "consumer".into(),
+        details: details("c", None, RANGE),
+    };
+    fixture.group.join(0, request);
+    assert_eq!(fixture.drain_responses(), [(0, ClassicResponse::MemberIdRequired(id(2)))]);
+    let fenced = crate::group::GroupError::FencedInstance { instance: "i".into() };
+    assert_eq!(fixture.join(2, true, details("c", Some("i"), RANGE)), [(2, ClassicResponse::Rejected(fenced.into()))]);
+}

@@ -118,7 +118,11 @@ impl ReplicatedGroup {
 #[test]
 fn group_that_cannot_be_converted_is_unchanged() {
     let standard = || classic_group(&NULL_USER_DATA);
+    let mut repeated_instance = standard();
+    repeated_instance.members.insert(member(3), classic_member(None, &BTreeSet::new()));
+    repeated_instance.members.values_mut().for_each(|details| details.instance = Some("i".into()));
     for (level, group) in [
+        (MIXED_GROUPS, repeated_instance),
         (MIXED_GROUPS - 1, standard()),
         (MIXED_GROUPS, ClassicGroup { protocol_type: "connect".into(), ..standard() }),
         (MIXED_GROUPS, classic_group(b"\0\0\0\x01x")),
