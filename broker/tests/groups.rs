@@ -764,3 +764,26 @@ async fn kafka_commit_with_another_topic_id_is_rejected() {
     assert_eq!(rejected[0].error.code, wire::error_code::ErrorCode::UnknownTopic);
     broker.stop().await;
 }
+
+/// The last join inherits a revocation that is newer than the member's epoch, so releasing it has no effect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kafka_heartbeat_does_not_repeat_a_release_without_effect() {
+    let mut settings = config();
+    settings.groups.session_timeout_ms = 900_000;
+    let broker = start_with(settings).await;
+    broker.topic("orders", 2).await;
+    for (member, instance, epoch) in [("a", Some("i"), 0), ("b", None, 0), ("a", Some("i"), -2), ("b", Some("i"), 0)] {
+        let request = api::ConsumerHeartbeatRequest {
+            group: "g".into(),
+            member: member.into(),
+            instance: instance.map(str::to_owned),
+            epoch,
+            topics: Some(vec!["orders".into()]),
+            owned: Some(Vec::new()),
+            ..Default::default()
+        };
+        let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+        broker.node.api().groups.consumer_group_heartbeat(&context, request).await.unwrap();
+    }
+    broker.stop().await;
+}

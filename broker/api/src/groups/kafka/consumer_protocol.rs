@@ -264,13 +264,15 @@ impl ConsumerGroupLayer {
             });
             partitions.collect()
         });
+        let mut previous_epoch = None;
         loop {
             let image = self.access.deps().metadata.image();
             let (entry, existing) =
                 image.consumer_groups.member(group, member).ok_or(GroupError::UnknownMember { member })?;
             let partitions =
                 entry.group.assignment.releasable(member, request_epoch(request), owned.as_ref());
-            if partitions.is_empty() {
+            // A release that has an effect advances the member's epoch.
+            if partitions.is_empty() || previous_epoch.replace(existing.epoch) == Some(existing.epoch) {
                 return Ok(image);
             }
             let release = GroupCommand::Release { member, epoch: existing.epoch, partitions };
