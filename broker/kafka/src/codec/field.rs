@@ -60,6 +60,7 @@ impl Nullable for String {
     fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
         let Some(length) = reader.read_length(2)? else { return Ok(None) };
         let bytes = reader.take(length)?;
+        reader.name_len = length;
         std::str::from_utf8(&bytes).map(|text| Some(text.to_owned())).map_err(|_| DecodeError::InvalidUtf8)
     }
 
@@ -96,6 +97,7 @@ impl<T: WireField> Nullable for Vec<T> {
         let mut list = Self::with_capacity(count.min(MAX_PREALLOCATED_ELEMENTS));
         for _ in 0..count {
             list.push(T::read(reader)?);
+            reader.name_len = 0;
         }
         Ok(Some(list))
     }

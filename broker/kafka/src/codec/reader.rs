@@ -1,6 +1,7 @@
 //! Decoder for the primitive types of the Kafka wire format.
 
 use bytes::{Buf as _, Bytes};
+use wire::limits::TOPIC_NAME_LEN_MAX;
 
 use super::MessageVersion;
 
@@ -35,11 +36,13 @@ pub struct Reader {
     version: MessageVersion,
     /// Number of array elements that the request may still contain.
     element_budget: usize,
+    /// Length of the last string in the current array element, which is usually a topic name.
+    pub(super) name_len: usize,
 }
 
 impl Reader {
     pub fn new(bytes: Bytes, version: MessageVersion) -> Self {
-        Self { bytes, version, element_budget: ELEMENTS_MAX }
+        Self { bytes, version, element_budget: ELEMENTS_MAX, name_len: 0 }
     }
 
     /// Replaces the limit of [`ELEMENTS_MAX`] array elements.
@@ -108,12 +111,14 @@ impl Reader {
     }
 
     /// Checks an array's element count against the remaining bytes (each element takes at least one byte) and
-    /// charges it to the element budget.
+    /// charges it to the element budget. Handlers copy and compare a topic's name for each of its partitions, so
+    /// the elements after an overlong name count several times.
     pub(crate) fn reserve_elements(&mut self, count: usize) -> Result<(), DecodeError> {
         if count > self.bytes.len() {
             return Err(DecodeError::Truncated);
         }
-        self.element_budget = self.element_budget.checked_sub(count).ok_or(DecodeError::TooManyElements)?;
+        let cost = count.saturating_mul(std::mem::take(&mut self.name_len).div_ceil(TOPIC_NAME_LEN_MAX).max(1));
+        self.element_budget = self.element_budget.checked_sub(cost).ok_or(DecodeError::TooManyElements)?;
         Ok(())
     }
 
@@ -127,6 +132,6 @@ impl Reader {
         let tag = self.read_varint()?;
         let length = usize::try_from(self.read_varint()?).map_err(|_| DecodeError::InvalidNumber)?;
         let bytes = self.take(length)?;
-        Ok((tag, Self { bytes, version: self.version, element_budget: self.element_budget }))
+        Ok((tag, Self { bytes, ..*self }))
     }
 }

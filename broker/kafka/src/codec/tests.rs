@@ -11,6 +11,11 @@ messages! {
         topics: Option<Vec<Topic>> = ..;
     }
 
+    struct TestTopicPartitions {
+        name: String = ..;
+        partitions: Vec<i32> = ..;
+    }
+
     struct Topic {
         name: String = ..;
         start: i64 = 5.. => -1;
@@ -82,6 +87,18 @@ fn request_with_too_many_elements_is_rejected() {
     let mut bytes = topics.to_be_bytes().to_vec();
     bytes.extend((0..topics).flat_map(|_| [0, 1, b'a']));
     assert_eq!(decode::<TestMessage>(&bytes, version(1, 9)), Err(DecodeError::TooManyElements));
+}
+
+#[test]
+fn overlong_topic_name_cannot_be_multiplied_by_its_partitions() {
+    let too_many = Some(DecodeError::TooManyElements);
+    for (name_len, partitions, expected) in
+        [(249, 99_999, None), (30_000, 10, None), (30_000, 10_000, too_many), (1 << 20, 100, too_many)]
+    {
+        let topic = TestTopicPartitions { name: "x".repeat(name_len), partitions: vec![0; partitions] };
+        let decoded = decode::<TestTopicPartitions>(&encode(&topic, version(9, 9)), version(9, 9));
+        assert_eq!(decoded.err(), expected, "{name_len} bytes, {partitions} partitions");
+    }
 }
 
 proptest! {

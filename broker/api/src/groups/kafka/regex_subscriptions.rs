@@ -9,6 +9,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
+/// Maximum length of a pattern, as in Kafka. Parsing takes many times as much memory.
+const MAX_PATTERN_BYTES: usize = 32_767;
 /// Maximum memory size of one compiled regular expression.
 const MAX_REGEX_BYTES: usize = 256 << 10;
 /// Maximum number of distinct regular expressions held at a time, which limits their memory to 64 MiB.
@@ -66,6 +68,10 @@ impl CompiledRegexByMember {
 /// # Errors
 /// `InvalidTopicPattern` if the expression is invalid or too large.
 pub fn compile_kafka_regex(pattern: &str) -> Result<Regex, ApiError> {
+    if pattern.len() > MAX_PATTERN_BYTES {
+        let message = format!("a regular expression can have at most {MAX_PATTERN_BYTES} bytes");
+        return Err(ApiError::new(ErrorCode::InvalidTopicPattern, message));
+    }
     let build = |text: &str| RegexBuilder::new(text).size_limit(MAX_REGEX_BYTES).build();
     // Anchoring would make an unbalanced pattern such as `a)|(b` valid.
     build(pattern).and_then(|_| build(&anchor_pattern(pattern))).map_err(|error| {
@@ -88,7 +94,8 @@ mod tests {
         let regex = compile_kafka_regex("a|b.*").unwrap();
         let matches = ["a", "bc", "ab", "cb"].map(|name| regex.is_match(name));
         assert_eq!(matches, [true, true, false, false]);
-        for invalid in ["(", "a)|(b", "a{1000}{1000}{1000}"] {
+        let overlong = format!("[{}]", "a".repeat(MAX_PATTERN_BYTES));
+        for invalid in ["(", "a)|(b", "a{1000}{1000}{1000}", overlong.as_str()] {
             assert_eq!(
                 compile_kafka_regex(invalid).unwrap_err().code,
                 ErrorCode::InvalidTopicPattern,
