@@ -513,6 +513,24 @@ async fn dropped_worker_releases_its_leases() {
     broker.stop().await;
 }
 
+// With one thread, the records are queued before the producer's task sends them.
+#[tokio::test]
+async fn invalid_timestamp_does_not_fail_other_records_with_a_ttl() {
+    let broker = start().await;
+    broker.topic("orders", 1).await;
+    let set = [("message.timestamp.before.max.ms".to_owned(), "86400000".to_owned())].into();
+    let update = pb::UpdateTopicRequest { name: "orders".into(), set, ..Default::default() };
+    broker.admin().await.update_topic(update).await.unwrap();
+    let client = client(&broker).await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    let record = ProducerRecord::new("orders", "v").ttl(Duration::from_secs(3_600));
+    let invalid = producer.send(record.clone().timestamp_ms(1)).await.unwrap();
+    let valid = producer.send(record).await.unwrap();
+    assert_eq!(invalid.await.unwrap_err().api().code, ErrorCode::InvalidTimestamp);
+    valid.await.unwrap();
+    broker.stop().await;
+}
+
 #[tokio::test]
 async fn producer_sends_delayed_records() {
     let broker = start().await;
