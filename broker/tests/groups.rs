@@ -772,7 +772,9 @@ async fn kafka_heartbeat_does_not_repeat_a_release_without_effect() {
     settings.groups.session_timeout_ms = 900_000;
     let broker = start_with(settings).await;
     broker.topic("orders", 2).await;
-    for (member, instance, epoch) in [("a", Some("i"), 0), ("b", None, 0), ("a", Some("i"), -2), ("b", Some("i"), 0)] {
+    for (member, instance, epoch) in
+        [("a", Some("i"), 0), ("b", None, 0), ("a", Some("i"), -2), ("b", Some("i"), 0)]
+    {
         let request = api::ConsumerHeartbeatRequest {
             group: "g".into(),
             member: member.into(),

@@ -220,8 +220,18 @@ impl DelayAndTtlSenderTask {
 
 /// Returns true for an error that may have been caused by only some of the records in the request.
 fn is_record_level_error(code: ErrorCode) -> bool {
-    use ErrorCode::{InvalidRecord, InvalidRequest, InvalidTimestamp, RecordTooLarge, RequestTooLarge, SchemaViolation};
-    matches!(code, InvalidRecord | InvalidRequest | InvalidTimestamp | RecordTooLarge | RequestTooLarge | SchemaViolation)
+    use ErrorCode::{
+        InvalidRecord, InvalidRequest, InvalidTimestamp, RecordTooLarge, RequestTooLarge, SchemaViolation,
+    };
+    matches!(
+        code,
+        InvalidRecord
+            | InvalidRequest
+            | InvalidTimestamp
+            | RecordTooLarge
+            | RequestTooLarge
+            | SchemaViolation
+    )
 }
 
 async fn produce_with_key(

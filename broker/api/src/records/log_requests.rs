@@ -163,7 +163,7 @@ impl RecordsLayer {
     ///
     /// # Errors
     /// `NotLeader` if this broker does not lead the partition; `OffsetOutOfRange`; `TopicProtected` if the topic is
-    /// protected, or its cleanup policy does not include `delete`.
+    /// protected, or its cleanup policy is `compact` without `delete`.
     ///
     /// # Cancel safety
     /// A change that was already proposed may still take effect.

@@ -155,7 +155,7 @@ impl CountExpiredResponse {
     }
 }
 
-/// The time and size limits in effect. A topic that is only compacted has none.
+/// The time and size limits in effect. They apply only if the cleanup policy includes `delete`.
 fn retention_limits(topic: &Topic) -> (Option<u64>, Option<u64>) {
     if topic.cleanup_policy().deletes {
         (topic.config.retention_ms, topic.config.retention_bytes)

@@ -117,7 +117,8 @@ impl Reader {
         if count > self.bytes.len() {
             return Err(DecodeError::Truncated);
         }
-        let cost = count.saturating_mul(std::mem::take(&mut self.name_len).div_ceil(TOPIC_NAME_LEN_MAX).max(1));
+        let cost =
+            count.saturating_mul(std::mem::take(&mut self.name_len).div_ceil(TOPIC_NAME_LEN_MAX).max(1));
         self.element_budget = self.element_budget.checked_sub(cost).ok_or(DecodeError::TooManyElements)?;
         Ok(())
     }

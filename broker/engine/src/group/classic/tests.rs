@@ -440,5 +440,8 @@ fn pending_member_cannot_join_with_an_instance_id_that_is_in_use() {
     fixture.group.join(0, request);
     assert_eq!(fixture.drain_responses(), [(0, ClassicResponse::MemberIdRequired(id(2)))]);
     let fenced = crate::group::GroupError::FencedInstance { instance: "i".into() };
-    assert_eq!(fixture.join(2, true, details("c", Some("i"), RANGE)), [(2, ClassicResponse::Rejected(fenced.into()))]);
+    assert_eq!(
+        fixture.join(2, true, details("c", Some("i"), RANGE)),
+        [(2, ClassicResponse::Rejected(fenced.into()))]
+    );
 }
