@@ -54,7 +54,7 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This broker's progress in bootstrapping or joining a cluster.
-struct BootstrapOrJoinProgress {
+pub(super) struct BootstrapOrJoinProgress {
     core: Arc<SharedMetadataContext>,
     started_at: Instant,
     last_discovery: Option<Instant>,
@@ -73,7 +73,7 @@ struct BootstrapOrJoinProgress {
     wait_reason: String,
     /// Log index of the entry that registered this broker since it started. An image that includes this entry
     /// cannot be a stale one loaded from disk.
-    registration_index: Option<u64>,
+    pub(super) registration_index: Option<u64>,
     /// The results of the last discovery round.
     discovery: DiscoveryRoundReplies,
 }
@@ -122,7 +122,7 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
 }
 
 impl BootstrapOrJoinProgress {
-    fn new(core: Arc<SharedMetadataContext>, started_at: Instant) -> Self {
+    pub(super) fn new(core: Arc<SharedMetadataContext>, started_at: Instant) -> Self {
         Self {
             core,
             started_at,
@@ -156,23 +156,24 @@ impl BootstrapOrJoinProgress {
     }
 
     /// Registers again if the registration's tagged fields are out of date, for example because the feature
-    /// level has been raised.
-    async fn update_registration(&self) {
+    /// level has been raised. Returns the log index of the new registration.
+    async fn update_registration(&self) -> Option<u64> {
         let core = &self.core;
         let (image, identity) = (core.image(), core.identity.borrow().clone());
         let entry = image.broker(core.broker_id()).filter(|entry| entry.incarnation == identity.directory_id);
-        let Some(entry) = entry.filter(|_| image.feature_level >= feature_level::SECOND_RELEASE) else {
-            return;
-        };
+        let entry = entry.filter(|_| image.feature_level >= feature_level::SECOND_RELEASE)?;
         if core.registration_fields(image.feature_level).is_ok_and(|fields| fields == entry.tagged_fields) {
-            return;
+            return None;
         }
-        let Ok(register) = core.register_command(image.feature_level) else { return };
+        let register = core.register_command(image.feature_level).ok()?;
         let (pending, reply) = PendingCommand::new(register, Instant::now() + REGISTER_TIMEOUT);
-        if core.queue.send(pending).await.is_ok()
-            && let Ok(Err(error)) = reply.await
-        {
-            tracing::debug!(error = %error, "failed to update broker registration, will retry");
+        core.queue.send(pending).await.ok()?;
+        match reply.await.ok()? {
+            Ok(applied) => Some(applied.index),
+            Err(error) => {
+                tracing::debug!(error = %error, "failed to update broker registration, will retry");
+                None
+            }
         }
     }
 
@@ -182,7 +183,7 @@ impl BootstrapOrJoinProgress {
     }
 
     /// Runs one step of the bootstrap loop. Returns true once the broker has joined.
-    async fn step(&mut self) -> Result<bool, String> {
+    pub(super) async fn step(&mut self) -> Result<bool, String> {
         self.check_cluster().await?;
         match (self.registration_index, self.core.is_initialized().await) {
             (Some(_), _) => {}
@@ -194,6 +195,12 @@ impl BootstrapOrJoinProgress {
             // The image has advanced since the first check. Bind the data directory to the cluster before
             // anything relies on it.
             self.check_cluster().await?;
+            // A broker that registered before its image had the cluster's feature level left out the tagged
+            // fields. Clients cannot discover its Kafka listener without them.
+            if let Some(index) = self.update_registration().await {
+                self.registration_index = Some(index);
+                return Ok(self.has_joined());
+            }
         }
         Ok(joined)
     }

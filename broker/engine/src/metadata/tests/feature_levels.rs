@@ -3,6 +3,7 @@
 //! the feature level of an older build.
 
 use super::*;
+use crate::metadata::bootstrap::BootstrapOrJoinProgress;
 use crate::metadata::feature_level::{FIRST, NEWEST};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,4 +49,23 @@ async fn broker_below_the_cluster_feature_level_is_rejected_with_a_reason() {
     let reason = tokio::time::timeout(TEST_TIMEOUT, old.fatal.stopped()).await.unwrap();
     assert!(reason.contains("broker 2 supports") && reason.contains("a newer version"), "{reason}");
     assert_eq!(seed.metadata.image().brokers.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn registration_at_a_stale_feature_level_is_completed_before_the_broker_joins() {
+    let (_dir, roots) = data_dirs(1);
+    let broker = start_broker(&roots[0], TestBrokerOptions::new(1, &[], 1)).await;
+    broker.wait_joined().await;
+    let core = &broker.metadata.core;
+    for stale_level in [FIRST, crate::metadata::feature_level::SECOND_RELEASE] {
+        broker.metadata.propose(core.register_command(stale_level).unwrap(), TEST_TIMEOUT).await.unwrap();
+        let mut progress = BootstrapOrJoinProgress::new(core.clone(), Instant::now());
+        progress.registration_index = Some(core.image().version);
+        let mut images = core.image.clone();
+        while !progress.step().await.unwrap() {
+            tokio::time::timeout(TEST_TIMEOUT, images.changed()).await.unwrap().unwrap();
+        }
+        let expected = core.registration_fields(NEWEST).unwrap();
+        assert_eq!(core.image().broker(BrokerId(1)).unwrap().tagged_fields, expected);
+    }
 }
