@@ -309,8 +309,8 @@ pub(crate) struct TopicConfigArgs {
     #[arg(long, value_name = "N")]
     pub(crate) min_insync_replicas: Option<u32>,
     /// Cleanup policy: delete old records, compact to the latest record per key (a tombstone deletes its
-    /// key), or both
-    #[arg(long, value_name = "POLICY", value_parser = ["delete", "compact", "compact,delete"])]
+    /// key), both, or none to keep every record
+    #[arg(long, value_name = "POLICY", value_parser = ["delete", "compact", "compact,delete", "none"])]
     pub(crate) cleanup: Option<String>,
     /// One-line description of the topic
     #[arg(long, value_name = "TEXT")]

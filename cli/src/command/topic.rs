@@ -408,6 +408,15 @@ mod tests {
     }
 
     #[test]
+    fn cleanup_flag_accepts_every_policy() {
+        for command in ["create", "update"] {
+            for policy in ["delete", "compact", "compact,delete", "none"] {
+                crate::args::Cli::try_parse_from(["altair-cli", "topic", command, "t", "--cleanup", policy]).unwrap();
+            }
+        }
+    }
+
+    #[test]
     fn describe_shows_settings_and_partitions() {
         let topic = pb::TopicInfo {
             name: "orders".into(),
