@@ -350,12 +350,7 @@ impl TopicRestorer<'_> {
         {
             reset.retain(|key| key != "retention_bytes");
             set.insert("retention_bytes".to_owned(), "none".to_owned());
-            notes.push(format!(
-                "the restored data of {0} exceeds the topic's retention limit of {limit} bytes per \
-                 partition, so the limit was removed. To apply the limit again and delete the oldest \
-                 records: altair-cli topic update {0} --retention-bytes {limit}",
-                self.name
-            ));
+            notes.push(removed_limit_note(&self.name, limit));
         }
         let request = pb::UpdateTopicRequest {
             name: self.name.clone(),
@@ -390,5 +385,28 @@ impl TopicRestorer<'_> {
             }
             Err(error) => Err(error.into_api()),
         }
+    }
+}
+
+/// Explains how to apply a size limit that the restore has removed.
+fn removed_limit_note(topic: &str, limit: u64) -> String {
+    let action = match limit {
+        0 => "set retention.bytes=0 with a Kafka client".to_owned(),
+        _ => format!("altair-cli topic update {topic} --retention-bytes {limit}"),
+    };
+    format!(
+        "the restored data of {topic} exceeds the topic's retention limit of {limit} bytes per partition, so \
+         the limit was removed. To apply the limit again and delete the oldest records: {action}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn note_suggests_the_cli_only_for_a_limit_that_it_can_set() {
+        assert!(removed_limit_note("t", 1).ends_with("altair-cli topic update t --retention-bytes 1"));
+        assert!(removed_limit_note("t", 0).ends_with("set retention.bytes=0 with a Kafka client"));
     }
 }

@@ -411,7 +411,8 @@ mod tests {
     fn cleanup_flag_accepts_every_policy() {
         for command in ["create", "update"] {
             for policy in ["delete", "compact", "compact,delete", "none"] {
-                crate::args::Cli::try_parse_from(["altair-cli", "topic", command, "t", "--cleanup", policy]).unwrap();
+                crate::args::Cli::try_parse_from(["altair-cli", "topic", command, "t", "--cleanup", policy])
+                    .unwrap();
             }
         }
     }
