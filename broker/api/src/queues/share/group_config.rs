@@ -110,10 +110,14 @@ impl QueueLayer {
                     let message = "this group config is not available until the cluster upgrade is finalized";
                     return Err(ApiError::new(ErrorCode::InvalidConfig, message));
                 }
+                let put = (queue.version > 1 || !has_level).then_some(&queue);
+                // A consumer group can have a name that a queue cannot have.
+                if put.is_some() {
+                    validate_settings::new_queue_name(&group)?;
+                }
                 if dry_run || (queue.settings == previous && (!has_level || config == *stored)) {
                     return Ok(());
                 }
-                let put = (queue.version > 1 || !has_level).then_some(&queue);
                 match self.put_group_config(&image, &queue.name, config, put, deadline).await {
                     Err(error) if should_retry(&error, &mut attempts) => {}
                     result => return result,
@@ -138,6 +142,7 @@ impl QueueLayer {
                 return Err(error);
             }
             let image = self.access.deps().metadata.image();
+            validate_settings::new_queue_name(name)?;
             let mut queue = self.current_or_new_queue(&image, name)?;
             edit(&image, &mut queue.settings)?;
             if let Some(current) = image.queues.get(&queue.name)
@@ -180,7 +185,7 @@ impl QueueLayer {
 
     /// The next version of a share group's queue, which is version 1 if the queue does not exist.
     fn current_or_new_queue(&self, image: &MetadataImage, name: &str) -> Result<QueueDefinition, ApiError> {
-        let name = validate_settings::new_queue_name(name)?;
+        let name = validate_settings::queue_name(name)?;
         if let Some(current) = image.queues.get(&name) {
             super::admin::check_is_share_group(current)?;
             return Ok(QueueDefinition { version: current.version + 1, ..QueueDefinition::clone(current) });

@@ -600,7 +600,10 @@ impl QueueTask {
     /// The limit on leased records in each partition. Group settings do not apply to push subscriptions.
     fn max_leased(&self) -> usize {
         let image = self.api.access.deps().metadata.image();
-        let config = image.group_configs.get(&self.queue.name).filter(|_| self.queue.settings.push.is_none());
+        // A consumer group can have the name of an internal queue.
+        let is_internal = self.queue.name.0.starts_with(wire::topic_name::INTERNAL_PREFIX);
+        let is_share_group = self.queue.settings.push.is_none() && !is_internal;
+        let config = image.group_configs.get(&self.queue.name).filter(|_| is_share_group);
         config.map_or(usize::MAX, |config| config.number(&SHARE_MAX_RECORD_LOCKS) as usize)
     }
 
