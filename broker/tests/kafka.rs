@@ -4,6 +4,7 @@
 pub mod fetch_sessions;
 mod follower_fetch;
 mod leadership;
+mod negative_commits;
 mod record_errors;
 pub mod share_consumer;
 mod share_groups;

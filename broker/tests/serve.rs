@@ -28,7 +28,12 @@ fn stderr_text(output: &Output) -> String {
 /// Starts a broker on free ports and waits for its startup log line. Returns the process, a reader for the
 /// rest of the log, and that line.
 fn serve(dir: &Path) -> (Child, BufReader<std::process::ChildStderr>, String) {
-    let mut child = serve_command(dir).stderr(Stdio::piped()).spawn().expect("altair should start");
+    spawn_broker(&mut serve_command(dir))
+}
+
+/// Like [`serve`], for a modified [`serve_command`].
+pub(crate) fn spawn_broker(command: &mut Command) -> (Child, BufReader<std::process::ChildStderr>, String) {
+    let mut child = command.stderr(Stdio::piped()).spawn().expect("altair should start");
     let mut log = BufReader::new(child.stderr.take().expect("stderr should be piped"));
     let mut line = String::new();
     while !line.contains("the broker has started") {
@@ -41,7 +46,7 @@ fn serve(dir: &Path) -> (Child, BufReader<std::process::ChildStderr>, String) {
     (child, log, line)
 }
 
-fn serve_command(dir: &Path) -> Command {
+pub(crate) fn serve_command(dir: &Path) -> Command {
     let mut command = altair(&[
         "serve",
         "--grpc-addr",
@@ -63,7 +68,7 @@ fn signal(child: &Child, signal: Signal) {
 }
 
 /// Calls `poll` until it returns a value. Panics on timeout.
-fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     for _ in 0..MAX_POLLS {
         if let Some(value) = poll() {
             return value;

@@ -50,6 +50,7 @@ mod tests {
     use crate::group::{CommitterIdentity, GroupCommand, KafkaCommitCommand, PartitionOffsetCommit};
     use crate::metadata::command::Command;
     use crate::metadata::state::test_fixture::{MetadataFixture, new_topic};
+    use crate::metadata::storage::codec;
     use crate::metadata::storage::snapshot_format::AppliedMetadataState;
 
     #[test]
@@ -81,5 +82,11 @@ mod tests {
         let group = image.consumer_groups.get(&id).unwrap();
         assert_eq!(partitions.map(|tp| group.committed(tp).is_some()), [true, false, false]);
         assert_eq!(partitions.map(|tp| image.is_newer_than_group(&id, tp)), [false, false, true]);
+
+        // The stored format: tag 4, and an envelope of 14 bytes with the number of Raft group IDs and each ID.
+        let raft_group = u8::try_from(image.partition(topic, PartitionIndex(1)).unwrap().group.0).unwrap();
+        let golden = [vec![4, 14], codec::encode(9, &[1, raft_group]).unwrap()].concat();
+        let stored = codec::encode(codec::FIELD, image.group_fields.get(&id).unwrap()).unwrap();
+        assert!(stored.ends_with(&golden), "{stored:?}");
     }
 }
