@@ -12,9 +12,9 @@ SOURCE_TOPIC = 1
 LONG_MAX = str(2**63 - 1)
 NUMBERS = ("-3", "-2", "-1", "0", "1", " 4 ", "10", "18", "23", "2147483647", "2147483648", LONG_MAX, "", "x")
 BOOLEANS = ("true", "FALSE", "false", "1", "")
-# The values for which Altair differs are in `script_different_ranges`.
+# The values for which Altair differs are in the scripts.
 VALUES: dict[str, tuple[str, ...]] = {
-    "cleanup.policy": ("", "compact", "delete", "compact, delete", "delete,compact", "delete,delete", "x"),
+    "cleanup.policy": ("", "compact", "delete", "compact,delete", "delete,compact", "delete,delete", "x"),
     "compression.type": ("producer", "zstd", "uncompressed", "none", ""),
     "max.message.bytes": ("-1", "0", "100", "10485760", "10485772", "2147483648"),
     "message.timestamp.type": ("CreateTime", "LogAppendTime", "x"),
@@ -97,12 +97,14 @@ def generate(s: Session) -> None:
         for config in configs if api == "IncrementalAlterConfigs" else []:
             is_edit = s.chance(0.6 if config["Name"] == "cleanup.policy" else 0.05)
             config["ConfigOperation"] = s.pick(APPEND, SUBTRACT) if is_edit else s.pick(SET, SET, SET, DELETE)
+        others = [resource(s.name("missing")), resource(s.name("in valid"))]
+        if api == "AlterConfigs":  # Kafka does not respond to this API if the request is malformed.
+            configs = list({config["Name"]: config for config in configs}.values())
+        else:
+            others += [resource(topic), resource(topic, 0)]
         resources = [resource(topic) | {"Configs": configs}]
         if s.chance(0.2):
-            other = s.pick(
-                resource(topic), resource(s.name("missing")), resource(topic, 0), resource(s.name("in valid"))
-            )
-            resources.append(other | {"Configs": [{"Name": "segment.ms", "Value": "1000"}]})
+            resources.append(s.pick(*others) | {"Configs": [{"Name": "segment.ms", "Value": "1000"}]})
         s.send(api, {"Resources": resources, "ValidateOnly": s.chance(0.15)}, s.version(api))
         describe(s, topic if s.chance(0.9) else s.name(s.pick("missing", "in valid")))
 
@@ -133,6 +135,17 @@ def script_different_ranges(s: Session) -> None:
         ("message.format.version", "3.0"),
     ):
         create(s, s.name("t"), [{"Name": name, "Value": value}], dry_run=True)
+
+
+def script_subtract_with_space(s: Session) -> None:
+    topic, _ = s.create_topic("t")
+    change = {"Name": "cleanup.policy", "ConfigOperation": SUBTRACT, "Value": "compact, delete"}
+    s.send("IncrementalAlterConfigs", {"Resources": [resource(topic) | {"Configs": [change]}]})
+    describe(s, topic)
+
+
+def script_repeated_config(s: Session) -> None:
+    create(s, s.name("t"), [{"Name": "preallocate", "Value": value} for value in ("", "true")], dry_run=True)
 
 
 def script_effects(s: Session) -> None:
