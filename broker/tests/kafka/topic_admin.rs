@@ -1,4 +1,4 @@
-//! Effects of `CreateTopics` that its response does not show.
+//! Effects of `CreateTopics` that its response does not show, and the size limits of admin requests.
 
 use futures::future::join;
 use wire::record::Compression;
@@ -7,6 +7,7 @@ use crate::support::kafka::{RawKafkaClient, batch, encode_string};
 use crate::support::{poll_until, start};
 
 const CREATE_TOPICS: i16 = 19;
+const DESCRIBE_CONFIGS: i16 = 32;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 
 // With one thread, the handler submits all of its commands before the proposer runs.
@@ -39,5 +40,21 @@ async fn topics_of_a_request_are_created_together_and_zero_retention_empties_the
     }
     for name in names {
         poll_until(async || client.fetch(name, 0).await.0, |code| *code == OFFSET_OUT_OF_RANGE).await;
+    }
+}
+
+#[tokio::test]
+async fn requests_with_oversized_responses_are_rejected() {
+    let broker = start().await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    let (name, defaults, empty) = (encode_string("a"), [0xff; 6], [0; 4]);
+    let topic = [&name[..], &defaults, &empty, &empty].concat();
+    let group = [&[32][..], &name, &empty].concat();
+    for (api, element, count, trailer, expected) in [
+        (CREATE_TOPICS, topic, 10_001_u16, vec![0; 5], "at most 10000 topics"),
+        (DESCRIBE_CONFIGS, group, 20_001, vec![0], "at most 20000 groups"),
+    ] {
+        let request = [&i32::from(count).to_be_bytes()[..], &element.repeat(count.into()), &trailer].concat();
+        assert!(String::from_utf8_lossy(&client.call(api, 2, &request).await).contains(expected));
     }
 }

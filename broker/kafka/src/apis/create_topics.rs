@@ -66,8 +66,15 @@ messages! {
 const USE_DEFAULT: i32 = -1;
 /// The error codes for an invalid partition count, replication factor, assignment, config and request.
 const INVALID_PARAMETER_CODES: [i16; 5] = [37, 38, 39, 40, 42];
+/// Limits the size of the response, which has all configs of each topic.
+const MAX_TOPICS: usize = 10_000;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+    if request.topics.len() > MAX_TOPICS {
+        let error = invalid_request(&format!("a request can create at most {MAX_TOPICS} topics"));
+        let topics = request.topics.into_iter().map(|topic| to_result(topic.name, Err(error.clone())));
+        return Response { topics: topics.collect(), ..Default::default() };
+    }
     let timeout = duration_from_ms(request.timeout_ms);
     let call = &KafkaRequestContext { context: call.context_with_timeout(timeout), ..call };
     let dry_run = request.validate_only;

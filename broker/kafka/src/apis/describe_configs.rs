@@ -42,9 +42,12 @@ messages! {
 pub const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const GROUP: i8 = 32;
+/// Limits the size of the response, because even a group that does not exist has configs.
+const MAX_GROUPS: usize = 20_000;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let mut results = Vec::with_capacity(request.resources.len());
+    let groups = request.resources.iter().filter(|resource| resource.resource_type == GROUP).count();
     let mut seen = BTreeSet::new();
     for resource in request.resources {
         if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
@@ -57,6 +60,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 .and_then(|()| describe_topic(&call, &resource_name))
                 .map(|topic| describe_topic_configs(&topic)),
             BROKER => describe_broker(&call, &resource_name).await,
+            GROUP if groups > MAX_GROUPS => Err(ApiError::new(
+                ErrorCode::InvalidRequest,
+                format!("a request can describe at most {MAX_GROUPS} groups"),
+            )),
             GROUP => group_configs::describe_group_configs(&call, &resource_name).await,
             other => Err(unsupported_resource_error(other)),
         };
