@@ -35,6 +35,7 @@ class Rule:
     request: str = ""
     sequence: str = ""
     diverges: bool = False
+    racy: bool = False
 
     def allows(self, sequence: str, request: str, difference: Difference) -> bool:
         return bool(

@@ -154,12 +154,12 @@ def main() -> int:
     if failed:
         print(f"To reproduce: just kafka-differential --context 99 {' '.join(failed[:8])}")
     unused = []
-    if not arguments.selection and arguments.seeds >= 200:
-        unused = [
-            rule for rule in rules if not any(rule in result.comparison.used_rules for result in results)
-        ]
+    if not arguments.selection:
+        scripts = [result for result in results if not result.name.partition("/")[2].isdigit()]
+        used = {rule for script in scripts for rule in script.comparison.used_rules}
+        unused = [rule for rule in rules if rule not in used and not rule.racy]
     for rule in unused:
-        print(f"unused entry in differences.toml: {rule}")
+        print(f"no scripted sequence shows this entry of differences.toml: {rule}")
     return 1 if failed or unused else 0
 
 

@@ -220,14 +220,20 @@ class Session:
         topic = {"Name": name, "NumPartitions": partitions, "ReplicationFactor": 1, "Configs": settings}
         response = self.call("CreateTopics", {"Topics": [topic]})
         assert succeeded(response), response
-        ends = [{"PartitionIndex": index, "Timestamp": -1} for index in range(partitions)]
+        self.await_leaders(name)
+        return name, response["Topics"][0]["TopicId"]
+
+    def await_leaders(self, topic: str) -> None:
+        """Waits until each partition has a leader that is in the metadata and serves requests."""
+        request = {"Topics": [{"Name": topic}], "AllowAutoTopicCreation": False}
+        partitions = self.call("Metadata", request, until=succeeded)["Topics"][0]["Partitions"]
+        ends = [{"PartitionIndex": index, "Timestamp": -1} for index in range(len(partitions))]
         self.call(
             "ListOffsets",
-            {"ReplicaId": -1, "Topics": [{"Name": name, "Partitions": ends}]},
+            {"ReplicaId": -1, "Topics": [{"Name": topic, "Partitions": ends}]},
             7,
             until=succeeded,
         )
-        return name, response["Topics"][0]["TopicId"]
 
     def produce(self, topic: str, partition: int, values: list[bytes]) -> None:
         """Appends one batch without recording it."""

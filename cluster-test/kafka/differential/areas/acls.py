@@ -1,5 +1,6 @@
 """ACLs and authorized operations. The caller is a super user in Kafka, and has the `admin` role in Altair."""
 
+from areas._group_admin import alter_settings
 from definitions import Message
 from session import Session
 
@@ -135,6 +136,8 @@ def script_authorized_operations(s: Session) -> None:
         "RebalanceTimeoutMs": 60_000,
         "TopicPartitions": [],
     }
+    # The session must outlast the sequence, even on an overloaded machine.
+    alter_settings(s, s.name("ConsumerGroupDescribe"), {"consumer.session.timeout.ms": "60000"})
     s.call("ConsumerGroupHeartbeat", member | consumer)
     s.call("ShareGroupHeartbeat", member | {"GroupId": s.name("ShareGroupDescribe")})
     for include in (True, False):

@@ -178,7 +178,8 @@ def script_effects(s: Session) -> None:
 def script_brokers(s: Session) -> None:
     for name in "1", "7", "x":
         request = describe_request(name, BROKER, BROKER_CONFIGS.split())
-        s.send("DescribeConfigs", request, ignore=["Value", "ConfigSource", "ReadOnly"])
+        # The values and their sources depend on each broker's configuration file.
+        s.send("DescribeConfigs", request, ignore=["Value", "ConfigSource"])
         set_config(s, resource(name, BROKER), "leader.replication.throttled.rate", "1000000", dry_run=True)
     set_config(s, resource("1", BROKER), "log.retention.ms", "1000000", dry_run=True)
 
@@ -195,3 +196,13 @@ def script_list_resources(s: Session) -> None:
         s.send("ListConfigResources", {"ResourceTypes": types}, view=own_resources)
     s.send("ListConfigResources", {}, 0)
     s.send("AlterConfigs", {"Resources": [resource(s.name("g"), GROUP)]})
+
+
+def script_null_value(s: Session) -> None:
+    target = resource(s.create_topic("t")[0]) | {"Configs": [{"Name": "retention.ms", "Value": None}]}
+    for api in "IncrementalAlterConfigs", "AlterConfigs":
+        s.send(api, {"Resources": [target]})
+
+
+def script_canonical_values(s: Session) -> None:
+    create(s, s.name("t"), [{"Name": "cleanup.policy", "Value": "compact, delete"}], dry_run=True)

@@ -4,7 +4,7 @@ from uuid import UUID
 
 from definitions import Message
 from records import TIMESTAMP_MS, build_batch
-from session import Session
+from session import Session, error_codes
 
 # The brokers number their leader epochs differently, so requests use epochs relative to the current one.
 EPOCH_FIELDS = ("CurrentLeaderEpoch", "LeaderEpoch")
@@ -114,3 +114,23 @@ def script_max_timestamp_of_deleted_record(s: Session) -> None:
         request,
         view=lambda response: {"Offset": response["Topics"][0]["Partitions"][0]["Offset"]},
     )
+
+
+def script_lenient_offset_lookups(s: Session) -> None:
+    name, _ = s.create_topic("t")
+    for timestamps, version in ([-3], 6), ([-4], 7), ([-5], 8), ([-6], 10), ([-1, -2], 10):
+        topics = [{"Name": name, "Partitions": [{"Timestamp": timestamp} for timestamp in timestamps]}]
+        s.send(
+            "ListOffsets",
+            {"ReplicaId": -1, "Topics": topics},
+            version,
+            view=lambda response: {"ErrorCode": " ".join(sorted(error_codes(response)))},
+        )
+
+
+def script_leader_epochs(s: Session) -> None:
+    log = LogClient(s)
+    request = {"ReplicaId": -1, "Topics": [{"Name": log.name, "Partitions": [{"Timestamp": -1}]}]}
+    listed = s.call("ListOffsets", request)["Topics"][0]["Partitions"][0]
+    s.observe("Metadata", {"FirstEpochIsZero": log.epoch == 0})
+    s.observe("ListOffsets", {"EpochMatchesMetadata": listed["LeaderEpoch"] == log.epoch})

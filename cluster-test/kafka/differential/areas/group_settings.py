@@ -90,3 +90,26 @@ def script_unsupported_values(s: Session) -> None:
         ("streams.num.standby.replicas", "1"),
     ]:
         alter_settings(s, s.name("g"), {name: value}, dry_run=True)
+
+
+def script_reserved_group_id(s: Session) -> None:
+    group, name = "__" + s.name("g"), "consumer.assignment.interval.ms"
+    for operation in SET, DELETE:
+        alter_settings(s, group, {name: "7"}, operation)
+        describe(s, group, [name])
+
+
+def script_null_value(s: Session) -> None:
+    group, name = s.name("g"), "share.delivery.count.limit"
+    for api in "IncrementalAlterConfigs", "AlterConfigs":
+        alter_settings(s, group, {name: "7"})
+        configs = [{"Name": name, "Value": None}]
+        s.send(
+            api, {"Resources": [{"ResourceType": GROUP_RESOURCE, "ResourceName": group, "Configs": configs}]}
+        )
+        describe(s, group, [name])
+
+
+def script_canonical_values(s: Session) -> None:
+    alter_settings(s, s.name("g"), {"consumer.assignor.offload.enable": "FALSE"})
+    describe(s, s.name("g"), ["consumer.assignor.offload.enable"])

@@ -274,3 +274,27 @@ def script_heartbeat_interval_of_the_group(s: Session) -> None:
     member = group.start("consumer")
     group.configure("consumer.heartbeat.interval.ms", "12000")
     s.send("ConsumerGroupHeartbeat", member.request("ConsumerGroupHeartbeat"), ignore=CHOSEN_BY_BROKER)
+
+
+def script_old_member_epoch(s: Session) -> None:
+    group = Group(s)
+    member = group.start("consumer")
+    first_epoch = member.epoch
+    for _ in range(2):
+        group.start("consumer")
+    for api in "OffsetCommit", "ConsumerGroupHeartbeat":
+        group.probe(replace(member, epoch=first_epoch), api, "old epoch")
+
+
+def script_short_session_timeout(s: Session) -> None:
+    group = Group(s)
+    for timeout in 999, 1000, 5999, 6000:
+        group.probe(group.new_member("eager"), "JoinGroup", SessionTimeoutMs=timeout)
+
+
+def script_empty_or_missing_group(s: Session) -> None:
+    group = Group(s)
+    member = group.start("consumer")
+    group.probe(replace(member, group=s.name("unknown")), "ConsumerGroupHeartbeat", "unknown group")
+    group.stop(member)
+    group.describe("after all members left")

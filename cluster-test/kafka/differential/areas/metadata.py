@@ -90,4 +90,19 @@ def script_expected_broker(s: Session) -> None:
 
 def script_automatic_creation(s: Session) -> None:
     request = {"Topics": [{"Name": s.name(suffix)} for suffix in "ab"]}
-    s.send("Metadata", request, until=succeeded, ignore=[*BROKER_SPECIFIC, "Partitions"])
+    s.send("Metadata", request, until=succeeded, ignore=BROKER_SPECIFIC)
+
+
+def script_features(s: Session) -> None:
+    request = {"ClientSoftwareName": "differential", "ClientSoftwareVersion": "1"}
+    s.send(
+        "ApiVersions",
+        request,
+        view=lambda response: {
+            item["Name"]: item["MaxVersionLevel"] for item in response["FinalizedFeatures"]
+        },
+    )
+
+
+def script_invalid_software_name(s: Session) -> None:
+    request_api_versions(s, {"ClientSoftwareName": "a b"}, 3)

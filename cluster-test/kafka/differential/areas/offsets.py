@@ -284,6 +284,7 @@ def script_unassigned_partition(s: Session) -> None:
     group = OffsetGroup(s)
     group.join("consumer")
     group.commit([group.topic("b", {0: 1})], group.member, group.epoch)
+    group.commit_in_transaction([group.topic("b", {0: 1})], group.member, group.epoch)
 
 
 def script_group_without_a_stored_offset(s: Session) -> None:
@@ -297,3 +298,16 @@ def script_invalid_group_ids(s: Session) -> None:
     topics = [{"Name": s.name("missing"), "PartitionIndexes": [0]}]
     for group in "", s.name("g "), s.name("g" * 250):
         s.send("OffsetFetch", {"GroupId": group, "Topics": topics}, 7)
+
+
+def script_deleted_offset(s: Session) -> None:
+    group = OffsetGroup(s)
+    group.commit([group.topic("a", {0: -1, 1: 3}, "note", 9), group.topic("b", {0: -1})])
+    group.fetch(group.all_partitions())
+    group.fetch(None)
+
+
+def script_stale_epoch_with_large_metadata(s: Session) -> None:
+    group = OffsetGroup(s)
+    group.join("consumer")
+    group.commit([group.topic("a", {0: 1}, "x" * 4097)], group.member, -1)

@@ -1,5 +1,7 @@
 """Share groups: members, share sessions, acknowledgements and start offsets."""
 
+from uuid import UUID
+
 from areas._group_admin import alter_settings, delete_group, list_groups
 from definitions import Message
 from session import Session
@@ -100,6 +102,7 @@ class ShareGroup:
         if api == "ShareFetch":
             request |= {"MaxBytes": 0, "MaxRecords": 0}
         version = self.s.version(api, 2 if renews else 1)
+        # `CurrentLeader` has a meaning only next to a leadership error.
         self.s.send(
             api, request, version, ignore=["CurrentLeader", *(["ShareSessionEpoch"] if epoch is None else [])]
         )
@@ -278,3 +281,81 @@ def script_start_offset_out_of_range(s: Session) -> None:
     group.alter_offset(9)
     group.describe_offsets()
     group.alter_offset(-1)
+
+
+def script_heartbeat_to_a_missing_group(s: Session) -> None:
+    group = ShareGroup(s, [])
+    group.id = s.name("missing")
+    for epoch, topics in (3, None), (-1, None), (3, [group.topic]), (-1, None):
+        group.heartbeat("a", epoch, topics)
+
+
+def script_old_member_epoch(s: Session) -> None:
+    group, epochs = ShareGroup(s, []), []
+    for member in "a", "b", "c":
+        group.heartbeat(member, 0, [group.topic])
+        group.heartbeat("a", group.epochs["a"], [group.topic])
+        epochs.append(group.epochs["a"])
+    for epoch in epochs[1], epochs[0]:
+        group.heartbeat("a", epoch, [group.topic])
+
+
+def script_fetch_from_a_missing_group(s: Session) -> None:
+    group = ShareGroup(s, [[b"v"]])
+    group.id = s.name("missing")
+    s.send("ShareFetch", group.session_request([]) | {"MaxRecords": 1, "BatchSize": 1})
+
+
+def script_fetch_from_a_missing_partition(s: Session) -> None:
+    group = ShareGroup(s, [])
+    group.heartbeat("a", 0, [group.topic])
+    for topic_id, index in (UUID(int=7), 0), (group.topic_id, 1):
+        for api, epoch, acknowledgements in (
+            ("ShareFetch", 0, []),
+            ("ShareAcknowledge", 1, [(0, 0, [ACCEPT])]),
+        ):
+            request = group.session_request(acknowledgements, epoch)
+            request["Topics"][0]["TopicId"] = topic_id
+            request["Topics"][0]["Partitions"][0]["PartitionIndex"] = index
+            s.send(api, request | ({} if epoch else {"MaxRecords": 1, "BatchSize": 1}))
+
+
+def script_renewal_that_also_fetches(s: Session) -> None:
+    group = ShareGroup(s, [[b"v"]] * 2)
+    group.heartbeat("a", 0, [group.topic])
+    group.acquire(1)
+    for limit in "MaxBytes", "MinBytes", "MaxRecords", "MaxWaitMs":
+        request = group.session_request([(0, 0, [RENEW])]) | {"IsRenewAck": True, "MaxBytes": 0, limit: 1}
+        s.send("ShareFetch", request, ignore=["ShareSessionEpoch"])
+
+
+def script_batch_larger_than_the_record_limit(s: Session) -> None:
+    group = ShareGroup(s, [[b"v"] * 5])
+    group.heartbeat("a", 0, [group.topic])
+    s.send(
+        "ShareFetch",
+        group.session_request([]) | {"MaxRecords": 2, "BatchSize": 2, "MinBytes": 1, "MaxWaitMs": 50_000},
+        view=lambda response: response["Responses"][0]["Partitions"][0]["AcquiredRecords"],
+    )
+
+
+def script_epoch_of_an_empty_group(s: Session) -> None:
+    group = ShareGroup(s, [])
+    group.heartbeat("a", 0, [group.topic])
+    before = group.describe()["GroupEpoch"]
+    group.leave_all()
+    s.observe("ShareGroupDescribe", {"EpochIncreased": group.describe()["GroupEpoch"] > before})
+
+
+def script_reserved_group_id(s: Session) -> None:
+    group = ShareGroup(s, [])
+    request = {"GroupId": "__" + group.id, "MemberId": "a", "SubscribedTopicNames": [group.topic]}
+    s.send("ShareGroupHeartbeat", request, view=lambda response: {"ErrorCode": response["ErrorCode"]})
+    s.call("ShareGroupHeartbeat", request | {"MemberEpoch": -1})
+
+
+def script_offsets_of_a_missing_topic(s: Session) -> None:
+    group = ShareGroup(s, [])
+    group.heartbeat("a", 0, [group.topic, s.name("missing")])
+    group.leave_all()
+    group.delete_offsets("missing")

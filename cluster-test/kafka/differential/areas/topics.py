@@ -3,7 +3,7 @@
 from uuid import UUID
 
 from definitions import Message
-from session import Session
+from session import Session, error_codes, succeeded
 
 TIMEOUT = {"TimeoutMs": 60_000}
 UNKNOWN_ID = UUID(int=12345)
@@ -64,7 +64,10 @@ def grow(s: Session) -> None:
         return {"Name": name, "Count": s.pick(-1, 0, 1, 2, 3, 3), "Assignments": assigned}
 
     request = {"Topics": [pick_change(name) for name in pick_names(s)], "ValidateOnly": s.chance(0.2)}
-    s.send("CreatePartitions", request | TIMEOUT, s.version("CreatePartitions"))
+    response = s.send("CreatePartitions", request | TIMEOUT, s.version("CreatePartitions"))
+    for result in response["Results"]:
+        if succeeded(result):
+            s.await_leaders(result["Name"])
 
 
 def delete(s: Session) -> None:
@@ -140,3 +143,18 @@ def script_lenient_requests(s: Session) -> None:
         new_topic(s.name("unknown-broker"), -1, -1, (0, [7])),
     ]
     create(s, topics, dry_run=True)
+
+
+def script_new_partition_on_an_unknown_broker(s: Session) -> None:
+    change = {"Name": s.create_topic("t")[0], "Count": 2, "Assignments": [{"BrokerIds": [7]}]}
+    s.send("CreatePartitions", {"Topics": [change], "ValidateOnly": True} | TIMEOUT)
+
+
+def script_names_mixed_with_ids(s: Session) -> None:
+    name, topic_id = s.create_topic("t")
+    request: Message = {"Topics": [{"Name": name}, {"Name": None, "TopicId": UNKNOWN_ID}]}
+    s.send("Metadata", request, view=lambda response: {"TopicCount": len(response["Topics"])})
+    request = {"Topics": [{"Name": name}, {"TopicId": topic_id}]}
+    s.send(
+        "DeleteTopics", request | TIMEOUT, view=lambda response: {"Deleted": "NONE" in error_codes(response)}
+    )

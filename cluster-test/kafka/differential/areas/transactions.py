@@ -235,3 +235,11 @@ def script_find_coordinator(s: Session) -> None:
                     version,
                 )
     s.send("FindCoordinator", {"CoordinatorKeys": []})
+
+
+def script_transaction_without_partitions(s: Session) -> None:
+    producer = Producer(s, bumps_epoch=False)
+    producer.list_transactions({"DurationFilter": TIMEOUT_MS}, 1)
+    producer.add_offsets({})
+    producer.describe()
+    producer.end({}, commit=False)
