@@ -262,6 +262,7 @@ final class ShareGroups {
             }
             return produced.get();
         };
+        await("the group to exist", () -> rethrow(consumers) && admin.listGroups().all().get().stream().anyMatch(listed -> listed.groupId().equals(group)));
         await("twenty members", () -> {
             Thread.sleep(500);
             return rethrow(consumers) && describeGroup().members().size() == 20;
