@@ -39,12 +39,14 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("outbound-http", "common/outbound-http", &[]),
     ("client", "client", &["wire"]),
     ("backup", "cli/backup", &["client", "encryption", "outbound-http", "schema-formats", "wire"]),
+    ("resources", "cli/resources", &["client", "diagnostics", "schema-formats", "wire"]),
     ("verify", "cli/verify", &["client", "wire"]),
     (
         "cli",
         "cli",
         &[
             "backup",
+            "resources",
             "verify",
             "client",
             "wire",

@@ -1,0 +1,3 @@
+//! Manages the resources of a cluster from files: `altair-cli apply`, `diff` and `export`.
+
+pub mod model;
