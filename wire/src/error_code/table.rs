@@ -648,7 +648,8 @@ errors! {
         "A group is either a consumer group (mode stream), whose members are assigned partitions, or a \
          queue, whose workers receive and acknowledge individual records. The mode cannot be changed after \
          the group is created.",
-        "use a different group name, or delete the existing group first", run "altair-cli group describe <group>";
+        "read a queue with a queue worker (receive and settle), and a consumer group with a consumer; for a \
+         new group, use a different name", run "altair-cli group describe <group>";
     LeaseLost: "ALT-8102", "lease_lost", ABORTED, http 409, kafka 121, retriable false, definite true,
         "record lease lost",
         "The record's lease (visibility timeout) expired, or was ended early by a leader change or an \
