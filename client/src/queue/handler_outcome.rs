@@ -15,7 +15,7 @@ pub enum Outcome {
     /// unless it has reached the maximum number of attempts.
     Failed(String),
     /// The record can never be processed, for this reason. It is dead-lettered immediately. If the queue has
-    /// no dead-letter topic, the settlement fails with `NoDeadLetterTopic`.
+    /// no dead-letter topic, the record fails instead.
     Rejected(String),
 }
 

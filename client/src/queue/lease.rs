@@ -1,5 +1,6 @@
 //! Client-side state of a record's lease: its token, its expiry, and whether it has been settled or lost.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::time::Instant;
@@ -13,8 +14,11 @@ pub(super) struct Lease {
     token: String,
     layout: Option<LeaseTokenLayout>,
     is_settled: AtomicBool,
-    is_lost: AtomicBool,
-    expires_at: Mutex<Instant>,
+    is_acknowledged: AtomicBool,
+    /// Shared by a key batch (the records of one key in one response), whose leases are lost together.
+    is_lost: Arc<AtomicBool>,
+    /// `None` if the client does not know the lease duration.
+    expires_at: Mutex<Option<Instant>>,
 }
 
 /// The separator positions and the offset in a lease token. Used to refer to consecutive leases as one range.
@@ -26,7 +30,7 @@ struct LeaseTokenLayout {
 }
 
 impl Lease {
-    pub(super) fn new(token: String, expires_at: Instant) -> Self {
+    pub(super) fn new(token: String, expires_at: Option<Instant>) -> Self {
         let layout = || {
             let colon_index = token.rfind(':')?;
             let at_index = token[..colon_index].rfind('@')?;
@@ -41,9 +45,19 @@ impl Lease {
             token,
             layout,
             is_settled: AtomicBool::new(false),
-            is_lost: AtomicBool::new(false),
+            is_acknowledged: AtomicBool::new(false),
+            is_lost: Arc::default(),
             expires_at: Mutex::new(expires_at),
         }
+    }
+
+    /// Returns an unsettled copy of this lease that belongs to the key batch of `previous`.
+    pub(super) fn join_key_batch(&self, previous: &Self) -> Self {
+        Self { is_lost: Arc::clone(&previous.is_lost), ..Self::new(self.token.clone(), self.expires_at()) }
+    }
+
+    pub(super) fn is_in_key_batch_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.is_lost, &other.is_lost)
     }
 
     pub(super) fn token(&self) -> &str {
@@ -77,6 +91,14 @@ impl Lease {
         self.is_settled.load(Ordering::Acquire)
     }
 
+    pub(super) fn mark_acknowledged(&self) {
+        self.is_acknowledged.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_acknowledged(&self) -> bool {
+        self.is_acknowledged.load(Ordering::Acquire)
+    }
+
     /// Marks the lease as lost: the record may have been delivered to another worker.
     pub(super) fn mark_lost(&self) {
         self.is_lost.store(true, Ordering::Release);
@@ -86,12 +108,12 @@ impl Lease {
         self.is_lost.load(Ordering::Acquire)
     }
 
-    pub(super) fn expires_at(&self) -> Instant {
+    pub(super) fn expires_at(&self) -> Option<Instant> {
         *self.expires_at.lock()
     }
 
     pub(super) fn set_expiry(&self, expires_at: Instant) {
-        *self.expires_at.lock() = expires_at;
+        *self.expires_at.lock() = Some(expires_at);
     }
 }
 
@@ -99,9 +121,9 @@ impl Lease {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn consecutive_leases_form_a_range_token() {
-        let lease = |token: &str| Lease::new(token.to_owned(), Instant::now());
+    #[test]
+    fn consecutive_leases_form_a_range_token() {
+        let lease = |token: &str| Lease::new(token.to_owned(), None);
         let first = lease("shop.orders/3@4711:1f000000025e6c1a2b");
         assert_eq!(first.split_token(), Some((("shop.orders/3", ":1f000000025e6c1a2b"), 4711)));
         assert_eq!(first.range_token(4711), first.token());

@@ -56,7 +56,7 @@ impl QueueRecord {
     }
 
     /// Returns true if both records have the same non-null key and are in the same partition.
-    pub(super) fn has_same_key(&self, other: &Self) -> bool {
+    fn has_same_key(&self, other: &Self) -> bool {
         let is_same_partition = self.topic == other.topic && self.partition == other.partition;
         is_same_partition && self.key.is_some() && self.key == other.key
     }
@@ -70,6 +70,12 @@ impl QueueRecord {
     /// it, even in another process.
     pub fn lease(&self) -> &str {
         self.lease.token()
+    }
+
+    /// Returns true if another worker may have received the record: the broker has ended the lease, or has not
+    /// confirmed a renewal in time. A long-running handler can check this to stop early.
+    pub fn is_lease_lost(&self) -> bool {
+        self.lease.is_lost() || self.lease.expires_at().is_some_and(|expiry| expiry <= Instant::now())
     }
 
     /// Acknowledges the record as successfully processed.
@@ -125,20 +131,25 @@ pub(super) async fn receive(
     max_records: u32,
     lease: Option<Duration>,
     in_order: bool,
+    wait: Duration,
 ) -> Result<Vec<QueueRecord>, ClientError> {
-    let response = settler.rpc.receive(max_records, lease, in_order).await?;
-    // This expiry is a local estimate and may differ from the broker's. It only bounds how long a settlement
-    // is retried.
-    let expires_at = Instant::now() + lease.unwrap_or_default();
+    let response = settler.rpc.receive(max_records, lease, in_order, wait).await?;
+    // This expiry is a local estimate and may differ from the broker's.
+    let expires_at = lease.map(|lease| Instant::now() + lease);
     let mut topic: Arc<str> = Arc::default();
-    let records = response.records.into_iter().map(|mut leased| {
+    let mut records: Vec<QueueRecord> = Vec::with_capacity(response.records.len());
+    for mut leased in response.records {
         if *topic != *leased.topic {
             topic = leased.topic.as_str().into();
         }
         let lease = Lease::new(std::mem::take(&mut leased.lease), expires_at);
-        QueueRecord::new(Arc::clone(&topic), leased, lease, settler)
-    });
-    Ok(records.collect())
+        let mut record = QueueRecord::new(Arc::clone(&topic), leased, lease, settler);
+        if let Some(previous) = records.last().filter(|previous| in_order && record.has_same_key(previous)) {
+            record.lease = Arc::new(record.lease.join_key_batch(&previous.lease));
+        }
+        records.push(record);
+    }
+    Ok(records)
 }
 
 /// Settles a record with `outcome`. Only the first settlement of a lease takes effect.
@@ -148,7 +159,10 @@ pub(super) fn settle(settler: &Arc<SettlementSender>, lease: &Arc<Lease>, outcom
     }
     let truncate = |reason: String| reason.chars().take(MAX_REASON_CHARS).collect();
     let action = match outcome {
-        Outcome::Done => SettleAction::Done(true),
+        Outcome::Done => {
+ lease.mark_acknowledged();
+ SettleAction::Done(true)
+}
         Outcome::Release(delay) => {
             SettleAction::ReleaseAfterMs(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
         }

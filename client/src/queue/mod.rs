@@ -9,6 +9,7 @@
 //! ```
 
 mod handler_outcome;
+mod key_locks;
 mod lease;
 mod leased_record;
 mod rpc;
@@ -32,6 +33,8 @@ pub(crate) use self::settlement_sender::SettlementSendersByQueue;
 
 /// Default maximum number of records that one call to [`QueueWorker::receive`] returns.
 const DEFAULT_RECEIVE_BATCH: u32 = 10;
+/// The long-poll duration of each RPC of [`QueueWorker::receive`].
+const LONG_POLL_DURATION: Duration = Duration::from_secs(20);
 /// Default maximum number of records prefetched for the handlers.
 const DEFAULT_MAX_PREFETCH: u32 = 1_000;
 
@@ -97,7 +100,7 @@ impl QueueWorker {
     pub async fn receive(&self) -> Result<Vec<QueueRecord>, ClientError> {
         let max_records = self.batch.unwrap_or(DEFAULT_RECEIVE_BATCH);
         loop {
-            let records = receive(&self.settler, max_records, self.lease, false).await?;
+            let records = receive(&self.settler, max_records, self.lease, false, LONG_POLL_DURATION).await?;
             if !records.is_empty() {
                 return Ok(records);
             }

@@ -17,8 +17,6 @@ use crate::time::{ms, to_ms};
 
 /// Maximum number of records that a broker delivers in one response.
 pub(super) const BATCH_MAX: u32 = 10_000;
-/// The long-poll duration of one receive RPC.
-const LONG_POLL_DURATION: Duration = Duration::from_secs(20);
 /// Backoff before switching brokers after a long poll returned early with no records, which indicates that
 /// the broker is shutting down.
 const BROKER_SWITCH_BACKOFF: Duration = Duration::from_millis(100);
@@ -56,13 +54,14 @@ impl QueueRpcClient {
         max_records: u32,
         lease: Option<Duration>,
         in_order: bool,
+        wait: Duration,
     ) -> Result<pb::ReceiveResponse, ClientError> {
         let request = pb::ReceiveRequest {
             queue: self.queue.clone(),
             max_records,
             max_bytes: 0,
             lease_ms: lease.map_or(0, |lease| to_ms(lease).max(1)),
-            wait_ms: to_ms(LONG_POLL_DURATION),
+            wait_ms: to_ms(wait),
             in_order,
         };
         let attempt = || async {
@@ -72,10 +71,10 @@ impl QueueRpcClient {
             // Report a definite failure even if the outcome is unknown, because any leased records are
             // redelivered.
             let response = self
-                .call(LONG_POLL_DURATION, call)
+                .call(wait, call)
                 .await
                 .map_err(|failure| ClientError::Failed(failure.error))?;
-            if response.records.is_empty() && started_at.elapsed() < LONG_POLL_DURATION / 2 {
+            if response.records.is_empty() && started_at.elapsed() < wait / 2 {
                 *self.broker.lock() = None;
                 tokio::time::sleep(BROKER_SWITCH_BACKOFF).await;
             }

@@ -97,7 +97,7 @@ impl SettlementSendersByQueue {
 impl PendingSettlement {
     fn new(lease: Arc<Lease>, action: SettleAction, reply: oneshot::Sender<Result<(), ClientError>>) -> Self {
         let now = Instant::now();
-        let deadline = lease.expires_at().max(now + MIN_RETRY_DURATION);
+        let deadline = lease.expires_at().unwrap_or(now).max(now + MIN_RETRY_DURATION);
         Self { lease, action, reply, not_before: now, deadline, send_alone: false, outcome_unknown: false }
     }
 
@@ -220,7 +220,11 @@ impl SettlementSender {
                         &self.rpc.core.random,
                         failure.error.retry_after_ms,
                     );
-                    self.requeue(retries, Instant::now() + delay);
+                    // Later settlements wait too, so that they do not overtake earlier ones of the same key.
+                    if !retries.is_empty() {
+                        tokio::time::sleep(delay).await;
+                    }
+                    self.requeue(retries, Instant::now());
                 }
             }
         }
@@ -341,7 +345,7 @@ mod tests {
     fn pending_settlement(lease: &str, action: SettleAction) -> (PendingSettlement, SettleResultReceiver) {
         let (reply, receiver) = oneshot::channel();
         (
-            PendingSettlement::new(Arc::new(Lease::new(lease.to_owned(), Instant::now())), action, reply),
+            PendingSettlement::new(Arc::new(Lease::new(lease.to_owned(), None)), action, reply),
             receiver,
         )
     }

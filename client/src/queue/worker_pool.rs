@@ -12,9 +12,11 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use wire::error_code::ErrorCode;
 use wire::pb::settlement::Outcome as SettleAction;
 
 use super::handler_outcome::Outcome;
+use super::key_locks::{KeyLock, KeyLocks};
 use super::lease::Lease;
 use super::leased_record::{QueueRecord, receive, settle};
 use super::rpc::BATCH_MAX;
@@ -28,7 +30,12 @@ const MAX_UNSETTLED_TASKS: usize = 20_000;
 /// If a prefetched record waits longer than this for a handler, the prefetch size is halved so that other
 /// workers get the records.
 const MAX_PREFETCH_WAIT: Duration = Duration::from_millis(100);
-/// How long a stopping worker waits for an in-flight receive, so that it can release the received records.
+/// The long-poll duration. It is short because a stopping worker waits for the response: records in transit to a
+/// cancelled receive would expire, which counts as a failed attempt.
+const LONG_POLL_DURATION: Duration = Duration::from_secs(1);
+/// How long a stopping worker waits for that response.
+const STOP_RECEIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the receive of a dropped worker continues, so that it can release the received records.
 const RECEIVE_DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(super) type RecordHandler = Arc<dyn Fn(QueueRecord) -> BoxFuture<'static, Outcome> + Send + Sync>;
@@ -46,8 +53,9 @@ pub(super) struct WorkerPool {
     stopping: Arc<AtomicBool>,
     /// Holds one permit for each idle handler.
     permits: Arc<Semaphore>,
-    /// Prefetched records waiting for a handler, each with its arrival time.
-    ready: VecDeque<(QueueRecord, Instant)>,
+    /// Prefetched records waiting for a handler, each with its arrival time and its key's lock.
+    ready: VecDeque<(QueueRecord, Instant, Option<KeyLock>)>,
+    key_locks: KeyLocks,
     /// The current prefetch size. It adapts to the number of records that the handlers process during one
     /// receive.
     prefetch: usize,
@@ -77,6 +85,7 @@ impl WorkerPool {
             stopping: Arc::default(),
             permits: Arc::new(Semaphore::new(parallel as usize)),
             ready: VecDeque::new(),
+key_locks: KeyLocks::default(),
             prefetch: 0,
             max_prefetch: max_prefetch as usize,
             prefetch_reduced: false,
@@ -115,12 +124,7 @@ impl WorkerPool {
                 }
             }
         };
-        if let Some((_, records)) = receiving
-            && let Ok(Ok(records)) = tokio::time::timeout(RECEIVE_DRAIN_TIMEOUT, records).await
-        {
-            self.buffer_records(records, usize::MAX);
-        }
-        self.shut_down().await;
+        self.shut_down(receiving.map(|(_, response)| response)).await;
         result
     }
 
@@ -136,7 +140,7 @@ impl WorkerPool {
         let (mut sender, response) = oneshot::channel();
         // Use a separate task, so that records in transit are released immediately if the worker is dropped.
         self.settler.rpc.core.tasks.spawn(async move {
-            let mut call = Box::pin(receive(&settler, max_records, Some(lease), in_order));
+            let mut call = Box::pin(receive(&settler, max_records, Some(lease), in_order, LONG_POLL_DURATION));
             let received = tokio::select! {
                 received = &mut call => received,
                 () = sender.closed() => match tokio::time::timeout(RECEIVE_DRAIN_TIMEOUT, call).await {
@@ -163,22 +167,24 @@ impl WorkerPool {
             self.leases.retain(|lease| !lease.is_settled());
         }
         self.leases.extend(records.iter().map(|record| Arc::clone(&record.lease)));
-        self.ready.extend(records.into_iter().map(|record| (record, now)));
+        self.key_locks.remove_unused();
+        for record in records {
+            let key_lock = if self.in_order { self.key_locks.register(&record) } else { None };
+            self.ready.push_back((record, now, key_lock));
+        }
     }
 
     /// Spawns a task for the next record. In ordered mode, the task also takes the consecutive records with
     /// the same key.
     fn spawn_handler(&mut self, permit: OwnedSemaphorePermit) {
-        let Some((record, arrived)) = self.ready.pop_front() else { return };
+        let Some((record, arrived, key_lock)) = self.ready.pop_front() else { return };
         if arrived.elapsed() > MAX_PREFETCH_WAIT && !self.prefetch_reduced {
             self.prefetch_reduced = true;
             self.prefetch /= 2;
         }
         let mut key_batch = vec![record];
-        while self.in_order
-            && let Some((next, _)) = self
-                .ready
-                .pop_front_if(|(next, _)| key_batch.last().is_some_and(|last| next.has_same_key(last)))
+        while let Some((next, ..)) =
+            self.ready.pop_front_if(|(next, ..)| next.lease.is_in_key_batch_of(&key_batch[0].lease))
         {
             key_batch.push(next);
         }
@@ -186,21 +192,23 @@ impl WorkerPool {
             (Arc::clone(&self.settler), Arc::clone(&self.handler), Arc::clone(&self.stopping));
         let task = async move {
             let mut settlements = Vec::with_capacity(key_batch.len());
-            let mut key_batch = key_batch.into_iter();
-            for record in key_batch.by_ref() {
-                // The lease was lost, so this record and the following records with its key go to another
-                // worker.
-                if record.lease.is_lost() {
-                    break;
-                }
-                let (settled, is_final) = process_record(&settler, &handler, record).await;
+            let key_guard = match key_lock {
+                Some(lock) => Some(lock.lock_owned().await),
+                None => None,
+            };
+            let mut key_batch = VecDeque::from(key_batch);
+            while !stopping.load(Ordering::Relaxed)
+                && key_batch.front().is_some_and(|record| !record.is_lease_lost())
+                && let Some(record) = key_batch.pop_front()
+            {
+                let (settled, is_acknowledged) = process_record(&settler, &handler, record).await;
                 settlements.push(settled);
-                if !is_final || stopping.load(Ordering::Relaxed) {
+                if !is_acknowledged {
                     break;
                 }
             }
-            settlements.extend(key_batch.map(|record| record.release().map(drop).boxed()));
-            drop(permit);
+            settlements.extend(key_batch.into_iter().map(|record| record.release().map(drop).boxed()));
+            drop((key_guard, permit));
             join_all(settlements).await;
         };
         self.tasks.spawn_on(task, &self.settler.rpc.core.runtime);
@@ -217,12 +225,20 @@ impl WorkerPool {
     }
 
     /// Releases the prefetched records and waits for the running handlers and their settlements.
-    async fn shut_down(&mut self) {
+    async fn shut_down(&mut self, receiving: Option<ReceiveFuture>) {
         self.stopping.store(true, Ordering::Relaxed);
-        for (record, _) in self.ready.drain(..) {
-            let released = record.release();
-            self.tasks.spawn_on(released.map(drop), &self.settler.rpc.core.runtime);
-        }
+        let mut records: Vec<QueueRecord> = self.ready.drain(..).map(|(record, ..)| record).collect();
+        // Release only after the receive has ended, because it would get the released records.
+        let release = async move {
+            if let Some(response) = receiving
+                && let Ok(Ok(received)) = tokio::time::timeout(STOP_RECEIVE_TIMEOUT, response).await
+            {
+                records.extend(received);
+            }
+            let releases: Vec<_> = records.into_iter().map(QueueRecord::release).collect();
+            join_all(releases).await;
+        };
+        self.tasks.spawn_on(release, &self.settler.rpc.core.runtime);
         loop {
             tokio::select! {
                 result = self.tasks.join_next() => if result.is_none() { return },
@@ -244,7 +260,7 @@ impl Drop for WorkerPool {
 }
 
 /// Runs the handler on a record and settles it. Returns a future that completes with the settlement, and
-/// whether the outcome is final (acknowledged or rejected).
+/// whether the record was acknowledged. After any other outcome, even a rejection, it may be redelivered.
 async fn process_record(
     settler: &Arc<SettlementSender>,
     handler: &RecordHandler,
@@ -254,15 +270,20 @@ async fn process_record(
     let (topic, partition, offset) = (Arc::clone(&record.topic), record.partition, record.offset);
     let handled = AssertUnwindSafe(async move { handler(record).await }).catch_unwind().await;
     let outcome = handled.unwrap_or_else(|_| Outcome::Failed("the handler panicked".to_owned()));
-    let is_final = matches!(outcome, Outcome::Done | Outcome::Rejected(_));
     let settled = settle(settler, &lease, outcome);
+    // The handler may have settled the record itself, with another outcome.
+    let (is_acknowledged, settler) = (lease.is_acknowledged(), Arc::clone(settler));
     let confirmation = async move {
         if let Err(error) = settled.await {
             tracing::warn!(%topic, partition, offset, %error, "failed to report the outcome of a processed record to the broker; the record may be \
                  redelivered");
+            // The broker refused a rejection or a delay. Retry after the backoff instead of the whole lease.
+            if matches!(error.code(), ErrorCode::NoDeadLetterTopic | ErrorCode::InvalidRequest) {
+                drop(settler.submit(lease, SettleAction::Failed(error.to_string())).await);
+            }
         }
     };
-    (confirmation.boxed(), is_final)
+    (confirmation.boxed(), is_acknowledged)
 }
 
 /// Awaits the in-flight receive. Never completes if there is none.

@@ -193,13 +193,23 @@ async fn measure_keyed_queue() -> Result<Measurements> {
 pub(super) async fn ack_individually(client: &Client, queue: &str, count: u64, workers: u32) -> Result<()> {
     let (processed, finished) = (AtomicU64::new(0), Arc::new(Notify::new()));
     let notify_finished = Arc::clone(&finished);
-    let handler = move |_: QueueRecord| {
-        if processed.fetch_add(1, Ordering::Relaxed) + 1 == count {
-            notify_finished.notify_one();
+    let handler = move |record: QueueRecord| {
+        let settled = record.done();
+        let is_last = processed.fetch_add(1, Ordering::Relaxed) + 1 == count;
+        let finished = is_last.then(|| Arc::clone(&notify_finished));
+        async move {
+            if let Some(finished) = finished {
+                drop(settled.await);
+                finished.notify_one();
+            }
         }
-        std::future::ready(Ok::<(), String>(()))
     };
-    client.queue(queue).parallel(workers).run_until(handler, finished.notified()).await?;
+    // A graceful stop would add the rest of a long poll to the measured time.
+    let worker = client.queue(queue).parallel(workers);
+    tokio::select! {
+        result = worker.run(handler) => result?,
+        () = finished.notified() => {}
+    }
     Ok(())
 }
 
