@@ -160,9 +160,9 @@ pub(super) fn settle(settler: &Arc<SettlementSender>, lease: &Arc<Lease>, outcom
     let truncate = |reason: String| reason.chars().take(MAX_REASON_CHARS).collect();
     let action = match outcome {
         Outcome::Done => {
- lease.mark_acknowledged();
- SettleAction::Done(true)
-}
+            lease.mark_acknowledged();
+            SettleAction::Done(true)
+        }
         Outcome::Release(delay) => {
             SettleAction::ReleaseAfterMs(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
         }

@@ -70,10 +70,8 @@ impl QueueRpcClient {
                 |connection: CheckedOutConnection| async move { connection.queues().receive(request).await };
             // Report a definite failure even if the outcome is unknown, because any leased records are
             // redelivered.
-            let response = self
-                .call(wait, call)
-                .await
-                .map_err(|failure| ClientError::Failed(failure.error))?;
+            let response =
+                self.call(wait, call).await.map_err(|failure| ClientError::Failed(failure.error))?;
             if response.records.is_empty() && started_at.elapsed() < wait / 2 {
                 *self.broker.lock() = None;
                 tokio::time::sleep(BROKER_SWITCH_BACKOFF).await;

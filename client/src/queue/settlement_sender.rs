@@ -344,10 +344,7 @@ mod tests {
 
     fn pending_settlement(lease: &str, action: SettleAction) -> (PendingSettlement, SettleResultReceiver) {
         let (reply, receiver) = oneshot::channel();
-        (
-            PendingSettlement::new(Arc::new(Lease::new(lease.to_owned(), None)), action, reply),
-            receiver,
-        )
+        (PendingSettlement::new(Arc::new(Lease::new(lease.to_owned(), None)), action, reply), receiver)
     }
 
     fn settle_error(index: u32, code: ErrorCode) -> pb::SettleError {

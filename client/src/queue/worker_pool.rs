@@ -85,7 +85,7 @@ impl WorkerPool {
             stopping: Arc::default(),
             permits: Arc::new(Semaphore::new(parallel as usize)),
             ready: VecDeque::new(),
-key_locks: KeyLocks::default(),
+            key_locks: KeyLocks::default(),
             prefetch: 0,
             max_prefetch: max_prefetch as usize,
             prefetch_reduced: false,
@@ -140,7 +140,8 @@ key_locks: KeyLocks::default(),
         let (mut sender, response) = oneshot::channel();
         // Use a separate task, so that records in transit are released immediately if the worker is dropped.
         self.settler.rpc.core.tasks.spawn(async move {
-            let mut call = Box::pin(receive(&settler, max_records, Some(lease), in_order, LONG_POLL_DURATION));
+            let mut call =
+                Box::pin(receive(&settler, max_records, Some(lease), in_order, LONG_POLL_DURATION));
             let received = tokio::select! {
                 received = &mut call => received,
                 () = sender.closed() => match tokio::time::timeout(RECEIVE_DRAIN_TIMEOUT, call).await {
