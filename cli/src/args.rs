@@ -15,6 +15,7 @@ use crate::command::backup::args::BackupCommand;
 use crate::command::bench::args::BenchCommand;
 use crate::command::consume::args::ConsumeArgs;
 use crate::command::debug::args::DebugCommand;
+use crate::command::delete::args::DeleteKeyArgs;
 use crate::command::dlq::args::DlqCommand;
 use crate::command::encryption_keys::args::EncryptionCommand;
 use crate::command::explain::args::ExplainArgs;
@@ -194,6 +195,8 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// Print the current value of one key of a topic with key_index=true
     Get(GetArgs),
+    /// Delete one key of a topic with key_index=true
+    Delete(DeleteKeyArgs),
     /// Manage consumer groups and queues: create, show lag, reset offsets, pause and delete
     #[command(subcommand)]
     Group(GroupSubcommand),

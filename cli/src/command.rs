@@ -9,6 +9,7 @@ mod cluster;
 pub(crate) mod consume;
 mod data_dir_dump;
 pub(crate) mod debug;
+pub(crate) mod delete;
 pub(crate) mod dlq;
 pub(crate) mod encryption_keys;
 pub(crate) mod explain;
@@ -17,6 +18,7 @@ mod format_helpers;
 pub(crate) mod get;
 pub(crate) mod group;
 pub(crate) mod job;
+mod key_args;
 pub(crate) mod message;
 pub(crate) mod mirror;
 mod offline_commands;
@@ -51,6 +53,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Produce(command) => Box::pin(produce::run(&context, &command)).await,
         Command::Consume(command) => consume::run(&context, &command).await,
         Command::Get(command) => get::run(&context, &command).await,
+        Command::Delete(command) => delete::run(&context, &command).await,
         Command::Group(command) => group::run(&context, command).await,
         Command::Queue(command) => queue::run(&context, command).await,
         Command::Sub(command) => sub::run(&context, command).await,

@@ -1,8 +1,8 @@
 //! The `produce` command: writes a single record, or a stream of records from a file or standard input.
 
 mod atomic;
-mod conditional;
-mod delivery_report;
+pub(super) mod conditional;
+pub(super) mod delivery_report;
 mod parser_selection;
 pub(crate) mod record_args;
 mod record_factory;

@@ -205,6 +205,11 @@ async fn cli_reports_absence_and_failed_conditions_in_its_exit_code() -> Result<
         ("produce table --key milk --if-offset 1", 2, "exactly one record"),
         ("produce table --key milk --if-offset 1 --format whole -q", 0, "table/0@2"),
         ("get table milk", 0, "two\nlines\n"),
+        ("delete table milk --if-offset 1", 4, "is at offset 2"),
+        ("delete table bWlsaw== --base64 --if-offset 2 -q", 0, "table/0@3"),
+        ("get table milk", 3, "ALT-4003"),
+        ("delete table milk -q", 0, "table/0@4"),
+        ("delete table ? --base64", 2, "not valid base64"),
     ] {
         let args = command.split(' ').chain(["--addr", &address]);
         let output = run(altair_cli(), args, Some(input.clone())).await?;

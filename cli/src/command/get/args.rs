@@ -1,10 +1,9 @@
 //! Command-line arguments of `get`.
 
 use clap::Args;
-use clap_complete::ArgValueCompleter;
 
+use crate::command::key_args::KeyArgs;
 use crate::command::schema_conversion::DecodeArgs;
-use crate::completion_candidates;
 
 #[derive(Debug, Args)]
 #[command(
@@ -13,17 +12,8 @@ use crate::completion_candidates;
         altair-cli get prices milk"
 )]
 pub(crate) struct GetArgs {
-    /// Topic to read
-    #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
-    pub(crate) topic: String,
-    /// Key to look up
-    pub(crate) key: String,
-    /// The key is given as base64, like key_base64 in JSON output
-    #[arg(long)]
-    pub(crate) base64: bool,
-    /// Read the key as JSON and encode it with the latest schema of this subject
-    #[arg(long, value_name = "SUBJECT", conflicts_with = "base64")]
-    pub(crate) key_schema: Option<String>,
+    #[command(flatten)]
+    pub(crate) target: KeyArgs,
     #[command(flatten)]
     pub(crate) decode: DecodeArgs,
     /// Wait until the record at this offset is visible to consumers

@@ -4,16 +4,13 @@ pub(crate) mod args;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use client::GetOptions;
 use wire::error_code::ErrorCode;
 
 use self::args::GetArgs;
 use super::consume::RECORDS;
 use super::record_format::{format_bytes, format_preview};
-use super::schema_conversion::{RecordDecoder, SubjectEncoder};
+use super::schema_conversion::RecordDecoder;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row};
@@ -22,15 +19,14 @@ use crate::value_syntax::time_text;
 
 pub(crate) async fn run(context: &CommandContext, args: &GetArgs) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&RECORDS)?;
-    let (key, client) = (parse_key(args)?, context.client()?);
-    let encoder = SubjectEncoder::load(&client, args.key_schema.as_ref(), None).await?;
-    let stored_key = encoder.map_or_else(|| Ok(key.clone()), |encoder| encoder.encode("key", &key))?;
+    let (key, client) = (args.target.parse_key()?, context.client()?);
+    let stored_key = args.target.encode_key(&client).await?;
     let options = args.min_offset.into_iter().fold(GetOptions::default(), GetOptions::min_offset);
     let options = args.partition.into_iter().fold(options, GetOptions::partition);
     context.log_request("Broker/GetKey", args);
-    let Some(record) = client.get_with(&args.topic, stored_key, options).await? else {
+    let Some(record) = client.get_with(&args.target.topic, stored_key, options).await? else {
         let message =
-            format!("key \"{}\" does not exist in topic {:?}", format_preview(Some(&key)), args.topic);
+            format!("key \"{}\" does not exist in topic {:?}", format_preview(Some(&key)), args.target.topic);
         return Err(CommandFailure::new(ErrorCode::UnknownKey, message));
     };
     let mut decoder = RecordDecoder::new(&client, &args.decode);
@@ -47,18 +43,6 @@ pub(crate) async fn run(context: &CommandContext, args: &GetArgs) -> Result<(), 
         CommandOutput::single(&RECORDS, Row::without_cells(&name, decoder.record_json(&record, None)))
             .detail(text),
     )
-}
-
-fn parse_key(args: &GetArgs) -> Result<Bytes, CommandFailure> {
-    if !args.base64 {
-        return Ok(args.key.clone().into());
-    }
-    STANDARD.decode(&args.key).map(Bytes::from).map_err(|error| {
-        CommandFailure::usage(
-            format!("the key is not valid base64: {error}"),
-            "use standard base64 with padding",
-        )
-    })
 }
 
 /// Prints a value and a newline. Control characters are escaped only on a terminal.

@@ -36,8 +36,21 @@ pub(super) async fn run(
     if record.key.is_none() {
         return Err(CommandFailure::usage("a conditional write needs a key", "add --key"));
     }
-    let topic = Arc::clone(&record.topic);
-    let written = context.client()?.put_if(context.log_request("Broker/PutKey", record), condition).await;
+    put_record(context, record, Some(condition)).await
+}
+
+/// Writes one record by its key, and prints the receipt.
+pub(crate) async fn put_record(
+    context: &CommandContext,
+    record: ProducerRecord,
+    condition: Option<Condition>,
+) -> Result<(), CommandFailure> {
+    let (topic, client) = (Arc::clone(&record.topic), context.client()?);
+    let record = context.log_request("Broker/PutKey", record);
+    let written = match condition {
+        Some(condition) => client.put_if(record, condition).await,
+        None => client.put(record).await,
+    };
     let written = written.map_err(|error| match error {
         ClientError::Unknown(error) => delivery_failure(DeliveryError::Unknown(error)),
         error => error.into(),

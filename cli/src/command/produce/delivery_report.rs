@@ -34,7 +34,7 @@ pub(super) fn delivery_failure(error: DeliveryError) -> CommandFailure {
 pub(super) type DeliveryResult = Result<RecordMetadata, DeliveryError>;
 
 kind! {
-    pub(super) RECEIPT = "receipts" [
+    pub(crate) RECEIPT = "receipts" [
         topic "TOPIC", partition "PARTITION" Number, offset "OFFSET" Number,
         "LEVEL" = format!("{}{}", acks_name(written.level), if written.provisional { " (provisional)" } else { "" }),
         on_disk_brokers "PERSISTED ON", leader_epoch "EPOCH" Number + wide, raft_index "RAFT INDEX" Number + wide,

@@ -1,0 +1,18 @@
+//! The `delete` command: writes a tombstone for one key.
+
+pub(crate) mod args;
+
+use client::{Condition, ProducerRecord};
+
+use self::args::DeleteKeyArgs;
+use super::produce::conditional::put_record;
+use super::produce::delivery_report::RECEIPT;
+use crate::context::CommandContext;
+use crate::exit_codes::CommandFailure;
+
+pub(crate) async fn run(context: &CommandContext, args: &DeleteKeyArgs) -> Result<(), CommandFailure> {
+    context.out.exit_if_field_help(&RECEIPT)?;
+    let key = args.target.encode_key(&context.client()?).await?;
+    let tombstone = ProducerRecord::tombstone(args.target.topic.as_str(), key);
+    put_record(context, tombstone, args.if_offset.map(Condition::Offset)).await
+}
