@@ -10,6 +10,8 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 
+pub(crate) const OCTET_STREAM: &str = "application/octet-stream";
+
 /// The response that a route handler returns.
 pub type HttpResponse = Response<ResponseBody>;
 
@@ -27,6 +29,27 @@ pub fn full_response(status: StatusCode, content_type: &'static str, body: impl 
         content_type,
         Full::new(body.into()).map_err(|never| match never {}).boxed_unsync(),
     )
+}
+
+/// Builds a response from bytes that a client has stored. The API shares its origin with the console, so a
+/// browser must neither render them as a page nor load them as a script or style sheet.
+pub(crate) fn untrusted_response(body: Bytes) -> HttpResponse {
+    let mut response = full_response(StatusCode::OK, OCTET_STREAM, body);
+    for (name, value) in [
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CONTENT_DISPOSITION, "attachment"),
+        (header::CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Builds a `304 Not Modified` response. It has no content type, which would replace that of the client's copy.
+pub(crate) fn not_modified_response() -> HttpResponse {
+    let mut response = full_response(StatusCode::NOT_MODIFIED, OCTET_STREAM, "");
+    response.headers_mut().remove(header::CONTENT_TYPE);
+    response
 }
 
 /// Builds a response with a streaming body. The next chunk is polled only after the client has read most of

@@ -218,6 +218,9 @@ async fn malformed_requests_are_rejected_and_write_nothing() {
         ("PUT", "***?key_encoding=base64url", "", 400),
         ("GET", "k?partition=1", "", 404),
         ("GET", "k?min_offset=-1", "", 400),
+        ("GET", "k?raw&decode", "", 400),
+        ("GET", "k?raw", "if-none-match: *\r\n", 404),
+        ("GET", "k", "if-match: *\r\n", 404),
     ] {
         assert_eq!(
             request(http(&broker), method, key, headers, "").await.0,
@@ -441,5 +444,37 @@ async fn records_of_an_open_transaction_are_reported_as_unchecked() {
         .await;
     let warnings = enable_index(&client, true).await;
     assert!(warnings.len() == 1 && warnings[0].starts_with("1 partition of"), "{warnings:?}");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn get_evaluates_preconditions_and_never_serves_a_raw_value_as_a_page() {
+    let (broker, _client) = start_indexed(1).await;
+    let (address, page) = (http(&broker), "<html><p>ü\0</p>");
+    let html = "content-type: text/html\r\naltair-header-content-type: text/html\r\n";
+    assert_eq!(request(address, "PUT", "a.html", html, page).await.0, 200);
+    let (_, head, body) = call(address, &format!("GET {KEYS}/a.html?raw"), "accept: text/html\r\n", "").await;
+    assert_eq!(body, page);
+    for expected in ["type: application/octet-stream", "options: nosniff", "disposition: attachment", "sandbox"] {
+        assert!(head.contains(expected), "{head}");
+    }
+    for (headers, expected) in [
+        ("if-none-match: \"0\"", 304),
+        ("if-none-match: *", 304),
+        ("if-none-match: \"ü\" ,, W/\"0\"", 304),
+        ("if-none-match: \"7\"\r\nif-none-match: \"0\"", 304),
+        ("if-none-match: \"00\", \"a,*,b\"", 200),
+        ("if-match: \"7\", \"0\"", 200),
+        ("if-match: W/\"0\"", 412),
+        ("if-match: \"7\"\r\nif-none-match: \"0\"", 412),
+    ] {
+        for (method, query) in [("GET", ""), ("GET", "?raw=true"), ("HEAD", "")] {
+            let line = format!("{method} {KEYS}/a.html{query}");
+            let (status, head, body) = call(address, &line, &format!("{headers}\r\n"), "").await;
+            assert_eq!(status, expected, "{line} {headers}");
+            assert_eq!(head.contains("etag: \"0\""), status != 412, "{head}");
+            assert!(status != 304 || (body.is_empty() && !head.contains("content-")), "{head}");
+        }
+    }
     broker.stop().await;
 }

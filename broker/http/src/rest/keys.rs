@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use api::{GetKeyRequest, KeyCondition, PutKeyRequest, UnencodedRecord};
+use api::{GetKeyRequest, KeyCondition, KeyRecord, PutKeyRequest, UnencodedRecord};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bytes::Bytes;
-use http::{StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use wire::ids::{Offset, PartitionIndex};
 
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::preconditions::is_not_modified;
 use super::framework::query_params::{ParameterSpec, quote_input};
 use super::produce::{
     IDEMPOTENCY_KEY, ProduceRecordResult, idempotency_key, record_headers, stored_timestamp,
@@ -16,14 +17,21 @@ use super::produce::{
 use super::record_json::RecordDocument;
 use super::schema_conversion::{DECODE, RecordDecoder};
 use crate::problem_json::HttpProblem;
+use crate::response::{HttpResponse, OCTET_STREAM, not_modified_response, untrusted_response};
 
 const KEY_ENCODING: ParameterSpec = ParameterSpec::text(
     "key_encoding",
     "Set to `base64url` if the key in the path is base64url-encoded, which is required for binary keys",
 );
+const RAW: ParameterSpec = ParameterSpec::flag("raw", "Return only the value, as `application/octet-stream`");
+const GET_HEADERS: &[ParameterSpec] = &[
+    ParameterSpec::text("If-None-Match", "Respond with 304 if the key's `ETag` is in this list"),
+    ParameterSpec::text("If-Match", "Respond with 412 unless the key's `ETag` is in this list"),
+];
 const GET_PARAMETERS: &[ParameterSpec] = &[
     KEY_ENCODING,
     DECODE,
+    RAW,
     ParameterSpec::number(
         "min_offset",
         0,
@@ -63,7 +71,10 @@ const UNSUPPORTED_HEADERS: [&str; 6] = [
 
 operations! {
     "GET /api/v1/topics/{topic}/keys/{key}" "Get the newest record of a key; its offset is the `ETag`"
-        => new(get_key), parameters(GET_PARAMETERS);
+        => raw(get_key), parameters(GET_PARAMETERS), headers(GET_HEADERS),
+        responds_with(StatusCode::OK, BodySchema::json::<RecordDocument>()),
+        responds_with(StatusCode::OK, BodySchema::new::<String>(OCTET_STREAM)),
+        responds_without_body(StatusCode::NOT_MODIFIED);
     "PUT /api/v1/topics/{topic}/keys/{key}" "Write the raw request body as the value of a key"
         => new(put_key), parameters(&[KEY_ENCODING]), headers(&[IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY, RETRY_AGE]),
         accepts(BodySchema::new::<String>("*/*"));
@@ -71,7 +82,11 @@ operations! {
         => new(delete_key), parameters(&[KEY_ENCODING]), headers(&[IF_MATCH, IDEMPOTENCY_KEY, RETRY_AGE]);
 }
 
-async fn get_key(req: RestRequest) -> Result<JsonResponse<RecordDocument>, HttpProblem> {
+async fn get_key(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
+    let is_raw = req.query.flag(RAW.name);
+    if is_raw && req.query.flag(DECODE.name) {
+        return Err(HttpProblem::invalid("raw cannot be combined with decode", "set only one of them"));
+    }
     let topic = req.path_param("topic");
     let request = GetKeyRequest {
         topic: topic.clone(),
@@ -80,12 +95,30 @@ async fn get_key(req: RestRequest) -> Result<JsonResponse<RecordDocument>, HttpP
         min_offset: req.query.number("min_offset").map(Offset),
     };
     let found = req.api.records.get_key(&req.context, request).await?;
-    let record = &found.record;
-    let mut document = RecordDocument::from((topic.as_str(), found.partition.0, record));
-    let mut decoded =
-        RecordDecoder::from_request(&req).decode(vec![(&record.key, &record.value, &record.headers)]).await;
-    document.content.decoded = decoded.pop().unwrap_or_default();
-    Ok(with_etag(record.offset, document))
+    let etag = format_etag(found.record.offset);
+    let mut response = if is_not_modified(&req.http_request.head.headers, &etag)? {
+        not_modified_response()
+    } else if is_raw {
+        untrusted_response(found.record.value.unwrap_or_default())
+    } else {
+        let document = to_documents(RecordDecoder::from_request(&req), &topic, &[found]).await.pop();
+        JsonResponse::from(document).to_response()?
+    };
+    if let Ok(etag) = HeaderValue::from_str(&etag) {
+        response.headers_mut().insert(header::ETAG, etag);
+    }
+    Ok(response)
+}
+
+async fn to_documents(decoder: RecordDecoder, topic: &str, records: &[KeyRecord]) -> Vec<RecordDocument> {
+    let parts = records.iter().map(|KeyRecord { record, .. }| (&record.key, &record.value, &record.headers[..])).collect();
+    let decoded = decoder.decode(parts).await;
+    let documents = records.iter().zip(decoded).map(|(found, decoded)| {
+        let mut document = RecordDocument::from((topic, found.partition.0, &found.record));
+        document.content.decoded = decoded;
+        document
+    });
+    documents.collect()
 }
 
 async fn put_key(req: RestRequest) -> Result<JsonResponse<ProduceRecordResult>, HttpProblem> {
@@ -138,11 +171,12 @@ async fn write_key(
         let stored = stored_timestamp(&req.api, &req.context, &topic, put.partition.0, put.offset).await;
         put.timestamp_ms = stored.unwrap_or(put.timestamp_ms);
     }
-    Ok(with_etag(put.offset, ProduceRecordResult::from_put(&req.api, topic, &put)))
+    let body = ProduceRecordResult::from_put(&req.api, topic, &put);
+    Ok(JsonResponse { status: StatusCode::OK, header: Some((header::ETAG, format_etag(put.offset))), body })
 }
 
-fn with_etag<T>(offset: Offset, body: T) -> JsonResponse<T> {
-    JsonResponse { status: StatusCode::OK, header: Some((header::ETAG, format!("\"{offset}\""))), body }
+fn format_etag(offset: Offset) -> String {
+    format!("\"{offset}\"")
 }
 
 fn parse_key(req: &RestRequest) -> Result<Bytes, HttpProblem> {

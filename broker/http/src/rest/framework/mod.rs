@@ -6,5 +6,6 @@ pub(crate) mod deprecation;
 pub(crate) mod json_body_parser;
 pub(crate) mod openapi;
 pub(crate) mod operation_definition;
+pub(crate) mod preconditions;
 pub(crate) mod query_params;
 pub(crate) mod time_format;

@@ -143,7 +143,7 @@ impl<T> From<T> for JsonResponse<T> {
 }
 
 impl<T: Serialize> JsonResponse<T> {
-    fn to_response(&self) -> Result<HttpResponse, HttpProblem> {
+    pub(crate) fn to_response(&self) -> Result<HttpResponse, HttpProblem> {
         let mut text = serde_json::to_vec(&self.body).map_err(|error| {
             ApiError::new(ErrorCode::Internal, "failed to serialize the response as JSON")
                 .reason(error.to_string())
@@ -262,6 +262,12 @@ impl RestOperation {
             Some((_, contents)) => contents.push(content),
             None => self.spec.responses.push((status, vec![content])),
         }
+        self
+    }
+
+    /// Declares a response that has no body.
+    pub(crate) fn responds_without_body(mut self, status: StatusCode) -> Self {
+        self.spec.responses.push((status, Vec::new()));
         self
     }
 
