@@ -117,8 +117,8 @@ pub(crate) struct GlobalArgs {
 }
 
 /// The flags of `produce` that cannot be combined with a condition.
-const CONDITION_CONFLICTS: [&str; 8] =
-    ["atomic", "delay", "at", "ttl", "rate", "acks", "compression", "partition"];
+const CONDITION_CONFLICTS: [&str; 7] =
+    ["atomic", "delay", "at", "rate", "acks", "compression", "partition"];
 
 /// The environment variable that holds the broker addresses.
 const ADDR_ENV_VAR: &str = "ALTAIR_ADDR";

@@ -244,7 +244,8 @@ impl Client {
     }
 
     /// Writes a record to a topic with `key_index=true`, and waits until it is committed. The record must have a
-    /// key, and no partition, delay or TTL. Retries do not create duplicates.
+    /// key, and no partition or delay. With a [TTL](ProducerRecord::ttl), the key is absent after that time.
+    /// Retries do not create duplicates.
     ///
     /// # Errors
     /// [`ClientError::Failed`] if the record was not written, [`ClientError::Unknown`] if it may have been.

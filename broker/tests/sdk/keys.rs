@@ -84,7 +84,7 @@ async fn write_filler(client: &Client) {
 async fn every_broker_serves_conditional_writes_and_recognizes_retries() {
     let brokers = cluster(3).await;
     create_topic(&client(&brokers[0]).await, 1, true).await;
-    let retried = "if-match: \"0\"\r\nidempotency-key: once\r\n";
+    let retried = "if-match: \"0\"\r\nidempotency-key: once\r\naltair-ttl: 1h\r\n";
     let steps = [
         ("GET", "", "", 404, "", "code", json!("ALT-4003")),
         ("PUT", "if-match: *\r\n", "x", 412, "", "code", json!("ALT-3016")),
@@ -213,6 +213,9 @@ async fn malformed_requests_are_rejected_and_write_nothing() {
         ("PUT", "k", "if-match: 1\r\nif-none-match: *\r\n", 400),
         ("PUT", "k", "altair-retry-age-ms: -1\r\n", 400),
         ("PUT", "k", "altair-delay: 1m\r\n", 400),
+        ("PUT", "k", "altair-ttl: soon\r\n", 400),
+        ("PUT", "k", "altair-ttl: 0s\r\n", 400),
+        ("DELETE", "k", "altair-ttl: 1m\r\n", 400),
         ("DELETE", "k", "if-none-match: *\r\n", 400),
         ("PUT", "k?key_encoding=hex", "", 400),
         ("PUT", "***?key_encoding=base64url", "", 400),
@@ -476,5 +479,42 @@ async fn get_evaluates_preconditions_and_never_serves_a_raw_value_as_a_page() {
             assert!(status != 304 || (body.is_empty() && !head.contains("content-")), "{head}");
         }
     }
+    broker.stop().await;
+}
+
+/// Lets eight clients compete for a lock. Returns the fencing tokens of those that acquired it.
+async fn compete_for_lock(client: &Client) -> Vec<u64> {
+    let lock = |owner: u32| record("lock", owner.to_string()).ttl(Duration::from_secs(3600));
+    let mut tokens = Vec::new();
+    for result in join_all((0..8).map(|owner| client.put_if(lock(owner), Condition::Absent))).await {
+        match result {
+            Ok(receipt) => tokens.push(receipt.offset),
+            Err(error) => assert_eq!(error.code(), ErrorCode::ConditionFailed),
+        }
+    }
+    tokens
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_has_one_holder_and_is_taken_over_only_after_it_expires() {
+    let (broker, client) = start_indexed(1).await;
+    assert_eq!(compete_for_lock(&client).await, [0]);
+    assert!(compete_for_lock(&client).await.is_empty());
+
+    // The holder renews the lock once, and then stalls.
+    let renewal = "if-match: \"0\"\r\naltair-ttl: 300ms\r\n";
+    let now_ms = || broker.node.api().access.now_ms();
+    let earliest_expiry_ms = now_ms() + 300;
+    assert_eq!(request(http(&broker), "PUT", "lock", renewal, "holder").await.1, "\"1\"");
+    assert_eq!(poll_until(async || compete_for_lock(&client).await, |tokens| !tokens.is_empty()).await, [2]);
+    assert!(now_ms() >= earliest_expiry_ms);
+
+    let release = ProducerRecord::tombstone("t", "lock");
+    for stale in [record("lock", "holder").ttl(Duration::from_secs(60)), release.clone()] {
+        let error = client.put_if(stale, Condition::Offset(1)).await.unwrap_err();
+        assert_eq!(error.code(), ErrorCode::ConditionFailed);
+    }
+    client.put_if(release, Condition::Offset(2)).await.unwrap();
+    assert_eq!(compete_for_lock(&client).await, [4]);
     broker.stop().await;
 }

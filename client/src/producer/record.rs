@@ -84,8 +84,9 @@ impl ProducerRecord {
     }
 
     /// Sets the time to live (TTL), counted from when the record appears in its topic. Queues and webhook
-    /// subscriptions expire the record if it is not acknowledged within that time. Other readers are not
-    /// affected. As with [`delay`](Self::delay), such records are not ordered relative to other records.
+    /// subscriptions expire the record if it is not acknowledged within that time. Key lookups then treat
+    /// its key as absent. Other readers are not affected. As with [`delay`](Self::delay), such records are not
+    /// ordered relative to other records.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         self.with_timing_header(TTL_HEADER, ttl)

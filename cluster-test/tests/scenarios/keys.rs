@@ -210,6 +210,8 @@ async fn cli_reports_absence_and_failed_conditions_in_its_exit_code() -> Result<
         ("get table milk", 3, "ALT-4003"),
         ("delete table milk -q", 0, "table/0@4"),
         ("delete table ? --base64", 2, "not valid base64"),
+        ("produce table --key lock me --if-absent --ttl 1h -q", 0, "table/0@5"),
+        ("get table lock -o json", 0, "altair-expires-at"),
     ] {
         let args = command.split(' ').chain(["--addr", &address]);
         let output = run(altair_cli(), args, Some(input.clone())).await?;

@@ -89,11 +89,15 @@ impl ProduceHandler {
                 .await;
             return Err(error);
         }
+        if record.value.is_none() && !record.ttl.is_zero() {
+            return Err(invalid("a delete by key cannot have a TTL", "set the TTL when you write the value"));
+        }
+        let record = delayed_record_delivery::with_expiry(record, self.access.now_ms());
         let items =
             vec![ProduceItem { topic, partition: None, payload: ProducePayload::Records(vec![record]) }];
         if delayed_record_delivery::has_delay_or_ttl(&items) {
             return Err(invalid(
-                "a put or delete by key cannot have a delay or a TTL",
+                "a put or delete by key cannot have a delay",
                 "send the record in a regular produce request instead",
             ));
         }

@@ -37,7 +37,7 @@ pub struct KeyRecord {
 pub struct PutKeyRequest {
     /// The topic name.
     pub topic: String,
-    /// The record, which must have a key, and no delay or TTL. Without a value it deletes the key.
+    /// The record, which must have a key, and no delay. Without a value it deletes the key.
     pub record: UnencodedRecord,
     /// `None` writes unconditionally.
     pub condition: Option<KeyCondition>,

@@ -11,8 +11,9 @@ use wire::ids::{Offset, PartitionIndex};
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::preconditions::is_not_modified;
 use super::framework::query_params::{ParameterSpec, quote_input};
+use super::framework::time_format::HumanDuration;
 use super::produce::{
-    IDEMPOTENCY_KEY, ProduceRecordResult, idempotency_key, record_headers, stored_timestamp,
+    IDEMPOTENCY_KEY, ProduceRecordResult, idempotency_key, parse_time_header, record_headers, stored_timestamp,
 };
 use super::record_json::RecordDocument;
 use super::schema_conversion::{DECODE, RecordDecoder};
@@ -59,14 +60,14 @@ const RETRY_AGE: ParameterSpec = ParameterSpec::number(
     "On a retry, the milliseconds since the first attempt. If the partition may no longer store the \
      idempotency key after this time, the broker reports the outcome as unknown",
 );
+const TTL: ParameterSpec = ParameterSpec::text("Altair-Ttl", "Time to live, for example `30s`, after which the key is absent");
 /// The headers of a raw produce that a write by key rejects instead of ignoring them.
-const UNSUPPORTED_HEADERS: [&str; 6] = [
+const UNSUPPORTED_HEADERS: [&str; 5] = [
     "Altair-Key",
     "Altair-Partition",
     "Altair-Timestamp-Ms",
     "Altair-Delay",
     "Altair-Deliver-At",
-    "Altair-Ttl",
 ];
 
 operations! {
@@ -76,7 +77,8 @@ operations! {
         responds_with(StatusCode::OK, BodySchema::new::<String>(OCTET_STREAM)),
         responds_without_body(StatusCode::NOT_MODIFIED);
     "PUT /api/v1/topics/{topic}/keys/{key}" "Write the raw request body as the value of a key"
-        => new(put_key), parameters(&[KEY_ENCODING]), headers(&[IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY, RETRY_AGE]),
+        => new(put_key), parameters(&[KEY_ENCODING]),
+        headers(&[IF_MATCH, IF_NONE_MATCH, TTL, IDEMPOTENCY_KEY, RETRY_AGE]),
         accepts(BodySchema::new::<String>("*/*"));
     "DELETE /api/v1/topics/{topic}/keys/{key}" "Delete a key by writing a tombstone"
         => new(delete_key), parameters(&[KEY_ENCODING]), headers(&[IF_MATCH, IDEMPOTENCY_KEY, RETRY_AGE]);
@@ -160,6 +162,7 @@ async fn write_key(
             key: Some(parse_key(req)?),
             value,
             headers: record_headers(req),
+            ttl: parse_ttl(req)?,
             ..Default::default()
         },
         condition,
@@ -195,6 +198,17 @@ fn parse_key(req: &RestRequest) -> Result<Bytes, HttpProblem> {
             format!("invalid value for key_encoding: {}", quote_input(other)),
             "use base64url, or omit the parameter",
         )),
+    }
+}
+
+/// Rejects a TTL of zero, which would create a key that never expires.
+fn parse_ttl(req: &RestRequest) -> Result<Duration, HttpProblem> {
+    match parse_time_header::<HumanDuration>(req, TTL.name)? {
+        Some(ttl) if ttl.0.is_zero() => Err(HttpProblem::invalid(
+            "the Altair-Ttl header must be greater than zero",
+            "omit the header for a key that does not expire",
+        )),
+        ttl => Ok(ttl.unwrap_or_default().0),
     }
 }
 

@@ -554,7 +554,7 @@ pub(super) async fn stored_timestamp(
 }
 
 /// Parses a duration or a time from a request header.
-fn parse_time_header<T: FromStr<Err = String>>(
+pub(super) fn parse_time_header<T: FromStr<Err = String>>(
     req: &RestRequest,
     name: &str,
 ) -> Result<Option<T>, HttpProblem> {

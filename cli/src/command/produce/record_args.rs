@@ -36,7 +36,7 @@ pub(crate) struct DelayAndTtlArgs {
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_absolute_time)]
     pub(crate) at: Option<i64>,
     /// Time to live (TTL): after this duration, queues and subscriptions dead-letter the records, or drop
-    /// them if they have no dead-letter topic
+    /// them if they have no dead-letter topic, and key lookups treat their keys as absent
     #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
     pub(crate) ttl: Option<Duration>,
 }

@@ -170,7 +170,7 @@ enum DueRecordWriteOutcome {
 }
 
 /// Converts a record's TTL, counted from `from_ms`, into an expiry header.
-fn with_expiry(mut record: UnencodedRecord, from_ms: i64) -> UnencodedRecord {
+pub(crate) fn with_expiry(mut record: UnencodedRecord, from_ms: i64) -> UnencodedRecord {
     if !record.ttl.is_zero() {
         let ttl_ms = i64::try_from(record.ttl.as_millis()).unwrap_or(i64::MAX);
         record
