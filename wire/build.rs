@@ -5,12 +5,13 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 /// The files of the public schema, which gRPC reflection also serves.
-const PUBLIC_PROTOS: [&str; 12] = [
+const PUBLIC_PROTOS: [&str; 13] = [
     "altair/v1/common.proto",
     "altair/v1/broker.proto",
     "altair/v1/admin.proto",
     "altair/v1/group.proto",
     "altair/v1/key_batch.proto",
+    "altair/v1/key_listing.proto",
     "altair/v1/mirror.proto",
     "altair/v1/mirror_source.proto",
     "altair/v1/queue.proto",

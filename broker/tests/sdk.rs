@@ -1,5 +1,6 @@
 //! Tests the SDK's typed admin API and its client metrics against a single broker.
 
+mod key_listing;
 mod keys;
 
 use std::collections::BTreeMap;

@@ -22,6 +22,7 @@ use crate::command::explain::args::ExplainArgs;
 use crate::command::get::args::GetArgs;
 use crate::command::group::args::GroupSubcommand;
 use crate::command::job::args::{CommonJobFlags, JobCommand};
+use crate::command::keys::args::ListKeysArgs;
 use crate::command::message::args::MessageCommand;
 use crate::command::mirror::args::MirrorCommand;
 use crate::command::produce::record_args::{DelayAndTtlArgs, InputFormatArgs};
@@ -117,8 +118,7 @@ pub(crate) struct GlobalArgs {
 }
 
 /// The flags of `produce` that cannot be combined with a condition.
-const CONDITION_CONFLICTS: [&str; 7] =
-    ["atomic", "delay", "at", "rate", "acks", "compression", "partition"];
+const CONDITION_CONFLICTS: [&str; 7] = ["atomic", "delay", "at", "rate", "acks", "compression", "partition"];
 
 /// The environment variable that holds the broker addresses.
 const ADDR_ENV_VAR: &str = "ALTAIR_ADDR";
@@ -195,6 +195,8 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// Print the current value of one key of a topic with key_index=true
     Get(GetArgs),
+    /// List the keys of a topic with key_index=true, and their current values
+    Keys(ListKeysArgs),
     /// Delete one key of a topic with key_index=true
     Delete(DeleteKeyArgs),
     /// Manage consumer groups and queues: create, show lag, reset offsets, pause and delete

@@ -19,6 +19,7 @@ pub(crate) mod get;
 pub(crate) mod group;
 pub(crate) mod job;
 mod key_args;
+pub(crate) mod keys;
 pub(crate) mod message;
 pub(crate) mod mirror;
 mod offline_commands;
@@ -53,6 +54,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Produce(command) => Box::pin(produce::run(&context, &command)).await,
         Command::Consume(command) => consume::run(&context, &command).await,
         Command::Get(command) => get::run(&context, &command).await,
+        Command::Keys(command) => keys::run(&context, &command).await,
         Command::Delete(command) => delete::run(&context, &command).await,
         Command::Group(command) => group::run(&context, command).await,
         Command::Queue(command) => queue::run(&context, command).await,

@@ -121,6 +121,11 @@ impl OutputPrinter {
         !self.quiet && matches!(self.format, OutputFormat::Table | OutputFormat::Wide)
     }
 
+    /// Returns true if each item is one independent line, so that a list can be printed in parts.
+    pub(crate) fn is_line_oriented(self) -> bool {
+        matches!(self.format, OutputFormat::Ndjson | OutputFormat::Name)
+    }
+
     /// With `-o help`, prints the JSON fields and returns true. The command must then do nothing else.
     pub(crate) fn print_field_help(self, schema: &OutputSchema) -> Result<bool, CommandFailure> {
         if self.format != OutputFormat::Help {

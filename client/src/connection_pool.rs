@@ -21,6 +21,7 @@ use wire::pb::backup_client::BackupClient;
 use wire::pb::broker_client::BrokerClient;
 use wire::pb::groups_client::GroupsClient;
 use wire::pb::key_batches_client::KeyBatchesClient;
+use wire::pb::key_listing_client::KeyListingClient;
 use wire::pb::mirror_replication_client::MirrorReplicationClient;
 use wire::pb::mirrors_client::MirrorsClient;
 use wire::pb::queues_client::QueuesClient;
@@ -106,6 +107,7 @@ clients! {
     broker: BrokerClient;
     groups: GroupsClient;
     key_batches: KeyBatchesClient;
+    key_listing: KeyListingClient;
     mirrors: MirrorsClient;
     mirror_replication: MirrorReplicationClient;
     queues: QueuesClient;

@@ -1,4 +1,4 @@
-//! Key lookups and writes by key, with their retry rules.
+//! Key lookups, listings and writes by key, with their retry rules.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use wire::pb;
 use wire::pb::key_operation::Request as KeyRequest;
 use wire::pb::key_operation_result::Outcome;
 
-use crate::any_broker_rpc::not_sent_failure;
+use crate::any_broker_rpc::{call_any_broker, not_sent_failure};
 use crate::consumer::ConsumedRecord;
 use crate::error::{CallFailure, ClientError};
 use crate::key_batcher::missing_result_failure;
@@ -46,6 +46,44 @@ impl GetOptions {
     pub fn partition(self, partition: u32) -> Self {
         Self { partition: Some(partition), ..self }
     }
+}
+
+/// The options of [`Client::list_keys`](crate::Client::list_keys).
+#[derive(Debug, Clone, Default)]
+pub struct ListKeysOptions {
+    prefix: Bytes,
+    limit: u32,
+    after: String,
+}
+
+impl ListKeysOptions {
+    /// Lists only the keys that start with these bytes. The prefix must be the same for all pages.
+    #[must_use]
+    pub fn prefix(self, prefix: impl Into<Bytes>) -> Self {
+        Self { prefix: prefix.into(), ..self }
+    }
+
+    /// Sets the maximum number of keys in a page, up to 1000. Default: 100.
+    #[must_use]
+    pub fn limit(self, limit: u32) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Continues a listing at the [`KeyPage::next`] of its previous page.
+    #[must_use]
+    pub fn after(self, cursor: impl Into<String>) -> Self {
+        Self { after: cursor.into(), ..self }
+    }
+}
+
+/// One page of a key listing.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct KeyPage {
+    /// The records of the keys. Can be empty on any page, because the work per request is bounded.
+    pub records: Vec<ConsumedRecord>,
+    /// The cursor for [`ListKeysOptions::after`], or `None` on the last page.
+    pub next: Option<String>,
 }
 
 /// The state that a key must be in for [`Client::put_if`](crate::Client::put_if) to write.
@@ -93,19 +131,36 @@ pub(crate) fn get<'a>(
                 result => result?,
             };
         let Outcome::Get(response) = outcome else { return Err(missing_result_failure().into()) };
-        let pb::StoredRecord { offset, record } = response.record.unwrap_or_default();
-        let mut record = record.unwrap_or_default();
-        Ok(Some(ConsumedRecord {
-            headers: record.take_headers(),
-            topic: topic.into(),
-            partition: response.partition,
-            offset,
-            timestamp_ms: record.timestamp_ms,
-            key: record.key,
-            value: record.value,
-        }))
+        Ok(Some(to_consumed_record(topic, response)))
     }
     .boxed()
+}
+
+pub(crate) async fn list(
+    core: &ClientCore,
+    topic: &str,
+    options: ListKeysOptions,
+) -> Result<KeyPage, ClientError> {
+    let ListKeysOptions { prefix, limit, after } = options;
+    let request = pb::ListTopicKeysRequest { topic: topic.to_owned(), prefix, limit, after };
+    let pb::ListTopicKeysResponse { keys, next } =
+        call_any_broker!(core, Always, key_listing.list_topic_keys(request))?;
+    let records = keys.into_iter().map(|found| to_consumed_record(topic, found)).collect();
+    Ok(KeyPage { records, next: (!next.is_empty()).then_some(next) })
+}
+
+fn to_consumed_record(topic: &str, response: pb::GetKeyResponse) -> ConsumedRecord {
+    let pb::StoredRecord { offset, record } = response.record.unwrap_or_default();
+    let mut record = record.unwrap_or_default();
+    ConsumedRecord {
+        headers: record.take_headers(),
+        topic: topic.into(),
+        partition: response.partition,
+        offset,
+        timestamp_ms: record.timestamp_ms,
+        key: record.key,
+        value: record.value,
+    }
 }
 
 pub(crate) fn put(

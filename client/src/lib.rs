@@ -80,7 +80,7 @@ pub use crate::group::config::{Assignor, GroupConfig, Guarantee};
 pub use crate::group::on_message_loop::{AfterError, HandlerError, Problem};
 pub use crate::group::{Committer, GroupConsumer, OffsetCommit, OwnedPartition, PendingCommit, Rebalance};
 pub use crate::health_check::{BrokerHealth, Health};
-pub use crate::key_requests::{Condition, GetOptions, PutReceipt};
+pub use crate::key_requests::{Condition, GetOptions, KeyPage, ListKeysOptions, PutReceipt};
 pub use crate::key_value_settings::Settings;
 pub use crate::metadata::Broker;
 pub use crate::metrics::{ConnectionMetrics, ConsumerMetrics, Latency, ProducerMetrics};
@@ -241,6 +241,15 @@ impl Client {
         options: GetOptions,
     ) -> Result<Option<ConsumedRecord>, ClientError> {
         key_requests::get(&self.core, topic, key.into(), options).await
+    }
+
+    /// Returns one page of the keys of a topic with `key_index=true`, in no particular order. A key that exists
+    /// from the first page to the last is returned at least once. Only a key that is written meanwhile can repeat.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), and `InvalidRequest` if the limit is too high or the cursor is from another listing.
+    pub async fn list_keys(&self, topic: &str, options: ListKeysOptions) -> Result<KeyPage, ClientError> {
+        key_requests::list(&self.core, topic, options).await
     }
 
     /// Writes a record to a topic with `key_index=true`, and waits until it is committed. The record must have a

@@ -134,7 +134,9 @@ pub use records::RecordsLayer;
 pub use records::fetch_filter::parse_filter;
 pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::invalid_records::InvalidRecordBudget;
-pub use records::key_types::{GetKeyRequest, KeyRecord, PutKeyRequest, PutKeyResult};
+pub use records::key_types::{
+    GetKeyRequest, KeyPage, KeyRecord, ListKeysRequest, PutKeyRequest, PutKeyResult,
+};
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
 pub use records::log_requests::EpochEndOffsetQuery;
 pub use records::metadata_request::ClusterMetadata;

@@ -37,7 +37,7 @@ const MAX_RESPONSE_BYTES: usize = 8 << 20;
 /// Interval at which an idle fetch stream sends an empty response.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a read, in addition to the time spent waiting for new records.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a write by key.
 pub(super) const PUT_KEY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -58,7 +58,7 @@ calls! {
     }
     get_key(pb::GetKeyRequest as request) -> pb::GetKeyResponse within READ_TIMEOUT {
         let found = api.records.get_key(&context, convert::keys::get_request_from_proto(request)).await?;
-        pb::GetKeyResponse { partition: found.partition.0, record: Some(found.record.into()) }
+        convert::keys::key_record_to_proto(found)
     }
     --
     async fn put_key(

@@ -12,7 +12,9 @@ use wire::pb::key_batches_server::KeyBatches;
 use wire::pb::key_operation_result::Outcome;
 
 use super::broker_service::{PUT_KEY_TIMEOUT, ResponseStream};
-use super::convert::keys::{get_request_from_proto, put_request_from_proto, put_result_to_proto};
+use super::convert::keys::{
+    get_request_from_proto, key_record_to_proto, put_request_from_proto, put_result_to_proto,
+};
 use super::request_context::request_context;
 use super::shared_service_impl::GrpcService;
 use api::{Api, InFlightLimiter, InFlightRequestPermit, RequestContext};
@@ -94,10 +96,7 @@ async fn run_operation(
     match operation.request {
         Some(pb::key_operation::Request::Get(request)) => {
             let found = api.records.get_key(context, get_request_from_proto(request)).await?;
-            Ok(Outcome::Get(pb::GetKeyResponse {
-                partition: found.partition.0,
-                record: Some(found.record.into()),
-            }))
+            Ok(Outcome::Get(key_record_to_proto(found)))
         }
         Some(pb::key_operation::Request::Put(request)) => {
             let written = api.produce.put_key(context, put_request_from_proto(request)?).await?;

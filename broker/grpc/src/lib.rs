@@ -9,6 +9,7 @@ mod convert;
 mod deadline;
 mod groups;
 mod key_batches;
+mod key_listing;
 mod middleware;
 mod mirror_replication;
 mod mirrors;

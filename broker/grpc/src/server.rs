@@ -22,6 +22,7 @@ use wire::pb::backup_server::BackupServer;
 use wire::pb::broker_server::BrokerServer;
 use wire::pb::groups_server::GroupsServer;
 use wire::pb::key_batches_server::KeyBatchesServer;
+use wire::pb::key_listing_server::KeyListingServer;
 use wire::pb::mirror_replication_server::MirrorReplicationServer;
 use wire::pb::mirrors_server::MirrorsServer;
 use wire::pb::queues_server::QueuesServer;
@@ -98,6 +99,7 @@ fn build_services(
         .add_service(serve!(AdminServer))
         .add_service(serve!(GroupsServer))
         .add_service(serve!(KeyBatchesServer))
+        .add_service(serve!(KeyListingServer))
         .add_service(serve!(MirrorsServer))
         .add_service(serve!(QueuesServer))
         // ACL listings are not paginated, so this service has no response size limit.
@@ -189,6 +191,7 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
         "altair.v1.Mirrors",
         "altair.v1.Queues",
         "altair.v1.KeyBatches",
+        "altair.v1.KeyListing",
         "altair.v1.Schemas",
         "altair.v1.Security",
         "altair.v1.Backup",

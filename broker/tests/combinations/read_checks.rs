@@ -196,6 +196,11 @@ pub async fn key_lookup(mut log: ScriptedPartition<'_>) {
         newest.filter(|record| record.value.is_some())
     };
     for _ in 0..2 {
+        let keys: BTreeMap<_, _> =
+            log.committed().into_iter().map(|record| (record.key.clone(), record)).collect();
+        let mut expected: Vec<_> = keys.into_values().filter(|record| record.value.is_some()).collect();
+        expected.sort();
+        assert_eq!(list_keys(&log).await, expected);
         for key in "abcdefz".chars() {
             let (status, body) = rest::get(address, &format!("/api/v1/topics/{topic}/keys/{key}")).await;
             let found = (body["code"] != "ALT-4003").then(|| ExpectedLogRecord::from_json(&body));
@@ -220,15 +225,29 @@ pub async fn key_lookup(mut log: ScriptedPartition<'_>) {
     }
 }
 
+/// Lists the keys of partition 0, in small pages.
+async fn list_keys(log: &ScriptedPartition<'_>) -> Vec<ExpectedLogRecord> {
+    let (mut records, mut next) = (Vec::new(), Some(String::new()));
+    while let Some(after) = next {
+        let page = log.get(&format!("topics/{}/keys?limit=2&after={after}", log.topic)).await;
+        let keys = page["keys"].as_array().unwrap().iter().filter(|record| record["partition"] == 0);
+        records.extend(keys.map(ExpectedLogRecord::from_json));
+        next = page["next"].as_str().map(str::to_owned);
+    }
+    records
+}
+
 /// The warnings count exactly the keys that a lookup does not find, and a lookup in their partition finds them.
 async fn check_misplaced_keys(log: &ScriptedPartition<'_>, warnings: &str) {
     let newest: BTreeMap<_, _> =
         log.committed().into_iter().map(|record| (record.key.clone(), record)).collect();
-    let mut hidden = 0;
+    let (mut hidden, listed) = (0, list_keys(log).await);
     for (key, record) in newest {
         let path = format!("topics/{}/keys/{key}", log.topic);
         assert_eq!(ExpectedLogRecord::from_json(&log.get(&format!("{path}?partition=0")).await), record);
-        hidden += u32::from(rest::get(http(log.broker), &format!("/api/v1/{path}")).await.0 == 404);
+        let is_hidden = rest::get(http(log.broker), &format!("/api/v1/{path}")).await.0 == 404;
+        assert_eq!(listed.contains(&record), !is_hidden, "{key}");
+        hidden += u32::from(is_hidden);
     }
     assert!(hidden > 0 && warnings.contains(&format!("has {hidden} key")), "{hidden}: {warnings}");
 }

@@ -26,22 +26,22 @@ use super::client;
 use crate::support::rest::{call, cluster, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, start, start_on};
 
-const KEYS: &str = "/api/v1/topics/t/keys";
+pub(super) const KEYS: &str = "/api/v1/topics/t/keys";
 
-async fn create_topic(client: &Client, partitions: u32, has_index: bool) {
+pub(super) async fn create_topic(client: &Client, partitions: u32, has_index: bool) {
     let topic = NewTopic::new("t").partitions(partitions).ready_within(TEST_TIMEOUT);
     let topic = topic.config("cleanup_policy", "compact").config("key_index", has_index);
     client.admin().create_topic(topic).await.unwrap();
 }
 
-async fn start_indexed(partitions: u32) -> (TestBroker, Client) {
+pub(super) async fn start_indexed(partitions: u32) -> (TestBroker, Client) {
     let broker = start().await;
     let client = client(&broker).await;
     create_topic(&client, partitions, true).await;
     (broker, client)
 }
 
-fn record(key: impl Into<Bytes>, value: impl Into<Bytes>) -> ProducerRecord {
+pub(super) fn record(key: impl Into<Bytes>, value: impl Into<Bytes>) -> ProducerRecord {
     ProducerRecord::new("t", value).key(key)
 }
 
@@ -458,7 +458,9 @@ async fn get_evaluates_preconditions_and_never_serves_a_raw_value_as_a_page() {
     assert_eq!(request(address, "PUT", "a.html", html, page).await.0, 200);
     let (_, head, body) = call(address, &format!("GET {KEYS}/a.html?raw"), "accept: text/html\r\n", "").await;
     assert_eq!(body, page);
-    for expected in ["type: application/octet-stream", "options: nosniff", "disposition: attachment", "sandbox"] {
+    for expected in
+        ["type: application/octet-stream", "options: nosniff", "disposition: attachment", "sandbox"]
+    {
         assert!(head.contains(expected), "{head}");
     }
     for (headers, expected) in [

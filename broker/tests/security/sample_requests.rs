@@ -71,6 +71,10 @@ pub async fn call_operation(
             let request = api::GetKeyRequest { topic, key, partition: None, min_offset: None };
             api.records.get_key(context, request).await.map(drop)
         }
+        Operation::ListTopicKeys => {
+            let request = api::ListKeysRequest { topic: TOPIC.to_owned(), ..Default::default() };
+            api.records.list_keys(context, request).await.map(drop)
+        }
         Operation::PutKey => {
             let request = api::PutKeyRequest {
                 topic: TOPIC.to_owned(),

@@ -48,6 +48,9 @@ pub(crate) fn parse_bytes(name: &str, text: &str, is_base64: bool) -> Result<Byt
         return Ok(text.to_owned().into());
     }
     STANDARD.decode(text).map(Bytes::from).map_err(|error| {
-        CommandFailure::usage(format!("the {name} is not valid base64: {error}"), "use standard base64 with padding")
+        CommandFailure::usage(
+            format!("the {name} is not valid base64: {error}"),
+            "use standard base64 with padding",
+        )
     })
 }

@@ -21,6 +21,7 @@ const COMMANDS: &[&str] = &[
     "topic create prices --partitions 1 --cleanup compact -c key_index=true",
     "produce prices --key milk 1.20 --if-absent",
     "get prices milk",
+    "keys prices",
     "delete prices milk",
     "group list",
     "group describe g",

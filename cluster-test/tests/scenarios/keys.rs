@@ -212,6 +212,9 @@ async fn cli_reports_absence_and_failed_conditions_in_its_exit_code() -> Result<
         ("delete table ? --base64", 2, "not valid base64"),
         ("produce table --key lock me --if-absent --ttl 1h -q", 0, "table/0@5"),
         ("get table lock -o json", 0, "altair-expires-at"),
+        ("produce table --key tea 2.10 -q", 0, "table/0@6"),
+        ("keys table -q", 0, "lock\ntea\n"),
+        ("keys table --prefix dA== --base64 --limit 1", 0, "2.10"),
     ] {
         let args = command.split(' ').chain(["--addr", &address]);
         let output = run(altair_cli(), args, Some(input.clone())).await?;

@@ -45,6 +45,8 @@ operations! {
     PollPartitions: Read Topic,
     /// Look up the newest record of a key.
     GetKey: Read Topic,
+    /// List the keys of a topic with their newest records.
+    ListTopicKeys: Read Topic,
     /// Write or delete one key, optionally under a condition.
     PutKey: Write Topic,
     /// Resolve the position at which to start reading a topic.

@@ -84,6 +84,7 @@ fn register(handlers: &mut PeerHandlers<Api>) {
     metadata_quorum::register(handlers);
     handlers.nest(topics::data_loss_estimate::register, |api| api.topics.clone());
     handlers.nest(topics::key_placement::register, |api| api.topics.clone());
+    handlers.nest(records::key_listing::rpc::register, |api| api.records.clone());
     handlers.nest(records::rpc::register, |api| api.records.clone());
     handlers.nest(groups::offset_range_rpc::register, |api| api.groups.clone());
     handlers.nest(queues::rpc::register, |api| api.queues.clone());
@@ -123,6 +124,7 @@ mod tests {
             "30 Bulk ForwardedGetKey",
             "31 Bulk ForwardedPutKey",
             "32 Bulk CountMisplacedRequest",
+            "33 Bulk ScanKeysRequest",
             "40 Control EncryptionStatusRequest",
             "41 Control EncryptionStatusRequest",
             "50 Bulk Vec<u8>",

@@ -21,7 +21,7 @@ use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext, count};
 
 /// Timeout of one attempt. It is short, so that an unresponsive leader does not hide its successor.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a follower to serve a lookup in place of its leader.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// A lookup ends this long before the request's deadline, because its last attempt can overrun. The client then
@@ -88,10 +88,7 @@ impl RecordsLayer {
     }
 
     async fn find_key(&self, request: GetKeyRequest, deadline: Instant) -> Result<KeyRecord, ApiError> {
-        let now = Instant::now();
-        let remaining = deadline.saturating_duration_since(now);
-        let deadline =
-            now + remaining.saturating_sub(RESPONSE_MARGIN.min(remaining / 4)).min(LEADER_WAIT_TIMEOUT);
+        let deadline = lookup_deadline(deadline);
         loop {
             // Resolve the topic for each attempt, because it may have been recreated.
             let (_, topic) = self.require_indexed_topic(&request.topic, deadline).await?;
@@ -107,8 +104,7 @@ impl RecordsLayer {
                 confirmed_end: None,
             };
             match self.try_lookup_key(&query, deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await {
-                // Start no attempt that has too little time to find out more than this one.
-                Err(error) if is_leader_change(&error) && Instant::now() + ATTEMPT_TIMEOUT / 2 < deadline => {
+                Err(error) if should_retry(&error, deadline) => {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                 }
                 Err(error) => return Err(error),
@@ -176,6 +172,18 @@ impl RecordsLayer {
         }
         replica.lookup_key(&query.key, end, deadline).await
     }
+}
+
+/// Returns the time at which the attempts of a request with this deadline must end.
+pub(super) fn lookup_deadline(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    let remaining = deadline.saturating_duration_since(now);
+    now + remaining.saturating_sub(RESPONSE_MARGIN.min(remaining / 4)).min(LEADER_WAIT_TIMEOUT)
+}
+
+/// True if the error is transient, and another attempt has enough time to find out more than the last one.
+pub(super) fn should_retry(error: &ApiError, deadline: Instant) -> bool {
+    is_leader_change(error) && Instant::now() + ATTEMPT_TIMEOUT / 2 < deadline
 }
 
 fn unknown_key_error(PartitionKeyQuery { topic, partition, key, .. }: &PartitionKeyQuery) -> ApiError {

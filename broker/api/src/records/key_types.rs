@@ -32,6 +32,33 @@ pub struct KeyRecord {
     pub record: OwnedRecord,
 }
 
+/// A request for one page of the keys of a topic.
+#[derive(Debug, Clone, Default)]
+pub struct ListKeysRequest {
+    /// The topic name.
+    pub topic: String,
+    /// Selects the keys that start with these bytes.
+    pub prefix: Bytes,
+    /// The maximum number of keys, up to [`Self::MAX_LIMIT`]. Zero selects the default of 100.
+    pub limit: u32,
+    /// [`KeyPage::next`] of the previous page.
+    pub after: Option<String>,
+}
+
+impl ListKeysRequest {
+    /// The maximum number of keys in a page.
+    pub const MAX_LIMIT: u32 = 1000;
+}
+
+/// One page of a key listing.
+#[derive(Debug, Clone)]
+pub struct KeyPage {
+    /// The records of the keys. Can be empty on any page.
+    pub keys: Vec<KeyRecord>,
+    /// The cursor of the next page, or `None` on the last page.
+    pub next: Option<String>,
+}
+
 /// A request to write one record by its key.
 #[derive(Debug, Clone)]
 pub struct PutKeyRequest {

@@ -12,6 +12,7 @@ pub(crate) mod fetch_types;
 pub(crate) mod forward_to_leader;
 pub(crate) mod idempotency;
 pub(crate) mod invalid_records;
+pub(crate) mod key_listing;
 pub(crate) mod key_lookup;
 pub(crate) mod key_types;
 pub(crate) mod list_offsets;

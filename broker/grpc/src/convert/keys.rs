@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{GetKeyRequest, PutKeyRequest, PutKeyResult};
+use api::{GetKeyRequest, KeyRecord, ListKeysRequest, PutKeyRequest, PutKeyResult};
 use wire::api_error::ApiError;
 use wire::ids::{Offset, PartitionIndex};
 use wire::pb;
@@ -13,6 +13,15 @@ use super::produce::record_from_proto;
 pub(crate) fn get_request_from_proto(request: pb::GetKeyRequest) -> GetKeyRequest {
     let pb::GetKeyRequest { topic, key, partition, min_offset } = request;
     GetKeyRequest { topic, key, partition: partition.map(PartitionIndex), min_offset: min_offset.map(Offset) }
+}
+
+pub(crate) fn key_record_to_proto(found: KeyRecord) -> pb::GetKeyResponse {
+    pb::GetKeyResponse { partition: found.partition.0, record: Some(found.record.into()) }
+}
+
+pub(crate) fn list_request_from_proto(request: pb::ListTopicKeysRequest) -> ListKeysRequest {
+    let pb::ListTopicKeysRequest { topic, prefix, limit, after } = request;
+    ListKeysRequest { topic, prefix, limit, after: non_empty(after) }
 }
 
 pub(crate) fn put_request_from_proto(request: pb::PutKeyRequest) -> Result<PutKeyRequest, ApiError> {

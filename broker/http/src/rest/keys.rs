@@ -1,8 +1,8 @@
-//! REST operations that read, write and delete one key of a topic with a key index.
+//! REST operations that list, read, write and delete the keys of a topic with a key index.
 
 use std::time::Duration;
 
-use api::{GetKeyRequest, KeyCondition, KeyRecord, PutKeyRequest, UnencodedRecord};
+use api::{GetKeyRequest, KeyCondition, KeyRecord, ListKeysRequest, PutKeyRequest, UnencodedRecord};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
@@ -13,7 +13,8 @@ use super::framework::preconditions::is_not_modified;
 use super::framework::query_params::{ParameterSpec, quote_input};
 use super::framework::time_format::HumanDuration;
 use super::produce::{
-    IDEMPOTENCY_KEY, ProduceRecordResult, idempotency_key, parse_time_header, record_headers, stored_timestamp,
+    IDEMPOTENCY_KEY, ProduceRecordResult, idempotency_key, parse_time_header, record_headers,
+    stored_timestamp,
 };
 use super::record_json::RecordDocument;
 use super::schema_conversion::{DECODE, RecordDecoder};
@@ -24,6 +25,18 @@ const KEY_ENCODING: ParameterSpec = ParameterSpec::text(
     "key_encoding",
     "Set to `base64url` if the key in the path is base64url-encoded, which is required for binary keys",
 );
+const LIST_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("prefix", "List only the keys that start with this prefix"),
+    ParameterSpec::text(KEY_ENCODING.name, "Set to `base64url` if the prefix is base64url-encoded"),
+    ParameterSpec::number(
+        "limit",
+        1,
+        ListKeysRequest::MAX_LIMIT as u64,
+        "The maximum number of keys (default: 100)",
+    ),
+    ParameterSpec::text("after", "The `next` value of the previous page"),
+    DECODE,
+];
 const RAW: ParameterSpec = ParameterSpec::flag("raw", "Return only the value, as `application/octet-stream`");
 const GET_HEADERS: &[ParameterSpec] = &[
     ParameterSpec::text("If-None-Match", "Respond with 304 if the key's `ETag` is in this list"),
@@ -60,17 +73,15 @@ const RETRY_AGE: ParameterSpec = ParameterSpec::number(
     "On a retry, the milliseconds since the first attempt. If the partition may no longer store the \
      idempotency key after this time, the broker reports the outcome as unknown",
 );
-const TTL: ParameterSpec = ParameterSpec::text("Altair-Ttl", "Time to live, for example `30s`, after which the key is absent");
+const TTL: ParameterSpec =
+    ParameterSpec::text("Altair-Ttl", "Time to live, for example `30s`, after which the key is absent");
 /// The headers of a raw produce that a write by key rejects instead of ignoring them.
-const UNSUPPORTED_HEADERS: [&str; 5] = [
-    "Altair-Key",
-    "Altair-Partition",
-    "Altair-Timestamp-Ms",
-    "Altair-Delay",
-    "Altair-Deliver-At",
-];
+const UNSUPPORTED_HEADERS: [&str; 5] =
+    ["Altair-Key", "Altair-Partition", "Altair-Timestamp-Ms", "Altair-Delay", "Altair-Deliver-At"];
 
 operations! {
+    "GET /api/v1/topics/{topic}/keys" "List keys with their newest records, in no particular order"
+        => new(list_keys), parameters(LIST_PARAMETERS);
     "GET /api/v1/topics/{topic}/keys/{key}" "Get the newest record of a key; its offset is the `ETag`"
         => raw(get_key), parameters(GET_PARAMETERS), headers(GET_HEADERS),
         responds_with(StatusCode::OK, BodySchema::json::<RecordDocument>()),
@@ -82,6 +93,35 @@ operations! {
         accepts(BodySchema::new::<String>("*/*"));
     "DELETE /api/v1/topics/{topic}/keys/{key}" "Delete a key by writing a tombstone"
         => new(delete_key), parameters(&[KEY_ENCODING]), headers(&[IF_MATCH, IDEMPOTENCY_KEY, RETRY_AGE]);
+}
+
+/// One page of keys.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+#[schemars(rename = "KeyPage")]
+struct KeyPageDocument {
+    /// The records of the keys. Can be empty on any page, because the work per request is bounded.
+    keys: Vec<RecordDocument>,
+    /// Pass this value as `after` to get the next page. Null on the last page.
+    next: Option<String>,
+}
+
+async fn list_keys(req: RestRequest) -> Result<JsonResponse<KeyPageDocument>, HttpProblem> {
+    // The router ignores a trailing slash, but a client that looks up an empty key must not receive a page.
+    if req.http_request.head.uri.path().ends_with('/') {
+        let problem =
+            HttpProblem::invalid("the key in the path is empty", "to list keys, omit the trailing slash");
+        return Err(problem.with_status(StatusCode::NOT_FOUND));
+    }
+    let topic = req.path_param("topic");
+    let request = ListKeysRequest {
+        topic: topic.clone(),
+        prefix: decode_key(&req, "prefix", req.query.text("prefix").unwrap_or_default().to_owned())?,
+        limit: req.query.number("limit").and_then(|limit| limit.try_into().ok()).unwrap_or(0),
+        after: req.query.text("after").map(str::to_owned),
+    };
+    let page = req.api.records.list_keys(&req.context, request).await?;
+    let keys = to_documents(RecordDecoder::from_request(&req), &topic, &page.keys).await;
+    Ok(KeyPageDocument { keys, next: page.next }.into())
 }
 
 async fn get_key(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
@@ -113,7 +153,10 @@ async fn get_key(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
 }
 
 async fn to_documents(decoder: RecordDecoder, topic: &str, records: &[KeyRecord]) -> Vec<RecordDocument> {
-    let parts = records.iter().map(|KeyRecord { record, .. }| (&record.key, &record.value, &record.headers[..])).collect();
+    let parts = records
+        .iter()
+        .map(|KeyRecord { record, .. }| (&record.key, &record.value, &record.headers[..]))
+        .collect();
     let decoded = decoder.decode(parts).await;
     let documents = records.iter().zip(decoded).map(|(found, decoded)| {
         let mut document = RecordDocument::from((topic, found.partition.0, &found.record));
@@ -183,13 +226,17 @@ fn format_etag(offset: Offset) -> String {
 }
 
 fn parse_key(req: &RestRequest) -> Result<Bytes, HttpProblem> {
-    let text = req.path_param("key");
+    decode_key(req, "key", req.path_param("key"))
+}
+
+/// Applies `key_encoding` to the parameter `name`.
+fn decode_key(req: &RestRequest, name: &str, text: String) -> Result<Bytes, HttpProblem> {
     match req.query.text(KEY_ENCODING.name) {
         None => Ok(text.into()),
         Some("base64url") => {
             BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map(Bytes::from).map_err(|error| {
                 HttpProblem::invalid(
-                    format!("the key is not valid base64url: {error}"),
+                    format!("the {name} is not valid base64url: {error}"),
                     "use the alphabet of RFC 4648, section 5",
                 )
             })

@@ -25,7 +25,7 @@ pub(super) const MAX_SCAN_BYTES: u64 = 16 << 20;
 /// The state of a replica as of one applied entry.
 pub(super) struct KeySearch {
     pub reader: Arc<LogReader>,
-    indexed: Option<IndexedPrefix>,
+    pub indexed: Option<IndexedPrefix>,
     /// The first offset that the index does not cover.
     pub unindexed_start: Offset,
     /// The log end offset, including records of open transactions.
@@ -76,10 +76,8 @@ impl KeySearch {
 
     /// Searches for `key`.
     pub(super) fn find(&self, key: &[u8], mode: ReadMode) -> Result<KeyState, KeySearchError> {
-        if mode == ReadMode::Blocking
-            && self.reader.bytes_to_end(self.unindexed_start, false)? > Some(MAX_SCAN_BYTES)
-        {
-            return Err(KeySearchError::IndexBehind);
+        if mode == ReadMode::Blocking {
+            self.check_index_lag()?;
         }
         let mut newest: Option<(Offset, Bytes)> = None;
         let mut pending = Vec::new();
@@ -107,8 +105,20 @@ impl KeySearch {
             Some((offset, batch)) => decode_record(&batch, offset)?.filter(|record| record.value.is_some()),
             None => self.find_indexed(key, mode)?,
         };
-        let record = record.filter(|record| expiry_ms(record).is_none_or(|at_ms| at_ms > self.now_ms));
+        let record = record.filter(|record| !self.has_expired(record));
         Ok(KeyState { record, pending })
+    }
+
+    /// Fails if there are too many unindexed records to scan. Blocks.
+    pub(super) fn check_index_lag(&self) -> Result<(), KeySearchError> {
+        if self.reader.bytes_to_end(self.unindexed_start, false)? > Some(MAX_SCAN_BYTES) {
+            return Err(KeySearchError::IndexBehind);
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_expired(&self, record: &OwnedRecord) -> bool {
+        expiry_ms(record).is_some_and(|at_ms| at_ms <= self.now_ms)
     }
 
     fn find_indexed(&self, key: &[u8], mode: ReadMode) -> Result<Option<OwnedRecord>, KeySearchError> {
@@ -154,14 +164,17 @@ impl KeySearch {
         Ok(record.inspect(|record| cache.insert(&self.version, record, &records)).cloned())
     }
 
-    fn find_open_transaction(&self, header: &BatchHeader) -> Option<(ProducerId, OngoingTransaction)> {
+    pub(super) fn find_open_transaction(
+        &self,
+        header: &BatchHeader,
+    ) -> Option<(ProducerId, OngoingTransaction)> {
         let producer = header.producer().filter(|_| header.is_transactional())?.id;
         let contains_batch =
             |open: &OngoingTransaction| open.first.is_some_and(|first| first <= header.base_offset);
         self.open.iter().copied().find(|(id, open)| *id == producer && contains_batch(open))
     }
 
-    fn is_aborted(&self, header: &BatchHeader) -> bool {
+    pub(super) fn is_aborted(&self, header: &BatchHeader) -> bool {
         let Some(stamp) = header.producer().filter(|_| header.is_transactional()) else { return false };
         let overlapping = aborted_between(&self.aborted, Offset(header.base_offset), header.next_offset());
         !mutant::is_active(Mutant::AbortedLookedUp)

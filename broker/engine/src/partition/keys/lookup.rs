@@ -8,13 +8,14 @@ use partition_log::LogError;
 use tokio::time::{Instant, timeout, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::Offset;
+use wire::ids::{Offset, ProducerId};
 use wire::record::OwnedRecord;
 
 use super::key_search::{KeySearch, KeyState, MAX_SCAN_BYTES, bytes_to_end};
 use super::log_scan::{KeySearchError, ReadMode};
 use crate::partition::fetch::log_reads::no_quorum_error;
 use crate::partition::replica::Replica;
+use crate::partition::transaction::state::OngoingTransaction;
 use crate::transaction::ProducerIdentity;
 
 /// Maximum wait for progress before the state is checked again, and the retry delay suggested to clients.
@@ -69,7 +70,7 @@ impl Replica {
         }
         loop {
             let (state, end) = self.search_key(key, deadline).await?;
-            if !self.has_decided_transaction(&state, deadline).await? {
+            if !self.has_decided_transaction(&state.pending, deadline).await? {
                 return Ok(state.record);
             }
             self.wait_for_transaction(end, deadline).await?;
@@ -82,6 +83,17 @@ impl Replica {
         key: &Bytes,
         deadline: Instant,
     ) -> Result<(KeyState, Offset), ApiError> {
+        let key = key.clone();
+        self.run_search(deadline, move |search, mode| search.find(&key, mode)).await
+    }
+
+    /// Repeats `find` until it has run on a log from which no records were removed meanwhile. Also returns the
+    /// end offset of that log.
+    pub(super) async fn run_search<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        find: impl Fn(&KeySearch, ReadMode) -> Result<T, KeySearchError> + Clone + Send + Sync + 'static,
+    ) -> Result<(T, Offset), ApiError> {
         let core = self.core();
         let mut progress = core.indexed.subscribe();
         loop {
@@ -89,11 +101,11 @@ impl Replica {
             let reason = if core.log.needs_compaction() {
                 "the replica is being compacted"
             } else {
-                let (task_key, reader) = (key.clone(), search.reader.clone());
+                let (find, reader) = (find.clone(), search.reader.clone());
                 let (start, end, bounds) = (search.unindexed_start, search.end, search.removal_bounds);
-                let found = match search.find(key, ReadMode::Inline) {
+                let found = match find(&search, ReadMode::Inline) {
                     Ok(state) => Ok(state),
-                    Err(_) => core.io.run(move || search.find(&task_key, ReadMode::Blocking)).await,
+                    Err(_) => core.io.run(move || find(&search, ReadMode::Blocking)).await,
                 };
                 match found {
                     Ok(state) if core.log.lock().removal_bounds() == bounds => return Ok((state, end)),
@@ -127,8 +139,12 @@ impl Replica {
 
     /// True if a transaction that has written the key has ended, but its marker has not been applied here. Its
     /// producer may already have been told that it is committed.
-    async fn has_decided_transaction(&self, state: &KeyState, deadline: Instant) -> Result<bool, ApiError> {
-        if state.pending.is_empty() {
+    pub(super) async fn has_decided_transaction(
+        &self,
+        pending: &[(ProducerId, OngoingTransaction)],
+        deadline: Instant,
+    ) -> Result<bool, ApiError> {
+        if pending.is_empty() {
             return Ok(false);
         }
         let metadata = &self.core().metadata;
@@ -136,7 +152,7 @@ impl Replica {
         refreshed
             .map_err(|_| self.not_ready_error("the state of a transaction that wrote the key is unknown"))?;
         let (image, partition) = (metadata.image(), self.topic_partition());
-        Ok(state.pending.iter().any(|(id, open)| {
+        Ok(pending.iter().any(|(id, open)| {
             let producer = ProducerIdentity { id: *id, epoch: open.epoch };
             image.transactions.open_transaction_number(producer, &partition).ok() != Some(open.number)
         }))

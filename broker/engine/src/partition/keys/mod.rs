@@ -12,6 +12,7 @@ pub(crate) mod guard_check;
 pub(crate) mod index_state;
 pub(crate) mod indexer;
 pub(crate) mod key_search;
+pub(crate) mod listing;
 mod log_scan;
 mod lookup;
 mod misplaced_keys;
