@@ -208,6 +208,7 @@ async fn cli_reports_absence_and_failed_conditions_in_its_exit_code() -> Result<
         ("delete table milk --if-offset 1", 4, "is at offset 2"),
         ("delete table bWlsaw== --base64 --if-offset 2 -q", 0, "table/0@3"),
         ("get table milk", 3, "ALT-4003"),
+        ("delete table milk --if-offset 2 --if-exists", 0, "nothing was deleted"),
         ("delete table milk -q", 0, "table/0@4"),
         ("delete table ? --base64", 2, "not valid base64"),
         ("produce table --key lock me --if-absent --ttl 1h -q", 0, "table/0@5"),

@@ -6,7 +6,7 @@ use crate::command::key_args::KeyArgs;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Writes a tombstone, whether or not the key exists. To delete a whole topic, use topic \
+    after_help = "By default, writes a tombstone even for a missing key. To delete a whole topic, use topic \
         delete.\n\nExample: altair-cli delete prices milk"
 )]
 pub(crate) struct DeleteKeyArgs {
@@ -15,4 +15,7 @@ pub(crate) struct DeleteKeyArgs {
     /// Delete the key only if its newest record has this offset; otherwise exit with code 4
     #[arg(long, value_name = "OFFSET")]
     pub(crate) if_offset: Option<u64>,
+    /// If the key does not exist, write nothing and exit with code 0, also with --if-offset
+    #[arg(long)]
+    pub(crate) if_exists: bool,
 }

@@ -53,7 +53,10 @@ pub(crate) fn register(handlers: &mut PeerHandlers<Arc<RecordsLayer>>) {
 }
 
 impl RecordsLayer {
-    pub(super) async fn scan_keys_at_leader(&self, request: &ScanKeysRequest) -> Result<ScanKeysResponse, ApiError> {
+    pub(super) async fn scan_keys_at_leader(
+        &self,
+        request: &ScanKeysRequest,
+    ) -> Result<ScanKeysResponse, ApiError> {
         let image = self.access.deps().metadata.image();
         let leader =
             self.routing.require_leader(&image, &request.topic, PartitionIndex(request.cursor.partition))?;
