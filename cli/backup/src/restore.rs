@@ -207,14 +207,7 @@ impl TopicRestorer<'_> {
     /// `TopicExists` if the name belongs to another topic, or the error of a dry-run creation.
     async fn check_target(&self) -> Result<bool, ApiError> {
         let Some(existing) = self.describe().await? else {
-            let saved_setting =
-                |key: &str| Some((key.to_owned(), self.selected.topic.config.get(key)?.clone()));
-            // Smaller limits are not checked, because a restore accepts some that a new topic cannot have.
-            let large_limit = saved_setting("max_batch_bytes").filter(|(_, bytes)| {
-                bytes.parse().is_ok_and(|bytes: usize| bytes > BASELINE_BATCH_BYTES_MAX)
-            });
-            self.create(saved_setting("cleanup_policy").into_iter().chain(large_limit).collect(), true)
-                .await?;
+            self.check_settings().await?;
             return Ok(false);
         };
         let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
@@ -232,6 +225,30 @@ impl TopicRestorer<'_> {
                 .hint("finish that restore with the same point in time, or delete the topic first"),
             false => exists.hint("restore the topic under another name, or delete the existing topic first"),
         })
+    }
+
+    /// Checks with dry runs that the cluster accepts the topic, and the settings that the last step applies.
+    async fn check_settings(&self) -> Result<(), ApiError> {
+        let defaults = self.create(BTreeMap::new(), true).await?.config;
+        let mut config = self.selected.topic.config.clone();
+        config.retain(|key, value| defaults.get(key).is_some_and(|default| *default != *value));
+        if self.exceeded_size_limit().is_some() {
+            config.remove("retention_bytes");
+        }
+        config.insert(RESTORING_SETTING.to_owned(), "true".to_owned());
+        self.create(config, true).await.map(drop).map_err(|error| {
+            let message = format!("cannot restore topic {:?}: {}", self.name, error.message);
+            ApiError { message, ..error }
+        })
+    }
+
+    /// The topic's `retention_bytes`, if a partition is larger. A restored partition has different segment
+    /// boundaries, so size-based retention could delete its oldest records immediately.
+    fn exceeded_size_limit(&self) -> Option<u64> {
+        let TopicBackup { config, partitions, .. } = &self.selected.topic;
+        let limit: u64 = config.get("retention_bytes")?.parse().ok()?;
+        let mut sizes = partitions.iter().map(|partition| partition.files.iter().map(|file| file.bytes).sum::<u64>());
+        sizes.any(|bytes| bytes > limit).then_some(limit)
     }
 
     /// Describes the existing topic with the target name, if there is one.
@@ -338,16 +355,7 @@ impl TopicRestorer<'_> {
                 set.insert(key.clone(), value.clone());
             }
         }
-        // A restored partition has different segment boundaries, so size-based retention could delete its
-        // oldest records immediately.
-        let largest = backup
-            .partitions
-            .iter()
-            .map(|partition| partition.files.iter().map(|file| file.bytes).sum::<u64>())
-            .max();
-        if let Some(limit) = backup.config.get("retention_bytes").and_then(|limit| limit.parse::<u64>().ok())
-            && largest > Some(limit)
-        {
+        if let Some(limit) = self.exceeded_size_limit() {
             reset.retain(|key| key != "retention_bytes");
             set.insert("retention_bytes".to_owned(), "none".to_owned());
             notes.push(removed_limit_note(&self.name, limit));

@@ -177,6 +177,8 @@ impl TopicLayer {
                 let image = self.access.deps().metadata.image();
                 let mut warnings =
                     settings_stored_in_labels::convert_create(&mut request.config, &mut request.labels)?;
+                // A restore checks its saved settings, which a Kafka client may have set, with a dry run.
+                request.accepts_kafka_values |= request.dry_run && request.config.contains_key(RESTORING);
                 let mut create = self.plan_topic(&image, &request)?;
                 self.check_setting_values(&request.config, request.accepts_kafka_values, deadline).await?;
                 for entry in &create.overridden {
