@@ -82,6 +82,15 @@ fn wait_for_exit(child: &mut Child) -> std::process::ExitStatus {
     wait_for("the broker to exit", || child.try_wait().expect("status should be available"))
 }
 
+pub(crate) struct BrokerProcess(pub(crate) Child);
+
+impl Drop for BrokerProcess {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
 #[test]
 fn invalid_config_exits_with_code_2_and_reports_location_and_suggestion() {
     let dir = tempfile::tempdir().unwrap();

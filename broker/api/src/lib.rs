@@ -49,6 +49,7 @@ pub use access::auth::authenticate::{
 };
 pub use access::auth::built_in_acls::is_built_in_acl;
 pub use access::auth::security_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
+pub use access::auth::user_transfer::{ImportUsersRequest, UserExport, UserImportResult};
 pub use access::connection_auth::ConnectionAuth;
 pub use access::connection_limits::{
     ConnectionLimiter, ConnectionPermit, InFlightLimiter, InFlightRequestPermit,

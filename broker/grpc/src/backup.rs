@@ -13,6 +13,7 @@ use api::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, DEFAULT_METADATA_TIMEOUT,
     PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest, SetAckProgressRequest,
     SetStartOffsetRequest,
+ ImportUsersRequest, SecretText, UserExport, UserImportResult,
 };
 
 /// Timeout for restored records to be persisted on a majority of replicas.
@@ -43,6 +44,19 @@ calls! {
         let (partition, offset) = (PartitionIndex(partition), Offset(offset));
         let request = ReadPartitionRequest { topic, partition, offset, max_bytes };
         chunk_to_proto(api.backup.read_partition(&context, request).await?)
+    }
+    export_users(pb::ExportUsersRequest { known_version }) -> pb::ExportUsersResponse within READ_TIMEOUT {
+        let UserExport { version, entries, origins, cluster_id, upstream_cluster } =
+            api.access.export_users(&context, known_version).await?;
+        let entries = entries.into_iter().map(|(path, text)| (path, text.0)).collect();
+        pb::ExportUsersResponse { version, entries, origins, cluster_id, upstream_cluster }
+    }
+    import_users(pb::ImportUsersRequest { entries, overwrite, dry_run })
+        -> pb::ImportUsersResponse within WRITE_TIMEOUT {
+        let entries = entries.into_iter().map(|(path, text)| (path, SecretText(text))).collect();
+        let request = ImportUsersRequest { entries, overwrite, dry_run };
+        let UserImportResult { imported, skipped } = api.access.import_users(&context, request).await?;
+        pb::ImportUsersResponse { imported, skipped }
     }
     queue_progress(pb::QueueProgressRequest { name }) -> pb::QueueProgressResponse within DEFAULT_METADATA_TIMEOUT {
         progress_to_proto(api.queues.queue_progress(&context, name).await?)

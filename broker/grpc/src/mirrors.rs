@@ -28,11 +28,11 @@ calls! {
     describe_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
         mirror_to_proto(api.mirrors.mirror_status(&context, name).await?)
     }
-    update_mirror(pb::UpdateMirrorRequest { name, from, topics, security, schemas, exclude_groups, include_groups })
+    update_mirror(pb::UpdateMirrorRequest { name, from, topics, security, schemas, users, exclude_groups, include_groups })
         -> pb::Mirror within SOURCE_TIMEOUT {
         let [from, topics] = [from, topics].map(|list| Some(list).filter(|list| !list.is_empty()));
         let update = security_from_proto(security).into_update(name, from, topics)?;
-        let update = api::UpdateMirrorRequest { schemas, exclude_groups, include_groups, ..update };
+        let update = api::UpdateMirrorRequest { schemas, users, exclude_groups, include_groups, ..update };
         mirror_to_proto(api.mirrors.update_mirror(&context, update).await?)
     }
     pause_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
@@ -74,11 +74,11 @@ calls! {
 }
 
 fn creation_from_proto(request: pb::CreateMirrorRequest) -> Result<CreateMirrorRequest, ApiError> {
-    let pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security } =
+    let pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security, users } =
         request;
     let source = security_from_proto(security).into_source(&from)?;
     let spec = MirrorSpec { source, topics, schemas, replication_factor: replication_factor.unwrap_or(0) };
-    Ok(CreateMirrorRequest { name, spec, failback })
+    Ok(CreateMirrorRequest { name, spec, failback, users })
 }
 
 fn security_from_proto(security: Option<pb::SourceSecurity>) -> SourceSecurity {
@@ -106,6 +106,7 @@ fn mirror_to_proto(mirror: MirrorStatus) -> pb::Mirror {
         state: mirror.state.name().to_owned(),
         warnings: mirror.warnings,
         schemas: mirror.schemas,
+        users: mirror.users,
         excluded_groups: mirror.excluded_groups,
         replication_factor: Some(mirror.replication_factor).filter(|factor| *factor > 0),
         source_user: mirror.source_user.unwrap_or_default(),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use api::{MirrorChange, MirrorState, MirrorTopicState};
+use api::{MirrorChange, MirrorState, MirrorTopicState, UserExport};
 use futures::FutureExt as _;
 use futures::future::join;
 use tokio::time::{Instant, sleep};
@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 
 use crate::context::{MirrorContext, POLL_INTERVAL};
 use crate::queues::{self, CopiedSettings};
-use crate::{group_offsets, schemas, switchover, topics};
+use crate::{group_offsets, schemas, switchover, topics, users};
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between complete copies of the schema registry. New schema IDs are copied with the records.
@@ -105,6 +105,7 @@ fn has_pending_topics(context: &MirrorContext) -> bool {
 #[derive(Default)]
 struct SyncState {
     queues: CopiedSettings,
+    users: UserExport,
     schemas_copied_at: Option<Instant>,
 }
 
@@ -117,7 +118,8 @@ impl SyncState {
         warnings: &mut Vec<String>,
     ) -> Result<Vec<ApiError>, ApiError> {
         let metadata = context.source_metadata().await?;
-        let mut results = vec![topics::sync(context, &metadata, warnings).await];
+        let users = users::sync(context, &mut self.users).boxed().await.map(|skipped| warnings.extend(skipped));
+        let mut results = vec![users, topics::sync(context, &metadata, warnings).await];
         let mut copied = context.copied_topics();
         // The offsets of a recreated source topic do not apply to the copy.
         copied.retain(|topic| {

@@ -6,7 +6,7 @@
 //! ```text
 //! copier ─► PartitionCopier (one per partition that this broker leads) ─► api.mirrors.append_copy
 //!              └► Fetcher (groups the requests by source broker) ─► Source (Altair or Kafka)
-//! controller (only on the metadata leader) ─► topics, group offsets, queues, schemas, switchover
+//! controller (only on the metadata leader) ─► topics, group offsets, queues, schemas, users, switchover
 //! ```
 //!
 //! **Invariant:** an offset holds the same record in both clusters, or no record in the copy. A topic for which
@@ -31,6 +31,7 @@ mod switchover;
 mod tail_check;
 mod tombstone_retention;
 mod topics;
+mod users;
 
 pub use metrics::MirrorMetrics;
 pub use service::MirrorService;

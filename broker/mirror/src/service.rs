@@ -17,7 +17,7 @@ use crate::fetch_queue::FetchQueue;
 use crate::metrics::{MirrorMetrics, TopicSample};
 use crate::progress::ProgressTable;
 use crate::source::OpenSource;
-use crate::{controller, copier, fetcher, schemas, source_listing};
+use crate::{controller, copier, fetcher, schemas, source_listing, users};
 
 /// Handle to the running mirror service, which owns all of its tasks.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl Supervisor {
         for mirror in mirrors {
             let current = match previous.remove(&mirror.id) {
                 Some(old)
-                    if old.mirror.spec == mirror.spec
+                    if old.mirror.spec == mirror.spec && old.mirror.copies_users == mirror.copies_users
                         && old.mirror.state.is_copying() == mirror.state.is_copying() =>
                 {
                     old
@@ -138,7 +138,7 @@ impl Supervisor {
         RunningMirror { mirror: mirror.clone(), progress, task: handle }
     }
 
-    async fn check_source(&self, spec: &MirrorSpec) -> Result<SourceCheck, ApiError> {
+    async fn check_source(&self, spec: &MirrorSpec, with_users: bool) -> Result<SourceCheck, ApiError> {
         let source = SourceClient::open(spec, &self.env, self.open_kafka)?;
         let metadata = call_source(source.reader.metadata()).await?;
         let image = self.api.mirrors.watch().borrow().clone();
@@ -155,6 +155,9 @@ impl Supervisor {
                 return Err(ApiError::new(ErrorCode::MirrorSource, message).hint(
                     "switch over or fail over the source cluster's mirror first, or exclude the topic",
                 ));
+            }
+            if with_users {
+                users::read(&altair.client, &cluster, String::new()).await?;
             }
             // A conflict must not prevent other changes to the mirror that already copies the schemas.
             if spec.schemas && image.mirrors.schema_owner().is_none() {
@@ -178,9 +181,9 @@ impl Supervisor {
 }
 
 impl MirrorRunner for Supervisor {
-    fn check(&self, spec: MirrorSpec, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>> {
+    fn check(&self, spec: MirrorSpec, users: bool, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>> {
         Box::pin(async move {
-            let reason = match timeout_at(deadline, self.check_source(&spec).boxed()).await {
+            let reason = match timeout_at(deadline, self.check_source(&spec, users).boxed()).await {
                 Ok(Ok(check)) => return Ok(check),
                 Ok(Err(error)) if error.code == ErrorCode::MirrorSource => return Err(error),
                 // Replace the source's error code, which the client would attribute to its request to this

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{MirrorChange, MirrorTopicState};
+use api::{MirrorChange, MirrorTopicState, UserExport};
 use client::ClientError;
 use futures::future::{try_join_all, try_join4};
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -23,7 +23,7 @@ use crate::context::{CopiedTopic, CopyError, MirrorContext, PartitionStates, cal
 use crate::fetch_queue::FetchKind;
 use crate::queues::CopiedSettings;
 use crate::tail_check::{TAIL_BUDGET_BYTES, compare_tail};
-use crate::{group_offsets, queues, schemas, topics};
+use crate::{group_offsets, queues, schemas, topics, users};
 
 /// How long the end offsets of a Kafka source must be unchanged. Kafka has no way to reject writes.
 const KAFKA_QUIET_PERIOD: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ type EndOffsets = BTreeMap<TopicPartition, u64>;
 /// Repeats the steps until the copies are promoted, or cancels the switchover after a permanent error.
 pub(crate) async fn run(context: &MirrorContext, attempt: u64, force: bool) {
     let mut switchover =
-        Switchover { context, attempt, force, queues: CopiedSettings::new(), last_error: None };
+        Switchover { context, attempt, force, queues: CopiedSettings::new(), users: UserExport::default(), last_error: None };
     while let Err(error) = switchover.run_steps().await {
         let reason = format!("{error:#}");
         if !error.retriable() && error.definite() {
@@ -87,6 +87,7 @@ struct Switchover<'a> {
     attempt: u64,
     force: bool,
     queues: CopiedSettings,
+    users: UserExport,
     last_error: Option<String>,
 }
 
@@ -167,13 +168,15 @@ impl Switchover<'_> {
         Ok(self.context.copied_topics())
     }
 
-    /// Copies all group offsets, queues and schemas. Returns the partition states to which they were clamped.
+    /// Copies all users, group offsets, queues and schemas. Returns the partition states to which the offsets were
+    /// clamped.
     async fn copy_state(
         &mut self,
         topics: &[CopiedTopic],
         is_final: bool,
     ) -> Result<PartitionStates, ApiError> {
         let context = self.context;
+        users::sync(context, &mut self.users).boxed().await?;
         let states = context.partition_states(topics).await;
         if topics.is_empty() || mutant::is_active(Mutant::LastOffsetsNotCopied) {
             return schemas::sync(context).boxed().await.map(|()| states);

@@ -36,6 +36,7 @@ pub fn mirror_request(source: &TestBroker, topics: &[&str]) -> CreateMirrorReque
         name: MIRROR.to_owned(),
         spec: MirrorSpec { source, topics, ..Default::default() },
         failback: false,
+        users: false,
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::process::Child;
 
 use bytes::{Buf as _, Bytes};
 
-use crate::serve::{serve_command, spawn_broker, wait_for};
+use crate::serve::{BrokerProcess, serve_command, spawn_broker, wait_for};
 use crate::support::kafka::{INIT_PRODUCER_ID, RawKafkaClient, encode_string};
 
 const OFFSET_COMMIT: i16 = 8;
@@ -25,15 +24,6 @@ const TIMEOUT_MS: &[u8] = &300_000_i32.to_be_bytes();
 const EMPTY_STRING: &[u8] = &[0, 0];
 /// The name of the topic, the group, its protocol and the transaction.
 const NAME: &[u8] = &[0, 1, b'n'];
-
-struct BrokerProcess(Child);
-
-impl Drop for BrokerProcess {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
 
 fn check_ready(http: SocketAddr) -> Option<()> {
     let (mut stream, mut status) = (TcpStream::connect(http).ok()?, [0; 12]);

@@ -17,6 +17,7 @@ mod stale_metadata;
 mod subscription_acls;
 mod tls;
 mod unauthenticated;
+mod user_transfer;
 
 use std::sync::Arc;
 use std::time::Duration;

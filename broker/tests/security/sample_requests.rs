@@ -240,6 +240,8 @@ pub async fn call_operation(
             let request = api::ReadPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
             api.backup.read_partition(context, request).await.map(drop)
         }
+        Operation::ExportUsers => api.access.export_users(context, String::new()).await.map(drop),
+        Operation::ImportUsers => api.access.import_users(context, Default::default()).await.map(drop),
         Operation::SnapshotTransactions => {
             api.backup.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
         }

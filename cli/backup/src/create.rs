@@ -6,6 +6,7 @@ use std::sync::Arc;
 use client::{Client, ClientError};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
@@ -46,6 +47,10 @@ pub struct BackupOptions {
     pub topics: Vec<String>,
     /// Retention in milliseconds: older runs are deleted after this run completes. `None` keeps all runs.
     pub retention_ms: Option<u64>,
+    /// Include the users, API tokens, ACLs and quotas.
+    pub users: bool,
+    /// Fail with `Conflict` if the backup already has a run.
+    pub only_first_run: bool,
     /// Report what the run would contain without writing anything.
     pub dry_run: bool,
 }
@@ -73,7 +78,11 @@ pub async fn create(
     let latest = manifest_storage::latest_run(store, &options.name).await?;
     if latest.is_none() {
         encrypted_store::check_leftover_files(store, &options.name).await?;
+    } else if options.only_first_run {
+        return Err(ApiError::new(ErrorCode::Conflict, format!("backup {:?} already exists", options.name)));
     }
+    // Read first, so that a missing permission stops the run before it copies records.
+    let users = if options.users { Some(export_users(cluster).await?) } else { None };
     let mut previous = latest.map(|stored| stored.run).unwrap_or_default();
     let mut attempts = 1..=MAX_ATTEMPTS;
     let mut run = loop {
@@ -91,6 +100,7 @@ pub async fn create(
         }
         previous = Arc::new(run);
     };
+    run.users = users;
     if options.dry_run {
         return Ok(BackupResult {
             stored: ManifestWithPath { file: String::new(), run: Arc::new(run) },
@@ -113,6 +123,11 @@ pub async fn create(
         None => 0,
     };
     Ok(BackupResult { stored, pruned_runs })
+}
+
+async fn export_users(cluster: &ClusterClients) -> Result<BTreeMap<String, String>, ApiError> {
+    let exported = cluster.bulk.security().export_users(pb::ExportUsersRequest::default()).await;
+    Ok(exported.map_err(ClientError::into_api)?.entries)
 }
 
 /// Copies the record files of a run. Also returns the partitions from which compaction may have removed
@@ -176,6 +191,7 @@ async fn copy_run(
         groups: snapshot.groups,
         queues: snapshot.queues,
         schemas: None,
+        users: None,
         warnings: snapshot
             .transactions
             .is_none()

@@ -1,5 +1,6 @@
 //! Backup and restore of topics: their record batches as stored, their settings, the positions of
 //! consumer groups and queues, and the schema registry, which can also be imported from another product.
+//! On request, the manifest also holds the users, API tokens, ACLs and quotas.
 //!
 //! A backup is a named set of files in a [`BackupStore`], which is a directory or an S3 bucket. Each time the
 //! backup is taken, it gains a *run*: a manifest that defines one restore point. Runs share record files, so
@@ -46,6 +47,7 @@ mod restore_point_search;
 mod reusable_record_files;
 mod source_registry;
 mod store;
+mod user_restore;
 mod verify;
 
 pub use cluster_clients::ClusterClients;
@@ -62,4 +64,5 @@ pub use registry_import::{ImportReport, RegistryImport};
 pub use restore::{RestoreOptions, TopicRestoreResult, restore};
 pub use source_registry::SourceRegistry;
 pub use store::{BackupStore, FileEntry, StoreError};
+pub use user_restore::UserRestore;
 pub use verify::{BadBackupFile, VerifyReport, verify};

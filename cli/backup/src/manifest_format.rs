@@ -36,6 +36,9 @@ pub struct RunManifest {
     /// The name of the file with the schema registry; `None` if the registry was empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schemas: Option<String>,
+    /// The users, API tokens, ACLs and quotas as the cluster exported them; `None` if they were not requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub users: Option<BTreeMap<String, String>>,
     /// Ways in which the run may be incomplete. They are shown when it is created and when it is restored.
     pub warnings: Vec<String>,
     /// ID of the key that the manifest is encrypted with.

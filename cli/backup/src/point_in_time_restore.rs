@@ -80,6 +80,7 @@ impl<'a> AdjacentBackupRuns<'a> {
             groups,
             queues: previous.queues.clone(),
             schemas: previous.schemas.clone(),
+            users: previous.users.clone(),
             ..RunManifest::default()
         });
         Self { store, backup, previous, next, until_ms, transaction_blocker, positions }

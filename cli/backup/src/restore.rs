@@ -73,6 +73,8 @@ pub struct TopicRestoreResult {
     pub source: TopicBackup,
     /// The point in time that was restored, in Unix milliseconds.
     pub time_ms: i64,
+    /// True if the restore point also contains users.
+    pub has_users: bool,
     /// Notes for the operator, such as follow-up steps.
     pub notes: Vec<String>,
     /// Reasons why the topic may be incomplete, or older than requested.
@@ -142,8 +144,8 @@ pub async fn restore(
         }
     }
     let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
-        let TopicRestorePoint { topic: source, time_ms, warnings, .. } = topic.selected;
-        TopicRestoreResult { name: topic.name, source, time_ms, notes, warnings }
+        let TopicRestorePoint { topic: source, time_ms, warnings, run, .. } = topic.selected;
+        TopicRestoreResult { name: topic.name, source, time_ms, has_users: run.users.is_some(), notes, warnings }
     });
     Ok(restored.collect())
 }

@@ -41,4 +41,8 @@ calls! {
     list_quotas(ListQuotasRequest) -> ListQuotasResponse, Always;
     /// Lists all API tokens, without their secrets.
     list_keys(ListKeysRequest) -> ListKeysResponse, Always;
+    /// Returns the users with their hashed credentials, the ACLs and the quotas, for a backup or a mirror.
+    export_users(ExportUsersRequest) -> ExportUsersResponse, Always, as backup.export_users;
+    /// Adds the entries of an export that the cluster lacks.
+    import_users(ImportUsersRequest) -> ImportUsersResponse, Always, as backup.import_users;
 }

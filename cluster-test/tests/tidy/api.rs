@@ -78,6 +78,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "is_controller",
     "apply",
     "create_copy",
+    "copy_users",
     "set_queue_origin",
     "append_copy",
     "local_partition",

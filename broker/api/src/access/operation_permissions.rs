@@ -311,6 +311,10 @@ operations! {
     ReadPartition: Read Topic,
     /// Read which transactions are decided, and the group offsets at the same point, for a backup.
     SnapshotTransactions: Describe Topic,
+    /// Read the users with their hashed credentials, the ACLs and the quotas.
+    ExportUsers: Alter Cluster,
+    /// Restore users, API keys, ACLs and quotas.
+    ImportUsers: Alter Cluster,
     /// Get the records that a queue has acknowledged.
     QueueProgress: Describe Group,
     /// Create a queue in the paused state.

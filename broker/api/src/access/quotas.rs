@@ -225,7 +225,7 @@ impl AccessLayer {
 }
 
 /// Validates a quota's name and limits.
-fn validate_quota(quota: &Quota) -> Result<(), ApiError> {
+pub(crate) fn validate_quota(quota: &Quota) -> Result<(), ApiError> {
     if !(1..=NAME_BYTES_MAX).contains(&quota.name.len()) {
         return Err(invalid(
             "invalid quota name: must be 1 to 249 bytes long",

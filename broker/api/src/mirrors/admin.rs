@@ -47,6 +47,8 @@ pub struct CreateMirrorRequest {
     pub spec: MirrorSpec,
     /// If true, the mirror takes over existing topics of the same names instead of failing.
     pub failback: bool,
+    /// True to copy users, API keys, ACLs and quotas.
+    pub users: bool,
 }
 
 /// A request to change a mirror. `None` leaves a setting unchanged.
@@ -66,6 +68,8 @@ pub struct UpdateMirrorRequest {
     pub ca_pem: Option<String>,
     /// Whether the schema registry is copied.
     pub schemas: Option<bool>,
+    /// Whether users, API keys, ACLs and quotas are copied.
+    pub users: Option<bool>,
     /// Consumer groups and queues to stop copying.
     pub exclude_groups: Vec<String>,
     /// Excluded consumer groups and queues to copy again.
@@ -114,7 +118,7 @@ impl MirrorLayer {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         self.run_change(self.audited(admitted, &request.name), async move {
-            let CreateMirrorRequest { name, mut spec, failback } = request;
+            let CreateMirrorRequest { name, mut spec, failback, users } = request;
             check_name(&name)?;
             normalize_spec(&mut spec)?;
             if failback && spec.source.kind == SourceKind::Kafka {
@@ -131,8 +135,11 @@ impl MirrorLayer {
                 let message = format!("mirror {name:?} already exists");
                 return Err(ApiError::new(ErrorCode::MirrorConflict, message).hint("choose another name"));
             }
+            if users {
+                self.check_user_copy(&spec, deadline).await?;
+            }
             let SourceCheck { cluster_id, topics, origins } =
-                self.check_source(&spec, None, deadline).await?;
+                self.check_source(&spec, None, users, deadline).await?;
             if rf > 0 && max_replication_factor(&image, rf) < rf {
                 let topic = spec.topics.first().map_or("", String::as_str);
                 return Err(MetadataCommandError::not_enough_brokers(topic, rf, &image).into());
@@ -146,9 +153,13 @@ impl MirrorLayer {
             let replaced: Vec<FailbackTopic> = origins.into_iter().filter_map(pair).collect();
             let warnings = self.check_failback(&replaced, deadline).await?;
             if is_preview {
-                return Ok(MirrorStatus { warnings, ..self.describe(&mirror, deadline).await });
+                return Ok(MirrorStatus { warnings, users, ..self.describe(&mirror, deadline).await });
             }
-            self.propose(MirrorCommand::Create { mirror, failback }, deadline).await?;
+            let command = match users {
+                true => MirrorCommand::CreateWithUsers(mirror, failback),
+                false => MirrorCommand::Create { mirror, failback },
+            };
+            self.propose(command, deadline).await?;
             let mut status = self.wait_for_copies(id, &topics, deadline).await?;
             // Producers may have written more records before the seal.
             status.warnings.extend(self.check_failback(&replaced, deadline).await.unwrap_or(warnings));
@@ -220,6 +231,7 @@ impl MirrorLayer {
                     .require_feature_level(feature_level::MIRROR_EXCLUSIONS, message, deadline)
                     .await?;
             }
+            let users = request.users.filter(|users| *users != mirror.copies_users);
             let mut spec = updated_spec(&mirror.spec, request);
             if let Some(other) =
                 self.image().mirrors.schema_owner().filter(|other| spec.schemas && other.id != mirror.id)
@@ -228,16 +240,22 @@ impl MirrorLayer {
                 return Err(ApiError::new(ErrorCode::MirrorConflict, message));
             }
             normalize_spec(&mut spec)?;
+            if users == Some(true) {
+                self.check_user_copy(&spec, deadline).await?;
+            }
             let mut added = Vec::new();
             // In the other states, the state machine rejects the change with a better error than the source would.
             if matches!(mirror.state, MirrorState::Active | MirrorState::Paused) {
-                added = self.check_source(&spec, Some(&mirror), deadline).await?.topics;
+                added = self.check_source(&spec, Some(&mirror), users == Some(true), deadline).await?.topics;
                 added.retain(|name| !mirror.spec.covers(name));
                 existing_topics(&self.image(), &mirror, &added, false)?;
             }
             self.apply(mirror.id, MirrorChange::Update(Box::new(spec)), deadline).await?;
             if excluded != mirror.excluded_groups {
                 self.apply(mirror.id, MirrorChange::ExcludeGroups(excluded), deadline).await?;
+            }
+            if let Some(users) = users {
+                self.apply(mirror.id, MirrorChange::CopyUsers(users), deadline).await?;
             }
             self.wait_for_copies(mirror.id, &added, deadline).await
         })
@@ -393,9 +411,10 @@ impl MirrorLayer {
         &self,
         spec: &MirrorSpec,
         existing: Option<&Mirror>,
+        users: bool,
         deadline: Instant,
     ) -> Result<SourceCheck, ApiError> {
-        let mut source = self.runner()?.check(spec.clone(), wait_deadline(deadline)).await?;
+        let mut source = self.runner()?.check(spec.clone(), users, wait_deadline(deadline)).await?;
         source.topics.retain(|name| spec.covers(name));
         let message = if source.cluster_id == self.image().cluster_id.to_string() {
             "a cluster cannot mirror itself".to_owned()

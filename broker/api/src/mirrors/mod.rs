@@ -12,6 +12,7 @@ mod source;
 mod source_security;
 mod status;
 mod switchover;
+mod users;
 mod validate;
 
 use std::sync::{Arc, OnceLock, Weak};

@@ -11,12 +11,13 @@ use wire::ids::TopicIdPartition;
 
 /// Connects to source clusters. An injected dependency: the `mirror` crate implements it.
 pub trait MirrorRunner: Send + Sync + 'static {
-    /// Connects to the source, authenticates and lists the matching topics.
+    /// Connects to the source, authenticates and lists the matching topics. With `users`, also checks that
+    /// the users can be copied.
     ///
     /// # Errors
     /// `MirrorSource` if the source is unreachable, rejects the credentials, would form a cycle of mirrors, or
     /// has a schema id that conflicts with a local one.
-    fn check(&self, spec: MirrorSpec, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>>;
+    fn check(&self, spec: MirrorSpec, users: bool, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>>;
 
     /// The progress of the partitions that this broker copies. Must not block.
     fn progress(&self, mirror: MirrorId) -> MirrorProgress;

@@ -35,6 +35,8 @@ pub struct MirrorStatus {
     pub patterns: Vec<String>,
     /// True if the schema registry is copied.
     pub schemas: bool,
+    /// True if users, API keys, ACLs and quotas are copied.
+    pub users: bool,
     /// The consumer groups and queues that are not copied.
     pub excluded_groups: Vec<String>,
     /// The replication factor of the copies; 0 is the default.
@@ -158,6 +160,7 @@ impl MirrorLayer {
             tls: source.tls,
             patterns: mirror.spec.topics.clone(),
             schemas: mirror.spec.schemas,
+            users: mirror.copies_users,
             excluded_groups: mirror.excluded_groups.iter().cloned().collect(),
             replication_factor: mirror.spec.replication_factor,
             created_ms: mirror.created_ms,

@@ -112,6 +112,7 @@ features! {
     QUEUE_ORIGINS = 13, "mirrored queues keep their webhook IDs and do not deliver records that expired in the source";
     /// Adds [`super::mirror::MirrorChange::ExcludeGroups`].
     MIRROR_EXCLUSIONS = 13, "mirrors that exclude consumer groups and queues";
+    MIRRORED_USERS = 13, "mirrors that copy users, API tokens, ACLs and quotas";
     SEAL_PENDING_OFFSETS = 13, "a switchover aborts transactions that would commit offsets of the sealed topics";
     /// Older brokers cannot parse them.
     NONCONFORMING_SCHEMAS = 13, "nonconforming schemas that other registries accept";

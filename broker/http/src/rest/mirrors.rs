@@ -68,6 +68,8 @@ struct CreateMirrorBody {
     topics: Vec<String>,
     /// Also copy the schema registry, and make this cluster's registry read-only.
     schemas: Option<bool>,
+    /// Also copy users, API tokens, ACLs and quotas. Requires an Altair source.
+    users: Option<bool>,
     /// Number of replicas per partition of the copies. Defaults to the broker's setting.
     #[schemars(range(max = 7))]
     replication_factor: Option<NonZeroU32>,
@@ -90,6 +92,8 @@ struct UpdateMirrorBody {
     topics: Option<Vec<String>>,
     /// Start or stop copying the schema registry.
     schemas: Option<bool>,
+    /// Start or stop copying users, API tokens, ACLs and quotas.
+    users: Option<bool>,
     /// Consumer groups and queues to stop copying.
     exclude_groups: Option<Vec<String>>,
     /// Excluded consumer groups and queues to copy again.
@@ -146,6 +150,8 @@ document! {
         patterns: Vec<String> = mirror.patterns,
         /// True if the schema registry is copied.
         schemas: bool = mirror.schemas,
+        /// True if users, API tokens, ACLs and quotas are copied.
+        users: bool = mirror.users,
         /// The consumer groups and queues that are not copied.
         excluded_groups: Vec<String> = mirror.excluded_groups,
         /// The replication factor of the copies, or null for the default.
@@ -237,7 +243,7 @@ async fn create(req: RestRequest, body: CreateMirrorBody) -> MirrorResponse {
         schemas: body.schemas.unwrap_or(false),
         replication_factor: body.replication_factor.map_or(0, NonZeroU32::get),
     };
-    let request = CreateMirrorRequest { name: body.name, spec, failback: body.failback.unwrap_or(false) };
+    let request = CreateMirrorRequest { name: body.name, spec, failback: body.failback.unwrap_or(false), users: body.users.unwrap_or(false) };
     if req.query.flag("dry_run") {
         return Ok(respond(req.api.mirrors.preview_mirror(&req.context, request).await?));
     }
@@ -254,6 +260,7 @@ async fn update(req: RestRequest, body: UpdateMirrorBody) -> MirrorResponse {
         source_security(body.security).into_update(req.path_param("name"), body.from, body.topics)?;
     let request = api::UpdateMirrorRequest {
         schemas: body.schemas,
+        users: body.users,
         exclude_groups: body.exclude_groups.unwrap_or_default(),
         include_groups: body.include_groups.unwrap_or_default(),
         ..request

@@ -92,6 +92,10 @@ pub(crate) struct BackupCreateArgs {
     /// restore point needs [default: keep all]
     #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration_ms)]
     pub(crate) keep: Option<u64>,
+    /// Also back up users with their password hashes, API tokens, ACLs and quotas. Requires the alter permission
+    /// on the cluster. Use --keys-file to encrypt them
+    #[arg(long)]
+    pub(crate) users: bool,
     /// Show what would be backed up without writing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -128,6 +132,16 @@ pub(crate) struct BackupRestoreArgs {
     /// their schemas under the same IDs
     #[arg(long)]
     pub(crate) no_schemas: bool,
+    /// Also restore users, API tokens, ACLs and quotas. Existing users are kept. Requires the alter permission on
+    /// the cluster
+    #[arg(long, group = "with_users")]
+    pub(crate) users: bool,
+    /// Like --users, but restore no topics
+    #[arg(long, group = "with_users", conflicts_with_all = ["topics", "rename", "rf"])]
+    pub(crate) only_users: bool,
+    /// Replace existing users and quotas that differ from the backup, except for your own user
+    #[arg(long, requires = "with_users")]
+    pub(crate) overwrite_users: bool,
     /// Show what would be restored without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,

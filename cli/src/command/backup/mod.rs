@@ -3,17 +3,19 @@
 pub(crate) mod args;
 mod output_format;
 mod progress_bar;
+mod users;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use backup::{
-    BackupLocation, BackupOptions, BackupStore, ClusterClients, CopyProgress, EncryptedStore, RestoreOptions,
+    BackupLocation, BackupOptions, BackupStore, ClusterClients, CopyProgress, EncryptedStore, RestoreOptions, UserRestore,
 };
 use encryption::KeySource;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
+use wire::place::time_text;
 
 use self::args::{BackupCommand, BackupCreateArgs, BackupRestoreArgs, StoreAccessArgs};
 use self::progress_bar::with_progress_bar;
@@ -27,10 +29,13 @@ use crate::value_syntax::{format_size, pluralize};
 
 /// The environment variable that may hold the keys of encrypted backups.
 const KEYS_VARIABLE: &str = "ALTAIR_BACKUP_KEYS";
+const UNENCRYPTED_USERS_WARNING: &str = "this backup stores password hashes unencrypted, which exposes them to \
+    offline guessing; use --keys-file with a new backup name";
 const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to apply";
 
 pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Result<(), CommandFailure> {
     let kind = match &command {
+        BackupCommand::Restore(args) if args.only_users => &users::ENTRIES,
         BackupCommand::Create(_) | BackupCommand::Restore(_) => &output_format::TOPICS,
         BackupCommand::List { name: None, .. } => &output_format::BACKUPS,
         BackupCommand::List { .. } => &output_format::RESTORE_POINTS,
@@ -86,8 +91,13 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
         name: args.name,
         topics: args.topics,
         retention_ms: args.keep,
+        users: args.users,
+        only_first_run: false,
         dry_run: args.dry_run,
     };
+    if args.users && store.keys().is_none() {
+        stderr_messages::warn(&[UNENCRYPTED_USERS_WARNING.to_owned()]);
+    }
     let work = backup::create(&cluster, store.as_ref(), &options, &progress);
     let work = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work);
     let is_exposed = async { Ok(exposes_encrypted_data(&cluster, store.as_ref()).await) };
@@ -104,6 +114,9 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
         run.topics.iter().map(|topic| output_format::topic(&topic.name, topic, run.moment_ms)).collect();
     let mut view = CommandOutput::list(&output_format::TOPICS, rows);
     stderr_messages::warn(&run.warnings);
+    if let Some(entries) = &run.users {
+        view = view.note(format!("includes {}", users::summarize(entries.keys())));
+    }
     if args.dry_run {
         let records = pluralize(progress.total_records(), "record");
         return context.out.show(view.note(format!("{records} would be copied")).note(DRY_RUN_NOTE));
@@ -192,6 +205,20 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
     let (cluster, store) = (connect(context)?, open_store(context, &args.from, &args.access)?);
     let progress = CopyProgress::default();
     let until_ms = relative_time_resolution::resolve(&cluster.client, args.until).await?;
+    let mut saved_users = None;
+    if args.users || args.only_users {
+        let saved = UserRestore::read(store.as_ref(), &args.name, until_ms).await?;
+        if saved.is_outdated {
+            let time = time_text(saved.time_ms);
+            stderr_messages::warn(&[format!("the users are as of {time}, because later restore points have none")]);
+        }
+        // If topics are restored too, this only checks the request before the first change.
+        let result = saved.apply(&cluster, args.overwrite_users, args.dry_run || args.users).await?;
+        if args.only_users {
+            return context.out.show(users::list(&result, args.dry_run).note_if(args.dry_run, DRY_RUN_NOTE));
+        }
+        saved_users = Some(saved);
+    }
     let options = RestoreOptions {
         name: args.name,
         topics: args.topics,
@@ -213,6 +240,14 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
     stderr_messages::warn(&Vec::from_iter(warnings));
     for note in restored.iter().flat_map(|topic| &topic.notes) {
         view = view.note(note.clone());
+    }
+    // Users come last, so that no ACL or quota hinders the restore, and no application creates a topic first.
+    if let Some(saved) = saved_users {
+        let result = saved.apply(&cluster, args.overwrite_users, args.dry_run).await;
+        let result = result.map_err(|error| error.hint("only the users remain: repeat the restore with --only-users"))?;
+        view = view.note(users::report(&result, args.dry_run));
+    } else if options.topics.is_empty() && restored.iter().any(|topic| topic.has_users) {
+        view = view.note("the backup also contains users, ACLs and quotas; restore them with --only-users");
     }
     context.out.show(view.note_if(args.dry_run, DRY_RUN_NOTE))
 }

@@ -33,7 +33,8 @@ kind! {
 kind! {
     pub(super) RESTORE_POINTS = "moments" [
         moment_ms "RESTORE POINT" Time, records "RECORDS" Count, size_bytes "SIZE" Size, topics "TOPICS" List,
-        keys "KEYS", groups "GROUPS" List + wide, queues "QUEUES" List + wide, cluster "CLUSTER" + wide
+        keys "KEYS", groups "GROUPS" List + wide, queues "QUEUES" List + wide,
+        cluster "CLUSTER" + wide, has_users "USERS" + wide
     ] run(backup: &str, run: &RunManifest)
     backup: "string", "name of the backup" = backup;
     moment_ms: "number", "time of the restore point in milliseconds since the Unix epoch" = run.moment_ms;
@@ -44,6 +45,7 @@ kind! {
         = run.groups.iter().map(|group| &group.name).collect::<Vec<_>>();
     queues: "array of string", "queues and subscriptions that are included"
         = run.queues.iter().map(|queue| &queue.name).collect::<Vec<_>>();
+    has_users: "boolean", "true if users, API tokens, ACLs and quotas are included" = run.users.is_some();
     keys: "array of string", "IDs of the keys that a restore needs; empty if the backup is not encrypted"
         = run.key_ids().iter().map(ToString::to_string).collect::<Vec<_>>();
     cluster: "string", "name of the source cluster" = run.cluster_name;

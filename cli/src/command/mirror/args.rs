@@ -44,6 +44,9 @@ pub(crate) enum MirrorCommand {
         /// Copy the schema registry; --schemas=false stops this and makes this cluster's registry writable
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
         schemas: Option<bool>,
+        /// Copy users, API tokens, ACLs and quotas; --users=false stops this and keeps the copies
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+        users: Option<bool>,
         /// Stop copying a consumer group, queue or subscription; can be repeated
         #[arg(long = "exclude-group", value_name = "GROUP")]
         exclude_groups: Vec<String>,
@@ -131,6 +134,9 @@ pub(crate) struct CreateArgs {
     /// Also copy the schema registry with its IDs; this cluster's registry becomes read-only
     #[arg(long)]
     pub(super) schemas: bool,
+    /// Also copy users, API tokens, ACLs and quotas from an Altair source; this cluster's own users are kept
+    #[arg(long)]
+    pub(super) users: bool,
     /// Replication factor of the copies [default: the cluster's default]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rf: Option<u32>,

@@ -39,30 +39,10 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
             let show = || async { context.out.show(status(&describe(context, admin, &name).await?)) };
             return context.watch(&watch, show).await;
         }
-        MirrorCommand::Update { name, from, topics, schemas, exclude_groups, include_groups, security } => {
+        MirrorCommand::Update { name, from, topics, schemas, users, exclude_groups, include_groups, security } => {
             let security = security.read()?;
-            let lists = [&from, &topics, &exclude_groups, &include_groups];
-            if lists.iter().all(|list| list.is_empty()) && schemas.is_none() && security.is_none() {
-                return Err(CommandFailure::usage(
-                    "no changes specified",
-                    "use --from, --topic, --schemas, --exclude-group, --include-group or --source-*",
-                ));
-            }
-            let update = pb::UpdateMirrorRequest {
-                name,
-                from,
-                topics,
-                schemas,
-                exclude_groups,
-                include_groups,
-                security: None,
-            };
-            // The request is logged before the credentials are added.
-            let update =
-                pb::UpdateMirrorRequest { security, ..context.log_request("Mirrors/UpdateMirror", update) };
-            let mirror = admin.update_mirror(update.clone()).await?;
-            check_update_applied(&update, &mirror).map_err(CommandFailure::Api)?;
-            status(&mirror)
+            let request = pb::UpdateMirrorRequest { name, from, topics, schemas, users, exclude_groups, include_groups, security };
+            update(context, admin, request).await?
         }
         MirrorCommand::Pause { name } => {
             status(&admin.pause_mirror(request("Mirrors/PauseMirror", name)).await?)
@@ -112,9 +92,9 @@ async fn create(
     admin: &MirrorAdmin,
     args: CreateArgs,
 ) -> Result<CommandOutput, CommandFailure> {
-    let CreateArgs { name, from, topics, schemas, rf: replication_factor, failback, yes, security } = args;
+    let CreateArgs { name, from, topics, schemas, users, rf: replication_factor, failback, yes, security } = args;
     let request =
-        pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security: None };
+        pb::CreateMirrorRequest { name, from, topics, schemas, users, replication_factor, failback, security: None };
     // The request is logged before the credentials are added.
     let request = context.log_request("Mirrors/CreateMirror", request);
     let request = pb::CreateMirrorRequest { security: security.read()?, ..request };
@@ -130,7 +110,32 @@ async fn create(
         confirm("rename these topics, and copy them again from the source cluster", renames.is_empty(), "")?;
     }
     let mirror = admin.create_mirror(request).await?;
+    if users && !mirror.users {
+        let message = "the mirror was created, but the broker is too old to support --users";
+        return Err(ApiError::new(ErrorCode::NotSupported, message).hint("upgrade this cluster, and update the mirror").into());
+    }
+    warn_if_users_exposed(&mirror);
     Ok(status(&mirror).note(format!("next: altair-cli mirror status {}", mirror.name)))
+}
+
+async fn update(context: &CommandContext, admin: &MirrorAdmin, request: pb::UpdateMirrorRequest) -> Result<CommandOutput, CommandFailure> {
+    if request == (pb::UpdateMirrorRequest { name: request.name.clone(), ..Default::default() }) {
+        return Err(CommandFailure::usage(
+            "no changes specified",
+            "use --from, --topic, --schemas, --users, --exclude-group, --include-group or --source-*",
+        ));
+    }
+    context.log_request("Mirrors/UpdateMirror", pb::UpdateMirrorRequest { security: None, ..request.clone() });
+    let mirror = admin.update_mirror(request.clone()).await?;
+    check_update_applied(&request, &mirror)?;
+    warn_if_users_exposed(&mirror);
+    Ok(status(&mirror))
+}
+
+fn warn_if_users_exposed(mirror: &pb::Mirror) {
+    if mirror.users && !mirror.source_tls {
+        stderr_messages::warn(&["the mirror transfers password hashes unencrypted; use --source-tls".to_owned()]);
+    }
 }
 
 async fn list(context: &CommandContext, admin: &MirrorAdmin) -> Result<(), CommandFailure> {
@@ -221,6 +226,8 @@ async fn switchover(
 fn check_update_applied(update: &pb::UpdateMirrorRequest, mirror: &pb::Mirror) -> Result<(), ApiError> {
     let flag = if update.schemas.is_some_and(|schemas| schemas != mirror.schemas) {
         "--schemas"
+    } else if update.users.is_some_and(|users| users != mirror.users) {
+        "--users"
     } else if update.exclude_groups.iter().any(|group| !mirror.excluded_groups.contains(group)) {
         "--exclude-group"
     } else {
@@ -277,9 +284,10 @@ mod tests {
 
     #[test]
     fn update_that_the_broker_ignored_is_an_error() {
-        let unchanged = pb::Mirror { schemas: true, ..Default::default() };
+        let unchanged = pb::Mirror { schemas: true, users: true, ..Default::default() };
         let changed = pb::Mirror { excluded_groups: vec!["g".into()], ..Default::default() };
         for update in [
+            pb::UpdateMirrorRequest { users: Some(false), ..Default::default() },
             pb::UpdateMirrorRequest { schemas: Some(false), ..Default::default() },
             pb::UpdateMirrorRequest { exclude_groups: vec!["g".into()], ..Default::default() },
         ] {

@@ -23,6 +23,7 @@ kind! {
     source_cluster: "string", "ID of the source cluster" = mirror.source_cluster;
     created_ms: "number", "creation time in milliseconds since the Unix epoch" = mirror.created_ms;
     schemas: "boolean", "true if the schema registry is copied" = mirror.schemas;
+    users: "boolean", "true if users, API tokens, ACLs and quotas are copied" = mirror.users;
     excluded_groups: "array of string", "consumer groups and queues that are not copied" = mirror.excluded_groups;
     replication_factor: "number or null", "replication factor of the copies; null for the default" = mirror.replication_factor;
     source_user: "string or null", "user name with which the mirror authenticates to the source cluster" = non_empty(&mirror.source_user);
@@ -69,6 +70,7 @@ pub(super) fn status(mirror: &pb::Mirror) -> CommandOutput {
     lines.push(render(&TOPICS, &rows, false));
     let failing = mirror.topics.iter().filter(|topic| !topic.reason.is_empty());
     lines.extend(failing.map(|topic| format!("{}: {}", topic.topic, topic.reason)));
+    lines.extend(mirror.users.then(|| "includes users, API tokens, ACLs and quotas".to_owned()));
     if !mirror.excluded_groups.is_empty() {
         lines.push(format!("excluded groups: {}", mirror.excluded_groups.join(", ")));
     }

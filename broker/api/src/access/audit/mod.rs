@@ -293,7 +293,7 @@ impl AccessLayer {
         let spec = &mirror.spec;
         json!({
             "state": mirror.state.name(), "from": spec.source.addresses, "tls": spec.source.tls,
-            "topics": spec.topics, "schemas": spec.schemas,
+            "topics": spec.topics, "schemas": spec.schemas, "users": mirror.copies_users,
         })
     }
 

@@ -28,6 +28,8 @@ pub enum MirrorCommand {
     Unseal(SealToken, Vec<TopicId>),
     /// Makes sealed or detached topics writable, whichever switchover sealed them.
     Release(Vec<TopicId>),
+    /// Like [`Self::Create`], and sets [`Mirror::copies_users`] in the same step.
+    CreateWithUsers(Box<Mirror>, Vec<TopicId>),
 }
 
 /// A change to one mirror.
@@ -97,6 +99,8 @@ pub enum MirrorChange {
     RemoveTopic(String),
     /// Replaces [`Mirror::excluded_groups`].
     ExcludeGroups(BTreeSet<String>),
+    /// Sets [`Mirror::copies_users`].
+    CopyUsers(bool),
 }
 
 /// The parameters of a new copy.
@@ -115,14 +119,14 @@ pub struct NewCopy {
 impl MirrorCommand {
     /// False for an operator's changes, which another operator may have reverted between two attempts.
     pub(crate) fn is_retry_safe(&self) -> bool {
-        use MirrorChange::{BeginSwitchover, Delete, ExcludeGroups, Resync, SetPaused, Update};
+        use MirrorChange::{BeginSwitchover, CopyUsers, Delete, ExcludeGroups, Resync, SetPaused, Update};
         !matches!(
             self,
             Self::Release(_)
                 | Self::Change(
                     _,
                     Update(_)
-                        | ExcludeGroups(_)
+                        | ExcludeGroups(_) | CopyUsers(_)
                         | SetPaused(_)
                         | Resync(_)
                         | BeginSwitchover { .. }

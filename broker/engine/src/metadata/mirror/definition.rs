@@ -41,6 +41,9 @@ pub struct Mirror {
     /// The consumer groups and queues that are not copied. A snapshot stores them in a separate part.
     #[serde(skip)]
     pub excluded_groups: BTreeSet<String>,
+    /// True if users, API keys, ACLs and quotas are copied. A snapshot stores this in a separate part.
+    #[serde(skip)]
+    pub copies_users: bool,
 }
 
 impl Mirror {
@@ -65,6 +68,7 @@ impl Mirror {
             pending_unseal: None,
             switchover_error: None,
             excluded_groups: BTreeSet::new(),
+            copies_users: false,
         }
     }
 

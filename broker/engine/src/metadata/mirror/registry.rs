@@ -103,6 +103,8 @@ pub(crate) enum MirrorSnapshotPart {
     SkippedProducers(u64, u64),
     /// Follows the mirror with this name.
     ExcludedGroups(String, BTreeSet<String>),
+    /// Follows the mirror with this name.
+    CopiesUsers(String),
 }
 
 impl MirrorRegistry {
@@ -149,6 +151,11 @@ impl MirrorRegistry {
     /// The mirror that copies the schema registry, which is read-only while there is one.
     pub fn schema_owner(&self) -> Option<&Arc<Mirror>> {
         self.unpromoted().find(|mirror| mirror.spec.schemas)
+    }
+
+    /// The mirror that copies users into this cluster.
+    pub fn user_owner(&self) -> Option<&Arc<Mirror>> {
+        self.unpromoted().find(|mirror| mirror.copies_users)
     }
 
     /// Checks that clients may change the schema registry.
@@ -201,6 +208,8 @@ impl MirrorRegistry {
                 mirror.excluded_groups.clone(),
             ));
         }
+        let with_users = self.all().filter(|mirror| mirror.copies_users);
+        parts.extend(with_users.map(|mirror| MirrorSnapshotPart::CopiesUsers(mirror.name.clone())));
         parts
     }
 
@@ -209,6 +218,11 @@ impl MirrorRegistry {
             MirrorSnapshotPart::Mirror(mirror) => self.put(mirror),
             MirrorSnapshotPart::Topics(topics) => Arc::make_mut(&mut self.topics).extend(topics),
             MirrorSnapshotPart::SkippedProducers(start, end) => self.skipped_producers = start..end,
+            MirrorSnapshotPart::CopiesUsers(name) => {
+                if let Some(mirror) = Arc::make_mut(&mut self.mirrors).get_mut(&name) {
+                    Arc::make_mut(mirror).copies_users = true;
+                }
+            }
             MirrorSnapshotPart::ExcludedGroups(name, groups) => {
                 if let Some(mirror) = Arc::make_mut(&mut self.mirrors).get_mut(&name) {
                     Arc::make_mut(mirror).excluded_groups = groups;

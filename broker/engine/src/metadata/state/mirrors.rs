@@ -44,6 +44,9 @@ impl MetadataState {
         let before = self.clone();
         let result = match command {
             MirrorCommand::Create { mirror, failback } => self.create_mirror(mirror, failback, time_ms),
+            MirrorCommand::CreateWithUsers(mirror, failback) => self
+                .create_mirror(mirror, failback, time_ms)
+                .and_then(|()| self.change_mirror(mirror.id, &MirrorChange::CopyUsers(true), time_ms)),
             MirrorCommand::Change(id, change) => self.change_mirror(*id, change, time_ms),
             MirrorCommand::Seal(token, topics) => self.seal_for_switchover(*token, topics, time_ms),
             MirrorCommand::Unseal(token, topics) => {
@@ -88,6 +91,15 @@ impl MetadataState {
         Ok(())
     }
 
+    fn set_copies_users(&self, mirror: &mut Mirror, copies: bool) -> MirrorResult {
+        if let Some(other) = self.image.mirrors.user_owner().filter(|other| copies && other.id != mirror.id) {
+            let message = format!("mirror {:?} already copies users", other.name);
+            return Err(conflict(message, "copy users with only one mirror"));
+        }
+        mirror.copies_users = copies;
+        Ok(())
+    }
+
     /// Every cluster counts producer ids from 1. After this jump, a producer that fails over without restarting
     /// is rejected instead of being mistaken for a local one.
     fn move_producer_ids(&mut self) {
@@ -123,6 +135,7 @@ impl MetadataState {
                 mirror.queues.retain(|name, _| !groups.contains(name));
                 mirror.excluded_groups.clone_from(groups);
             }
+            (MirrorChange::CopyUsers(copies), _) => self.set_copies_users(&mut mirror, *copies)?,
             (MirrorChange::Update(spec), _) => self.update_spec(&mut mirror, spec),
             (MirrorChange::SetPaused(true), _) => mirror.state = MirrorState::Paused,
             (MirrorChange::SetPaused(false), _) => mirror.state = MirrorState::Active,

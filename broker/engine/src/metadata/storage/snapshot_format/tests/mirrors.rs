@@ -115,5 +115,21 @@ fn excluded_groups_round_trip_with_a_stable_encoding() {
     assert!(codec::encode(codec::MIRRORS, &mirrors.to_parts()).unwrap().ends_with(&[3, 1, b'm', 1, 1, b'g']));
 }
 
+#[test]
+fn copying_of_users_round_trips_with_a_stable_encoding() {
+    assert!(codec::encode(codec::MIRRORS, &MirrorChange::CopyUsers(true)).unwrap().ends_with(&[16, 1]));
+    let Command::Mirror { command: MirrorCommand::Create { mirror, failback }, time_ms } = applied_commands().remove(0) else {
+        panic!("the first command should create the mirror");
+    };
+    let expected = codec::encode(codec::MIRRORS, &(5_u32, &mirror, &failback)).unwrap();
+    let command = MirrorCommand::CreateWithUsers(mirror, failback);
+    assert_eq!(codec::encode(codec::MIRRORS, &command).unwrap(), expected);
+    let mut applied = sample_state();
+    applied.state.apply(applied.state.image().version, &Command::Mirror { command, time_ms }).unwrap();
+    let decoded = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
+    let parts = decoded.state.image().mirrors.to_parts();
+    assert!(codec::encode(codec::MIRRORS, &parts).unwrap().ends_with(&[4, 1, b'm']));
+}
+
 const GOLDEN_PARTS: (usize, u32) = (204, 3_948_492_297);
 const GOLDEN_MESSAGES: [(usize, u32); 2] = [(672, 2_296_580_462), (25, 1_894_430_239)];

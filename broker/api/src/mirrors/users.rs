@@ -1,0 +1,83 @@
+//! Stores the users, API keys, ACLs and quotas that a mirror has read from its source.
+
+use std::collections::BTreeMap;
+
+use engine::metadata::feature_level;
+use engine::metadata::image::MetadataImage;
+use engine::metadata::mirror::{MirrorId, MirrorSpec, SourceKind};
+use engine::metadata::secret_text::SecretText;
+use engine::security::{ADMIN_ROLE, ROLE_PREFIX, user_path};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::MirrorLayer;
+use crate::access::auth::authorize::may_administer;
+use crate::access::auth::user_import_plan::{MARK_PREFIX, ProtectedAdmins, UserImportPlan, write};
+use crate::access::auth::user_transfer::UserExport;
+use crate::invalid;
+
+/// The security entry with the id of the last mirror that completed a pass. Only the first pass takes over the
+/// entries that the source once copied from this cluster, so that their names can be reused afterwards.
+const LAST_MIRROR_PATH: &str = "last-user-mirror";
+
+impl MirrorLayer {
+    /// Makes this cluster's copies match `export`. Returns the reason for each path that is not copied.
+    ///
+    /// # Errors
+    /// `NotReady` if the mirror does not copy users at the moment; or any error of a metadata change.
+    pub fn copy_users(
+        &self,
+        id: MirrorId,
+        export: UserExport,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<BTreeMap<String, String>, ApiError>> {
+        Box::pin(async move {
+            let image = self.image();
+            if !image.mirrors.user_owner().is_some_and(|mirror| mirror.id == id && mirror.state.is_copying()) {
+                return Err(ApiError::new(ErrorCode::NotReady, "the mirror is not copying users"));
+            }
+            let first_pass = write(&image.security_entries, LAST_MIRROR_PATH, Some(&SecretText(id.0.to_string())));
+            let mut plan = self.plan_user_copy(&image, &export, first_pass.is_some());
+            self.access.commit_import(&plan, deadline).await?;
+            if let Some(completed) = first_pass {
+                self.access.commit_security_changes(vec![completed], deadline).await?;
+            }
+            // Every secured cluster has its own initial administrator, so this conflict is expected.
+            let admin = self.access.deps().config.admin.name.as_str();
+            plan.skipped.remove(&user_path(if admin.is_empty() { ADMIN_ROLE } else { admin }));
+            Ok(plan.skipped)
+        })
+    }
+
+    fn plan_user_copy(&self, image: &MetadataImage, export: &UserExport, is_first_pass: bool) -> UserImportPlan {
+        let (local, security) = (&image.security_entries, self.access.security());
+        let mut admins = ProtectedAdmins { principals: [format!("{ROLE_PREFIX}{ADMIN_ROLE}")].into(), host: None };
+        for (name, roles) in security.roles.iter() {
+            if may_administer(&security, name, &[]) && !local.contains_key(&format!("{MARK_PREFIX}{}", user_path(name))) {
+                admins.principals.extend(roles.iter().cloned());
+            }
+        }
+        let cluster = image.cluster_id.to_string();
+        let returned = export.origins.iter().filter(|(_, origin)| is_first_pass && **origin == cluster);
+        let returned = returned.map(|(path, _)| path.as_str()).collect();
+        UserImportPlan::for_mirror(local, &export.entries, &admins, &export.cluster_id, returned)
+    }
+
+    /// Fails unless a mirror with these settings can start to copy users.
+    pub(super) async fn check_user_copy(&self, spec: &MirrorSpec, deadline: Instant) -> Result<(), ApiError> {
+        if spec.source.kind == SourceKind::Kafka {
+            return Err(invalid(
+                "a mirror cannot copy users from Kafka, because the Kafka protocol does not export credentials",
+                "mirror without users, and create the users, ACLs and quotas in this cluster",
+            ));
+        }
+        let message = "a mirror cannot copy users until the cluster upgrade is finalized";
+        self.access.require_feature_level(feature_level::MIRRORED_USERS, message, deadline).await?;
+        self.image().mirrors.user_owner().map_or(Ok(()), |other| {
+            let message = format!("mirror {:?} already copies users", other.name);
+            Err(ApiError::new(ErrorCode::MirrorConflict, message).hint("copy users with only one mirror"))
+        })
+    }
+}
