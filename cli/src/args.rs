@@ -38,6 +38,7 @@ use crate::command::user::args::UserCommand;
 use crate::command::verify::args::VerifyCommand;
 use crate::completion_candidates;
 use crate::completion_candidates::TOPIC_SETTING_KEYS;
+use crate::existence_flags::{self, ExistenceFlag};
 use crate::output::OutputFormat;
 use crate::value_syntax;
 use crate::watch_flag::WatchArgs;
@@ -56,9 +57,13 @@ use crate::watch_flag::WatchArgs;
     6 unavailable (retry), 7 timeout or outcome unknown, 10 unhealthy, or explain found a cause.\n\
     To look up an error code: altair-cli error <code>"
 )]
+#[command(mut_subcommands = existence_flags::add_flags)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
+    // Must precede `command`, whose parser consumes the subcommand's arguments.
+    #[command(flatten)]
+    pub(crate) existence_flag: ExistenceFlag,
     #[command(subcommand)]
     pub(crate) command: Command,
 }

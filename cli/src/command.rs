@@ -47,8 +47,8 @@ use crate::exit_codes::CommandFailure;
 /// Runs a parsed command line.
 #[expect(clippy::cognitive_complexity, reason = "one match arm per command")]
 pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<(), CommandFailure> {
-    let context = CommandContext::new(cli.global, hint_context);
-    match cli.command {
+    let context = CommandContext::new(cli.global, cli.existence_flag, hint_context);
+    let outcome = match cli.command {
         Command::Topic(command) => topic::run(&context, command).await,
         Command::Partition(command) => partition::run(&context, command).await,
         Command::Produce(command) => Box::pin(produce::run(&context, &command)).await,
@@ -83,5 +83,6 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Error { code } => explain_error_code::run(&context, code.as_deref()),
         Command::Completion { shell } => offline_commands::completion(&shell),
         Command::Version => offline_commands::run(&context),
-    }
+    };
+    outcome.or_else(|failure| context.show_skipped(failure))
 }

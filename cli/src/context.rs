@@ -10,8 +10,9 @@ use wire::error_code::ErrorCode;
 
 use crate::args::GlobalArgs;
 use crate::error_hints::ErrorHintContext;
+use crate::existence_flags::ExistenceFlag;
 use crate::exit_codes::{CommandFailure, DENIED, TIMEOUT, UNAVAILABLE, exit_code};
-use crate::output::{CommandOutput, OutputFormat, OutputPrinter, OutputSchema, Row};
+use crate::output::{CommandOutput, OutputFormat, OutputPrinter, OutputSchema, Row, kind};
 use crate::stderr_messages;
 use crate::termination_signals::TerminationSignals;
 use crate::watch_flag::WatchArgs;
@@ -21,16 +22,27 @@ use crate::wrong_port_diagnosis;
 /// unreachable cluster within seconds.
 const MAX_RETRIES: u32 = 12;
 
+kind! {
+    SKIPPED = "skipped" [reason "REASON"] skipped_row(error: &ApiError)
+    reason: "string", "why nothing was changed" = error.message;
+    skipped: "boolean", "always true" = true;
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct CommandContext {
     pub(crate) out: OutputPrinter,
+    pub(crate) existence_flag: ExistenceFlag,
     global: GlobalArgs,
     hint_context: ErrorHintContext,
 }
 
 impl CommandContext {
-    pub(crate) fn new(global: GlobalArgs, hint_context: ErrorHintContext) -> Self {
-        Self { out: OutputPrinter::new(global.output, global.quiet), global, hint_context }
+    pub(crate) fn new(
+        global: GlobalArgs,
+        existence_flag: ExistenceFlag,
+        hint_context: ErrorHintContext,
+    ) -> Self {
+        Self { out: OutputPrinter::new(global.output, global.quiet), existence_flag, global, hint_context }
     }
 
     /// Creates a client for interactive requests, with a limited number of retries.
@@ -117,6 +129,7 @@ impl CommandContext {
                     results.push(result);
                     continue;
                 }
+                Err(CommandFailure::Api(error)) if self.skips(&error) => continue,
                 Err(failure) => failure,
             };
             if let Err(CommandFailure::Api(earlier)) = std::mem::replace(&mut outcome, Err(failure)) {
@@ -140,10 +153,42 @@ impl CommandContext {
         action: impl AsyncFn(&str) -> Result<Row, CommandFailure>,
     ) -> Result<(), CommandFailure> {
         let (rows, outcome) = self.for_each_name(names, action).await;
-        if !rows.is_empty() {
-            self.out.show(CommandOutput::list(kind, rows))?;
+        if rows.is_empty() {
+            return outcome.and_then(|()| self.show_empty(kind));
         }
+        self.out.show(CommandOutput::list(kind, rows))?;
         outcome
+    }
+
+    /// Returns true, and prints a note, if `--if-exists` or `--if-not-exists` ignores the error.
+    pub(crate) fn skips(&self, error: &ApiError) -> bool {
+        let is_ignored = self.existence_flag.ignores(error);
+        if is_ignored && !self.global.quiet {
+            stderr_messages::note(&format!("skipped: {}", error.message));
+        }
+        is_ignored
+    }
+
+    /// Prints the result of a command whose only resource was skipped. Returns any other failure.
+    pub(crate) fn show_skipped(&self, failure: CommandFailure) -> Result<(), CommandFailure> {
+        match failure {
+            CommandFailure::Api(error) if self.skips(&error) => {
+                self.show_if_structured(CommandOutput::single(&SKIPPED, skipped_row(&error)))
+            }
+            failure => Err(failure),
+        }
+    }
+
+    /// Prints the result of a command whose resources were all skipped.
+    pub(crate) fn show_empty(&self, kind: &'static OutputSchema) -> Result<(), CommandFailure> {
+        self.show_if_structured(CommandOutput::list(kind, Vec::new()))
+    }
+
+    fn show_if_structured(&self, view: CommandOutput) -> Result<(), CommandFailure> {
+        match self.chosen_format() {
+            Some(OutputFormat::Json | OutputFormat::Yaml | OutputFormat::Ndjson) => self.out.show(view),
+            _ => Ok(()),
+        }
     }
 
     /// Runs `refresh` once or, with `--watch`, repeatedly until Ctrl-C.

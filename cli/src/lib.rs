@@ -13,6 +13,7 @@ mod completion_candidates;
 mod context;
 pub mod dev_cluster_discovery;
 mod error_hints;
+mod existence_flags;
 pub mod exit_codes;
 mod input;
 mod other_broker_cli_hints;

@@ -14,6 +14,27 @@ fn every_command_has_an_example_that_parses() {
 }
 
 #[test]
+fn every_command_that_creates_or_deletes_has_its_existence_flag() {
+    let tree = Cli::command();
+    let (mut pending, mut checked) = (vec![("", &tree)], 0);
+    while let Some((parent, command)) = pending.pop() {
+        let verb = command.get_name();
+        pending.extend(command.get_subcommands().map(|child| (verb, child)));
+        let flag = match verb {
+            "create" | "add" | "register" => "if-not-exists",
+            "delete" | "remove" | "cancel" => "if-exists",
+            _ => continue,
+        };
+        assert!(
+            command.get_arguments().any(|arg| arg.get_long() == Some(flag)),
+            "{parent} {verb} lacks --{flag}"
+        );
+        checked += 1;
+    }
+    assert!(checked > 20, "only {checked} commands were found");
+}
+
+#[test]
 fn every_suggested_command_parses() {
     let tree = Cli::command();
     let is_command = |word: &String| tree.find_subcommand(word).is_some();

@@ -11,9 +11,8 @@ use super::convert::{invalid, queues, topic_partition};
 use super::shared_service_impl::calls;
 use api::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, DEFAULT_METADATA_TIMEOUT,
-    PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest, SetAckProgressRequest,
-    SetStartOffsetRequest,
- ImportUsersRequest, SecretText, UserExport, UserImportResult,
+    ImportUsersRequest, PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest, SecretText,
+    SetAckProgressRequest, SetStartOffsetRequest, UserExport, UserImportResult,
 };
 
 /// Timeout for restored records to be persisted on a majority of replicas.

@@ -74,8 +74,16 @@ calls! {
 }
 
 fn creation_from_proto(request: pb::CreateMirrorRequest) -> Result<CreateMirrorRequest, ApiError> {
-    let pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security, users } =
-        request;
+    let pb::CreateMirrorRequest {
+        name,
+        from,
+        topics,
+        schemas,
+        replication_factor,
+        failback,
+        security,
+        users,
+    } = request;
     let source = security_from_proto(security).into_source(&from)?;
     let spec = MirrorSpec { source, topics, schemas, replication_factor: replication_factor.unwrap_or(0) };
     Ok(CreateMirrorRequest { name, spec, failback, users })

@@ -118,7 +118,8 @@ impl SyncState {
         warnings: &mut Vec<String>,
     ) -> Result<Vec<ApiError>, ApiError> {
         let metadata = context.source_metadata().await?;
-        let users = users::sync(context, &mut self.users).boxed().await.map(|skipped| warnings.extend(skipped));
+        let users =
+            users::sync(context, &mut self.users).boxed().await.map(|skipped| warnings.extend(skipped));
         let mut results = vec![users, topics::sync(context, &metadata, warnings).await];
         let mut copied = context.copied_topics();
         // The offsets of a recreated source topic do not apply to the copy.

@@ -93,7 +93,8 @@ impl Supervisor {
         for mirror in mirrors {
             let current = match previous.remove(&mirror.id) {
                 Some(old)
-                    if old.mirror.spec == mirror.spec && old.mirror.copies_users == mirror.copies_users
+                    if old.mirror.spec == mirror.spec
+                        && old.mirror.copies_users == mirror.copies_users
                         && old.mirror.state.is_copying() == mirror.state.is_copying() =>
                 {
                     old
@@ -181,7 +182,12 @@ impl Supervisor {
 }
 
 impl MirrorRunner for Supervisor {
-    fn check(&self, spec: MirrorSpec, users: bool, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>> {
+    fn check(
+        &self,
+        spec: MirrorSpec,
+        users: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<SourceCheck, ApiError>> {
         Box::pin(async move {
             let reason = match timeout_at(deadline, self.check_source(&spec, users).boxed()).await {
                 Ok(Ok(check)) => return Ok(check),

@@ -39,8 +39,14 @@ type EndOffsets = BTreeMap<TopicPartition, u64>;
 
 /// Repeats the steps until the copies are promoted, or cancels the switchover after a permanent error.
 pub(crate) async fn run(context: &MirrorContext, attempt: u64, force: bool) {
-    let mut switchover =
-        Switchover { context, attempt, force, queues: CopiedSettings::new(), users: UserExport::default(), last_error: None };
+    let mut switchover = Switchover {
+        context,
+        attempt,
+        force,
+        queues: CopiedSettings::new(),
+        users: UserExport::default(),
+        last_error: None,
+    };
     while let Err(error) = switchover.run_steps().await {
         let reason = format!("{error:#}");
         if !error.retriable() && error.definite() {

@@ -31,15 +31,21 @@ pub(crate) async fn sync(context: &MirrorContext, cached: &mut UserExport) -> Re
     let skipped = copied.map_err(|error| prefix_error("users", error))?;
     // In reverse order, users come before their ACLs, quotas and keys.
     let listed = skipped.iter().rev().take(MAX_WARNINGS);
-    let mut warnings: Vec<_> = listed.map(|(path, reason)| format!("{path} is not copied: {reason}")).collect();
+    let mut warnings: Vec<_> =
+        listed.map(|(path, reason)| format!("{path} is not copied: {reason}")).collect();
     if skipped.len() > MAX_WARNINGS {
-        warnings.push(format!("in total, {} users, API tokens, ACLs and quotas are not copied", skipped.len()));
+        warnings
+            .push(format!("in total, {} users, API tokens, ACLs and quotas are not copied", skipped.len()));
     }
     Ok(warnings)
 }
 
 /// Requests an export from the source. Fails if the source copies its users from `local_cluster`.
-pub(crate) async fn read(source: &Client, local_cluster: &str, known_version: String) -> Result<UserExport, ApiError> {
+pub(crate) async fn read(
+    source: &Client,
+    local_cluster: &str,
+    known_version: String,
+) -> Result<UserExport, ApiError> {
     let security = source.security();
     let call = security.export_users(pb::ExportUsersRequest { known_version }).map_err(ClientError::into_api);
     let pb::ExportUsersResponse { version, entries, origins, cluster_id, upstream_cluster } =

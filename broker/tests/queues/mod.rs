@@ -3,6 +3,7 @@
 
 mod backups;
 pub(crate) mod cli;
+mod cli_existence_flags;
 mod cli_safeguards;
 mod cli_webhook_subscriptions;
 mod grpc;

@@ -21,7 +21,10 @@ impl CliSession {
     }
 
     fn with_token(broker: &TestBroker, token: &str) -> Self {
-        Self { address: broker.node.addresses().grpc.to_string(), login: vec![("ALTAIR_TOKEN", token.to_owned())] }
+        Self {
+            address: broker.node.addresses().grpc.to_string(),
+            login: vec![("ALTAIR_TOKEN", token.to_owned())],
+        }
     }
 
     /// Checks the exit code and a part of the output, and returns both output streams.
@@ -31,7 +34,11 @@ impl CliSession {
         command.args(["cli", "--timeout", "60s", "--addr", &self.address]).args(args.split(' '));
         let output = command.env_remove("ALTAIR_OUTPUT").envs(self.login.clone()).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(code) && text.contains(expected), "{args}: {}: {text}", output.status);
+        assert!(
+            output.status.code() == Some(code) && text.contains(expected),
+            "{args}: {}: {text}",
+            output.status
+        );
         text
     }
 
@@ -55,21 +62,27 @@ async fn set_password(broker: &TestBroker, user: &str, password: &str) {
 }
 
 async fn wait_for_users(admin: &CliSession, expected: &str) {
-    poll_until(async || admin.run("user list -q").replace('\n', " "), |users: &String| users == expected).await;
+    poll_until(async || admin.run("user list -q").replace('\n', " "), |users: &String| users == expected)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn application_continues_with_its_old_password_after_a_restore() {
-    let ((lost, old_admin, old_token), (empty, admin, _)) = tokio::join!(start_with_admin(), start_with_admin());
+    let ((lost, old_admin, old_token), (empty, admin, _)) =
+        tokio::join!(start_with_admin(), start_with_admin());
     let dir = tempfile::tempdir().unwrap();
-    let (create, restore) = (format!("backup create b --to {}", dir.path().display()), format!("backup restore b --from {}", dir.path().display()));
+    let (create, restore) = (
+        format!("backup create b --to {}", dir.path().display()),
+        format!("backup restore b --from {}", dir.path().display()),
+    );
     create_user(lost.node.api(), "app", "old").await;
     old_admin.run("topic create orders --partitions 1");
     old_admin.run("acl add --principal app --allow read,write --topic orders --group billing");
     old_admin.run("acl add --principal app --allow describe --cluster");
     old_admin.run("quota set --principal app --produce 1MiB");
     // These need more than one metadata command.
-    let acls = (0..1_000).map(|n| allow_acl("role:r", AclOperation::Read, ResourceKind::Topic, &format!("{n:0200}")));
+    let acls = (0..1_000)
+        .map(|n| allow_acl("role:r", AclOperation::Read, ResourceKind::Topic, &format!("{n:0200}")));
     lost.node.api().access.alter_acls(&broker_context(), acls.collect(), true).await.unwrap();
     let token = old_admin.run("token create app -o value");
     let app = CliSession::with_token(&lost, &token);
@@ -99,26 +112,36 @@ async fn application_continues_with_its_old_password_after_a_restore() {
     CliSession::with_password(&empty, "admin", "new").run("user list");
     for (admin, operation) in [(old_admin, "export_users"), (admin, "import_users")] {
         let search = format!("audit search --principal admin --operation {operation} -o json");
-        let entries = poll_until(async || admin.run(&search), |entries: &String| entries.contains("done")).await;
+        let entries =
+            poll_until(async || admin.run(&search), |entries: &String| entries.contains("done")).await;
         assert!(!entries.contains("stored_key") && !entries.contains("digest"), "{entries}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_follows_credentials_through_failover_failback_and_switchover() {
-    let ((eu_broker, eu, eu_token), (us_broker, us, us_token)) = tokio::join!(start_with_admin(), start_with_admin());
+    let ((eu_broker, eu, eu_token), (us_broker, us, us_token)) =
+        tokio::join!(start_with_admin(), start_with_admin());
     let dir = tempfile::tempdir().unwrap();
     let create = |name: &str, source: &CliSession, token: &str| {
         let file = dir.path().join(name);
         std::fs::write(&file, token).unwrap();
-        format!("mirror create {name} --users --from {} --source-token-file {} --topic", source.address, file.display())
+        format!(
+            "mirror create {name} --users --from {} --source-token-file {} --topic",
+            source.address,
+            file.display()
+        )
     };
     create_user(eu_broker.node.api(), "app", "first").await;
     eu.run("topic create t --partitions 1");
     eu.run("user create fired --no-password");
     us.run("user create own --no-password");
     let token = eu.run("token create app -o value");
-    us.check(&format!("mirror create k --users --topic t --from kafka://{}", eu.address), 2, "users from Kafka");
+    us.check(
+        &format!("mirror create k --users --topic t --from kafka://{}", eu.address),
+        2,
+        "users from Kafka",
+    );
     us.check(&format!("{} t", create("eu", &eu, &eu_token)), 0, "includes users");
     us.check(&format!("{} other", create("second", &eu, &eu_token)), 4, "already copies users");
     eu.check(&format!("{} other", create("us", &us, &us_token)), 2, "copies its users from this cluster");
@@ -149,7 +172,8 @@ async fn mirror_follows_credentials_through_failover_failback_and_switchover() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_12_rejects_unsupported_restores_and_mirrors_before_any_change() {
-    let (broker, data, store) = (support::start().await, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (broker, data, store) =
+        (support::start().await, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (child, _log, started) = spawn_broker(serve_command(data.path()).env("ALTAIR_FEATURE_LEVEL", "12"));
     let _process = BrokerProcess(child);
     let started: serde_json::Value = serde_json::from_str(&started).unwrap();
@@ -158,13 +182,24 @@ async fn level_12_rejects_unsupported_restores_and_mirrors_before_any_change() {
     let new = CliSession { address: broker.node.addresses().grpc.to_string(), login: Vec::new() };
     for (key, value) in [("retention_ms", "0"), ("max_batch_bytes", "100")] {
         let config = [(key.to_owned(), value.to_owned())].into();
-        let request = api::CreateTopicRequest { name: key.into(), partitions: 1, config, accepts_kafka_values: true, ..Default::default() };
+        let request = api::CreateTopicRequest {
+            name: key.into(),
+            partitions: 1,
+            config,
+            accepts_kafka_values: true,
+            ..Default::default()
+        };
         broker.node.api().topics.create_topic(&broker_context(), request).await.unwrap();
         new.run(&format!("backup create b --to {}", store.path().display()));
-        let restore = format!("backup restore b --from {} --topic {key} --as {key}.copy", store.path().display());
+        let restore =
+            format!("backup restore b --from {} --topic {key} --as {key}.copy", store.path().display());
         old.check(&restore, 2, "until the cluster upgrade is finalized");
         new.run(&restore);
     }
-    old.check(&format!("mirror create m --users --topic * --from {}", new.address), 2, "cannot copy users until");
+    old.check(
+        &format!("mirror create m --users --topic * --from {}", new.address),
+        2,
+        "cannot copy users until",
+    );
     assert_eq!(old.run("topic list -q"), "");
 }

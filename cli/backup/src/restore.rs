@@ -145,7 +145,14 @@ pub async fn restore(
     }
     let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
         let TopicRestorePoint { topic: source, time_ms, warnings, run, .. } = topic.selected;
-        TopicRestoreResult { name: topic.name, source, time_ms, has_users: run.users.is_some(), notes, warnings }
+        TopicRestoreResult {
+            name: topic.name,
+            source,
+            time_ms,
+            has_users: run.users.is_some(),
+            notes,
+            warnings,
+        }
     });
     Ok(restored.collect())
 }
@@ -249,7 +256,8 @@ impl TopicRestorer<'_> {
     fn exceeded_size_limit(&self) -> Option<u64> {
         let TopicBackup { config, partitions, .. } = &self.selected.topic;
         let limit: u64 = config.get("retention_bytes")?.parse().ok()?;
-        let mut sizes = partitions.iter().map(|partition| partition.files.iter().map(|file| file.bytes).sum::<u64>());
+        let mut sizes =
+            partitions.iter().map(|partition| partition.files.iter().map(|file| file.bytes).sum::<u64>());
         sizes.any(|bytes| bytes > limit).then_some(limit)
     }
 

@@ -25,7 +25,11 @@ impl UserRestore {
     ///
     /// # Errors
     /// `UnknownBackup` if there is none; `DamagedBackup`, `BackupKey`, `BackupStore`.
-    pub async fn read(store: &dyn BackupStore, backup: &str, until_ms: Option<i64>) -> Result<Self, ApiError> {
+    pub async fn read(
+        store: &dyn BackupStore,
+        backup: &str,
+        until_ms: Option<i64>,
+    ) -> Result<Self, ApiError> {
         let mut names = manifest_storage::manifest_names(store, backup).await?;
         if names.is_empty() {
             return Err(manifest_storage::unknown_backup_error(store, backup));
@@ -46,7 +50,12 @@ impl UserRestore {
     ///
     /// # Errors
     /// Any error from the cluster. The call is safe to repeat.
-    pub async fn apply(&self, cluster: &ClusterClients, overwrite: bool, dry_run: bool) -> Result<pb::ImportUsersResponse, ApiError> {
+    pub async fn apply(
+        &self,
+        cluster: &ClusterClients,
+        overwrite: bool,
+        dry_run: bool,
+    ) -> Result<pb::ImportUsersResponse, ApiError> {
         let request = pb::ImportUsersRequest { entries: self.entries.clone(), overwrite, dry_run };
         cluster.bulk.security().import_users(request).await.map_err(ClientError::into_api)
     }

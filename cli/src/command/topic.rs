@@ -119,7 +119,9 @@ async fn create(context: &CommandContext, args: &TopicCreateArgs) -> Result<(), 
         Ok(row)
     };
     let (rows, outcome) = context.for_each_name(&args.names, create).await;
-    let Some(first) = rows.first().map(|row| row.name.clone()) else { return outcome };
+    let Some(first) = rows.first().map(|row| row.name.clone()) else {
+        return outcome.and_then(|()| context.show_empty(&TOPICS));
+    };
     let next =
         format!("altair-cli produce {first} --key a hello   |   altair-cli consume {first} --from earliest");
     context.out.show(CommandOutput::list(&TOPICS, rows).suggest_next("created", args.dry_run, next))?;
@@ -364,7 +366,7 @@ async fn delete(
     };
     let (deleted, outcome) = context.for_each_name(names, delete).await;
     if deleted.is_empty() {
-        return outcome;
+        return outcome.and_then(|()| context.show_empty(&TOPICS));
     }
     let purged = deleted.iter().filter(|(_, wait)| *wait == 0);
     let mut notes: Vec<String> =

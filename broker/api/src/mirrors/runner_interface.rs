@@ -17,7 +17,12 @@ pub trait MirrorRunner: Send + Sync + 'static {
     /// # Errors
     /// `MirrorSource` if the source is unreachable, rejects the credentials, would form a cycle of mirrors, or
     /// has a schema id that conflicts with a local one.
-    fn check(&self, spec: MirrorSpec, users: bool, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>>;
+    fn check(
+        &self,
+        spec: MirrorSpec,
+        users: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<SourceCheck, ApiError>>;
 
     /// The progress of the partitions that this broker copies. Must not block.
     fn progress(&self, mirror: MirrorId) -> MirrorProgress;

@@ -35,10 +35,12 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<BTreeMap<String, String>, ApiError>> {
         Box::pin(async move {
             let image = self.image();
-            if !image.mirrors.user_owner().is_some_and(|mirror| mirror.id == id && mirror.state.is_copying()) {
+            if !image.mirrors.user_owner().is_some_and(|mirror| mirror.id == id && mirror.state.is_copying())
+            {
                 return Err(ApiError::new(ErrorCode::NotReady, "the mirror is not copying users"));
             }
-            let first_pass = write(&image.security_entries, LAST_MIRROR_PATH, Some(&SecretText(id.0.to_string())));
+            let first_pass =
+                write(&image.security_entries, LAST_MIRROR_PATH, Some(&SecretText(id.0.to_string())));
             let mut plan = self.plan_user_copy(&image, &export, first_pass.is_some());
             self.access.commit_import(&plan, deadline).await?;
             if let Some(completed) = first_pass {
@@ -51,11 +53,19 @@ impl MirrorLayer {
         })
     }
 
-    fn plan_user_copy(&self, image: &MetadataImage, export: &UserExport, is_first_pass: bool) -> UserImportPlan {
+    fn plan_user_copy(
+        &self,
+        image: &MetadataImage,
+        export: &UserExport,
+        is_first_pass: bool,
+    ) -> UserImportPlan {
         let (local, security) = (&image.security_entries, self.access.security());
-        let mut admins = ProtectedAdmins { principals: [format!("{ROLE_PREFIX}{ADMIN_ROLE}")].into(), host: None };
+        let mut admins =
+            ProtectedAdmins { principals: [format!("{ROLE_PREFIX}{ADMIN_ROLE}")].into(), host: None };
         for (name, roles) in security.roles.iter() {
-            if may_administer(&security, name, &[]) && !local.contains_key(&format!("{MARK_PREFIX}{}", user_path(name))) {
+            if may_administer(&security, name, &[])
+                && !local.contains_key(&format!("{MARK_PREFIX}{}", user_path(name)))
+            {
                 admins.principals.extend(roles.iter().cloned());
             }
         }

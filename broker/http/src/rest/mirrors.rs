@@ -243,7 +243,12 @@ async fn create(req: RestRequest, body: CreateMirrorBody) -> MirrorResponse {
         schemas: body.schemas.unwrap_or(false),
         replication_factor: body.replication_factor.map_or(0, NonZeroU32::get),
     };
-    let request = CreateMirrorRequest { name: body.name, spec, failback: body.failback.unwrap_or(false), users: body.users.unwrap_or(false) };
+    let request = CreateMirrorRequest {
+        name: body.name,
+        spec,
+        failback: body.failback.unwrap_or(false),
+        users: body.users.unwrap_or(false),
+    };
     if req.query.flag("dry_run") {
         return Ok(respond(req.api.mirrors.preview_mirror(&req.context, request).await?));
     }

@@ -128,11 +128,15 @@ async fn remove(
         let known = list_acls(context).await?;
         for id in ids {
             let found = known.iter().find(|rule| rule.id == *id).cloned();
-            rules.push(found.ok_or_else(|| {
-                let error = ApiError::new(ErrorCode::UnknownUser, format!("ACL {id:?} does not exist"));
-                CommandFailure::Api(error.hint("to list ACL IDs: altair-cli acl list"))
-            })?);
+            let error = ApiError::new(ErrorCode::UnknownUser, format!("ACL {id:?} does not exist"));
+            if found.is_none() && !context.skips(&error) {
+                return Err(error.hint("to list ACL IDs: altair-cli acl list").into());
+            }
+            rules.extend(found);
         }
+    }
+    if rules.is_empty() {
+        return context.show_empty(&RULES);
     }
     let removed = change_acls(context, rules, true).await?.iter().map(row).collect();
     context.out.show(CommandOutput::list(&RULES, removed).note_if_empty("no matching ACLs"))

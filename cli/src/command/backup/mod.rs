@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use backup::{
-    BackupLocation, BackupOptions, BackupStore, ClusterClients, CopyProgress, EncryptedStore, RestoreOptions, UserRestore,
+    BackupLocation, BackupOptions, BackupStore, ClusterClients, CopyProgress, EncryptedStore, RestoreOptions,
+    UserRestore,
 };
 use encryption::KeySource;
 use wire::api_error::ApiError;
@@ -92,7 +93,7 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
         topics: args.topics,
         retention_ms: args.keep,
         users: args.users,
-        only_first_run: false,
+        only_first_run: context.existence_flag.is_set(),
         dry_run: args.dry_run,
     };
     if args.users && store.keys().is_none() {
@@ -210,7 +211,9 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
         let saved = UserRestore::read(store.as_ref(), &args.name, until_ms).await?;
         if saved.is_outdated {
             let time = time_text(saved.time_ms);
-            stderr_messages::warn(&[format!("the users are as of {time}, because later restore points have none")]);
+            stderr_messages::warn(&[format!(
+                "the users are as of {time}, because later restore points have none"
+            )]);
         }
         // If topics are restored too, this only checks the request before the first change.
         let result = saved.apply(&cluster, args.overwrite_users, args.dry_run || args.users).await?;
@@ -244,7 +247,8 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
     // Users come last, so that no ACL or quota hinders the restore, and no application creates a topic first.
     if let Some(saved) = saved_users {
         let result = saved.apply(&cluster, args.overwrite_users, args.dry_run).await;
-        let result = result.map_err(|error| error.hint("only the users remain: repeat the restore with --only-users"))?;
+        let result = result
+            .map_err(|error| error.hint("only the users remain: repeat the restore with --only-users"))?;
         view = view.note(users::report(&result, args.dry_run));
     } else if options.topics.is_empty() && restored.iter().any(|topic| topic.has_users) {
         view = view.note("the backup also contains users, ACLs and quotas; restore them with --only-users");

@@ -22,7 +22,8 @@ pub(super) fn summarize<'a>(paths: impl Iterator<Item = &'a String> + Clone) -> 
 
 /// Warns about each skipped entry, and returns a note about the others.
 pub(super) fn report(result: &pb::ImportUsersResponse, dry_run: bool) -> String {
-    let skipped = result.skipped.iter().rev().map(|(path, reason)| format!("{path} is not restored: {reason}"));
+    let skipped =
+        result.skipped.iter().rev().map(|(path, reason)| format!("{path} is not restored: {reason}"));
     stderr_messages::warn(&skipped.collect::<Vec<_>>());
     format!("{} {}", if dry_run { "would restore" } else { "restored" }, summarize(result.imported.iter()))
 }

@@ -39,9 +39,27 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
             let show = || async { context.out.show(status(&describe(context, admin, &name).await?)) };
             return context.watch(&watch, show).await;
         }
-        MirrorCommand::Update { name, from, topics, schemas, users, exclude_groups, include_groups, security } => {
+        MirrorCommand::Update {
+            name,
+            from,
+            topics,
+            schemas,
+            users,
+            exclude_groups,
+            include_groups,
+            security,
+        } => {
             let security = security.read()?;
-            let request = pb::UpdateMirrorRequest { name, from, topics, schemas, users, exclude_groups, include_groups, security };
+            let request = pb::UpdateMirrorRequest {
+                name,
+                from,
+                topics,
+                schemas,
+                users,
+                exclude_groups,
+                include_groups,
+                security,
+            };
             update(context, admin, request).await?
         }
         MirrorCommand::Pause { name } => {
@@ -92,9 +110,18 @@ async fn create(
     admin: &MirrorAdmin,
     args: CreateArgs,
 ) -> Result<CommandOutput, CommandFailure> {
-    let CreateArgs { name, from, topics, schemas, users, rf: replication_factor, failback, yes, security } = args;
-    let request =
-        pb::CreateMirrorRequest { name, from, topics, schemas, users, replication_factor, failback, security: None };
+    let CreateArgs { name, from, topics, schemas, users, rf: replication_factor, failback, yes, security } =
+        args;
+    let request = pb::CreateMirrorRequest {
+        name,
+        from,
+        topics,
+        schemas,
+        users,
+        replication_factor,
+        failback,
+        security: None,
+    };
     // The request is logged before the credentials are added.
     let request = context.log_request("Mirrors/CreateMirror", request);
     let request = pb::CreateMirrorRequest { security: security.read()?, ..request };
@@ -112,20 +139,27 @@ async fn create(
     let mirror = admin.create_mirror(request).await?;
     if users && !mirror.users {
         let message = "the mirror was created, but the broker is too old to support --users";
-        return Err(ApiError::new(ErrorCode::NotSupported, message).hint("upgrade this cluster, and update the mirror").into());
+        return Err(ApiError::new(ErrorCode::NotSupported, message)
+            .hint("upgrade this cluster, and update the mirror")
+            .into());
     }
     warn_if_users_exposed(&mirror);
     Ok(status(&mirror).note(format!("next: altair-cli mirror status {}", mirror.name)))
 }
 
-async fn update(context: &CommandContext, admin: &MirrorAdmin, request: pb::UpdateMirrorRequest) -> Result<CommandOutput, CommandFailure> {
+async fn update(
+    context: &CommandContext,
+    admin: &MirrorAdmin,
+    request: pb::UpdateMirrorRequest,
+) -> Result<CommandOutput, CommandFailure> {
     if request == (pb::UpdateMirrorRequest { name: request.name.clone(), ..Default::default() }) {
         return Err(CommandFailure::usage(
             "no changes specified",
             "use --from, --topic, --schemas, --users, --exclude-group, --include-group or --source-*",
         ));
     }
-    context.log_request("Mirrors/UpdateMirror", pb::UpdateMirrorRequest { security: None, ..request.clone() });
+    context
+        .log_request("Mirrors/UpdateMirror", pb::UpdateMirrorRequest { security: None, ..request.clone() });
     let mirror = admin.update_mirror(request.clone()).await?;
     check_update_applied(&request, &mirror)?;
     warn_if_users_exposed(&mirror);
@@ -134,7 +168,9 @@ async fn update(context: &CommandContext, admin: &MirrorAdmin, request: pb::Upda
 
 fn warn_if_users_exposed(mirror: &pb::Mirror) {
     if mirror.users && !mirror.source_tls {
-        stderr_messages::warn(&["the mirror transfers password hashes unencrypted; use --source-tls".to_owned()]);
+        stderr_messages::warn(&[
+            "the mirror transfers password hashes unencrypted; use --source-tls".to_owned()
+        ]);
     }
 }
 

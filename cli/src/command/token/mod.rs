@@ -5,6 +5,7 @@ pub(crate) mod args;
 use std::io::Write as _;
 
 use serde_json::json;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::TokenCommand;
@@ -31,6 +32,9 @@ pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Resu
     let security = context.client()?.security();
     match command {
         TokenCommand::Create { user, expires, note } => {
+            if context.existence_flag.is_set() {
+                check_absent(context, &user, &note).await?;
+            }
             let lifetime_ms = expires.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
             let request = pb::CreateKeyRequest { user, lasts_ms: lifetime_ms, note };
             let response = security.create_key(context.log_request("Security/CreateKey", request)).await?;
@@ -60,5 +64,19 @@ pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Resu
             };
             context.show_each(&TOKENS, &ids, delete).await
         }
+    }
+}
+
+/// Fails if the user has an unexpired token with this note. Tokens have no name, so the note identifies one.
+async fn check_absent(context: &CommandContext, user: &str, note: &str) -> Result<(), CommandFailure> {
+    let client = context.client()?;
+    let now_ms = client.admin().cluster_status(pb::ClusterStatusRequest {}).await?.time_ms;
+    let keys = client.security().list_keys(pb::ListKeysRequest {}).await?.keys;
+    let mut unexpired = keys.iter().filter(|key| key.expires_ms == 0 || key.expires_ms > now_ms);
+    match unexpired.find(|key| key.user == user && key.note == note) {
+        Some(key) => {
+            Err(CommandFailure::new(ErrorCode::UserExists, format!("token {} already exists", key.id)))
+        }
+        None => Ok(()),
     }
 }

@@ -280,7 +280,10 @@ fn is_denied_under_prefix(
 }
 
 /// The caller's stored roles plus the roles granted by its credential.
-pub(crate) fn effective_roles<'a>(security: &'a SecurityState, context: &'a RequestContext) -> Cow<'a, [String]> {
+pub(crate) fn effective_roles<'a>(
+    security: &'a SecurityState,
+    context: &'a RequestContext,
+) -> Cow<'a, [String]> {
     let stored_roles = security.roles.get(context.principal.name()).map_or(&[][..], |roles| roles.as_slice());
     match &context.principal {
         Principal::User(login) if !login.roles.is_empty() => {

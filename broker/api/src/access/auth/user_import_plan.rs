@@ -15,7 +15,8 @@ use engine::chunked_map::ChunkedMap;
 use engine::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
-    AclOperation, HostPattern, QuotaKind, ResourceKind, SecurityEntry, WILDCARD, acl_path, quota_path, user_path,
+    AclOperation, HostPattern, QuotaKind, ResourceKind, SecurityEntry, WILDCARD, acl_path, quota_path,
+    user_path,
 };
 
 use crate::access::auth::acl_validation::validate_principal_name;
@@ -47,7 +48,8 @@ impl ProtectedAdmins {
             && rule.kind == ResourceKind::Cluster
             && matches!(rule.permission, AclOperation::All | AclOperation::Alter)
             && (rule.principal == WILDCARD || self.principals.contains(&rule.principal))
-            && (self.host.is_none() || HostPattern::parse(&rule.host).unwrap_or(HostPattern::Any).matches(self.host))
+            && (self.host.is_none()
+                || HostPattern::parse(&rule.host).unwrap_or(HostPattern::Any).matches(self.host))
     }
 }
 
@@ -73,10 +75,16 @@ enum ImportPhase {
 impl UserImportPlan {
     /// Plans a restore, which adds missing entries. With `overwrite`, it also replaces entries, except for the
     /// users of `admins`.
-    pub(crate) fn for_restore(local: &LocalEntries, source: &ExportedEntries, admins: &ProtectedAdmins, overwrite: bool) -> Self {
+    pub(crate) fn for_restore(
+        local: &LocalEntries,
+        source: &ExportedEntries,
+        admins: &ProtectedAdmins,
+        overwrite: bool,
+    ) -> Self {
         let mut plan = Self::default();
         for path in plan.select(local, source, admins, &|_| overwrite).into_keys() {
-            let is_protected = path.strip_prefix("user/").is_some_and(|name| admins.principals.contains(name));
+            let is_protected =
+                path.strip_prefix("user/").is_some_and(|name| admins.principals.contains(name));
             if is_protected && differs(local, source, path) {
                 plan.skipped.insert(path.to_owned(), "this user is running the restore".to_owned());
             } else {
@@ -97,14 +105,20 @@ impl UserImportPlan {
     ) -> Self {
         let (mut plan, mark) = (Self::default(), SecretText(cluster.to_owned()));
         let marks = local.iter().filter(|(_, text)| **text == mark);
-        let mut marked: BTreeSet<&str> = marks.filter_map(|(path, _)| path.strip_prefix(MARK_PREFIX)).collect();
+        let mut marked: BTreeSet<&str> =
+            marks.filter_map(|(path, _)| path.strip_prefix(MARK_PREFIX)).collect();
         marked.extend(returned.into_iter().filter(|path| is_portable(path, local.get(*path))));
         for (path, user) in plan.select(local, source, admins, &|path| marked.contains(path)) {
             // An identical user can only be a copy, such as a restored one. An identical ACL or quota that does
             // not belong to such a user may have been created independently.
             let has_copied_user = user.is_some_and(|user| source.contains_key(&user_path(&user)));
             if marked.remove(path) || has_copied_user || !local.contains_key(path) {
-                plan.set(local, path, source.get(path), write(local, &format!("{MARK_PREFIX}{path}"), Some(&mark)));
+                plan.set(
+                    local,
+                    path,
+                    source.get(path),
+                    write(local, &format!("{MARK_PREFIX}{path}"), Some(&mark)),
+                );
             }
         }
         for path in marked.into_iter().filter(|path| !source.contains_key(*path)) {
@@ -154,7 +168,13 @@ impl UserImportPlan {
     }
 
     /// Writes or deletes an entry together with its mark.
-    fn set(&mut self, local: &LocalEntries, path: &str, text: Option<&SecretText>, mark: Option<SecurityEntryWrite>) {
+    fn set(
+        &mut self,
+        local: &LocalEntries,
+        path: &str,
+        text: Option<&SecretText>,
+        mark: Option<SecurityEntryWrite>,
+    ) {
         let writes: Vec<_> = write(local, path, text).into_iter().chain(mark).collect();
         if writes.is_empty() {
             return;
@@ -193,12 +213,18 @@ pub(crate) fn is_portable(path: &str, text: Option<&SecretText>) -> bool {
 }
 
 /// The compare-and-swap that gives `path` the value `text`, unless it already has that value.
-pub(crate) fn write(local: &LocalEntries, path: &str, text: Option<&SecretText>) -> Option<SecurityEntryWrite> {
+pub(crate) fn write(
+    local: &LocalEntries,
+    path: &str,
+    text: Option<&SecretText>,
+) -> Option<SecurityEntryWrite> {
     let current = local.get(path);
     (current != text).then(|| SecurityEntryWrite {
         key: path.to_owned(),
         text: text.cloned(),
-        expected: current.cloned().map_or(SecurityEntryPrecondition::Absent, SecurityEntryPrecondition::Equals),
+        expected: current
+            .cloned()
+            .map_or(SecurityEntryPrecondition::Absent, SecurityEntryPrecondition::Equals),
     })
 }
 
@@ -215,13 +241,18 @@ fn is_valid(path: &str, entry: &SecurityEntry, source: &ExportedEntries) -> bool
     match entry {
         SecurityEntry::User(user) => {
             path.strip_prefix("user/").is_some_and(|name| validate_principal_name(name).is_ok())
-                && user.verifiers.iter().all(|verifier| (1..=MAX_SCRAM_ITERATIONS).contains(&verifier.iterations))
+                && user
+                    .verifiers
+                    .iter()
+                    .all(|verifier| (1..=MAX_SCRAM_ITERATIONS).contains(&verifier.iterations))
         }
         SecurityEntry::Key(key) => {
             path.starts_with("key/") && !key.is_bootstrap && source.contains_key(&user_path(&key.user))
         }
         SecurityEntry::Rule(rule) => path == acl_path(rule) && !is_built_in_acl(rule),
-        SecurityEntry::Quota(quota) => path == quota_path(quota.kind, &quota.name) && validate_quota(quota).is_ok(),
+        SecurityEntry::Quota(quota) => {
+            path == quota_path(quota.kind, &quota.name) && validate_quota(quota).is_ok()
+        }
         _ => false,
     }
 }

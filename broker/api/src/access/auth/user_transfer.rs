@@ -14,7 +14,9 @@ use wire::error_code::ErrorCode;
 
 use crate::access::AccessLayer;
 use crate::access::auth::authorize::effective_roles;
-use crate::access::auth::user_import_plan::{MARK_PREFIX, ProtectedAdmins, UserImportPlan, is_portable, parse};
+use crate::access::auth::user_import_plan::{
+    MARK_PREFIX, ProtectedAdmins, UserImportPlan, is_portable, parse,
+};
 use crate::{Operation, RequestContext};
 
 /// The size at which the writes of an import are split into another metadata command.
@@ -63,7 +65,11 @@ impl AccessLayer {
     ///
     /// # Errors
     /// `NoQuorum`.
-    pub fn export_users(&self, context: &RequestContext, known_version: String) -> BoxFuture<'_, Result<UserExport, ApiError>> {
+    pub fn export_users(
+        &self,
+        context: &RequestContext,
+        known_version: String,
+    ) -> BoxFuture<'_, Result<UserExport, ApiError>> {
         let deadline = context.deadline;
         let admitted = self.admit(context, Operation::ExportUsers, &[CLUSTER_RESOURCE]);
         Box::pin(async move {
@@ -93,7 +99,11 @@ impl AccessLayer {
             entries,
             origins,
             cluster_id: image.cluster_id.to_string(),
-            upstream_cluster: image.mirrors.user_owner().map(|mirror| mirror.source_cluster.clone()).unwrap_or_default(),
+            upstream_cluster: image
+                .mirrors
+                .user_owner()
+                .map(|mirror| mirror.source_cluster.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -102,7 +112,11 @@ impl AccessLayer {
     ///
     /// # Errors
     /// `Conflict` if an entry is modified concurrently; or any error of a metadata change.
-    pub fn import_users(&self, context: &RequestContext, request: ImportUsersRequest) -> BoxFuture<'_, Result<UserImportResult, ApiError>> {
+    pub fn import_users(
+        &self,
+        context: &RequestContext,
+        request: ImportUsersRequest,
+    ) -> BoxFuture<'_, Result<UserImportResult, ApiError>> {
         let admitted = self.admit(context, Operation::ImportUsers, &[CLUSTER_RESOURCE]);
         let (context, deadline) = (context.clone(), context.deadline);
         Box::pin(async move {
@@ -112,12 +126,18 @@ impl AccessLayer {
             self.require_feature_level(feature_level::CONFIG_ACLS, message, deadline).await?;
             self.require_current_metadata(deadline).await?;
             let (image, caller) = (self.deps().metadata.image(), self.protected_caller(&context, &request));
-            let plan = UserImportPlan::for_restore(&image.security_entries, &request.entries, &caller, request.overwrite);
+            let plan = UserImportPlan::for_restore(
+                &image.security_entries,
+                &request.entries,
+                &caller,
+                request.overwrite,
+            );
             let written = plan.steps().flatten().filter(|write| write.text.is_some());
             let imported: Vec<String> = written.map(|write| write.key.clone()).collect();
             if !request.dry_run {
                 // Credentials are written last, and matter most to an auditor.
-                let audit = audit.with_resources(self, imported.iter().rev().take(MAX_AUDITED_PATHS).cloned());
+                let audit =
+                    audit.with_resources(self, imported.iter().rev().take(MAX_AUDITED_PATHS).cloned());
                 self.run_admitted(Ok(audit), self.commit_import(&plan, deadline)).await?;
             }
             Ok(UserImportResult { imported, skipped: plan.skipped })
@@ -138,7 +158,11 @@ impl AccessLayer {
     }
 
     /// Commits the writes of a plan in order, in as few commands as their size allows.
-    pub(crate) async fn commit_import(&self, plan: &UserImportPlan, deadline: Instant) -> Result<(), ApiError> {
+    pub(crate) async fn commit_import(
+        &self,
+        plan: &UserImportPlan,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
         for batch in split_into_batches(plan) {
             self.commit_security_changes(batch, deadline).await.map_err(|error| match error.code {
                 ErrorCode::UserExists | ErrorCode::UnknownUser => {

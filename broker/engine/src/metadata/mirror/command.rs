@@ -126,7 +126,8 @@ impl MirrorCommand {
                 | Self::Change(
                     _,
                     Update(_)
-                        | ExcludeGroups(_) | CopyUsers(_)
+                        | ExcludeGroups(_)
+                        | CopyUsers(_)
                         | SetPaused(_)
                         | Resync(_)
                         | BeginSwitchover { .. }

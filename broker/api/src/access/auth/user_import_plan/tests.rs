@@ -43,7 +43,10 @@ fn mirror(local: &mut LocalEntries, source: &[Entry], returned: &[&str]) -> Vec<
 
 #[test]
 fn restore_writes_denials_first_and_skips_those_that_lock_out_the_caller() {
-    let admins = ProtectedAdmins { principals: ["me".into(), "role:ops".into()].into(), host: "10.0.0.1".parse().ok() };
+    let admins = ProtectedAdmins {
+        principals: ["me".into(), "role:ops".into()].into(),
+        host: "10.0.0.1".parse().ok(),
+    };
     let harmless = acl("*", false, "10.9.0.0/16");
     let mut source = ExportedEntries::from([key("k", "app"), user("app", 1), harmless.clone()]);
     source.extend([acl("*", false, "*"), acl("me", false, "10.0.0.0/8"), acl("role:ops", false, "invalid")]);
@@ -63,7 +66,8 @@ fn invalid_and_misplaced_entries_are_skipped() {
         user("role:admin", 1),
         key("orphan", "nobody"),
     ]);
-    let plan = UserImportPlan::for_restore(&LocalEntries::default(), &source, &ProtectedAdmins::default(), true);
+    let plan =
+        UserImportPlan::for_restore(&LocalEntries::default(), &source, &ProtectedAdmins::default(), true);
     assert_eq!((plan.steps().count(), plan.skipped.len()), (0, source.len()));
 }
 
@@ -72,7 +76,14 @@ fn mirror_removes_its_copies_and_nothing_else() {
     let own = LocalEntries::from_iter([user("own", 1), acl("role:ops", true, "*"), entry("seal", &json!(1))]);
     let mut local = own.clone();
     local.extend([user("restored", 1)]);
-    let source = [user("own", 2), key("k", "own"), acl("own", true, "*"), acl("role:ops", true, "*"), user("restored", 1), user("app", 1)];
+    let source = [
+        user("own", 2),
+        key("k", "own"),
+        acl("own", true, "*"),
+        acl("role:ops", true, "*"),
+        user("restored", 1),
+        user("app", 1),
+    ];
     assert_eq!(mirror(&mut local, &source, &[]), ["user/app", "mirrored/user/app", "mirrored/user/restored"]);
     assert_eq!(local["mirrored/user/app"].0, "eu");
     assert!(mirror(&mut local, &source, &[]).is_empty());

@@ -118,7 +118,9 @@ fn excluded_groups_round_trip_with_a_stable_encoding() {
 #[test]
 fn copying_of_users_round_trips_with_a_stable_encoding() {
     assert!(codec::encode(codec::MIRRORS, &MirrorChange::CopyUsers(true)).unwrap().ends_with(&[16, 1]));
-    let Command::Mirror { command: MirrorCommand::Create { mirror, failback }, time_ms } = applied_commands().remove(0) else {
+    let Command::Mirror { command: MirrorCommand::Create { mirror, failback }, time_ms } =
+        applied_commands().remove(0)
+    else {
         panic!("the first command should create the mirror");
     };
     let expected = codec::encode(codec::MIRRORS, &(5_u32, &mirror, &failback)).unwrap();

@@ -1,0 +1,72 @@
+//! Tests of `--if-not-exists` and `--if-exists` against the errors of a real broker.
+
+use serde_json::json;
+
+use super::cli::{run_err, run_json, run_ok};
+use crate::support::{TestBroker, start};
+
+/// Checks that the command changes something on its first run, and nothing on its second.
+async fn run_twice(broker: &TestBroker, command: &str) {
+    assert!(!is_skipped(broker, command).await, "first run of {command}");
+    assert!(is_skipped(broker, command).await, "second run of {command}");
+}
+
+async fn is_skipped(broker: &TestBroker, command: &str) -> bool {
+    let output = run_json(broker, command).await;
+    let mut fields = output.as_object().unwrap().iter();
+    output["skipped"] == true || fields.all(|(key, value)| key == "schema_version" || *value == json!([]))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn setup_and_teardown_scripts_can_be_repeated() {
+    let ((broker, source), dir) = (tokio::join!(start(), start()), tempfile::tempdir().unwrap());
+    std::fs::write(dir.path().join("s.avsc"), r#""string""#).unwrap();
+    let (dir, from) = (dir.path().display(), source.node.addresses().grpc);
+    run_ok(&broker, &format!("schema register s --file {dir}/s.avsc --if-not-exists")).await;
+    run_ok(&broker, "quota set --client c --requests 5").await;
+    let (code, error) = run_err(&broker, "schema delete s --permanent --yes --if-exists").await;
+    assert_ne!(code, 0, "a subject that still exists must not be skipped: {error}");
+    for command in [
+        "topic create a --partitions 1",
+        "topic create a b --partitions 1",
+        "group create g --topic a --mode stream",
+        "group create q --topic a --mode queue",
+        "sub create r --topic a --to b",
+        "user create u --no-password",
+        "token create u --note one",
+        "token create u --note two",
+        "acl add --principal u --allow read --topic a",
+        &format!("backup create b --to {dir}"),
+        &format!("mirror create m --topic x --from {from}"),
+    ] {
+        run_twice(&broker, &format!("{command} --if-not-exists")).await;
+    }
+    source.topic("a", 1).await;
+    for (command, code) in [
+        ("topic create a", 4),
+        ("topic delete missing --yes", 3),
+        ("topic create c --rf 3 --if-not-exists", 4),
+        ("token create missing --if-not-exists", 3),
+        (format!("mirror create other --topic a --from {from} --if-not-exists").as_str(), 4),
+    ] {
+        assert_eq!(run_err(&broker, command).await.0, code, "{command}");
+    }
+    let (acl, tokens) = (run_ok(&broker, "acl list -q").await, run_ok(&broker, "token list -q").await);
+    for command in [
+        "mirror delete m --delete-topics --yes",
+        &format!("acl remove missing {}", acl.trim()),
+        &format!("token delete {}--yes", tokens.replace('\n', " ")),
+        "user delete u --yes",
+        "quota delete --client c",
+        "schema delete s --yes",
+        "schema delete s --permanent --yes",
+        "sub delete r --yes",
+        "group delete g q --yes",
+        "topic delete missing a b --yes",
+    ] {
+        run_twice(&broker, &format!("{command} --if-exists")).await;
+    }
+    for command in ["broker remove 9 --yes --if-exists", "job cancel 9 --if-exists"] {
+        assert!(is_skipped(&broker, command).await, "{command}");
+    }
+}
