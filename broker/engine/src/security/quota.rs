@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::acl::WILDCARD;
+use crate::chunked_map::ChunkedMap;
 
 /// The type of entity that a quota applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -102,7 +103,7 @@ impl Quota {
 
 /// All quotas, by entity type and name.
 #[derive(Debug, Clone, Default)]
-pub struct Quotas(BTreeMap<QuotaKind, BTreeMap<String, Quota>>);
+pub struct Quotas(BTreeMap<QuotaKind, ChunkedMap<String, Quota>>);
 
 impl Quotas {
     /// True if no quota is defined.
@@ -116,15 +117,22 @@ impl Quotas {
         self.0.entry(quota.kind).or_default().insert(quota.name.clone(), quota);
     }
 
-    /// Keeps only the quotas for which `keep` returns true.
-    pub fn retain(&mut self, keep: impl Fn(&Quota) -> bool) {
-        self.0.values_mut().for_each(|by_name| by_name.retain(|_, quota| keep(quota)));
+    /// Looks up a quota by `KIND/NAME`.
+    pub(super) fn get(&self, id: &str) -> Option<&Quota> {
+        let (kind, name) = id.split_once('/')?;
+        self.0.iter().find(|(known, _)| known.name() == kind)?.1.get(name)
+    }
+
+    /// Removes the quota `KIND/NAME`, if it exists.
+    pub(super) fn remove(&mut self, id: &str) {
+        let Some(Quota { kind, name, .. }) = self.get(id).cloned() else { return };
+        self.0.entry(kind).or_default().remove(&name);
         self.0.retain(|_, by_name| !by_name.is_empty());
     }
 
     /// Iterates over all quotas.
     pub fn all(&self) -> impl Iterator<Item = &Quota> {
-        self.0.values().flat_map(BTreeMap::values)
+        self.0.values().flat_map(ChunkedMap::values)
     }
 
     /// Resolves one limit for a name: its own, or else the default (`*`). Each limit is resolved separately, so setting one limit for a

@@ -269,10 +269,7 @@ impl SecurityState {
             "key" => self.api_keys.get(id).map(
                 |key| json!({ "user": key.user, "note": key.note, "expires_ms": key.expires_ms }),
             ),
-            "quota" => {
-                let quota = self.quotas.all().find(|quota| quota_path(quota.kind, &quota.name) == path);
-                quota.and_then(|quota| serde_json::to_value(quota).ok())
-            }
+            "quota" => self.quotas.get(id).and_then(|quota| serde_json::to_value(quota).ok()),
             _ => None,
         };
         value.unwrap_or_default()
@@ -332,7 +329,7 @@ impl SecurityState {
             "rule" => return unset(&mut self.acls, id),
             "key" => _ = unset(&mut self.api_keys, id),
             "ended" => _ = unset(&mut self.revoked_sessions, id),
-            "quota" => self.quotas.retain(|quota| quota_path(quota.kind, &quota.name) != path),
+            "quota" => self.quotas.remove(id),
             _ => {}
         }
         None
@@ -379,6 +376,18 @@ mod tests {
             .with_changes([(&*acl_path(&rule), Some(&text)), ("passkey/1", Some(&unknown))]);
         assert_eq!(state.acls.values().map(|rule| (**rule).clone()).collect::<Vec<_>>(), [rule]);
         assert!(state.users.is_empty());
+    }
+
+    #[test]
+    fn quota_is_found_and_removed_by_its_path() {
+        let [user, client] = [QuotaKind::User, QuotaKind::Client].map(|kind| {
+            SecretText(serde_json::to_string(&SecurityEntry::Quota(Quota::new(kind, "a/b".into()))).unwrap())
+        });
+        let changes = [("quota/user/a/b", Some(&user)), ("quota/client/a/b", Some(&client)), ("quota/user/a/b", None)];
+        let state = SecurityState::default().with_changes(changes);
+        assert_eq!(state.redacted_entry("quota/user/a/b"), Value::Null);
+        assert_eq!(state.redacted_entry("quota/client/a/b")["kind"], "client");
+        assert!(state.with_changes([("quota/client/a/b", None)]).quotas.is_empty());
     }
 
     fn entry(seed: u8, value: u8) -> (String, SecretText) {
