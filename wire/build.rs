@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 /// The files of the public schema, which gRPC reflection also serves.
-const PUBLIC_PROTOS: [&str; 13] = [
+const PUBLIC_PROTOS: &[&str] = &[
     "altair/v1/common.proto",
     "altair/v1/broker.proto",
     "altair/v1/admin.proto",
@@ -14,6 +14,7 @@ const PUBLIC_PROTOS: [&str; 13] = [
     "altair/v1/key_listing.proto",
     "altair/v1/mirror.proto",
     "altair/v1/mirror_source.proto",
+    "altair/v1/provisioning.proto",
     "altair/v1/queue.proto",
     "altair/v1/schema.proto",
     "altair/v1/security.proto",

@@ -24,6 +24,7 @@ use wire::pb::key_batches_client::KeyBatchesClient;
 use wire::pb::key_listing_client::KeyListingClient;
 use wire::pb::mirror_replication_client::MirrorReplicationClient;
 use wire::pb::mirrors_client::MirrorsClient;
+use wire::pb::provisioning_client::ProvisioningClient;
 use wire::pb::queues_client::QueuesClient;
 use wire::pb::schemas_client::SchemasClient;
 use wire::pb::security_client::SecurityClient;
@@ -110,6 +111,7 @@ clients! {
     key_listing: KeyListingClient;
     mirrors: MirrorsClient;
     mirror_replication: MirrorReplicationClient;
+    provisioning: ProvisioningClient;
     queues: QueuesClient;
     schemas: SchemasClient;
     backup: BackupClient;

@@ -185,6 +185,11 @@ impl Client {
         MirrorAdmin::new(Arc::clone(&self.core))
     }
 
+    /// Returns a handle for recording the owners of resources and comparing secrets.
+    pub fn provisioning(&self) -> admin::ProvisioningAdmin {
+        admin::ProvisioningAdmin::new(Arc::clone(&self.core))
+    }
+
     /// Returns a handle for managing users, API tokens and ACLs.
     pub fn security(&self) -> SecurityAdmin {
         SecurityAdmin::new(Arc::clone(&self.core))

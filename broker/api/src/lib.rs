@@ -50,6 +50,7 @@ pub use access::auth::authenticate::{
 pub use access::auth::built_in_acls::is_built_in_acl;
 pub use access::auth::security_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::auth::user_transfer::{ImportUsersRequest, UserExport, UserImportResult};
+pub use access::claims::ClaimPage;
 pub use access::connection_auth::ConnectionAuth;
 pub use access::connection_limits::{
     ConnectionLimiter, ConnectionPermit, InFlightLimiter, InFlightRequestPermit,
@@ -171,6 +172,7 @@ pub use transactions::lifecycle::InitTransactionalProducerRequest;
 pub use wake_tracked_future::WakeTrackedFuture;
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};
+pub use engine::metadata::claim::{Claim, ClaimBatch, ClaimKind, ClaimedResource};
 pub use engine::metadata::image::BrokerState;
 pub use engine::metadata::secret_text::SecretText;
 pub use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate};

@@ -14,6 +14,7 @@ mod middleware;
 mod mirror_replication;
 mod mirrors;
 mod produce_stream;
+mod provisioning;
 mod queues;
 mod receive_flow_control;
 mod request_context;

@@ -130,7 +130,7 @@ fn parse_resource_kind(text: &str) -> Result<ResourceKind, ApiError> {
 
 /// Returns the element of `variants` whose name is `text`. `expected` describes the valid values in the error
 /// message.
-fn parse_variant<T: Copy>(
+pub(super) fn parse_variant<T: Copy>(
     expected: &str,
     variants: &[T],
     name: fn(&T) -> &'static str,
@@ -144,7 +144,7 @@ fn parse_variant<T: Copy>(
     })
 }
 
-fn acl_from_proto(rule: pb::Rule) -> Result<AclRule, ApiError> {
+pub(super) fn acl_from_proto(rule: pb::Rule) -> Result<AclRule, ApiError> {
     let pb::Rule { id: _, who, resource, name, prefix, right, deny, host } = rule;
     let kind = parse_resource_kind(&resource)?;
     let or_wildcard = |text: String| if text.is_empty() { "*".to_owned() } else { text };

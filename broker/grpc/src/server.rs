@@ -25,6 +25,7 @@ use wire::pb::key_batches_server::KeyBatchesServer;
 use wire::pb::key_listing_server::KeyListingServer;
 use wire::pb::mirror_replication_server::MirrorReplicationServer;
 use wire::pb::mirrors_server::MirrorsServer;
+use wire::pb::provisioning_server::ProvisioningServer;
 use wire::pb::queues_server::QueuesServer;
 use wire::pb::schemas_server::SchemasServer;
 use wire::pb::security_server::SecurityServer;
@@ -103,6 +104,9 @@ fn build_services(
         .add_service(serve!(MirrorsServer))
         .add_service(serve!(QueuesServer))
         // ACL listings are not paginated, so this service has no response size limit.
+        .add_service(
+            ProvisioningServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes),
+        )
         .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(SchemasServer))
         .add_service(serve!(BackupServer))
@@ -195,6 +199,7 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
         "altair.v1.Schemas",
         "altair.v1.Security",
         "altair.v1.Backup",
+        "altair.v1.Provisioning",
     ];
     let mut last_reported = None;
     loop {

@@ -40,7 +40,7 @@ impl EndpointRegistry {
 }
 
 impl WebhookPusher for EndpointRegistry {
-    fn check(&self, queue: &QueueDefinition) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn check(&self, queue: &QueueDefinition) -> BoxFuture<'_, Result<Option<String>, ApiError>> {
         let url = queue.settings.push.as_ref().map(|push| push.url.as_str()).unwrap_or_default();
         let url = url.parse::<EndpointUrl>();
         let sender = WebhookSender::new(queue, &self.egress, &self.tasks).map(drop);
@@ -51,10 +51,9 @@ impl WebhookPusher for EndpointRegistry {
             })?;
             sender.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
             match self.egress.resolve(&url).await {
-                Ok(_) => Ok(()),
+                Ok(_) => Ok(None),
                 Err(error @ ConnectError::Forbidden(_)) => Err(invalid_endpoint(error.to_string())),
-                Err(error) => Err(invalid_endpoint(error.to_string())
-                    .hint("correct the host name, or create its DNS record first")),
+                Err(error) => Ok(Some(error.to_string())),
             }
         }
         .boxed()

@@ -20,6 +20,7 @@ const PUBLIC_OPERATIONS: &[Operation] = &[Operation::WhoAmI, Operation::ListOwnR
 /// nothing.
 const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::ListGroups,
+    Operation::ListClaims,
     Operation::ListQueues,
     Operation::ListScheduled,
     Operation::ListDeletedTopics,

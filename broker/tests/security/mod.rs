@@ -8,6 +8,7 @@ mod kafka;
 mod kafka_source;
 mod oidc;
 mod producer_id_authorization;
+mod provisioning;
 mod quotas;
 mod sample_requests;
 mod schema_acls;

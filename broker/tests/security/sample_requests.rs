@@ -34,6 +34,10 @@ fn sample_partition() -> TopicPartition {
     TopicPartition { topic: TOPIC.to_owned(), partition: PartitionIndex(0) }
 }
 
+fn sample_claims() -> api::ClaimBatch {
+    api::ClaimBatch { owner: "shop".into(), resources: vec![api::ClaimKind::User.named("eve")] }
+}
+
 fn queue_request() -> PutQueueRequest {
     let settings = QueueSettingsUpdate { topics: vec![TOPIC.to_owned()], ..QueueSettingsUpdate::default() };
     PutQueueRequest { name: GROUP.to_owned(), update: settings, dry_run: true }
@@ -176,6 +180,16 @@ pub async fn call_operation(
         | Operation::ReadMetrics
         | Operation::ListOwnRights
         | Operation::WhoAmI => call_security_operation(api, context, operation).await,
+        Operation::ClaimResources => api.access.claim_resources(context, sample_claims(), true).await,
+        Operation::ReleaseResources => api.access.release_resources(context, sample_claims(), true).await,
+        Operation::ListClaims => api.access.list_claims(context, None).await.map(drop),
+        Operation::CheckPassword => {
+            api.access.check_user_password(context, "eve".into(), SecretText("x".into())).await.map(drop)
+        }
+        Operation::CheckWebhook => {
+            let secret = api::Secret(String::new());
+            api.queues.check_webhook(context, GROUP.into(), secret, BTreeMap::new()).await.map(drop)
+        }
         Operation::GetMetadata => {
             let metadata = api.records.metadata(context, &[TOPIC.to_owned()])?;
             metadata.topics.into_iter().try_for_each(|topic| topic.result.map(drop))

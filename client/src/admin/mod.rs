@@ -28,6 +28,7 @@ mod broker_descriptions;
 mod cluster_operations;
 mod groups;
 mod mirrors;
+mod provisioning;
 mod queues;
 mod response_conversion;
 mod rpc_macro;
@@ -44,6 +45,7 @@ pub use self::groups::{
     MovedOffset,
 };
 pub use self::mirrors::MirrorAdmin;
+pub use self::provisioning::ProvisioningAdmin;
 pub use self::queues::{NewQueue, QueueAdmin};
 pub use self::schemas::{SchemaRegistry, references_first};
 pub use self::security::SecurityAdmin;

@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod auth;
+pub(crate) mod claims;
 pub(crate) mod connection_auth;
 pub(crate) mod connection_limits;
 pub(crate) mod operation_permissions;

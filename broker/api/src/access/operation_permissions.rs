@@ -195,6 +195,8 @@ operations! {
     PauseQueue: Alter Group,
     /// Rotate a webhook's signing secret.
     RotateSecret: Alter Subscription,
+    /// Compare a signing secret and headers with those of a webhook.
+    CheckWebhook: Alter Subscription,
     /// Send a test record to a webhook endpoint.
     TestEndpoint: Alter Subscription,
     /// Delete a queue.
@@ -275,6 +277,8 @@ operations! {
     PutUser: Alter Cluster,
     /// Change a user's password.
     ChangePassword: Alter Cluster,
+    /// Compare a password with a user's credentials.
+    CheckPassword: Alter Cluster,
     /// Set a user's pre-salted SCRAM credentials.
     SaltPassword: Alter Cluster,
     /// Delete a user.
@@ -353,6 +357,12 @@ operations! {
     UnsealTopics: Alter Topic,
     /// Make sealed or detached topics writable.
     ReleaseTopics: Alter Cluster,
+    /// Record the owner of resources. Topics, queues and subjects require their delete permission instead.
+    ClaimResources: Alter Cluster,
+    /// Remove the owner of resources, with the same permissions.
+    ReleaseResources: Alter Cluster,
+    /// List the owners of resources.
+    ListClaims: Describe Topic,
     /// Get the caller's identity.
     WhoAmI: Describe Cluster,
     /// List the caller's permissions.
@@ -406,6 +416,11 @@ impl Operation {
                 | Self::ChangeRules
                 | Self::SetQuota
                 | Self::ChangeRates
+                | Self::CheckPassword
+                | Self::CheckWebhook
+                | Self::ClaimResources
+                | Self::ReleaseResources
+                | Self::ListClaims
                 | Self::UpdateTopic
                 | Self::DeleteTopic
                 | Self::DeleteOffsets

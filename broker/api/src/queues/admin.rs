@@ -30,10 +30,6 @@ use crate::{Operation, RequestContext};
 pub(crate) const INIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between checks of whether the leaders have initialized a queue.
 const INIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Default time for which the previous signing secret stays valid after a rotation.
-const DEFAULT_SECRET_OVERLAP: Duration = Duration::from_hours(24);
-/// Maximum number of signing secrets of one endpoint that are valid at the same time.
-const SECRETS_MAX: usize = 5;
 /// Length of a new signing key, in bytes.
 const SIGNING_KEY_BYTES: usize = 32;
 
@@ -86,15 +82,17 @@ impl QueueLayer {
             let filter = request.update.filter.clone();
             let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
             let defaults = QueueSettings { filter, ..QueueSettings::default() };
+            let push = request.update.push.clone().unwrap_or_default();
             let mut settings = validate_settings::apply_update(&image, defaults, request.update, true)?;
             self.authorize_settings(&context, &image, &request.name, &settings)?;
             self.require_settings_support(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
+            self.set_secret(&mut settings, push.secret)?;
             let new_secrets = self.ensure_secret(&mut settings);
             settings.paused = paused.map(|reason| PauseInfo { reason, since_ms: self.access.now_ms() });
             let id = QueueId(self.access.deps().env.random.uuid());
             let queue = QueueDefinition { id, name, version: 1, created_ms: self.access.now_ms(), settings };
-            self.check_endpoint(&queue).await?;
+            let warning = self.check_endpoint(&queue, push.allows_unresolved_host).await?;
             if request.dry_run {
                 let is_taken = image.queues.contains_key(&queue.name)
                     || image.consumer_groups.get(&queue.name).is_some();
@@ -104,11 +102,11 @@ impl QueueLayer {
                         format!("group {:?} already exists", request.name),
                     ));
                 }
-                return Ok(self.describe_change(Arc::new(queue), false));
+                return Ok(self.describe_change(Arc::new(queue), false, warning));
             }
             let queue = self.put_queue(queue, deadline).await?;
             self.wait_until_initialized(&queue, deadline.min(Instant::now() + INIT_TIMEOUT)).await;
-            Ok(self.describe_change(queue, new_secrets))
+            Ok(self.describe_change(queue, new_secrets, warning))
         })
     }
 
@@ -128,24 +126,32 @@ impl QueueLayer {
             async move {
                 let current = self.find_user_queue(&request.name, deadline).await?;
                 let image = self.access.deps().metadata.image();
+                let push = request.update.push.clone().unwrap_or_default();
                 let mut settings =
                     validate_settings::apply_update(&image, current.settings.clone(), request.update, false)?;
                 self.authorize_settings(&context, &image, &request.name, &settings)?;
                 self.require_settings_support(&settings, deadline).await?;
                 self.check_route(&request.name, &settings, deadline).await?;
+                self.set_secret(&mut settings, push.secret)?;
                 let new_secrets = self.ensure_secret(&mut settings);
                 let queue = QueueDefinition { version: current.version + 1, settings, ..(*current).clone() };
-                self.check_endpoint(&queue).await?;
+                let warning = self.check_endpoint(&queue, push.allows_unresolved_host).await?;
                 if request.dry_run {
-                    return Ok(self.describe_change(Arc::new(queue), false));
+                    return Ok(self.describe_change(Arc::new(queue), false, warning));
                 }
-                Ok(self.describe_change(self.put_queue(queue, deadline).await?, new_secrets))
+                Ok(self.describe_change(self.put_queue(queue, deadline).await?, new_secrets, warning))
             },
         )
     }
 
-    fn describe_change(&self, queue: Arc<QueueDefinition>, new_secrets: bool) -> QueueDescription {
-        let warnings = key_order::queue_warnings(&self.access.deps().metadata.image(), &queue.settings);
+    fn describe_change(
+        &self,
+        queue: Arc<QueueDefinition>,
+        new_secrets: bool,
+        warning: Option<String>,
+    ) -> QueueDescription {
+        let mut warnings = key_order::queue_warnings(&self.access.deps().metadata.image(), &queue.settings);
+        warnings.extend(warning);
         QueueDescription { warnings, ..QueueDescription::from_queue(queue, new_secrets) }
     }
 
@@ -257,18 +263,7 @@ impl QueueLayer {
                 let has_secrets = queue.settings.target_topic().is_none();
                 let push = queue.settings.push.as_mut().filter(|_| has_secrets);
                 let push = push.ok_or_else(|| no_endpoint_error(&request.name))?;
-                let overlap =
-                    if request.overlap.is_zero() { DEFAULT_SECRET_OVERLAP } else { request.overlap };
-                let now_ms = self.access.now_ms();
-                let until_ms = now_ms.saturating_add(i64::try_from(overlap.as_millis()).unwrap_or(i64::MAX));
-                let mut secrets = vec![self.new_secret()];
-                let still_valid =
-                    push.secrets.iter().filter(|secret| secret.until_ms.is_none_or(|until| until > now_ms));
-                secrets.extend(still_valid.take(SECRETS_MAX - 1).map(|secret| SigningSecret {
-                    until_ms: Some(secret.until_ms.map_or(until_ms, |until| until.min(until_ms))),
-                    ..secret.clone()
-                }));
-                push.secrets = secrets;
+                self.add_secret(push, self.new_secret(), request.overlap);
                 Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, true))
             },
         )
@@ -321,11 +316,22 @@ impl QueueLayer {
         Ok(Arc::new(queue))
     }
 
-    async fn check_endpoint(&self, queue: &QueueDefinition) -> Result<(), ApiError> {
+    /// Returns a warning if the host does not resolve and that is allowed.
+    async fn check_endpoint(
+        &self,
+        queue: &QueueDefinition,
+        allows_unresolved_host: bool,
+    ) -> Result<Option<String>, ApiError> {
         match (&queue.settings.push, self.registry.pusher()) {
-            (None, _) => Ok(()),
-            _ if queue.settings.target_topic().is_some() => Ok(()),
-            (Some(_), Some(pusher)) => pusher.check(queue).await,
+            (None, _) => Ok(None),
+            _ if queue.settings.target_topic().is_some() => Ok(None),
+            (Some(_), Some(pusher)) => match pusher.check(queue).await? {
+                Some(error) if !allows_unresolved_host => {
+                    Err(ApiError::new(ErrorCode::InvalidEndpoint, error)
+                        .hint("correct the host name, or create its DNS record first"))
+                }
+                warning => Ok(warning),
+            },
             (Some(_), None) => {
                 Err(ApiError::new(ErrorCode::NotSupported, "this broker does not support webhook delivery"))
             }

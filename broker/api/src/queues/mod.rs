@@ -29,6 +29,7 @@ mod unfinished_records;
 mod validate_settings;
 mod validate_target_topics;
 mod webhook_pusher_interface;
+mod webhook_secrets;
 
 use std::sync::Arc;
 

@@ -31,6 +31,8 @@ impl From<pb::PushSettings> for PushSettingsUpdate {
     fn from(push: pb::PushSettings) -> Self {
         Self {
             url: push.url,
+            secret: None,
+            allows_unresolved_host: false,
             // Protobuf cannot distinguish an unset map from an empty one.
             headers: (!push.headers.is_empty() || push.only_these_headers).then_some(push.headers),
             batch: push.batch,

@@ -66,12 +66,26 @@ pub struct PushSettingsUpdate {
     pub probe_every: Option<Duration>,
     /// Whether records that have a registered schema are sent as JSON.
     pub decode: Option<bool>,
+    /// The signing secret. `None` keeps the current secret, or generates one.
+    pub secret: Option<engine::queue::Secret>,
+    /// Reports a host name that does not resolve as a warning instead of an error. Delivery checks its addresses.
+    pub allows_unresolved_host: bool,
 }
 
 impl fmt::Debug for PushSettingsUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every, decode } =
-            self;
+        let Self {
+            url,
+            headers,
+            batch,
+            rate,
+            timeout,
+            max_in_flight,
+            connect_timeout,
+            probe_every,
+            decode,
+            ..
+        } = self;
         // Header values may be secrets, so only the names are shown.
         let headers: Option<Vec<_>> = headers.as_ref().map(|headers| headers.keys().collect());
         let mut debug = f.debug_struct("PushUpdate");

@@ -71,11 +71,12 @@ pub struct BrokerWebhookStats {
 /// Sends requests to webhook endpoints. An injected dependency: the `push` crate implements it, and tests of
 /// this crate run without one.
 pub trait WebhookPusher: Send + Sync + 'static {
-    /// Validates that requests can be sent to the endpoint of this queue.
+    /// Validates that requests can be sent to the endpoint of this queue. Returns the DNS error if its host does not
+    /// resolve.
     ///
     /// # Errors
     /// `InvalidEndpoint` with the reason, or `InvalidRequest` if requests cannot be built from the settings.
-    fn check(&self, queue: &QueueDefinition) -> BoxFuture<'_, Result<(), ApiError>>;
+    fn check(&self, queue: &QueueDefinition) -> BoxFuture<'_, Result<Option<String>, ApiError>>;
 
     /// Sends a synthetic test record and returns the result.
     fn test(&self, queue: Arc<QueueDefinition>) -> BoxFuture<'_, WebhookAttempt>;

@@ -12,6 +12,7 @@ use wire::ids::{
     BrokerId, GroupId, LeaderEpoch, Offset, ProducerId, RaftGroupId, ReplicaId, TopicId, TopicIdPartition,
 };
 
+use super::claim::ClaimBatch;
 use super::command_error::MetadataCommandError;
 use super::group_config::GroupConfig;
 pub use super::image::BrokerRegistration;
@@ -389,6 +390,10 @@ pub enum Command {
     },
     /// Replaces the settings of a group ID. Requires feature level 13.
     PutGroupConfig(Box<PutGroupConfig>),
+    /// Records the owner of resources, unless one has another owner. Requires feature level 13.
+    ClaimResources(ClaimBatch),
+    /// Removes an owner's claims. Requires feature level 13.
+    ReleaseResources(ClaimBatch),
 }
 
 /// An atomic, conditional update of a group's settings and its queue.

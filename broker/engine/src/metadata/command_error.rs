@@ -276,6 +276,14 @@ pub enum MetadataCommandError {
     /// A mirror command, or a change to a read-only topic, was rejected.
     #[error(transparent)]
     Mirror(MirrorError),
+    /// Another owner has claimed the resource.
+    #[error("{resource} belongs to the owner {owner:?}")]
+    ResourceOwned {
+        /// The type and name of the resource.
+        resource: String,
+        /// The current owner.
+        owner: String,
+    },
 }
 
 impl From<MetadataCommandError> for ApiError {
@@ -319,6 +327,8 @@ impl From<MetadataCommandError> for ApiError {
             | MetadataCommandError::Removed { .. }
             | MetadataCommandError::TooManyJobs { .. }
             | MetadataCommandError::TopicState { .. } => with_code(ErrorCode::Conflict),
+            MetadataCommandError::ResourceOwned { .. } => with_code(ErrorCode::Conflict)
+                .hint("remove the resource from your files, or have its owner release it"),
             MetadataCommandError::UnknownJob { .. } => with_code(ErrorCode::UnknownJob),
             MetadataCommandError::SecurityPrecondition { exists: true, .. } => with_code(ErrorCode::UserExists),
             MetadataCommandError::SecurityPrecondition { exists: false, .. } => with_code(ErrorCode::UnknownUser),

@@ -100,6 +100,7 @@ features! {
     SECOND_HEADER_BLOCK = 13, "encrypted files survive a bad sector in their header";
     /// Also, `min_insync_replicas` can exceed the replication factor, and the label limit excludes Kafka's settings.
     WIDER_TOPIC_SETTINGS = 13, "records of up to 11 MiB, and more of the values that Kafka accepts for topic settings";
+    RESOURCE_OWNERS = 13, "owners for the resources that are managed with resource files";
     GROUP_CONFIGS = 13, "group settings that outlive their group, and more settings for Kafka share groups";
     /// Older brokers would store [`crate::group::NO_OFFSET`] as a position.
     OFFSET_CLEARING = 13, "group members and transactions can delete a committed offset by committing a negative one";

@@ -14,6 +14,7 @@ use wire::ids::{
     TopicIdPartition,
 };
 
+use super::claim::{Claim, ClaimedResource};
 use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
 use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
@@ -406,6 +407,8 @@ pub struct MetadataImage {
     pub schemas: SchemaRegistry,
     /// Mirrors, and the roles of the topics that take part in one.
     pub mirrors: MirrorRegistry,
+    /// The owners of resources.
+    pub claims: Arc<ChunkedMap<ClaimedResource, Claim>>,
 }
 
 impl TopicCatalog for MetadataImage {

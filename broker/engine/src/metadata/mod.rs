@@ -10,6 +10,7 @@
 //! generates no random numbers and does not depend on the local broker (I8).
 
 mod bootstrap;
+pub mod claim;
 pub mod command;
 pub mod command_error;
 pub mod controller;

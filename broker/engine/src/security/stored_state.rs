@@ -383,7 +383,8 @@ mod tests {
         let [user, client] = [QuotaKind::User, QuotaKind::Client].map(|kind| {
             SecretText(serde_json::to_string(&SecurityEntry::Quota(Quota::new(kind, "a/b".into()))).unwrap())
         });
-        let changes = [("quota/user/a/b", Some(&user)), ("quota/client/a/b", Some(&client)), ("quota/user/a/b", None)];
+        let changes =
+            [("quota/user/a/b", Some(&user)), ("quota/client/a/b", Some(&client)), ("quota/user/a/b", None)];
         let state = SecurityState::default().with_changes(changes);
         assert_eq!(state.redacted_entry("quota/user/a/b"), Value::Null);
         assert_eq!(state.redacted_entry("quota/client/a/b")["kind"], "client");

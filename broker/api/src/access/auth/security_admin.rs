@@ -144,6 +144,30 @@ impl AccessLayer {
         })
     }
 
+    /// Returns whether all of a user's credentials match `password`. This allows guessing, so it is audited and
+    /// requires the permission to replace the password. It also works while security is disabled.
+    ///
+    /// # Errors
+    /// `InvalidRequest`.
+    pub fn check_user_password(
+        &self,
+        context: &RequestContext,
+        name: String,
+        password: SecretText,
+    ) -> BoxFuture<'_, Result<bool, ApiError>> {
+        let admitted = self.admit(context, Operation::CheckPassword, &[CLUSTER_RESOURCE]);
+        let audited = [user_path(&name)];
+        self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
+            validate_password(&password)?;
+            let Some(user) = self.security().users.get(&name).cloned() else { return Ok(false) };
+            let compare = move || {
+                !user.verifiers.is_empty()
+                    && user.verifiers.iter().all(|stored| stored.matches_password(&password.0))
+            };
+            Ok(self.deps().env.io.run(compare).await)
+        })
+    }
+
     /// Applies `change` to a user, preserving concurrent changes to the other fields.
     async fn save_user(&self, change: UserChange, deadline: Instant) -> Result<UserDescription, ApiError> {
         let UserChange { name, roles, password, exists } = change;

@@ -5,6 +5,7 @@
 //! Invariants are asserted where the state is modified, so that a replica that diverges from the others stops
 //! before it spreads the error.
 
+pub mod claims;
 mod cluster_membership;
 mod groups;
 mod jobs;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use mutant::Mutant;
 use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 
+use super::claim::ClaimKind;
 use super::command::{ChangeTopic, Command, CommandReply};
 use super::command_error::MetadataCommandError;
 use super::feature_level;
@@ -183,6 +185,8 @@ impl MetadataState {
             }
             Command::PutQueue(queue) => self.put_queue(queue),
             Command::PutGroupConfig(change) => self.put_group_config(change),
+            Command::ClaimResources(batch) => self.claim_resources(batch),
+            Command::ReleaseResources(batch) => Ok(self.release_resources(batch)),
             Command::DropQueue { name, id } => Ok(self.drop_queue(name, *id)),
             Command::UpdateSecurity(changes) => self.update_security_entries(changes),
             Command::RecoverReplica { group, survivor, known } => {
@@ -268,11 +272,11 @@ impl MetadataState {
         {
             self.image.mirrors.check_schemas_writable().map_err(MetadataCommandError::Schema)?;
         }
-        self.image
-            .schemas
-            .apply(index, command)
-            .map(CommandReply::Schema)
-            .map_err(MetadataCommandError::Schema)
+        let reply = self.image.schemas.apply(index, command).map_err(MetadataCommandError::Schema)?;
+        if let SchemaCommand::Delete(deletion) = command {
+            self.remove_claim_if_deleted(&ClaimKind::Subject.named(&deletion.subject));
+        }
+        Ok(CommandReply::Schema(reply))
     }
 
     fn allocate_producer_ids(&mut self, count: u32) -> Result<CommandReply, MetadataCommandError> {

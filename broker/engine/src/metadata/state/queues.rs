@@ -6,6 +6,7 @@ use wire::ids::GroupId;
 
 use super::MetadataState;
 use crate::group::GROUPS_MAX;
+use crate::metadata::claim::ClaimKind;
 use crate::metadata::command::{CommandReply, PutGroupConfig, SerializedQueue};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -123,6 +124,7 @@ impl MetadataState {
     pub(super) fn drop_queue(&mut self, name: &GroupId, id: QueueId) -> CommandReply {
         if self.image.queues.get(name).is_some_and(|queue| queue.id == id) {
             Arc::make_mut(&mut self.image.queues).remove(name);
+            self.remove_claim_if_deleted(&ClaimKind::Queue.named(&name.0));
         }
         CommandReply::Done
     }

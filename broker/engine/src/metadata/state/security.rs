@@ -57,7 +57,10 @@ impl MetadataState {
             let entries = Arc::make_mut(&mut self.image.security_entries);
             match text {
                 Some(text) => _ = entries.insert(key.clone(), text.clone()),
-                None => _ = entries.remove(key),
+                None => {
+                    entries.remove(key);
+                    self.remove_security_claim(key);
+                }
             }
         }
         Ok(CommandReply::Done)

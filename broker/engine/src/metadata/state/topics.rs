@@ -7,6 +7,7 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
+use crate::metadata::claim::ClaimKind;
 use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -130,6 +131,7 @@ impl MetadataState {
             let name = topic.name.clone();
             let removed_id = Arc::make_mut(&mut self.image.names).remove(&name);
             assert_eq!(removed_id, Some(id), "a live topic must own its name");
+            self.remove_claim_if_deleted(&ClaimKind::Topic.named(&name));
         }
         Ok(CommandReply::Done)
     }

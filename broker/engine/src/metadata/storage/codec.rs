@@ -48,6 +48,8 @@ pub(crate) const MIRRORS: u8 = 18;
 pub(crate) const GROUP_CONFIG: u8 = 19;
 /// Envelope kind of a snapshot section with the classic members of one mixed group.
 pub(crate) const MIXED_GROUP: u8 = 20;
+/// Envelope kind of a snapshot section with the owners of resources.
+pub(crate) const CLAIMS: u8 = 21;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -11,6 +11,7 @@ use wire::ids::{BrokerId, GroupId, ReplicaId, TopicId};
 
 use super::codec::{self, MetadataDecodeError};
 use super::tagged_fields::TaggedFields;
+use crate::metadata::claim::Claim;
 use crate::metadata::command::SerializedQueue;
 use crate::metadata::image::{
     BrokerEntry, MetadataGroupMember, MetadataImage, Partition, RegisteredBrokerStart, Topic,
@@ -147,6 +148,9 @@ impl AppliedMetadataState {
         for entry in &*image.group_configs {
             bytes.extend(codec::encode(codec::GROUP_CONFIG, &entry)?);
         }
+        for chunk in image.claims.values().collect::<Vec<_>>().chunks(CLAIMS_PER_PART) {
+            bytes.extend(codec::encode(codec::CLAIMS, &chunk)?);
+        }
         Ok(bytes)
     }
 
@@ -190,6 +194,9 @@ impl AppliedMetadataState {
         }
     }
 }
+
+/// Number of claims per snapshot part. A part can hold 14,000 claims of the maximum size.
+const CLAIMS_PER_PART: usize = 5_000;
 
 /// Number of security entries per snapshot part. A part can hold 250 entries of the maximum size.
 const SECURITY_ENTRIES_PER_PART: usize = 200;
@@ -294,6 +301,11 @@ impl SnapshotDecoder {
             codec::GROUP_CONFIG => {
                 let (group, config) = codec::decode(codec::GROUP_CONFIG, part)?;
                 Arc::make_mut(&mut image.group_configs).insert(group, config);
+            }
+            codec::CLAIMS => {
+                let claims: Vec<Claim> = codec::decode(codec::CLAIMS, part)?;
+                Arc::make_mut(&mut image.claims)
+                    .extend(claims.into_iter().map(|claim| (claim.resource.clone(), claim)));
             }
             codec::MIXED_GROUP => self.consumer_groups.decode_mixed_part(part)?,
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,

@@ -308,6 +308,8 @@ impl NewSubscription {
         let common = self.common();
         let push = PushSettingsUpdate {
             url: Some(self.url),
+            secret: None,
+            allows_unresolved_host: false,
             decode: self.decode,
             headers: self.headers,
             batch: self.batch,
@@ -331,6 +333,8 @@ impl SubscriptionChange {
         let terms = &defaults.terms;
         let push = PushSettingsUpdate {
             url: self.url,
+            secret: None,
+            allows_unresolved_host: false,
             decode: self.decode.map(Option::unwrap_or_default),
             headers: self.headers.map(Option::unwrap_or_default),
             batch: self.batch.map(|batch| batch.unwrap_or(defaults.batch)),

@@ -310,6 +310,7 @@ fn topic_attributes_are_stored_separately_and_keep_unknown_tags() {
     assert_eq!(restored.encode_snapshot().unwrap(), bytes);
 }
 
+mod claims;
 mod group_configs;
 mod groups;
 mod mirrors;

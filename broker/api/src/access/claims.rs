@@ -1,0 +1,151 @@
+//! Claims, releases and lists the ownership of resources.
+
+use engine::metadata::claim::{Claim, ClaimBatch, ClaimKind, ClaimedResource};
+use engine::metadata::command::Command;
+use engine::metadata::feature_level;
+use engine::metadata::state::claims::check_claims;
+use engine::security::{AclOperation, CLUSTER_RESOURCE, ResourceKind};
+use futures::future::BoxFuture;
+use wire::api_error::ApiError;
+
+use crate::access::AccessLayer;
+use crate::access::audit::pending_entries::AdmittedRequestAudit;
+use crate::{Operation, RequestContext, invalid};
+
+const OWNER_BYTES_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 1_024;
+const RESOURCES_PER_REQUEST_MAX: usize = 10_000;
+/// An audit entry names this many resources, and counts the others.
+const AUDITED_RESOURCES_MAX: usize = 1_000;
+const CLAIMS_PER_PAGE: usize = 2_000;
+
+/// One page of claims.
+#[derive(Debug)]
+pub struct ClaimPage {
+    /// The claims, ordered by resource.
+    pub claims: Vec<Claim>,
+    /// The start of the next page, if there is one.
+    pub next: Option<ClaimedResource>,
+}
+
+impl AccessLayer {
+    /// Records the owner of all resources in a batch, or of none.
+    ///
+    /// # Errors
+    /// `Conflict` if a resource has another owner; `InvalidRequest`.
+    pub fn claim_resources(
+        &self,
+        context: &RequestContext,
+        batch: ClaimBatch,
+        dry_run: bool,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        let deadline = context.deadline;
+        let admitted = self.admit(context, Operation::ClaimResources, &[]);
+        let admitted = admitted.and_then(|audit| self.authorize_claims(context, audit, &batch, dry_run));
+        self.run_admitted(admitted, async move {
+            let unsupported = "resource owners are not available until the cluster upgrade is finalized";
+            self.require_feature_level(feature_level::RESOURCE_OWNERS, unsupported, deadline).await?;
+            if dry_run {
+                return check_claims(&self.deps().metadata.image(), &batch).map_err(ApiError::from);
+            }
+            self.propose_metadata(Command::ClaimResources(batch), deadline).await.map(drop)
+        })
+    }
+
+    /// Removes an owner's claims. Resources that it does not own are skipped.
+    ///
+    /// # Errors
+    /// `InvalidRequest`.
+    pub fn release_resources(
+        &self,
+        context: &RequestContext,
+        batch: ClaimBatch,
+        dry_run: bool,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        let deadline = context.deadline;
+        let admitted = self.admit(context, Operation::ReleaseResources, &[]);
+        let admitted = admitted.and_then(|audit| self.authorize_claims(context, audit, &batch, dry_run));
+        self.run_admitted(admitted, async move {
+            if dry_run || self.deps().metadata.image().feature_level < feature_level::RESOURCE_OWNERS {
+                return Ok(());
+            }
+            self.propose_metadata(Command::ReleaseResources(batch), deadline).await.map(drop)
+        })
+    }
+
+    /// Lists the current claims on the resources that the caller may describe, starting at `first`.
+    ///
+    /// # Errors
+    /// `NoQuorum`, because pruning by a stale claim could delete the wrong resource.
+    pub fn list_claims(
+        &self,
+        context: &RequestContext,
+        first: Option<ClaimedResource>,
+    ) -> BoxFuture<'_, Result<ClaimPage, ApiError>> {
+        let admitted = self.admit(context, Operation::ListClaims, &[]);
+        let context = context.clone();
+        self.run_admitted(admitted, async move {
+            let image = self.deps().metadata.image();
+            let all = first.map_or_else(|| image.claims.values(), |first| image.claims.values_from(&first));
+            let mut visible = all.filter(|claim| {
+                let ((_, kind), name) = deletion_permission(&claim.resource);
+                self.may_describe(&context, kind, name)
+            });
+            let claims = visible.by_ref().take(CLAIMS_PER_PAGE).cloned().collect();
+            let next = visible.next().map(|claim| claim.resource.clone());
+            Ok(ClaimPage { claims, next })
+        })
+    }
+
+    /// Requires the permission to delete each resource. Otherwise a caller could claim a resource in the name of an
+    /// owner with more permissions, whose next prune would delete it.
+    fn authorize_claims(
+        &self,
+        context: &RequestContext,
+        audit: AdmittedRequestAudit,
+        batch: &ClaimBatch,
+        dry_run: bool,
+    ) -> Result<AdmittedRequestAudit, ApiError> {
+        validate_batch(batch)?;
+        for (permission, name) in batch.resources.iter().map(deletion_permission) {
+            self.check_permission(context, permission, &[name]).map_err(|error| {
+                error.reason("changing the owner of a resource requires the permission to delete it")
+            })?;
+        }
+        if dry_run {
+            return Ok(AdmittedRequestAudit { change: None, ..audit });
+        }
+        let mut names = vec![format!("owner {}", batch.owner)];
+        names.extend(batch.resources.iter().take(AUDITED_RESOURCES_MAX).map(ToString::to_string));
+        if batch.resources.len() > AUDITED_RESOURCES_MAX {
+            names.push(format!("and {} more", batch.resources.len() - AUDITED_RESOURCES_MAX));
+        }
+        Ok(audit.with_resources(self, names))
+    }
+}
+
+fn deletion_permission(resource: &ClaimedResource) -> ((AclOperation, ResourceKind), &str) {
+    let kind = match resource.kind {
+        ClaimKind::Topic => ResourceKind::Topic,
+        ClaimKind::Queue => ResourceKind::Group,
+        ClaimKind::Subject => ResourceKind::Subject,
+        ClaimKind::User | ClaimKind::Acl | ClaimKind::Quota => {
+            return ((AclOperation::Alter, ResourceKind::Cluster), CLUSTER_RESOURCE);
+        }
+    };
+    ((AclOperation::Delete, kind), resource.name.as_str())
+}
+
+fn validate_batch(ClaimBatch { owner, resources }: &ClaimBatch) -> Result<(), ApiError> {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-/".contains(character);
+    if !(1..=OWNER_BYTES_MAX).contains(&owner.len()) || !owner.chars().all(is_allowed) {
+        return Err(invalid("invalid owner name", "use 1 to 100 characters from a-z A-Z 0-9 . _ - /"));
+    }
+    if resources.len() > RESOURCES_PER_REQUEST_MAX {
+        return Err(invalid("a request can name at most 10,000 resources", "split it into several requests"));
+    }
+    if resources.iter().any(|resource| !(1..=NAME_BYTES_MAX).contains(&resource.name.len())) {
+        return Err(invalid("invalid resource name", "use 1 to 1,024 bytes"));
+    }
+    Ok(())
+}
