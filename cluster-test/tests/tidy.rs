@@ -39,7 +39,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("outbound-http", "common/outbound-http", &[]),
     ("client", "client", &["wire"]),
     ("backup", "cli/backup", &["client", "encryption", "outbound-http", "schema-formats", "wire"]),
-    ("resources", "cli/resources", &["client", "diagnostics", "schema-formats", "wire"]),
+    ("resources", "cli/resources", &["client", "diagnostics", "schema-formats", "text-encoding", "wire"]),
     ("verify", "cli/verify", &["client", "wire"]),
     (
         "cli",
@@ -240,6 +240,7 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "client/src/config.rs",
     // Reads the user's own files.
     "cli/src/",
+    "cli/resources/src/file",
     "client/examples/",
     "cluster-test/",
     // Stores backups in a local directory chosen by the operator.

@@ -24,6 +24,8 @@ pub struct ResourceSet {
     pub quotas: BTreeMap<String, pb::Quota>,
     /// Where each resource is declared, as `FILE:LINE`, for error messages.
     pub sources: BTreeMap<ResourceId, String>,
+    /// Whether a file has a list of resources, even an empty one.
+    pub has_lists: bool,
 }
 
 /// The type of a resource. A resource depends only on resources of its own type or of an earlier one.

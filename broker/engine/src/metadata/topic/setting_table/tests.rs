@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::*;
 use crate::metadata::feature_level;
-use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, parse_setting};
+use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, kafka_only_settings, parse_setting};
 
 /// A key, a value, the replicated bytes, and whether the topic's overridden settings also store the value.
 const GOLDEN: [(&str, &str, &[u8], bool); 21] = [
@@ -93,11 +93,15 @@ fn settings_require_the_level_of_their_feature() {
 
 /// Checks that the lines after `header`, up to `end` or the end of the file, are the rows of all settings.
 fn check_generated(file: &str, header: &str, end: &str, row: fn(&TopicSettingDefinition) -> String) {
+    check_rows(file, header, end, TOPIC_SETTINGS.iter().map(row));
+}
+
+fn check_rows(file: &str, header: &str, end: &str, rows: impl Iterator<Item = String>) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
     let text = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(header).unwrap();
     let after = rest.find(end).map_or("\n", |index| &rest[index..]);
-    let rows = TOPIC_SETTINGS.iter().map(row).collect::<Vec<_>>().join("\n");
+    let rows = rows.collect::<Vec<_>>().join("\n");
     let expected = format!("{before}{header}{rows}{after}");
     if std::env::var_os("ALTAIR_BLESS").is_some() {
         std::fs::write(&path, expected).unwrap();
@@ -142,4 +146,14 @@ fn generated_lists_are_current() {
     check_generated("docs/topics.md", "| name in Kafka |\n|---|---|---|---|---|\n", "\n\n", manual_row);
     check_generated("broker/http/assets/topic-setting-table.js", "= [\n", "\n];", console_row);
     check_generated("cli/src/topic_setting_keys.txt", "", "\n\n", |setting| setting.key.to_owned());
+    let native = TOPIC_SETTINGS.iter().map(|setting| {
+        let mut names = vec![setting.key, setting.kafka_name];
+        names.extend(setting.aliases);
+        names.retain(|name| !name.is_empty());
+        names.dedup();
+        names.join(" ")
+    });
+    let kafka_only = kafka_only_settings::SETTINGS.iter().map(|row| row.0.to_owned());
+    let names = native.chain(kafka_only.filter(|name| canonical_key(name).is_err()));
+    check_rows("cli/resources/src/file/topic_setting_names.txt", "", "\n\n", names);
 }

@@ -1,0 +1,204 @@
+//! The value types of a resource file. Each has a parser and a JSON Schema.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use serde_json::{Map, Value, json};
+
+use super::yaml_node::{LineError, Node, NodeValue};
+
+/// Each line has the name of a topic setting and its aliases. A test of the broker's setting table generates it.
+const TOPIC_SETTING_NAMES: &str = include_str!("topic_setting_names.txt");
+const PERMISSIONS: [&str; 10] =
+    ["all", "read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs", "idempotent-write"];
+
+pub(super) trait FileValue: Sized {
+    fn parse(node: &Node) -> Result<Self, LineError>;
+    fn schema() -> Value;
+}
+
+/// A value and its line.
+pub(super) struct LocatedValue<T>(pub(super) T, pub(super) usize);
+pub(super) struct Milliseconds<T>(pub(super) T);
+pub(super) struct ByteCount(pub(super) u64);
+pub(super) struct Permission(pub(super) String);
+#[derive(Default)]
+pub(super) struct TopicSettings(pub(super) BTreeMap<String, String>);
+
+/// Text that is stored outside the resource file.
+pub(super) enum ExternalText {
+    Env(String),
+    File(String),
+}
+
+pub(super) enum HeaderValue {
+    Unchanged,
+    Literal(String),
+    External(LocatedValue<ExternalText>),
+}
+
+/// Reports that `node` is none of `names`, and suggests the nearest one.
+pub(super) fn unknown_name<'n>(what: &str, node: &Node, names: impl IntoIterator<Item = &'n str>) -> LineError {
+    // In `{password:text}`, the key includes the value.
+    let text = node.text().unwrap_or_default();
+    let name: String = text.chars().take_while(|character| !":= ".contains(*character)).take(60).collect();
+    let similarity = |known: &str| strsim::jaro_winkler(&name.to_lowercase(), known);
+    let nearest = names.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default();
+    if name == nearest {
+        return node.error(format!("unexpected text after {name:?}; a comma, or a colon and a space, may be missing"));
+    }
+    node.error(format!("unknown {what} {name:?}; did you mean {nearest:?}?"))
+}
+
+/// Implements [`FileValue`] for scalars, from a JSON Schema, a description of the valid texts, and a parser.
+macro_rules! scalars {
+    ($($type:ty: $schema:tt, $expected:literal, |$text:ident| $parse:expr;)+) => {$(
+        impl FileValue for $type {
+            fn parse(node: &Node) -> Result<Self, LineError> {
+                let $text = node.text()?;
+                let parsed: Option<Self> = $parse;
+                parsed.ok_or_else(|| node.error(concat!("expected ", $expected)))
+            }
+
+            fn schema() -> Value {
+                json!($schema)
+            }
+        }
+    )+};
+}
+
+scalars! {
+    String: {"type": ["string", "number", "boolean"]}, "a string", |text| Some(text.to_owned());
+    bool: {"type": "boolean"}, "true or false", |text| match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" => Some(true),
+        "false" | "no" | "off" => Some(false),
+        _ => None,
+    };
+    u32: {"type": "integer", "minimum": 0}, "an integer from 0 to 4294967295", |text| text.parse().ok();
+    u64: {"type": "integer", "minimum": 0}, "a non-negative integer", |text| text.parse().ok();
+    Milliseconds<u32>: {"type": ["integer", "string"]}, "milliseconds or a duration such as 30s, up to 49d",
+        |text| parse_millis(text).map(Milliseconds);
+    Milliseconds<u64>: {"type": ["integer", "string"]}, "milliseconds or a duration such as 30s",
+        |text| parse_millis(text).map(Milliseconds);
+    ByteCount: {"type": ["integer", "string"]}, "bytes or a size such as 10MiB",
+        |text| text.parse::<bytesize::ByteSize>().ok().map(|size| ByteCount(size.as_u64()));
+}
+
+fn parse_millis<T: TryFrom<u128>>(text: &str) -> Option<T> {
+    let with_unit = || Some(humantime::parse_duration(text).ok()?.as_nanos().div_ceil(1_000_000));
+    let millis: u128 = if text == "none" { 0 } else { text.parse::<u128>().ok().or_else(with_unit)? };
+    T::try_from(millis).ok()
+}
+
+/// An optional key. Null is rejected, because an unset template variable in `host:` must not mean every host.
+impl<T: FileValue> FileValue for Option<T> {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        T::parse(node).map(Some)
+    }
+
+    fn schema() -> Value {
+        T::schema()
+    }
+}
+
+impl<T: FileValue> FileValue for LocatedValue<T> {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        Ok(Self(T::parse(node)?, node.line))
+    }
+
+    fn schema() -> Value {
+        T::schema()
+    }
+}
+
+impl<T: FileValue> FileValue for Vec<T> {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        match &node.value {
+            NodeValue::List(items) => items.iter().map(T::parse).collect(),
+            NodeValue::Null => Ok(Self::new()),
+            _ => Err(node.error("expected a list: use brackets, or start each item with `- `")),
+        }
+    }
+
+    fn schema() -> Value {
+        json!({"type": ["array", "null"], "items": T::schema()})
+    }
+}
+
+impl<T: FileValue> FileValue for BTreeMap<String, T> {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        node.entries()?.iter().map(|(key, value)| Ok((key.text()?.to_owned(), T::parse(value)?))).collect()
+    }
+
+    fn schema() -> Value {
+        json!({"type": ["object", "null"], "additionalProperties": T::schema()})
+    }
+}
+
+impl FileValue for Permission {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        let name = node.text()?.to_ascii_lowercase();
+        if PERMISSIONS.contains(&name.as_str()) { Ok(Self(name)) } else { Err(unknown_name("permission", node, PERMISSIONS)) }
+    }
+
+    fn schema() -> Value {
+        json!({"enum": PERMISSIONS})
+    }
+}
+
+impl FileValue for TopicSettings {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        static LINE_BY_NAME: LazyLock<BTreeMap<String, &'static str>> = LazyLock::new(|| {
+            let lines = TOPIC_SETTING_NAMES.lines();
+            lines.flat_map(|line| line.split(' ').map(move |name| (name.replace('.', "_"), line))).collect()
+        });
+        let mut spellings = BTreeMap::new();
+        for (key, _) in node.entries()? {
+            let name = key.text()?;
+            let Some(setting) = LINE_BY_NAME.get(&name.to_ascii_lowercase().replace(['.', '-'], "_")) else {
+                return Err(unknown_name("topic setting", key, TOPIC_SETTING_NAMES.split_whitespace()));
+            };
+            if let Some(other) = spellings.insert(setting, name) {
+                return Err(key.error(format!("{name:?} and {other:?} are the same setting")));
+            }
+        }
+        FileValue::parse(node).map(Self)
+    }
+
+    fn schema() -> Value {
+        let names = TOPIC_SETTING_NAMES.split_whitespace();
+        let properties: Map<String, Value> = names.map(|name| (name.to_owned(), json!({}))).collect();
+        json!({"type": ["object", "null"], "properties": properties, "additionalProperties": false})
+    }
+}
+
+impl FileValue for ExternalText {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        match node.entries() {
+            Ok([(key, name)]) if key.text()? == "env" => Ok(Self::Env(name.text()?.to_owned())),
+            Ok([(key, path)]) if key.text()? == "file" => Ok(Self::File(path.text()?.to_owned())),
+            _ => Err(node.error("a secret must be given as {env: NAME} or {file: PATH}")),
+        }
+    }
+
+    fn schema() -> Value {
+        json!({
+            "type": "object", "properties": {"env": {"type": "string"}, "file": {"type": "string"}},
+            "additionalProperties": false, "minProperties": 1, "maxProperties": 1,
+        })
+    }
+}
+
+impl FileValue for HeaderValue {
+    fn parse(node: &Node) -> Result<Self, LineError> {
+        match &node.value {
+            NodeValue::Null => Ok(Self::Unchanged),
+            NodeValue::Scalar(text) => Ok(Self::Literal(text.to_string())),
+            _ => FileValue::parse(node).map(Self::External),
+        }
+    }
+
+    fn schema() -> Value {
+        json!({"anyOf": [{"type": "null"}, String::schema(), ExternalText::schema()]})
+    }
+}
