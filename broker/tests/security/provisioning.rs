@@ -1,8 +1,16 @@
 //! Tests the owners of resources and the comparison of secrets.
 
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
 use api::{AclOperation, ClaimBatch, ClaimKind, QuotaKind, ResourceKind};
+use broker::frontends::frontends;
 use client::{Client, ClientConfig, Login};
+use engine::runtime::{BoxStream, Clock, Listener, Net, TcpNet};
 use engine::schema::DeleteVersions;
+use futures::future::BoxFuture;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
@@ -12,7 +20,20 @@ use super::sample_requests::generous_quota;
 use super::{
     PASSWORD, allow_acl, broker_context, cert_principal, context_for, secure_config, start, wait_for_admin,
 };
-use crate::support::{TestBroker, start_with};
+use crate::support::{TestBroker, start_node};
+
+/// A network that resolves no host name.
+struct NetWithoutDns;
+
+impl Net for NetWithoutDns {
+    fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+        TcpNet.listen(addr)
+    }
+
+    fn connect<'a>(&'a self, _: &'a str, _: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
+    }
+}
 
 async fn connect(broker: &TestBroker) -> Client {
     let config = ClientConfig::new([broker.node.addresses().grpc.to_string()]);
@@ -124,9 +145,9 @@ async fn claims_are_paged_authorized_and_audited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_set_and_compared_without_being_revealed() {
-    let mut config = secure_config();
-    config.push.allow = vec!["127.0.0.1".to_owned()];
-    let broker = start_with(config).await;
+    let (config, disk) = (secure_config(), Arc::new(disk::faulty::FaultyDisk::without_crashes()));
+    let broker =
+        start_node(frontends(&config), config, disk, Clock::system(), Arc::new(NetWithoutDns)).await.unwrap();
     wait_for_admin(&broker).await;
     let (api, client) = (broker.node.api(), connect(&broker).await);
     let admin = client.provisioning();
@@ -138,8 +159,7 @@ async fn secrets_are_set_and_compared_without_being_revealed() {
     }
 
     create_topic(api).await;
-    let endpoint = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = Some(format!("http://{}/", endpoint.local_addr().unwrap()));
+    let url = Some("https://crm.invalid/".to_owned());
     let push = Some(pb::PushSettings {
         url,
         headers: [("X-Key".into(), "planted".into())].into(),
@@ -150,11 +170,17 @@ async fn secrets_are_set_and_compared_without_being_revealed() {
         let (name, settings, secret) = ("crm".into(), settings.clone(), secret.into());
         admin.put_webhook(pb::PutWebhookRequest { name, settings, secret, exists, dry_run: false })
     };
+    let strict = pb::CreateQueueRequest { name: "crm".into(), settings: settings.clone(), dry_run: true };
+    assert_eq!(client.queues().create_queue(strict).await.unwrap_err().code(), ErrorCode::InvalidEndpoint);
     let error = put("planted", false).await.unwrap_err().to_string();
     assert!(error.contains("invalid signing secret") && !error.contains("planted"), "{error}");
     let [old, new] = ["planted1", "planted2"].map(|text| format!("whsec_{}", text.repeat(4)));
     for (secret, exists) in [(&old, false), (&new, true), (&new, true)] {
-        assert!(put(secret, exists).await.unwrap().secrets.is_empty());
+        let queue = put(secret, exists).await.unwrap();
+        assert!(
+            queue.secrets.is_empty() && queue.warnings.concat().contains("failed to resolve"),
+            "{queue:?}"
+        );
     }
     let queue = api.queues.describe_queue(&broker_context(), "crm".into()).await.unwrap().queue;
     let stored = queue.settings.push.iter().flat_map(|push| &push.secrets);

@@ -57,26 +57,30 @@ pub async fn start_with_clock(
     disk: Arc<dyn disk::Disk>,
     clock: Clock,
 ) -> Result<TestBroker, BrokerStartError> {
-    start_node(frontends(&config), config, disk, clock).await
+    start_node(frontends(&config), config, disk, clock, Arc::new(TcpNet)).await
 }
 
 /// Starts an in-memory broker with the given protocol frontends.
 pub async fn start_with_frontends(frontends: Vec<UnboundFrontend>, config: BrokerConfig) -> TestBroker {
     let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
-    start_node(frontends, config, disk, Clock::system()).await.expect("failed to start the broker")
+    start_node(frontends, config, disk, Clock::system(), Arc::new(TcpNet))
+        .await
+        .expect("failed to start the broker")
 }
 
-async fn start_node(
+/// Starts a broker with the given injected dependencies.
+pub async fn start_node(
     frontends: Vec<UnboundFrontend>,
     config: BrokerConfig,
     disk: Arc<dyn disk::Disk>,
     clock: Clock,
+    net: Arc<dyn engine::runtime::Net>,
 ) -> Result<TestBroker, BrokerStartError> {
     let fatal = FatalShutdown::new();
     let env = Env {
         disk: disk.clone(),
         io: disk_io(),
-        net: Arc::new(TcpNet),
+        net,
         clock,
         random: Random::from_os().unwrap(),
         tasks: TaskScope::root(fatal.clone()),

@@ -43,7 +43,10 @@ pub fn load(paths: &[PathBuf]) -> Result<ResourceSet, ApiError> {
             Err(error) => return Err(error),
         }
     }
-    unparsed.into_iter().find(|(path, _)| !reader.referenced.contains(path)).map_or(Ok(set), |(_, error)| Err(error))
+    unparsed
+        .into_iter()
+        .find(|(path, _)| !reader.referenced.contains(path))
+        .map_or(Ok(set), |(_, error)| Err(error))
 }
 
 /// Parses a resource file without access to other files or to the environment.
@@ -73,13 +76,15 @@ struct ParsedFile<'a> {
 
 impl<'a> ParsedFile<'a> {
     fn new(name: &'a str, bytes: &[u8]) -> Result<Self, ApiError> {
-        let text = text_encoding::decode(bytes)
-            .map_err(|error| invalid(format!("{name}:{}: {error}", error.position.line())).hint("save the file as UTF-8"))?;
+        let text = text_encoding::decode(bytes).map_err(|error| {
+            invalid(format!("{name}:{}: {error}", error.position.line())).hint("save the file as UTF-8")
+        })?;
         let nodes = yaml_node::parse_documents(&text).map_err(|error| locate(name, &error))?;
         let documents: Result<Vec<_>, _> = nodes.iter().map(Document::parse).collect();
-        let has_lists = nodes.iter().flat_map(|node| node.entries().unwrap_or_default()).any(|(key, list)| {
-            matches!(list.value, NodeValue::List(_)) && key.text().is_ok_and(|key| !key.starts_with("x-"))
-        });
+        let has_lists =
+            nodes.iter().flat_map(|node| node.entries().unwrap_or_default()).any(|(key, list)| {
+                matches!(list.value, NodeValue::List(_)) && key.text().is_ok_and(|key| !key.starts_with("x-"))
+            });
         Ok(Self { name, documents: documents.map_err(|error| locate(name, &error))?, has_lists })
     }
 
@@ -95,9 +100,11 @@ impl<'a> ParsedFile<'a> {
 fn list_files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ApiError> {
     let mut files = Vec::new();
     for path in paths {
-        let found = if path.is_dir() { list_directory(path, &mut BTreeSet::new())? } else { vec![path.clone()] };
+        let found =
+            if path.is_dir() { list_directory(path, &mut BTreeSet::new())? } else { vec![path.clone()] };
         if found.is_empty() {
-            return Err(invalid(format!("{} has no .yaml, .yml or .json file", path.display())).hint("check the path"));
+            return Err(invalid(format!("{} has no .yaml, .yml or .json file", path.display()))
+                .hint("check the path"));
         }
         files.extend(found);
     }
@@ -113,8 +120,9 @@ fn list_directory(directory: &Path, visited: &mut BTreeSet<PathBuf>) -> Result<V
     if !visited.insert(canonical(directory)) {
         return Ok(files);
     }
-    let names: io::Result<BTreeSet<std::ffi::OsString>> =
-        directory.read_dir().and_then(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())).collect());
+    let names: io::Result<BTreeSet<std::ffi::OsString>> = directory
+        .read_dir()
+        .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())).collect());
     let names = names.map_err(|error| unreadable(directory, &error))?;
     for name in names.iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")) {
         let path = directory.join(name);
@@ -174,7 +182,8 @@ impl InputReader {
 }
 
 fn locate(file_name: &str, error: &LineError) -> ApiError {
-    invalid(format!("{file_name}:{}: {}", error.line, error.message)).hint("see docs/resource-files.md for the file format")
+    invalid(format!("{file_name}:{}: {}", error.line, error.message))
+        .hint("see docs/resource-files.md for the file format")
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> ApiError {

@@ -6,7 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use wire::pb;
 
-use super::sections::{AclSection, Document, QueueSection, QuotaSection, ReferenceSection, SchemaSection, SubscriptionSection, TopicSection, UserSection};
+use super::sections::{
+    AclSection, Document, QueueSection, QuotaSection, ReferenceSection, SchemaSection, SubscriptionSection,
+    TopicSection, UserSection,
+};
 use super::values::{ExternalText, HeaderValue, LocatedValue};
 use super::yaml_node::LineError;
 use crate::model::{AclEntry, QueueSpec, ResourceKind, ResourceSet, SchemaSpec, Secret, TopicSpec, UserSpec};
@@ -33,7 +36,11 @@ impl DocumentResolver<'_> {
         self.add_all(document.quotas, Self::add_quota)
     }
 
-    fn add_all<T>(&mut self, sections: impl IntoIterator<Item = LocatedValue<T>>, add: fn(&mut Self, T) -> Result<(), String>) -> Result<(), LineError> {
+    fn add_all<T>(
+        &mut self,
+        sections: impl IntoIterator<Item = LocatedValue<T>>,
+        add: fn(&mut Self, T) -> Result<(), String>,
+    ) -> Result<(), LineError> {
         for LocatedValue(section, line) in sections {
             self.line = line;
             add(self, section).map_err(|message| LineError { line: self.line, message })?;
@@ -68,7 +75,9 @@ impl DocumentResolver<'_> {
         if [partitions, replication_factor].contains(&Some(0)) {
             return Err("partitions and replication_factor must be at least 1".to_owned());
         }
-        self.set.topics.insert(name, TopicSpec { partitions, replication_factor, config: config.0, labels, protected });
+        self.set
+            .topics
+            .insert(name, TopicSpec { partitions, replication_factor, config: config.0, labels, protected });
         Ok(())
     }
 
@@ -100,7 +109,8 @@ impl DocumentResolver<'_> {
     fn add_subscription(&mut self, section: SubscriptionSection) -> Result<(), String> {
         let name = section.queue.name.clone();
         self.add_queue(section.queue)?;
-        let (_, url) = exactly_one([("url", section.url), ("to", section.to.map(|topic| format!("topic:{topic}")))])?;
+        let (_, url) =
+            exactly_one([("url", section.url), ("to", section.to.map(|topic| format!("topic:{topic}")))])?;
         if url.starts_with("topic:") && section.secret.is_some() {
             return Err("a route has no signing secret".to_owned());
         }
@@ -110,7 +120,8 @@ impl DocumentResolver<'_> {
             let key = secret.strip_prefix("whsec_").and_then(|key| STANDARD.decode(key).ok());
             if !(24..=64).contains(&key.unwrap_or_default().len()) {
                 return Err("a signing secret must be whsec_ followed by 24 to 64 bytes in base64, such as \
-                    whsec_$(openssl rand -base64 32)".to_owned());
+                    whsec_$(openssl rand -base64 32)"
+                    .to_owned());
             }
         }
         let queue = self.set.queues.entry(name).or_default();
@@ -129,7 +140,10 @@ impl DocumentResolver<'_> {
         Ok(())
     }
 
-    fn read_headers(&mut self, headers: BTreeMap<String, HeaderValue>) -> Result<BTreeMap<String, Option<Secret>>, String> {
+    fn read_headers(
+        &mut self,
+        headers: BTreeMap<String, HeaderValue>,
+    ) -> Result<BTreeMap<String, Option<Secret>>, String> {
         let mut resolved = BTreeMap::new();
         for (name, value) in headers {
             // Such a name probably includes its secret value, and plans show the names.
@@ -148,7 +162,10 @@ impl DocumentResolver<'_> {
         Ok(resolved)
     }
 
-    fn read_secret(&mut self, LocatedValue(source, line): &LocatedValue<ExternalText>) -> Result<Secret, String> {
+    fn read_secret(
+        &mut self,
+        LocatedValue(source, line): &LocatedValue<ExternalText>,
+    ) -> Result<Secret, String> {
         self.line = *line;
         // A template may have put the secret itself in place of its name or path.
         let is_conventional = |name: &str| name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'));
@@ -180,17 +197,25 @@ impl DocumentResolver<'_> {
                 .map_err(|reason| format!("cannot read {path:?}, relative to this file: {reason}"))?,
             (_, text) => text,
         };
-        let to_proto = |ReferenceSection { name, subject, version }| pb::SchemaReference { name, subject, version };
+        let to_proto =
+            |ReferenceSection { name, subject, version }| pb::SchemaReference { name, subject, version };
         let references = section.references.into_iter().map(to_proto).collect();
-        let schema = pb::Schema { schema_type, text, references, text_indexes: true, ..pb::Schema::default() };
+        let schema =
+            pb::Schema { schema_type, text, references, text_indexes: true, ..pb::Schema::default() };
         let subject = self.set.subjects.entry(section.subject).or_default();
-        if section.version.is_some() && section.version <= subject.versions.iter().rev().find_map(|earlier| earlier.version) {
+        if section.version.is_some()
+            && section.version <= subject.versions.iter().rev().find_map(|earlier| earlier.version)
+        {
             return Err("the versions of a subject must increase".to_owned());
         }
         subject.versions.push(SchemaSpec { version: section.version, schema });
         let uppercase = |name: String| name.to_ascii_uppercase().replace('-', "_");
         set_once("compatibility", &mut subject.compatibility, section.compatibility.map(uppercase))?;
-        set_once("compatibility_policy", &mut subject.compatibility_policy, section.compatibility_policy.map(uppercase))
+        set_once(
+            "compatibility_policy",
+            &mut subject.compatibility_policy,
+            section.compatibility_policy.map(uppercase),
+        )
     }
 
     fn add_user(&mut self, user: UserSection) -> Result<(), String> {
@@ -239,14 +264,17 @@ impl DocumentResolver<'_> {
         let key = format!("{kind}/{name}");
         self.declare(ResourceKind::Quota, &key)?;
         let [produce_bytes, fetch_bytes] = [produce_bytes, fetch_bytes].map(|size| size.map(|size| size.0));
-        let quota = pb::Quota { kind: kind.to_owned(), name, produce_bytes, fetch_bytes, requests, connections };
+        let quota =
+            pb::Quota { kind: kind.to_owned(), name, produce_bytes, fetch_bytes, requests, connections };
         self.set.quotas.insert(key, quota);
         Ok(())
     }
 }
 
 /// Returns the only key that has a value.
-fn exactly_one<const N: usize>(keys: [(&'static str, Option<String>); N]) -> Result<(&'static str, String), String> {
+fn exactly_one<const N: usize>(
+    keys: [(&'static str, Option<String>); N],
+) -> Result<(&'static str, String), String> {
     let names = keys.each_ref().map(|(key, _)| *key);
     let mut given = keys.into_iter().filter_map(|(key, value)| Some((key, value?)));
     match (given.next(), given.next()) {
@@ -259,7 +287,9 @@ fn exactly_one<const N: usize>(keys: [(&'static str, Option<String>); N]) -> Res
 fn set_once(key: &str, current: &mut Option<String>, value: Option<String>) -> Result<(), String> {
     let Some(value) = value else { return Ok(()) };
     match current.replace(value.clone()) {
-        Some(earlier) if earlier != value => Err(format!("{key} {value:?} differs from the earlier {key} {earlier:?}")),
+        Some(earlier) if earlier != value => {
+            Err(format!("{key} {value:?} differs from the earlier {key} {earlier:?}"))
+        }
         _ => Ok(()),
     }
 }

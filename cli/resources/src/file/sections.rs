@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::values::{ByteCount, ExternalText, FileValue, HeaderValue, LocatedValue, Milliseconds, Permission, TopicSettings, unknown_name};
+use super::values::{
+    ByteCount, ExternalText, FileValue, HeaderValue, LocatedValue, Milliseconds, Permission, TopicSettings,
+    unknown_name,
+};
 use super::yaml_node::{LineError, Node};
 
 /// Declares mappings, each with its required keys in brackets, and optionally a mapping whose keys it includes.
@@ -61,13 +64,19 @@ macro_rules! sections {
 
 type FieldSetter<'a> = dyn FnMut(&str, &Node) -> Option<Result<(), LineError>> + 'a;
 
-fn parse_keys(node: &Node, required: &[&str], properties: fn() -> Map<String, Value>, set: &mut FieldSetter<'_>) -> Result<(), LineError> {
+fn parse_keys(
+    node: &Node,
+    required: &[&str],
+    properties: fn() -> Map<String, Value>,
+    set: &mut FieldSetter<'_>,
+) -> Result<(), LineError> {
     let mut missing = required.to_vec();
     for (key, value) in node.entries()? {
         let name = key.text()?;
         missing.retain(|required| *required != name);
         match set(name, value) {
-            Some(result) => result.map_err(|error| LineError { message: format!("{name}: {}", error.message), ..error })?,
+            Some(result) => result
+                .map_err(|error| LineError { message: format!("{name}: {}", error.message), ..error })?,
             None if name.starts_with("x-") || name == "$schema" => {}
             None => return Err(unknown_name("key", key, properties().keys().map(String::as_str))),
         }

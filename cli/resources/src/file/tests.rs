@@ -18,7 +18,10 @@ fn resources(text: impl AsRef<[u8]>) -> ResourceSet {
 #[test]
 fn equivalent_spellings_declare_the_same_resources() {
     let set = resources(SAMPLE);
-    assert_eq!(set.topics.values().map(|topic| topic.partitions).collect::<Vec<_>>(), [Some(3), Some(2), None]);
+    assert_eq!(
+        set.topics.values().map(|topic| topic.partitions).collect::<Vec<_>>(),
+        [Some(3), Some(2), None]
+    );
     assert_eq!(set.queues["billing"].settings.lease_ms, Some(60_000));
     assert_eq!((set.acls.len(), set.quotas["user/billing"].fetch_bytes), (3, Some(10 << 20)));
     let json: Value = serde_saphyr::from_str(SAMPLE).unwrap();
@@ -34,7 +37,10 @@ fn equivalent_spellings_declare_the_same_resources() {
         assert_eq!(resources(&text), set, "{text}");
     }
     assert_eq!(resources("topics: [{name: 007, labels: {no: 1.10}}]").topics["007"].labels["no"], "1.10");
-    assert_eq!(["topics: []", "topics:", "x-a: []"].map(|text| resources(text).has_lists), [true, false, false]);
+    assert_eq!(
+        ["topics: []", "topics:", "x-a: []"].map(|text| resources(text).has_lists),
+        [true, false, false]
+    );
 }
 
 #[test]
@@ -65,14 +71,19 @@ fn errors_name_the_line_and_no_secret() {
         ("subscriptions:\n- {name: a, topics: [t], url: u, headers: {key:planted}}", "name: value"),
     ] {
         let error = parse("f", text.as_bytes()).unwrap_err().to_string();
-        assert!(error.contains("f:2: ") && error.contains(expected) && !error.contains("planted"), "{text}\n{error}");
+        assert!(
+            error.contains("f:2: ") && error.contains(expected) && !error.contains("planted"),
+            "{text}\n{error}"
+        );
     }
 }
 
 #[test]
 fn expansion_is_bounded_but_one_anchor_can_serve_many_topics() {
     let mut bomb = "x-0: &a0 [x]\n".to_owned();
-    bomb.extend((0..70).map(|level| format!("x-{next}: &a{next} [*a{level}, *a{level}]\n", next = level + 1)));
+    bomb.extend(
+        (0..70).map(|level| format!("x-{next}: &a{next} [*a{level}, *a{level}]\n", next = level + 1)),
+    );
     for (text, expected) in [(bomb, "too large"), ("- ".repeat(10_000), "too deeply")] {
         assert!(parse("f", text.as_bytes()).unwrap_err().message.contains(expected), "{expected}");
     }
@@ -125,7 +136,10 @@ fn json_schema_is_current_and_agrees_with_the_parser() {
     if std::env::var_os("ALTAIR_BLESS").is_some() {
         std::fs::write(&path, &expected).unwrap();
     }
-    assert!(std::fs::read_to_string(path).unwrap() == expected, "the schema is stale: run this test with ALTAIR_BLESS=1");
+    assert!(
+        std::fs::read_to_string(path).unwrap() == expected,
+        "the schema is stale: run this test with ALTAIR_BLESS=1"
+    );
     let validator = jsonschema::validator_for(&json_schema()).unwrap();
     let is_valid = |text: &str| validator.is_valid(&serde_saphyr::from_str::<Value>(text).unwrap());
     assert!(is_valid(SAMPLE));

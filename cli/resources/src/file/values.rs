@@ -9,8 +9,18 @@ use super::yaml_node::{LineError, Node, NodeValue};
 
 /// Each line has the name of a topic setting and its aliases. A test of the broker's setting table generates it.
 const TOPIC_SETTING_NAMES: &str = include_str!("topic_setting_names.txt");
-const PERMISSIONS: [&str; 10] =
-    ["all", "read", "write", "create", "delete", "alter", "describe", "describe-configs", "alter-configs", "idempotent-write"];
+const PERMISSIONS: [&str; 10] = [
+    "all",
+    "read",
+    "write",
+    "create",
+    "delete",
+    "alter",
+    "describe",
+    "describe-configs",
+    "alter-configs",
+    "idempotent-write",
+];
 
 pub(super) trait FileValue: Sized {
     fn parse(node: &Node) -> Result<Self, LineError>;
@@ -38,14 +48,21 @@ pub(super) enum HeaderValue {
 }
 
 /// Reports that `node` is none of `names`, and suggests the nearest one.
-pub(super) fn unknown_name<'n>(what: &str, node: &Node, names: impl IntoIterator<Item = &'n str>) -> LineError {
+pub(super) fn unknown_name<'n>(
+    what: &str,
+    node: &Node,
+    names: impl IntoIterator<Item = &'n str>,
+) -> LineError {
     // In `{password:text}`, the key includes the value.
     let text = node.text().unwrap_or_default();
     let name: String = text.chars().take_while(|character| !":= ".contains(*character)).take(60).collect();
     let similarity = |known: &str| strsim::jaro_winkler(&name.to_lowercase(), known);
-    let nearest = names.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default();
+    let nearest =
+        names.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default();
     if name == nearest {
-        return node.error(format!("unexpected text after {name:?}; a comma, or a colon and a space, may be missing"));
+        return node.error(format!(
+            "unexpected text after {name:?}; a comma, or a colon and a space, may be missing"
+        ));
     }
     node.error(format!("unknown {what} {name:?}; did you mean {nearest:?}?"))
 }
@@ -138,7 +155,11 @@ impl<T: FileValue> FileValue for BTreeMap<String, T> {
 impl FileValue for Permission {
     fn parse(node: &Node) -> Result<Self, LineError> {
         let name = node.text()?.to_ascii_lowercase();
-        if PERMISSIONS.contains(&name.as_str()) { Ok(Self(name)) } else { Err(unknown_name("permission", node, PERMISSIONS)) }
+        if PERMISSIONS.contains(&name.as_str()) {
+            Ok(Self(name))
+        } else {
+            Err(unknown_name("permission", node, PERMISSIONS))
+        }
     }
 
     fn schema() -> Value {

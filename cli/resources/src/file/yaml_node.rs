@@ -63,7 +63,9 @@ pub(super) fn parse_documents(text: &str) -> Result<Vec<Node>, LineError> {
     let escaped = escape_json(text);
     let events = Parser::new_from_str(escaped.as_deref().unwrap_or(text)).map(|parsed| match parsed {
         Ok((event, span)) => Ok((event, span.start.line())),
-        Err(error) => Err(LineError { line: error.marker().line(), message: format!("invalid YAML: {}", error.info()) }),
+        Err(error) => {
+            Err(LineError { line: error.marker().line(), message: format!("invalid YAML: {}", error.info()) })
+        }
     });
     TreeBuilder { events, anchors: BTreeMap::new(), expanded_bytes: 0 }.read_nodes(0)
 }
@@ -101,10 +103,15 @@ impl<'a, I: Iterator<Item = Result<(Event<'a>, usize), LineError>>> TreeBuilder<
                         && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                     (if is_null { NodeValue::Null } else { NodeValue::Scalar(Rc::from(&*text)) }, anchor, tag)
                 }
-                Event::SequenceStart(_, anchor, tag) => (NodeValue::List(self.read_nodes(depth + 1)?.into()), anchor, tag),
-                Event::MappingStart(_, anchor, tag) => (build_map(&self.read_nodes(depth + 1)?)?, anchor, tag),
+                Event::SequenceStart(_, anchor, tag) => {
+                    (NodeValue::List(self.read_nodes(depth + 1)?.into()), anchor, tag)
+                }
+                Event::MappingStart(_, anchor, tag) => {
+                    (build_map(&self.read_nodes(depth + 1)?)?, anchor, tag)
+                }
                 Event::Alias(anchor) => {
-                    let (node, bytes) = self.anchors.get(&anchor).ok_or_else(|| error("an anchor contains its own alias"))?;
+                    let (node, bytes) =
+                        self.anchors.get(&anchor).ok_or_else(|| error("an anchor contains its own alias"))?;
                     self.expanded_bytes += bytes;
                     (node.value.clone(), 0, None)
                 }

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use super::*;
 use crate::metadata::feature_level;
-use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, kafka_only_settings, parse_setting};
+use crate::metadata::topic::config::{
+    REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, kafka_only_settings, parse_setting,
+};
 
 /// A key, a value, the replicated bytes, and whether the topic's overridden settings also store the value.
 const GOLDEN: [(&str, &str, &[u8], bool); 21] = [
