@@ -1,17 +1,27 @@
-//! The `altair.v1.Provisioning` service: owners of resources, and comparison of secrets.
+//! The `altair.v1.Provisioning` service: validation and owners of resources, and comparison of secrets.
+
+use std::time::Duration;
 
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::pb::resource_check::Check;
 use wire::pb;
 use wire::pb::provisioning_server::Provisioning;
 
-use super::convert::{non_empty, queues};
-use super::security::{acl_from_proto, parse_variant};
+use super::convert::{non_empty, queues, topics};
+use super::schemas::settings_from_proto;
+use super::security::{quota_from_proto, parse_permission, parse_resource_kind, acl_from_proto, parse_variant};
 use super::shared_service_impl::calls;
-use api::{Claim, ClaimBatch, ClaimKind, ClaimedResource, DEFAULT_METADATA_TIMEOUT, Secret, SecretText};
+use api::{CheckPermissionRequest, PutUserRequest, ResolvedSettings, ResourceCheck, Claim, ClaimBatch, ClaimKind, ClaimedResource, DEFAULT_METADATA_TIMEOUT, Secret, SecretText};
 
 calls! {
     Provisioning, |api, context|
 
+    validate_resources(pb::ValidateResourcesRequest { checks })
+        -> pb::ValidateResourcesResponse within DEFAULT_METADATA_TIMEOUT {
+        let results = api.validate_resources(&context, checks.into_iter().map(check_from_proto).collect()).await?;
+        pb::ValidateResourcesResponse { results: results.into_iter().map(result_to_proto).collect() }
+    }
     claim_resources(pb::ChangeClaimsRequest { owner, resources, dry_run })
         -> pb::ChangeClaimsResponse within DEFAULT_METADATA_TIMEOUT {
         api.access.claim_resources(&context, batch_from_proto(owner, resources)?, dry_run).await?;
@@ -70,4 +80,37 @@ fn resource_to_proto(resource: ClaimedResource) -> pb::ResourceRef {
 
 fn claim_to_proto(Claim { resource, owner, applied }: Claim) -> pb::Claim {
     pb::Claim { kind: resource.kind.name().to_owned(), name: resource.name, owner, applied }
+}
+
+fn check_from_proto(check: pb::ResourceCheck) -> Result<ResourceCheck, ApiError> {
+    Ok(match check.check.ok_or_else(|| ApiError::new(ErrorCode::NotSupported, "unknown type of check"))? {
+        Check::Topic(topic) => ResourceCheck::Topic(topics::create_request(topic, Duration::ZERO)),
+        Check::Queue(queue) => ResourceCheck::Queue(Box::new(queues::put_request(queue.name, queue.settings, true))),
+        Check::Subject(subject) => {
+            settings_from_proto(subject.config)?;
+            ResourceCheck::Subject(subject.name)
+        }
+        Check::User(pb::PutUserRequest { name, password, roles, exists }) => {
+            let password = non_empty(password).map(SecretText);
+            ResourceCheck::User(PutUserRequest { name, password, roles, exists })
+        }
+        Check::Acl(rule) => ResourceCheck::Acl(acl_from_proto(rule)?),
+        Check::Quota(quota) => ResourceCheck::Quota(quota_from_proto(Some(quota))?),
+        Check::Permission(pb::CheckRightRequest { user, right, resource, name }) => {
+            let (permission, kind) = (parse_permission(&right)?, parse_resource_kind(&resource)?);
+            ResourceCheck::Permission(CheckPermissionRequest { user, permission, kind, name })
+        }
+        Check::AddedReplicas(count) => ResourceCheck::AddedReplicas(count),
+    })
+}
+
+fn result_to_proto(result: Result<ResolvedSettings, ApiError>) -> pb::ResourceCheckResult {
+    match result {
+        Ok(ResolvedSettings { topic, queue }) => pb::ResourceCheckResult {
+            error: None,
+            topic: topic.map(topics::topic),
+            queue: queue.as_ref().map(queues::settings_to_proto),
+        },
+        Err(error) => pb::ResourceCheckResult { error: Some(error.into()), ..Default::default() },
+    }
 }

@@ -73,12 +73,7 @@ calls! {
     }
     alter_schema_config(pb::AlterSchemaConfigRequest { subject, config, reset_compatibility, reset_mode, force })
         -> pb::GetSchemaConfigResponse within DEFAULT_METADATA_TIMEOUT {
-        let pb::SchemaConfig { compatibility, compatibility_policy, mode } = config.unwrap_or_default();
-        let set = RegistrySettings {
-            compatibility: non_empty(compatibility).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
-            policy: non_empty(compatibility_policy).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
-            mode: non_empty(mode).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
-        };
+        let set = settings_from_proto(config)?;
         let change = SettingsChange { subject: non_empty(subject), set, reset_compatibility, reset_mode, force };
         settings_to_proto(api.schemas.alter_schema_settings(&context, change, Default::default()).await?)
     }
@@ -87,6 +82,15 @@ calls! {
         let versions = versions.into_iter().map(ImportedVersion::try_from).collect::<Result<_, _>>()?;
         pb::ImportSchemasResponse { imported: api.schemas.import_schemas(&context, versions, last_id).await? }
     }
+}
+
+pub(super) fn settings_from_proto(config: Option<pb::SchemaConfig>) -> Result<RegistrySettings, ApiError> {
+        let pb::SchemaConfig { compatibility, compatibility_policy, mode } = config.unwrap_or_default();
+        Ok(RegistrySettings {
+            compatibility: non_empty(compatibility).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
+            policy: non_empty(compatibility_policy).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
+            mode: non_empty(mode).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
+})
 }
 
 fn selector(version: u32) -> VersionSelector {

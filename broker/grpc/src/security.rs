@@ -103,7 +103,7 @@ fn key_to_proto(key: ApiKeyDescription) -> pb::Key {
     pb::Key { id, user, created_ms, expires_ms: expires_ms.unwrap_or_default(), note }
 }
 
-fn quota_from_proto(quota: Option<pb::Quota>) -> Result<Quota, ApiError> {
+pub(super) fn quota_from_proto(quota: Option<pb::Quota>) -> Result<Quota, ApiError> {
     let pb::Quota { kind, name, produce_bytes: produced, fetch_bytes: fetched, requests, connections } =
         quota.unwrap_or_default();
     Ok(Quota { kind: parse_quota_kind(&kind)?, name, produced, fetched, requests, connections })
@@ -119,12 +119,12 @@ fn parse_quota_kind(text: &str) -> Result<QuotaKind, ApiError> {
     parse_variant("a valid quota kind", &QuotaKind::ALL, |kind| kind.name(), text)
 }
 
-fn parse_permission(text: &str) -> Result<AclOperation, ApiError> {
+pub(super) fn parse_permission(text: &str) -> Result<AclOperation, ApiError> {
     let variants = [&AclOperation::NATIVE[..], &AclOperation::KAFKA_SPECIFIC].concat();
     parse_variant("a valid permission", &variants, |permission| permission.name(), text)
 }
 
-fn parse_resource_kind(text: &str) -> Result<ResourceKind, ApiError> {
+pub(super) fn parse_resource_kind(text: &str) -> Result<ResourceKind, ApiError> {
     parse_variant("a valid resource type", &ResourceKind::ALL, |kind| kind.name(), text)
 }
 

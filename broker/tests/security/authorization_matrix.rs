@@ -21,6 +21,7 @@ const PUBLIC_OPERATIONS: &[Operation] = &[Operation::WhoAmI, Operation::ListOwnR
 const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::ListGroups,
     Operation::ListClaims,
+    Operation::ValidateResources,
     Operation::ListQueues,
     Operation::ListScheduled,
     Operation::ListDeletedTopics,

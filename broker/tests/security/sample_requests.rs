@@ -182,6 +182,7 @@ pub async fn call_operation(
         | Operation::WhoAmI => call_security_operation(api, context, operation).await,
         Operation::ClaimResources => api.access.claim_resources(context, sample_claims(), true).await,
         Operation::ReleaseResources => api.access.release_resources(context, sample_claims(), true).await,
+        Operation::ValidateResources => api.validate_resources(context, Vec::new()).await.map(drop),
         Operation::ListClaims => api.access.list_claims(context, None).await.map(drop),
         Operation::CheckPassword => {
             api.access.check_user_password(context, "eve".into(), SecretText("x".into())).await.map(drop)

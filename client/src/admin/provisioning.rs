@@ -9,6 +9,8 @@ use crate::error::ClientError;
 calls! {
     /// Records the owners of resources, and compares secrets. Any broker can serve these requests.
     ProvisioningAdmin, provisioning:
+    /// Validates declarations of resources, and returns their settings in canonical form.
+    validate_resources(ValidateResourcesRequest) -> ValidateResourcesResponse, Always;
     /// Records the owner of all given resources, or of none if one has another owner.
     claim_resources(ChangeClaimsRequest) -> ChangeClaimsResponse, Always;
     /// Removes an owner's claims, so that another owner can claim the resources.

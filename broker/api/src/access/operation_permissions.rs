@@ -363,6 +363,8 @@ operations! {
     ReleaseResources: Alter Cluster,
     /// List the owners of resources.
     ListClaims: Describe Topic,
+    /// Validate declarations of resources.
+    ValidateResources: Describe Topic,
     /// Get the caller's identity.
     WhoAmI: Describe Cluster,
     /// List the caller's permissions.
@@ -421,6 +423,7 @@ impl Operation {
                 | Self::ClaimResources
                 | Self::ReleaseResources
                 | Self::ListClaims
+                | Self::ValidateResources
                 | Self::UpdateTopic
                 | Self::DeleteTopic
                 | Self::DeleteOffsets

@@ -38,7 +38,7 @@ impl From<Quota> for QuotaUpdate {
 }
 
 impl QuotaUpdate {
-    fn merge(&self, existing: Option<SecurityEntry>) -> Result<Quota, ApiError> {
+    pub(crate) fn merge(&self, existing: Option<SecurityEntry>) -> Result<Quota, ApiError> {
         if !self.remove.iter().all(|name| LIMIT_NAMES.contains(&name.as_str())) {
             return Err(invalid(
                 "unknown quota limit",

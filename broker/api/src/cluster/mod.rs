@@ -11,6 +11,7 @@ mod monitoring;
 mod partition_growth;
 mod reassignment_jobs;
 mod replica_admin;
+pub(crate) mod resource_validation;
 mod rpc;
 mod status;
 mod unclean_recovery;

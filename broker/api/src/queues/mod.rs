@@ -26,7 +26,7 @@ pub(crate) mod rpc;
 pub(crate) mod runtime;
 mod share;
 mod unfinished_records;
-mod validate_settings;
+pub(crate) mod validate_settings;
 mod validate_target_topics;
 mod webhook_pusher_interface;
 mod webhook_secrets;

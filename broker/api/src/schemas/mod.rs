@@ -29,6 +29,7 @@ use crate::access::AccessLayer;
 use crate::schemas::parser::ParsedSchemaCache;
 use crate::schemas::stored_schemas::stored;
 
+pub(crate) use types::validate_subject;
 pub use types::{
     ImportedVersion, ListSchemasQuery, MessageNumbering, RegisterSchemaRequest, RegisteredSchema,
     SchemaDefinition, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings, SubjectDescription,

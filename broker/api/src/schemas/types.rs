@@ -235,7 +235,7 @@ pub fn parse_guid(text: &str) -> Result<Uuid, ApiError> {
 }
 
 /// Rejects a name that no subject can have.
-pub(super) fn validate_subject(name: &str) -> Result<(), ApiError> {
+pub(crate) fn validate_subject(name: &str) -> Result<(), ApiError> {
     // In Confluent's API, `:.context:name` is a subject in another context.
     let is_valid = (1..=MAX_SUBJECT_BYTES).contains(&name.len())
         && !name.chars().any(char::is_control)

@@ -8,6 +8,7 @@ pub(crate) mod key_placement;
 mod layer;
 mod plan_copy;
 pub(crate) mod read_only_checks;
+mod resolve_settings;
 pub(crate) mod restore_checks;
 mod settings_stored_in_labels;
 mod undelete;
@@ -655,7 +656,7 @@ impl TopicLayer {
 }
 
 /// Checks for a dry run that the brokers can host `added` more partitions. The state machine checks real changes.
-fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), MetadataCommandError> {
+pub(crate) fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), MetadataCommandError> {
     let eligible: Vec<_> =
         eligible_brokers::candidate_brokers(image, rf).iter().map(|broker| broker.id).collect();
     ReplicaCountsByBroker::new(image).check_total(&eligible, added, rf)

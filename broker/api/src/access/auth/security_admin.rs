@@ -69,7 +69,7 @@ pub struct CheckPermissionRequest {
     pub name: String,
 }
 
-fn validate_password(password: &SecretText) -> Result<(), ApiError> {
+pub(crate) fn validate_password(password: &SecretText) -> Result<(), ApiError> {
     if (1..=PASSWORD_BYTES_MAX).contains(&password.0.len()) {
         return Ok(());
     }

@@ -7,7 +7,7 @@ mod record_inspection;
 
 pub(crate) use describe::{description_to_proto, seek_response};
 pub(crate) use leases::{max_response_bytes, receive_request, receive_response, settle_request};
-pub(crate) use queue_admin::{put_request, seek_request};
+pub(crate) use queue_admin::{put_request, seek_request, settings_to_proto};
 pub(crate) use record_inspection::{
     dead_letter_query, dead_letters_response, scheduled_response, settle_dead_letters_request, trace_response,
 };
