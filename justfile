@@ -155,6 +155,12 @@ sim-mirror *ARGS="--seeds 0..80":
 mirror-operator SEEDS="1..31":
     ALTAIR_OPERATOR_SEEDS={{SEEDS}} cargo test --locked --workspace --test integration mirror_operator::random
 
+# Time `apply` with TOPICS topics and five ACLs each, while the command and a broker are killed.
+[group('full')]
+apply-scale TOPICS="250,500,1000":
+    cargo build --release --locked --bins
+    ALTAIR_APPLY_TOPICS={{TOPICS}} cargo test --release --locked -p cluster-test --test integration resource_files::interrupted -- --nocapture
+
 # Simulate a cluster of 100 brokers under faults: `just sim-large`, `just sim-large --seeds 3..6`.
 [group('full')]
 sim-large *ARGS="--seeds 0..2":

@@ -10,6 +10,7 @@ use wire::topic_label::Selector;
 
 use crate::backslash_escapes;
 use crate::command::acl::args::AclCommand;
+use crate::command::apply::args::{ApplyArgs, ResourceFileArgs};
 use crate::command::audit::args::AuditCommand;
 use crate::command::backup::args::BackupCommand;
 use crate::command::bench::args::BenchCommand;
@@ -238,6 +239,15 @@ pub(crate) enum Command {
     /// Check cluster health, rebalance, finalize a rolling upgrade, or recover from quorum loss
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Create and update the topics, queues, subscriptions, schemas, users, ACLs and quotas that files declare
+    #[command(after_help = "Example: altair-cli apply -f shop.yaml --prune --dry-run")]
+    Apply(ApplyArgs),
+    /// Show the changes that `apply` would make. Exits with code 10 if there are any
+    #[command(after_help = "Example: altair-cli diff -f shop.yaml")]
+    Diff(ResourceFileArgs),
+    /// Print the cluster's resources as a file for `apply`, without secrets
+    #[command(after_help = "Example: altair-cli export > cluster.yaml")]
+    Export,
     /// Back up topics to a directory or S3 bucket and restore them (disaster recovery)
     #[command(subcommand)]
     Backup(BackupCommand),

@@ -1,6 +1,7 @@
 //! Dispatches a parsed command line. Each top-level command has its own module.
 
 pub(crate) mod acl;
+pub(crate) mod apply;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod bench;
@@ -14,6 +15,7 @@ pub(crate) mod dlq;
 pub(crate) mod encryption_keys;
 pub(crate) mod explain;
 mod explain_error_code;
+mod export;
 mod format_helpers;
 pub(crate) mod get;
 pub(crate) mod group;
@@ -66,6 +68,9 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Message(command) => message::run(&context, command).await,
         Command::Broker(command) => broker::run(&context, command).await,
         Command::Cluster(command) => cluster::run(&context, command).await,
+        Command::Apply(command) => apply::run(&context, &command).await,
+        Command::Diff(command) => apply::diff(&context, &command).await,
+        Command::Export => export::run(&context).await,
         Command::Backup(command) => Box::pin(backup::run(&context, command)).await,
         Command::Mirror(command) => Box::pin(mirror::run(&context, command)).await,
         Command::Job(command) => job::run(&context, command).await,

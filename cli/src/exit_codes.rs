@@ -21,7 +21,7 @@ pub const DENIED: u8 = 5;
 pub const UNAVAILABLE: u8 = 6;
 /// The command timed out, or it is unknown whether it took effect.
 pub const TIMEOUT: u8 = 7;
-/// `cluster health` found the cluster unhealthy.
+/// `cluster health` found the cluster unhealthy, or another check such as `diff` found a problem.
 pub const UNHEALTHY: u8 = 10;
 
 /// The reason why a command ends early.

@@ -5,5 +5,6 @@ mod failover;
 mod keys;
 mod log_dump;
 mod queues;
+mod resource_files;
 mod topics;
 mod workload;

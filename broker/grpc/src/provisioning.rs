@@ -4,15 +4,20 @@ use std::time::Duration;
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::pb::resource_check::Check;
 use wire::pb;
 use wire::pb::provisioning_server::Provisioning;
+use wire::pb::resource_check::Check;
 
 use super::convert::{non_empty, queues, topics};
 use super::schemas::settings_from_proto;
-use super::security::{quota_from_proto, parse_permission, parse_resource_kind, acl_from_proto, parse_variant};
+use super::security::{
+    acl_from_proto, parse_permission, parse_resource_kind, parse_variant, quota_from_proto,
+};
 use super::shared_service_impl::calls;
-use api::{CheckPermissionRequest, PutUserRequest, ResolvedSettings, ResourceCheck, Claim, ClaimBatch, ClaimKind, ClaimedResource, DEFAULT_METADATA_TIMEOUT, Secret, SecretText};
+use api::{
+    CheckPermissionRequest, Claim, ClaimBatch, ClaimKind, ClaimedResource, DEFAULT_METADATA_TIMEOUT,
+    PutUserRequest, ResolvedSettings, ResourceCheck, Secret, SecretText,
+};
 
 calls! {
     Provisioning, |api, context|
@@ -85,7 +90,9 @@ fn claim_to_proto(Claim { resource, owner, applied }: Claim) -> pb::Claim {
 fn check_from_proto(check: pb::ResourceCheck) -> Result<ResourceCheck, ApiError> {
     Ok(match check.check.ok_or_else(|| ApiError::new(ErrorCode::NotSupported, "unknown type of check"))? {
         Check::Topic(topic) => ResourceCheck::Topic(topics::create_request(topic, Duration::ZERO)),
-        Check::Queue(queue) => ResourceCheck::Queue(Box::new(queues::put_request(queue.name, queue.settings, true))),
+        Check::Queue(queue) => {
+            ResourceCheck::Queue(Box::new(queues::put_request(queue.name, queue.settings, true)))
+        }
         Check::Subject(subject) => {
             settings_from_proto(subject.config)?;
             ResourceCheck::Subject(subject.name)

@@ -85,12 +85,18 @@ calls! {
 }
 
 pub(super) fn settings_from_proto(config: Option<pb::SchemaConfig>) -> Result<RegistrySettings, ApiError> {
-        let pb::SchemaConfig { compatibility, compatibility_policy, mode } = config.unwrap_or_default();
-        Ok(RegistrySettings {
-            compatibility: non_empty(compatibility).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
-            policy: non_empty(compatibility_policy).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
-            mode: non_empty(mode).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
-})
+    let pb::SchemaConfig { compatibility, compatibility_policy, mode } = config.unwrap_or_default();
+    Ok(RegistrySettings {
+        compatibility: non_empty(compatibility)
+            .map(|name| name.parse())
+            .transpose()
+            .map_err(ApiError::from)?,
+        policy: non_empty(compatibility_policy)
+            .map(|name| name.parse())
+            .transpose()
+            .map_err(ApiError::from)?,
+        mode: non_empty(mode).map(|name| name.parse()).transpose().map_err(ApiError::from)?,
+    })
 }
 
 fn selector(version: u32) -> VersionSelector {

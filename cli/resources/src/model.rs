@@ -129,10 +129,15 @@ pub struct AclEntry {
 }
 
 /// A password, a signing secret or a header value. Its `Debug` output omits the value.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
 impl ResourceKind {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        let kinds = [Self::Subject, Self::Topic, Self::Queue, Self::User, Self::Acl, Self::Quota];
+        kinds.into_iter().find(|kind| kind.name() == name)
+    }
+
     /// Returns the lowercase name of the type.
     pub fn name(self) -> &'static str {
         match self {

@@ -75,7 +75,11 @@ impl Api {
         })
     }
 
-    fn run_resource_check(&self, context: &RequestContext, check: ResourceCheck) -> Result<ResolvedSettings, ApiError> {
+    fn run_resource_check(
+        &self,
+        context: &RequestContext,
+        check: ResourceCheck,
+    ) -> Result<ResolvedSettings, ApiError> {
         let (image, mut resolved) = (self.access.deps().metadata.image(), ResolvedSettings::default());
         match check {
             ResourceCheck::Topic(request) => resolved.topic = Some(self.topics.resolve_settings(request)?),

@@ -656,7 +656,11 @@ impl TopicLayer {
 }
 
 /// Checks for a dry run that the brokers can host `added` more partitions. The state machine checks real changes.
-pub(crate) fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), MetadataCommandError> {
+pub(crate) fn check_replica_limit(
+    image: &MetadataImage,
+    added: u32,
+    rf: u32,
+) -> Result<(), MetadataCommandError> {
     let eligible: Vec<_> =
         eligible_brokers::candidate_brokers(image, rf).iter().map(|broker| broker.id).collect();
     ReplicaCountsByBroker::new(image).check_total(&eligible, added, rf)

@@ -1,0 +1,171 @@
+//! Deletes or releases the resources that the owner applied earlier, but does not declare anymore.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use diagnostics::format::pluralize;
+use serde_json::{Value, json};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::pb;
+
+use super::comparison::{Comparison, resource_ref};
+use crate::model::ResourceKind::{Acl, Queue, Quota, Subject, Topic, User};
+use crate::model::{AclEntry, ResourceId, ResourceSet, SubjectSpec};
+use crate::plan::{ChangeAction, Operation, Phase, ResourceChange, UndeclaredPolicy};
+
+/// Resource IDs, with the entry of each ACL.
+type ResourceIndex<'a> = BTreeMap<ResourceId, Option<&'a AclEntry>>;
+
+const IN_USE_HINT: &str =
+    "resolve that first, declare it again, or use --release to keep it without an owner";
+
+pub(super) fn compare(comparison: &mut Comparison<'_>, policy: UndeclaredPolicy) -> Result<(), ApiError> {
+    let (declared, state) = (comparison.declared, comparison.state);
+    let invalid =
+        |message: &str, hint: &str| Err(ApiError::new(ErrorCode::InvalidRequest, message).hint(hint));
+    let Some(owner) = &declared.owner else {
+        return match policy {
+            UndeclaredPolicy::Keep => Ok(()),
+            _ => invalid("--prune and --release need an owner", "add `owner: NAME` to the file"),
+        };
+    };
+    let (listed, mut undeclared) = (index(declared), index(&state.resources));
+    undeclared.retain(|id, _| state.owners.get(id) == Some(owner) && !listed.contains_key(id));
+    for id in state.reservations.iter().filter(|id| undeclared.remove(*id).is_some()) {
+        comparison.warn(id, "it is kept without an owner, because the run that declared it was interrupted");
+    }
+    match policy {
+        _ if undeclared.is_empty() => {}
+        UndeclaredPolicy::Keep => {
+            let count = pluralize(undeclared.len() as u64, "undeclared resource");
+            comparison.plan.warnings.push(format!("owner {owner:?} has {count}, which --prune would delete"));
+        }
+        UndeclaredPolicy::Delete if listed.is_empty() && !declared.has_lists => {
+            let hint = "to delete all resources of the owner, declare an empty list such as `topics: []`";
+            return invalid(
+                "the input has only an owner, so --prune would delete all of its resources",
+                hint,
+            );
+        }
+        UndeclaredPolicy::Delete => {
+            check_unused(comparison, &undeclared);
+            delete_subjects(comparison, &undeclared);
+            undeclared.into_iter().rev().for_each(|(id, acl)| delete(comparison, id, acl));
+        }
+        UndeclaredPolicy::Release => {
+            for (id, acl) in undeclared {
+                comparison.plan.releases.push(resource_ref(&id, acl));
+                let fields = [("owner".to_owned(), (json!(owner), Value::Null))].into();
+                let change = ResourceChange { id, action: ChangeAction::Update, fields, loss: None };
+                comparison.plan.changes.push(change);
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn index(set: &ResourceSet) -> ResourceIndex<'_> {
+    let named = (set.subjects.keys().map(|name| Subject.id(name)))
+        .chain(set.topics.keys().map(|name| Topic.id(name)))
+        .chain(set.queues.keys().map(|name| Queue.id(name)))
+        .chain(set.users.keys().map(|name| User.id(name)))
+        .chain(set.quotas.keys().map(|name| Quota.id(name)));
+    named.map(|id| (id, None)).chain(set.acls.iter().map(|acl| (Acl.id(acl), Some(acl)))).collect()
+}
+
+/// Rejects the deletion of resources that a remaining resource or a client depends on.
+fn check_unused(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>) {
+    let (declared, state) = (comparison.declared, comparison.state);
+    let mut uses: BTreeMap<ResourceId, String> = BTreeMap::new();
+    uses.extend(state.topics_in_use.iter().map(|(name, reason)| (Topic.id(name), reason.clone())));
+    for (name, queue) in comparison.resulting_queues() {
+        if !deleted.contains_key(&Queue.id(name)) {
+            let topics = queue.settings.topics.iter().map(String::as_str).chain(queue.output_topics());
+            uses.extend(topics.map(|topic| (Topic.id(topic), format!("queue {name} uses it"))));
+        }
+    }
+    let other_topics = state.resources.topics.iter().filter(|(name, _)| !declared.topics.contains_key(*name));
+    for (name, topic) in other_topics.chain(&declared.topics) {
+        if topic.protected == Some(true) {
+            uses.insert(Topic.id(name), "it is protected".to_owned());
+        }
+        for part in ["key", "value"] {
+            if topic.config.contains_key(&format!("{part}_schema_validation"))
+                && !deleted.contains_key(&Topic.id(name))
+            {
+                uses.insert(
+                    Subject.id(format!("{name}-{part}")),
+                    format!("topic {name} validates records with it"),
+                );
+            }
+        }
+    }
+    for acl in state.resources.acls.union(&declared.acls) {
+        if acl.is_built_in() {
+            uses.insert(Acl.id(acl), "it is built in".to_owned());
+        } else if !deleted.contains_key(&Acl.id(acl)) {
+            uses.insert(User.id(&acl.principal), format!("that would also delete the ACL {acl}"));
+        }
+    }
+    uses.insert(User.id(&state.caller.name), "you are logged in as this user".to_owned());
+    for (id, reason) in uses.iter().filter(|(id, _)| deleted.contains_key(*id)) {
+        comparison.reject(id, format!("it cannot be deleted, because {reason}"), IN_USE_HINT);
+    }
+}
+
+/// Deletes each subject before the subjects that it references.
+fn delete_subjects(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>) {
+    let (declared, state) = (comparison.declared, comparison.state);
+    let mut remaining: Vec<(&String, &SubjectSpec)> =
+        state.resources.subjects.iter().chain(&declared.subjects).collect();
+    let is_deleted = |name: &String| deleted.contains_key(&Subject.id(name));
+    loop {
+        let (count, mut referenced) = (remaining.len(), BTreeSet::<&String>::new());
+        for &(name, subject) in &remaining {
+            let references = subject.versions.iter().flat_map(|spec| &spec.schema.references);
+            referenced.extend(references.map(|used| &used.subject).filter(|used| *used != name));
+        }
+        for (name, _) in remaining.extract_if(.., |(name, _)| is_deleted(name) && !referenced.contains(*name))
+        {
+            comparison.schedule(Phase::DeleteSubjects, &Subject.id(name), Operation::DeleteSubject);
+        }
+        if remaining.len() == count {
+            break;
+        }
+    }
+    for (name, _) in remaining.into_iter().filter(|(name, _)| is_deleted(name)) {
+        let message = "it cannot be deleted, because another subject references it";
+        comparison.reject(&Subject.id(name), message, IN_USE_HINT);
+    }
+}
+
+/// ACLs and quotas need no confirmation, because applying the previous files restores them completely.
+fn delete(comparison: &mut Comparison<'_>, id: ResourceId, acl: Option<&AclEntry>) {
+    let loss = match id.kind {
+        Subject => Some("soft-deletes all versions"),
+        Topic => {
+            comparison.schedule(Phase::DeleteTopics, &id, Operation::DeleteTopic);
+            Some("deletes all records")
+        }
+        Queue => {
+            comparison.schedule(Phase::DeleteQueues, &id, Operation::DeleteQueue);
+            Some("drops the backlog")
+        }
+        User => {
+            comparison.schedule(Phase::DeleteSecurity, &id, Operation::DeleteUser);
+            Some("deletes the user's password and API tokens")
+        }
+        Acl => {
+            comparison.plan.removed_acls.extend(acl.cloned());
+            None
+        }
+        Quota => {
+            let (kind, name) = id.name.split_once('/').unwrap_or_default();
+            let request = pb::DeleteQuotaRequest { kind: kind.to_owned(), name: name.to_owned() };
+            comparison.schedule(Phase::DeleteSecurity, &id, Operation::DeleteQuota(request));
+            None
+        }
+    };
+    let change = ResourceChange { id, action: ChangeAction::Delete, fields: BTreeMap::new(), loss };
+    comparison.plan.changes.push(change);
+}

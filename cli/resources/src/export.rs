@@ -1,0 +1,110 @@
+//! Describes a cluster as a resource file.
+
+use client::{Client, ClientError};
+use serde_json::{Value, json};
+use wire::error_code::ErrorCode;
+use wire::pb;
+
+use crate::cluster_state::ClusterState;
+use crate::file_fields::{self, FieldMap};
+use crate::model::{AclEntry, ResourceSet};
+
+/// The resources of a cluster in the format of a resource file, without secrets or an owner.
+#[derive(Debug)]
+pub struct ClusterExport {
+    /// The contents of the file.
+    pub document: Value,
+    /// The resources that had to be omitted.
+    pub warnings: Vec<String>,
+}
+
+impl ClusterExport {
+    /// Exports the resources that the caller may describe.
+    ///
+    /// # Errors
+    /// The error of the first request that fails.
+    pub async fn read(client: &Client) -> Result<Self, ClientError> {
+        let (mut state, mut warnings) = (ClusterState::default(), Vec::new());
+        // Waits until the brokers have every acknowledged change.
+        match client.provisioning().validate_resources(pb::ValidateResourcesRequest::default()).await {
+            Err(error) if error.code() != ErrorCode::UnsupportedVersion => return Err(error),
+            _ => {}
+        }
+        state.read_topics(client).await?;
+        state.read_queues(client).await?;
+        state.read_subjects(client).await?;
+        match state.read_security(client).await {
+            Err(error) if error.code() == ErrorCode::Denied => {
+                warnings.push(format!("users, ACLs and quotas are omitted: {error}"));
+            }
+            result => drop(result?),
+        }
+        Ok(Self { document: to_document(&state, &mut warnings), warnings })
+    }
+}
+
+pub(crate) fn to_document(state: &ClusterState, warnings: &mut Vec<String>) -> Value {
+    let ResourceSet { topics, users, quotas, .. } = &state.resources;
+    let topics: Value =
+        topics.iter().map(|(name, topic)| entry("name", name, file_fields::topic(topic))).collect();
+    let users: Value =
+        users.iter().map(|(name, user)| entry("name", name, file_fields::user(user))).collect();
+    let quotas: Value =
+        quotas.values().map(|quota| entry(&quota.kind, &quota.name, file_fields::quota(quota))).collect();
+    let (subscriptions, queues): (Vec<_>, Vec<_>) = queue_entries(&state.resources, warnings)
+        .into_iter()
+        .partition(|entry| entry.get("url").or(entry.get("to")).is_some());
+    let mut schemas = Vec::new();
+    for (name, subject) in &state.resources.subjects {
+        let mut settings = state.subject_configs.get(name).map(file_fields::subject).unwrap_or_default();
+        for version in &subject.versions {
+            let mut fields = file_fields::schema(version);
+            fields.append(&mut settings);
+            schemas.push(entry("subject", name, fields));
+        }
+    }
+    Value::Object(file_fields::without_unset(json!({
+        "topics": topics, "queues": queues, "subscriptions": subscriptions, "schemas": schemas,
+        "users": users, "acls": acl_entries(&state.resources, warnings), "quotas": quotas,
+    })))
+}
+
+fn entry(key: &str, name: &str, mut fields: FieldMap) -> Value {
+    fields.insert(key.to_owned(), name.into());
+    fields.into()
+}
+
+fn queue_entries(resources: &ResourceSet, warnings: &mut Vec<String>) -> Vec<Value> {
+    let mut entries = Vec::new();
+    for (name, queue) in &resources.queues {
+        if queue.settings.topics.is_empty() {
+            warnings.push(format!("share group {name} is omitted: it has no topics"));
+        } else if queue.webhook_url().is_some_and(|url| url.ends_with('…')) {
+            warnings.push(format!("subscription {name} is omitted: you may not describe it"));
+        } else {
+            let mut fields = file_fields::queue(queue);
+            if !queue.headers.is_empty() && queue.webhook_url().is_some() {
+                let names = queue.headers.keys().map(|name| (name.clone(), Value::Null));
+                fields.insert("headers".to_owned(), names.collect());
+            }
+            entries.push(entry("name", name, fields));
+        }
+    }
+    entries
+}
+
+fn acl_entries(resources: &ResourceSet, warnings: &mut Vec<String>) -> Vec<Value> {
+    let has_file_form =
+        |acl: &&AclEntry| if acl.name == "*" { !acl.prefix } else { acl.resource != "cluster" };
+    let (acls, omitted): (Vec<&AclEntry>, Vec<_>) =
+        resources.acls.iter().filter(|acl| !acl.is_built_in()).partition(has_file_form);
+    warnings.extend(omitted.iter().map(|acl| format!("a file cannot express the ACL {acl}")));
+    let groups = acls.chunk_by(|a, b| a.deny == b.deny && file_fields::acl(a) == file_fields::acl(b));
+    let to_entry = |group: &[&AclEntry]| {
+        let mut fields = file_fields::acl(group[0]);
+        let effect = if group[0].deny { "deny" } else { "allow" };
+        fields.insert(effect.to_owned(), group.iter().map(|acl| acl.permission.as_str()).collect());
+        Value::Object(fields)
+    };
+    groups.map(to_entry).collect()
+}

@@ -1,0 +1,77 @@
+//! The fields of each resource under their keys in a resource file, for exports and plans. Secrets are omitted.
+
+use serde_json::{Map, Value, json};
+use wire::pb;
+
+use crate::model::{AclEntry, QueueSpec, SchemaSpec, TopicSpec, UserSpec};
+
+pub(crate) type FieldMap = Map<String, Value>;
+
+pub(crate) fn topic(topic: &TopicSpec) -> FieldMap {
+    let TopicSpec { partitions, replication_factor, config, labels, protected } = topic;
+    without_unset(json!({
+        "partitions": partitions, "replication_factor": replication_factor,
+        "config": config, "labels": labels, "protected": protected,
+    }))
+}
+
+pub(crate) fn queue(queue: &QueueSpec) -> FieldMap {
+    let (settings, push) = (&queue.settings, queue.settings.push.clone().unwrap_or_default());
+    let limit = |value: Option<u32>| value.filter(|value| *value > 0);
+    without_unset(json!({
+        "topics": settings.topics, "mode": settings.mode, "start": settings.start, "filter": settings.filter,
+        "lease_ms": settings.lease_ms, "max_attempts": limit(settings.max_attempts),
+        "initial_backoff_ms": settings.backoff_first_ms, "max_backoff_ms": settings.backoff_most_ms,
+        "ttl_ms": settings.ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
+        "dead_letter_topic": queue.dead_letter_topic(), "discard": queue.discards(),
+        "url": queue.webhook_url(), "to": queue.target_topic(),
+        "batch": push.batch, "rate": limit(push.rate), "max_in_flight": limit(push.max_in_flight),
+        "timeout_ms": push.timeout_ms, "connect_timeout_ms": push.connect_timeout_ms,
+        "probe_every_ms": push.probe_every_ms, "decode": push.decode,
+    }))
+}
+
+pub(crate) fn subject(config: &pb::SchemaConfig) -> FieldMap {
+    without_unset(json!({
+        "compatibility": config.compatibility, "compatibility_policy": config.compatibility_policy,
+    }))
+}
+
+pub(crate) fn schema(SchemaSpec { version, schema }: &SchemaSpec) -> FieldMap {
+    let references = schema.references.iter();
+    let references: Value = references
+        .map(|used| json!({ "name": used.name, "subject": used.subject, "version": used.version }))
+        .collect();
+    without_unset(json!({
+        "version": version, "type": schema.schema_type.to_ascii_lowercase(), "text": schema.text,
+        "references": references,
+    }))
+}
+
+pub(crate) fn user(user: &UserSpec) -> FieldMap {
+    without_unset(json!({ "roles": user.roles }))
+}
+
+/// Omits the permission, because one entry of a file lists several.
+pub(crate) fn acl(acl: &AclEntry) -> FieldMap {
+    let name = if acl.resource == "cluster" { json!(true) } else { json!(acl.name) };
+    without_unset(json!({
+        "principal": acl.principal, (acl.resource.replace('-', "_")): name,
+        "prefix": acl.prefix, "host": acl.host,
+    }))
+}
+
+pub(crate) fn quota(quota: &pb::Quota) -> FieldMap {
+    without_unset(json!({
+        "produce_bytes": quota.produce_bytes, "fetch_bytes": quota.fetch_bytes,
+        "requests": quota.requests, "connections": quota.connections,
+    }))
+}
+
+/// Returns the fields of an object that are not null, false or empty.
+pub(crate) fn without_unset(object: Value) -> FieldMap {
+    let Value::Object(mut fields) = object else { return FieldMap::new() };
+    let unset = [json!(null), json!(false), json!(""), json!([]), json!({})];
+    fields.retain(|_, value| !unset.contains(value));
+    fields
+}
