@@ -145,7 +145,9 @@ async fn claims_are_paged_authorized_and_audited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn secrets_are_set_and_compared_without_being_revealed() {
-    let (config, disk) = (secure_config(), Arc::new(disk::faulty::FaultyDisk::without_crashes()));
+    let (mut config, disk) = (secure_config(), Arc::new(disk::faulty::FaultyDisk::without_crashes()));
+    // An allowed host does not use a proxy that the environment may set.
+    config.push.allow = vec!["crm.invalid".to_owned()];
     let broker =
         start_node(frontends(&config), config, disk, Clock::system(), Arc::new(NetWithoutDns)).await.unwrap();
     wait_for_admin(&broker).await;
