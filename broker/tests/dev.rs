@@ -5,7 +5,7 @@
 mod command_scanner;
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
@@ -76,6 +76,27 @@ fn dev_cluster_is_discovered_from_any_directory_after_a_broker_is_killed() {
     assert!(dev_process.wait().expect("process should exit").success());
     let after = stderr_text(&run(&["dev", "status"]));
     assert!(after.contains("try: altair dev --dir .altair-dev"), "{after}");
+}
+
+#[test]
+fn dev_cluster_starts_with_the_resources_of_a_file() {
+    let home = tempfile::tempdir().expect("temp dir should be created");
+    let run = |text: &str| {
+        std::fs::write(home.path().join("shop.yaml"), text).expect("file should be written");
+        let (stdin, mut commands) = std::io::pipe().expect("pipe should be created");
+        commands.write_all(b"quit\n").expect("command should be written");
+        let args = ["dev", "--brokers", "1", "--free-ports", "--apply", "../shop.yaml"];
+        let output = altair(home.path(), &args).stdin(stdin).output().expect("altair should start");
+        (output.status.success(), stderr_text(&output))
+    };
+    for (text, succeeds, expected) in [
+        ("topcis: []", false, "shop.yaml:1: unknown key"),
+        ("topics: [{name: orders}]", true, "changes applied: 1"),
+        ("topics: [{name: orders, config: {retention_ms: 1h}}]", false, "orders"),
+    ] {
+        let (success, log) = run(text);
+        assert!(success == succeeds && log.contains(expected), "{text}: {log}");
+    }
 }
 
 fn ends_with_flag(words: &[&str]) -> bool {

@@ -77,7 +77,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("mirror", "broker/mirror", &["mutant", "api", "client", "disk", "engine", "wire"]),
     ("kafka-source", "broker/kafka-source", &["engine", "kafka-server", "mirror", "outbound-http", "wire"]),
     ("text-frontend", "broker/examples/text-frontend", &["api", "engine", "wire"]),
-    ("local-cluster", "broker/local", &["client", "wire"]),
+    ("local-cluster", "broker/local", &["client", "resources", "wire"]),
     (
         "broker",
         "broker",

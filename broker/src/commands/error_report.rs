@@ -11,6 +11,8 @@ use wire::error_code::ErrorCode;
 pub(super) fn print_error(error: &anyhow::Error) {
     let text = match error_code(error) {
         Some(code) => format!("error[{code}]: {error:#}"),
+        // The text of this error starts with its code.
+        None if error.chain().count() == 1 && error.is::<wire::api_error::ApiError>() => error.to_string(),
         None => format!("error: {error:#}"),
     };
     let mut err = std::io::stderr();

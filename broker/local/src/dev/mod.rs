@@ -43,7 +43,7 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// `altair dev broker kill 2`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = format!(
-    "Examples:\n  altair dev --brokers 3\n  altair dev broker kill 2\n\n\
+    "Examples:\n  altair dev --brokers 3\n  altair dev --apply shop.yaml\n  altair dev broker kill 2\n\n\
      Commands (at the prompt, or as COMMAND):\n{}",
     command_parser::HELP
 ))]
@@ -64,6 +64,10 @@ pub struct DevArgs {
     /// admin), and the password is ALTAIR_SECURITY__ADMIN__PASSWORD (default: randomly generated).
     #[arg(long)]
     tls: bool,
+    /// Create or update the resources in this file or directory; can be repeated. A change that would lose records
+    /// is rejected.
+    #[arg(long, value_name = "FILE", conflicts_with = "words")]
+    apply: Vec<PathBuf>,
     /// Send this command to the cluster that is already running in DIR, for example: broker kill 2.
     #[arg(value_name = "COMMAND")]
     words: Vec<String>,
@@ -90,6 +94,7 @@ async fn run_async(
     if !args.words.is_empty() {
         return run_one_shot(&args, discovery_path.as_deref()).await;
     }
+    let declared = (!args.apply.is_empty()).then(|| resources::file::load(&args.apply)).transpose()?;
     std::fs::create_dir_all(&args.dir).with_context(|| format!("creating {}", args.dir.display()))?;
     let dir = args.dir.canonicalize().with_context(|| format!("resolving {}", args.dir.display()))?;
     let listener = control_socket::bind(&dir).await?;
@@ -119,6 +124,13 @@ async fn run_async(
     let kafka = if has_kafka { None } else { Some(cluster.addresses(1)?.kafka) };
     let console = format!("{}://{}", if args.tls { "https" } else { "http" }, cluster.addresses(1)?.http);
     let session = RunningDevCluster::start(cluster, security.as_ref()).await?;
+    // Scripts wait for the banner, so the resources must exist before it is printed.
+    if let Some(declared) = &declared
+        && let Err(error) = session.apply(declared).await
+    {
+        session.stop().await;
+        return Err(error);
+    }
     let _discovery = DiscoveryFile::create(discovery_path.as_deref(), &dir, &session.bootstrap());
     print_stdout(&startup_banner(&args, &session, console, kafka, started));
     security.iter().for_each(|security| print_stdout(&security.example_command(&session.bootstrap())));

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::print::print_stderr;
 use crate::supervise::{LocalCluster, ProcessState};
 use anyhow::{Context, Result};
 use client::{Client, ClientConfig};
+use resources::model::ResourceSet;
 use tokio::time::Instant;
 
 use super::command_parser::{DevCommand, HELP, LifecycleAction};
@@ -63,6 +65,13 @@ impl RunningDevCluster {
             producer: SampleTrafficTask::default(),
             consumer: SampleTrafficTask::default(),
         })
+    }
+
+    /// Creates and updates the declared resources.
+    pub(super) async fn apply(&self, declared: &ResourceSet) -> Result<()> {
+        let changes = Box::pin(resources::apply_without_data_loss(&self.client, declared)).await?;
+        print_stderr(&format!("resource changes applied: {changes}"));
+        Ok(())
     }
 
     /// Returns the brokers' gRPC addresses as a comma-separated list.
