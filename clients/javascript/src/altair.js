@@ -1,10 +1,18 @@
 import { Brokers } from "./broker-pool.js";
 import { AltairError } from "./error.js";
-import { conditionHeaders, errorAfterUnknownAttempt, keyPath, keyToBase64, valueToBody } from "./key-requests.js";
+import {
+  errorAfterUnknownAttempt,
+  keyListPath,
+  keyPath,
+  keyToBase64,
+  keyWriteHeaders,
+  valueToBody,
+} from "./key-requests.js";
 import { Message } from "./message.js";
 import { OrderedWriter } from "./ordered-writer.js";
-import { rejectUnknownFields, toJsonStrict, toRestMessage } from "./serialize.js";
+import { pathSegment, rejectUnknownFields, toJsonStrict, toRestMessage } from "./serialize.js";
 import { Subscription } from "./subscription.js";
+import { QueueWorker } from "./worker/queue-worker.js";
 
 /** @typedef {import("./serialize.js").MessageInput} NewMessage */
 /**
@@ -27,6 +35,16 @@ import { Subscription } from "./subscription.js";
  * Client settings. `timeout` limits the total time of a request, including retries, in milliseconds. Default: 30000.
  *
  * @typedef {{ timeout?: number } & import("./broker-pool.js").Credentials} Settings
+ */
+/**
+ * A topic to create. Omitted fields get the broker's defaults.
+ *
+ * @typedef {object} NewTopic
+ * @property {string} name
+ * @property {number} [partitions]
+ * @property {number} [replicationFactor]
+ * @property {Record<string, string>} [config] Topic settings, such as `{ retention: "7d" }`.
+ * @property {Record<string, string>} [labels]
  */
 
 /** @import { Condition, Key } from "./key-requests.js" */
@@ -54,8 +72,10 @@ export class Altair {
   #brokers;
   #timeout;
   /** Each write gets an idempotency key, so that retries do not create duplicates. */
-  #writer = new OrderedWriter((path, text, startTime) => {
-    const headers = { "idempotency-key": newIdempotencyKey() };
+  #writer = new OrderedWriter((path, text, startTime, idempotencyKey = newIdempotencyKey()) => {
+    if (typeof idempotencyKey !== "string" || !/^[\x21-\x7e]{1,255}$/.test(idempotencyKey))
+      throw new TypeError("idempotencyKey must be a string of 1 to 255 visible ASCII characters");
+    const headers = { "idempotency-key": idempotencyKey };
     return this.#requestWithRetries({ method: "POST", path, body: text, headers, isIdempotent: true }, startTime);
   });
 
@@ -64,33 +84,34 @@ export class Altair {
    * @param {Settings} [settings]
    */
   constructor(addresses, settings = {}) {
-    rejectUnknownFields(settings, ["timeout", "token", "user", "password"], "the client settings");
+    rejectUnknownFields(settings, ["timeout", "token", "tokenSource", "user", "password"], "the client settings");
     this.#brokers = new Brokers(addresses, settings);
     this.#timeout = settings.timeout ?? 30_000;
   }
 
   /**
    * Produces a message. Transient failures are retried without creating duplicates. Messages with the same key are
-   * written in call order, even if the caller does not await each call.
-   * @param {NewMessage & { topic: string, acks?: Acks }} message
+   * written in call order, even if the caller does not await each call. Calls with the same `idempotencyKey` and
+   * message write only once, even from different processes.
+   * @param {NewMessage & { topic: string, acks?: Acks, idempotencyKey?: string }} message
    * @returns {Promise<Receipt>}
    */
-  async produce({ topic, acks, ...message }) {
-    return this.#countMessages(1, this.#writer.write(topic, acks, toRestMessage(message)));
+  async produce({ topic, acks, idempotencyKey, ...message }) {
+    return this.#countMessages(1, this.#writer.write(topic, acks, toRestMessage(message), idempotencyKey));
   }
 
   /**
    * Produces several messages in one request, which is much faster than one request per message. Transient failures
    * are retried until the timeout. Some messages can fail while others are written, so check `results`, which has the
-   * same order as `messages`.
-   * @param {{ topic: string, messages: NewMessage[], acks?: Acks }} batch
+   * same order as `messages`. With `atomic`, either all messages are written or none.
+   * @param {{ topic: string, messages: NewMessage[], acks?: Acks, atomic?: boolean, idempotencyKey?: string }} batch
    * @returns {Promise<{ topic: string, written: number, results: BatchResult[] }>}
    */
-  async produceBatch({ topic, messages, acks, ...others }) {
-    rejectUnknownFields(others, ["topic", "messages", "acks"], "the batch");
+  async produceBatch({ topic, messages, acks, atomic, idempotencyKey, ...others }) {
+    rejectUnknownFields(others, ["topic", "messages", "acks", "atomic", "idempotencyKey"], "the batch");
     const response = await this.#countMessages(
       messages.length,
-      this.#writer.writeBatch(topic, acks, messages.map(toRestMessage)),
+      this.#writer.writeBatch(topic, acks, messages.map(toRestMessage), { atomic, idempotencyKey }),
     );
     const results = response.results.map((/** @type {any} */ result) =>
       result.error ? { error: new AltairError(result.error) } : result,
@@ -106,12 +127,8 @@ export class Altair {
    * @returns {Promise<Message | null>}
    */
   async get(topic, key, options) {
-    try {
-      return new Message(await this.request("GET", keyPath(topic, key, options)));
-    } catch (error) {
-      if (error instanceof AltairError && error.code === "ALT-4003") return null;
-      throw error;
-    }
+    const document = await this.request("GET", keyPath(topic, key, options)).catch(ignore("ALT-4003"));
+    return document ? new Message(document) : null;
   }
 
   /**
@@ -120,15 +137,15 @@ export class Altair {
    * @param {string} topic
    * @param {Key} key
    * @param {unknown} value Encoded as by `produce`. Null deletes the key.
-   * @param {Condition} [condition]
+   * @param {import("./key-requests.js").PutOptions} [options]
    * @returns {Promise<Receipt & { offset: number }>}
    */
-  async put(topic, key, value, condition = {}) {
+  async put(topic, key, value, options = {}) {
     const isDelete = value === null;
     const headers = {
       "content-type": "application/octet-stream",
       "idempotency-key": newIdempotencyKey(),
-      ...conditionHeaders(condition, isDelete),
+      ...keyWriteHeaders(options, isDelete),
     };
     const operation = isDelete ? { method: "DELETE" } : { method: "PUT", body: valueToBody(value) };
     const request = { ...operation, path: keyPath(topic, key), headers, isIdempotent: true, isKeyWrite: true };
@@ -140,14 +157,31 @@ export class Altair {
    * Deletes a key by writing a tombstone. Without a condition, it also succeeds if the key is absent.
    * @param {string} topic
    * @param {Key} key
-   * @param {Pick<Condition, "ifOffset">} [condition]
+   * @param {Pick<Condition, "ifOffset" | "ifExists">} [condition]
    */
   delete(topic, key, condition) {
     return this.put(topic, key, null, condition);
   }
 
   /**
-   * Returns a snapshot of the counters of this client and its subscriptions.
+   * Yields the current message of each key, in no particular order. A key that is written during the listing can be
+   * repeated. The topic needs `key_index`.
+   * @param {string} topic
+   * @param {import("./key-requests.js").ListOptions} [options]
+   * @returns {AsyncGenerator<Message, void, undefined>}
+   */
+  async *keys(topic, options) {
+    const path = keyListPath(topic, options);
+    for (let after = ""; ; ) {
+      const page = await this.request("GET", path + after);
+      for (const document of page.keys) yield new Message(document);
+      if (!page.next) return;
+      after = `&after=${encodeURIComponent(page.next)}`;
+    }
+  }
+
+  /**
+   * Returns a snapshot of the counters of this client, its subscriptions and its workers.
    * @returns {import("./metrics.js").Metrics}
    */
   metrics() {
@@ -160,6 +194,53 @@ export class Altair {
    */
   subscribe(options) {
     return new Subscription(this.#brokers, options);
+  }
+
+  /**
+   * Calls the handler for each message of a queue, and renews the message's lease meanwhile. Returning acknowledges
+   * the message. Throwing `Reject` dead-letters it, `Retry` delays it, and any other error counts as a failed attempt.
+   *
+   * Resolves after `options.signal` has stopped the worker. Rejects after a permanent error, such as an unknown queue
+   * or revoked credentials. In both cases, all handlers have finished. Unavailable brokers are retried indefinitely.
+   * @param {import("./worker/queue-worker.js").WorkOptions} options
+   * @param {(message: import("./worker/queue-message.js").QueueMessage) => unknown} handler
+   * @returns {Promise<void>}
+   */
+  async work(options, handler) {
+    await new QueueWorker(this.#brokers, options, handler).run();
+  }
+
+  /**
+   * Creates a topic, or fails with ALT-2101 if it exists. That error is also possible after a lost response.
+   * @param {NewTopic} topic
+   * @returns {Promise<void>}
+   */
+  async createTopic(topic) {
+    rejectUnknownFields(topic, ["name", "partitions", "replicationFactor", "config", "labels"], "the topic");
+    const { replicationFactor, ...fields } = topic;
+    const body = toJsonStrict({ ...fields, replication_factor: replicationFactor });
+    const request = { method: "POST", path: "/topics", body, headers: {}, isIdempotent: true };
+    await this.#requestWithRetries(request, Date.now());
+  }
+
+  /**
+   * Creates a topic unless it exists, in which case it changes nothing and needs no create permission.
+   * @param {NewTopic} topic
+   * @returns {Promise<void>}
+   */
+  async ensureTopic(topic) {
+    const existing = await this.request("GET", `/topics/${pathSegment("topic", topic.name)}`).catch(ignore("ALT-2001"));
+    if (!existing) await this.createTopic(topic).catch(ignore("ALT-2101"));
+  }
+
+  /**
+   * Adds the addresses that the brokers advertise, so that a client with one address can fail over. It needs the
+   * describe permission on the cluster. Do not use it behind a load balancer that hides the brokers.
+   * @returns {Promise<void>}
+   */
+  async discover() {
+    const { brokers } = await this.request("GET", "/brokers");
+    for (const { http_address: address } of brokers) if (address) this.#brokers.add(address);
   }
 
   /**
@@ -250,6 +331,13 @@ async function backOff(backoffMs, deadline) {
   await new Promise((resolve) => setTimeout(resolve, backoffMs));
   // The timer fires late if the event loop is busy.
   return Date.now() < latestStart;
+}
+
+/** Returns a rejection handler that rethrows all errors except those with this code. @param {string} code */
+function ignore(code) {
+  return (/** @type {unknown} */ error) => {
+    if (!(error instanceof AltairError && error.code === code)) throw error;
+  };
 }
 
 /** True if the request was never sent. Only Node reports this cause. */

@@ -6,20 +6,27 @@ import { Metrics } from "./metrics.js";
 const LIVENESS_CHECK_MS = 1000;
 
 /**
- * Either `token`, or `user` and `password`.
+ * Either `token`, or `tokenSource`, or `user` and `password`.
  *
  * @typedef {object} Credentials
  * @property {string} [token] An API token from `altair-cli token create`, or another bearer token that the brokers
  *   accept.
+ * @property {() => string} [tokenSource] Returns the current token. It is called for each request and connection.
  * @property {string} [user]
  * @property {string} [password]
  */
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
+/**
+ * Calls `abort` when a pending request has timed out. Returns a function that stops watching the request.
+ *
+ * @typedef {(timeoutMs: number, abort: (elapsedMs: number) => void, url: string) => () => void} RequestWatchdog
+ */
 
 /** The broker addresses and their credentials. Requests go to the current broker, and fail over round-robin. */
 export class Brokers {
   /** @type {BrokerAddress[]} */
   #addresses;
+  #tokenSource;
   /** Incremented on each failover. Modulo the number of addresses, it is the index of the current broker. */
   #cursor = 0;
   /** Shared by the client and its subscriptions. */
@@ -31,6 +38,9 @@ export class Brokers {
    */
   constructor(addresses, credentials) {
     const explicitAuthorization = authorizationHeader(credentials);
+    this.#tokenSource = credentials.tokenSource;
+    if (this.#tokenSource !== undefined && (typeof this.#tokenSource !== "function" || explicitAuthorization))
+      throw new TypeError("tokenSource must be a function, and cannot be combined with other credentials");
     const parsed = [addresses].flat().map((address) => {
       // "localhost:8080" would parse as a valid URL with the scheme "localhost".
       if (!/^https?:/i.test(address))
@@ -63,9 +73,26 @@ export class Brokers {
     return this.#cursor;
   }
 
-  /** @param {number} cursor @returns {BrokerAddress} */
+  /** Throws if the token source fails. @param {number} cursor @returns {BrokerAddress} */
   addressAt(cursor) {
-    return /** @type {BrokerAddress} */ (this.#addresses[cursor % this.#addresses.length]);
+    const address = /** @type {BrokerAddress} */ (this.#addresses[cursor % this.#addresses.length]);
+    if (!this.#tokenSource) return address;
+    const token = this.#tokenSource();
+    if (typeof token !== "string") throw new TypeError("tokenSource must return a string, and cannot be async");
+    return { url: address.url, authorization: authorizationHeader({ token }) };
+  }
+
+  /**
+   * Adds an advertised address, with the scheme and credentials of the first address. A loopback address of a remote
+   * cluster is ignored, because it would send the credentials to an unrelated process on this machine.
+   * @param {string} hostPort
+   */
+  add(hostPort) {
+    const first = /** @type {BrokerAddress} */ (this.#addresses[0]);
+    const url = new URL(`${new URL(first.url).protocol}//${hostPort}`).origin;
+    if (this.#addresses.some((address) => address.url === url) || (isLocal(url) && !isLocal(first.url))) return;
+    this.#cursor %= this.count;
+    this.#addresses.push({ ...first, url });
   }
 
   /**
@@ -92,9 +119,10 @@ export class Brokers {
    * @param {string} path
    * @param {{ method: string, headers: Record<string, string>, body?: string | Uint8Array<ArrayBuffer> | undefined }} init
    * @param {number} timeoutMs
+   * @param {RequestWatchdog} [watch]
    * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
    */
-  async send(path, { headers, ...init }, timeoutMs) {
+  async send(path, { headers, ...init }, timeoutMs, watch = watchLiveness) {
     const cursor = this.#cursor;
     const { url, authorization } = this.addressAt(cursor);
     const controller = new AbortController();
@@ -106,11 +134,7 @@ export class Brokers {
       signal: controller.signal,
     });
     const abort = (/** @type {number} */ ms) => controller.abort(new Error(`timed out after ${Math.ceil(ms)} ms`));
-    const timeoutTimer = setTimeout(() => abort(timeoutMs), Math.max(1, timeoutMs));
-    const livenessTimer = setInterval(
-      async () => (await isLive(url)) || abort(2 * LIVENESS_CHECK_MS),
-      LIVENESS_CHECK_MS,
-    );
+    const stopWatching = watch(timeoutMs, abort, url);
     try {
       const response = await fetch(request);
       const text = await response.text();
@@ -132,10 +156,24 @@ export class Brokers {
       };
       return { error: new AltairError(problem, { cause }), failedOver: true };
     } finally {
-      clearTimeout(timeoutTimer);
-      clearInterval(livenessTimer);
+      stopWatching();
     }
   }
+}
+
+/** Aborts at the timeout, or earlier if the broker is hung. @type {RequestWatchdog} */
+function watchLiveness(timeoutMs, abort, url) {
+  const timeoutTimer = setTimeout(() => abort(timeoutMs), Math.max(1, timeoutMs));
+  const livenessTimer = setInterval(async () => (await isLive(url)) || abort(2 * LIVENESS_CHECK_MS), LIVENESS_CHECK_MS);
+  return () => {
+    clearTimeout(timeoutTimer);
+    clearInterval(livenessTimer);
+  };
+}
+
+/** @param {string} url */
+function isLocal(url) {
+  return /^(localhost|127(\.\d+){3}|0\.0\.0\.0|\[::1?\]|\[::ffff:7f\w\w:\w+\])$/.test(new URL(url).hostname);
 }
 
 /** @param {Response} response @param {string} text */

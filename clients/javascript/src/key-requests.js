@@ -1,8 +1,8 @@
-// Builds the REST requests that read and write one key of a topic with a key index.
+// Builds the REST requests that read and write the keys of a topic with a key index.
 
 import { AltairError } from "./error.js";
 import { toBase64 } from "./message.js";
-import { asBytes, rejectUnknownFields, toJsonStrict } from "./serialize.js";
+import { asBytes, formatDuration, pathSegment, rejectUnknownFields, toJsonStrict } from "./serialize.js";
 
 /** @typedef {string | import("./serialize.js").Buffers} Key */
 /**
@@ -17,6 +17,18 @@ import { asBytes, rejectUnknownFields, toJsonStrict } from "./serialize.js";
  * @typedef {object} Condition
  * @property {number} [ifOffset] The key's current message must have this offset.
  * @property {boolean} [ifAbsent] The key must not exist.
+ * @property {boolean} [ifExists] The key must exist.
+ */
+/**
+ * A condition, and the time after which the key expires: milliseconds, or a duration such as `30s`.
+ *
+ * @typedef {Condition & { ttl?: string | number }} PutOptions
+ */
+/**
+ * @typedef {object} ListOptions
+ * @property {Key} [prefix] Lists only the keys that start with this string or these bytes.
+ * @property {number} [pageSize] The maximum number of keys per request, from 1 to 1000. Default: 100.
+ * @property {boolean} [decode] Decodes keys and values that were written with a registered schema.
  */
 
 /**
@@ -27,13 +39,33 @@ import { asBytes, rejectUnknownFields, toJsonStrict } from "./serialize.js";
  */
 export function keyPath(topic, key, options = {}) {
   rejectUnknownFields(options, ["minOffset", "partition", "decode"], "the lookup options");
-  if (typeof topic !== "string" || /^\.{0,2}$/.test(topic)) throw new TypeError("the topic must be a topic name");
   const query = new URLSearchParams({ key_encoding: "base64url" });
   if (options.minOffset !== undefined) query.set("min_offset", formatIndex("minOffset", options.minOffset));
   if (options.partition !== undefined) query.set("partition", formatIndex("partition", options.partition));
   if (options.decode) query.set("decode", "true");
-  const segment = keyToBase64(key).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
-  return `/topics/${encodeURIComponent(topic)}/keys/${segment}?${query}`;
+  return `/topics/${pathSegment("topic", topic)}/keys/${keyToBase64Url(key)}?${query}`;
+}
+
+/**
+ * Returns the path of the first page of a listing.
+ * @param {string} topic
+ * @param {ListOptions} [options]
+ */
+export function keyListPath(topic, options = {}) {
+  if (typeof options !== "object")
+    throw new TypeError('the listing options must be an object, such as { prefix: "a" }');
+  rejectUnknownFields(options, ["prefix", "pageSize", "decode"], "the listing options");
+  const { prefix = "", pageSize, decode } = options;
+  const query = new URLSearchParams({ key_encoding: "base64url" });
+  if (prefix !== "" && asBytes(prefix)?.length !== 0) query.set("prefix", keyToBase64Url(prefix));
+  if (pageSize !== undefined) query.set("limit", formatIndex("pageSize", pageSize));
+  if (decode) query.set("decode", "true");
+  return `/topics/${pathSegment("topic", topic)}/keys?${query}`;
+}
+
+/** @param {Key} key */
+function keyToBase64Url(key) {
+  return keyToBase64(key).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 }
 
 /** @param {Key} key */
@@ -55,14 +87,25 @@ export function valueToBody(value) {
 }
 
 /**
- * @param {Condition} condition
+ * @param {PutOptions} options
  * @param {boolean} isDelete
  * @returns {Record<string, string>}
  */
-export function conditionHeaders(condition, isDelete) {
-  rejectUnknownFields(condition, isDelete ? ["ifOffset"] : ["ifOffset", "ifAbsent"], "the condition");
-  const { ifOffset, ifAbsent } = condition;
-  if (ifAbsent && ifOffset !== undefined) throw new TypeError("specify either ifOffset or ifAbsent, not both");
+export function keyWriteHeaders(options, isDelete) {
+  rejectUnknownFields(options, ["ifOffset", "ifExists", ...(isDelete ? [] : ["ifAbsent", "ttl"])], "the write options");
+  const ttl = formatDuration(options.ttl);
+  return { ...conditionHeaders(options), ...(ttl !== undefined && { "altair-ttl": ttl }) };
+}
+
+/**
+ * @param {Condition} condition
+ * @returns {Record<string, string>}
+ */
+function conditionHeaders(condition) {
+  const { ifOffset, ifAbsent, ifExists } = condition;
+  if ([ifOffset !== undefined, ifAbsent, ifExists].filter(Boolean).length > 1)
+    throw new TypeError("specify only one of ifOffset, ifAbsent and ifExists");
+  if (ifExists) return { "if-match": "*" };
   if (ifAbsent) return { "if-none-match": "*" };
   // `{ ifOffset: current?.offset }` for an absent key must not silently become an unconditional write.
   return "ifOffset" in condition ? { "if-match": `"${formatIndex("ifOffset", ifOffset)}"` } : {};
@@ -75,7 +118,7 @@ export function conditionHeaders(condition, isDelete) {
  * @param {Record<string, string>} headers
  */
 export function errorAfterUnknownAttempt(error, headers) {
-  if (!error.definite || (error.code === "ALT-3016" && "if-match" in headers)) return error;
+  if (!error.definite || (error.code === "ALT-3016" && (headers["if-match"] ?? "*") !== "*")) return error;
   const problem = {
     code: "ALT-3006",
     detail: "the write may or may not have been applied",

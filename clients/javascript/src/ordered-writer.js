@@ -12,7 +12,7 @@ const MAX_BATCH_MESSAGES = 1000;
 /**
  * Sends a JSON request body, with retries. The timeout is measured from `startTime`.
  *
- * @typedef {(path: string, text: string, startTime: number) => Promise<any>} SendRequest
+ * @typedef {(path: string, text: string, startTime: number, idempotencyKey?: string) => Promise<any>} SendRequest
  */
 /**
  * Messages that will be sent in one request. More can be added while the preceding write is in flight.
@@ -47,10 +47,13 @@ export class OrderedWriter {
    * @param {string} topic
    * @param {string | undefined} acks
    * @param {Record<string, any>} message
+   * @param {string} [idempotencyKey] It identifies a whole request, so the message is not batched with others.
    */
-  async write(topic, acks, message) {
-    const json = toJsonStrict(message);
+  async write(topic, acks, message, idempotencyKey) {
+    const json = toJsonStrict(idempotencyKey === undefined ? message : { topic, acks, ...message });
     const keys = orderingKeys(topic, message);
+    if (idempotencyKey !== undefined)
+      return this.#enqueue(keys, (startTime) => this.#send("/messages", json, startTime, idempotencyKey));
     let batch = keys.length === 1 ? this.#lastWrites.get(String(keys[0]))?.batch : undefined;
     const canAppend =
       batch?.isOpen &&
@@ -74,11 +77,12 @@ export class OrderedWriter {
    * @param {string} topic
    * @param {string | undefined} acks
    * @param {Record<string, any>[]} messages
+   * @param {{ atomic?: boolean, idempotencyKey?: string }} [options]
    */
-  writeBatch(topic, acks, messages) {
-    const json = toJsonStrict({ topic, acks, messages });
+  writeBatch(topic, acks, messages, { atomic, idempotencyKey } = {}) {
+    const json = toJsonStrict({ topic, acks, atomic, messages });
     const keys = new Set(messages.flatMap((message) => orderingKeys(topic, message)));
-    return this.#enqueue([...keys], (startTime) => this.#send("/messages/batch", json, startTime));
+    return this.#enqueue([...keys], (startTime) => this.#send("/messages/batch", json, startTime, idempotencyKey));
   }
 
   /**

@@ -123,11 +123,37 @@ function toEpochMs(date) {
 }
 
 /** @param {string | number | undefined} duration */
-function formatDuration(duration) {
+export function formatDuration(duration) {
   if (typeof duration !== "number") return duration;
   if (!(duration >= 0 && duration < Number.MAX_SAFE_INTEGER))
     throw new TypeError(`${duration} is not a valid duration in milliseconds`);
   return `${Math.ceil(duration)}ms`;
+}
+
+/** @type {Record<string, number>} */
+const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/**
+ * Converts a duration that the SDK itself uses to whole milliseconds.
+ * @param {string} name Names the duration in the error message.
+ * @param {string | number} duration Milliseconds, or a number with one unit.
+ */
+export function toMilliseconds(name, duration) {
+  const [, amount, unit = ""] = /^([\d.]+)([a-z]+)$/.exec(String(duration)) ?? [];
+  const ms = typeof duration === "number" ? duration : Number(amount) * Number(UNIT_MS[unit]);
+  if (!(ms >= 0 && ms < Number.MAX_SAFE_INTEGER))
+    throw new TypeError(`${name} must be milliseconds or a duration such as "30s", got ${String(duration)}`);
+  return Math.ceil(ms);
+}
+
+/**
+ * Escapes a name for a URL path. `.` and `..` are rejected, because URL parsers remove them.
+ * @param {"topic" | "queue"} kind
+ * @param {string} name
+ */
+export function pathSegment(kind, name) {
+  if (typeof name !== "string" || /^\.{0,2}$/.test(name)) throw new TypeError(`the ${kind} must be a ${kind} name`);
+  return encodeURIComponent(name);
 }
 
 /** The object types that JSON can represent even if they have no enumerable fields and no `toJSON` method. */

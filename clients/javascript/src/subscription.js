@@ -34,6 +34,7 @@ import { openSocket } from "./socket.js";
  * @property {() => void} caughtUp All existing messages have been received.
  * @property {(gap: Missed) => void} missed Messages were deleted before this subscription consumed them.
  * @property {(error: Error) => void} error The subscription has failed. Without a listener, the error is thrown.
+ * @property {() => void} connect A connection was opened, for the first time or after a `disconnect`.
  * @property {() => void} disconnect The connection was lost, and the subscription is reconnecting.
  * @property {() => void} close The subscription has ended.
  */
@@ -112,7 +113,7 @@ export class Subscription {
     if (from) this.#query.set("from", from);
     if (options.filter) this.#query.set("filter", options.filter);
     if (options.decode) this.#query.set("decode", "true");
-    this.#reconnectLoop();
+    this.#reconnectLoop().catch((error) => this.#fail(error));
   }
 
   /**
@@ -279,6 +280,7 @@ export class Subscription {
         hasOpened = true;
         this.#isOpen = true;
         this.#flushCommits();
+        this.#emit("connect");
       };
       const onClose = () => {
         this.#isOpen = false;
@@ -319,6 +321,10 @@ export class Subscription {
 
   /** @param {Error} error */
   #fail(error) {
+    if (error instanceof AltairError && error.code === "ALT-8101") {
+      const call = `work({ queue: ${JSON.stringify(this.#group)} }, handler)`;
+      error.hint = `to process a queue, call ${call} instead of subscribe(); otherwise use a different group name`;
+    }
     this.#failure = error;
     this.#wake();
     this.#socket?.close();

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { afterEach, beforeEach, test } from "node:test";
 
+import { Brokers } from "../src/broker-pool.js";
 import { Altair, AltairError } from "../src/index.js";
 import { FakeBroker } from "./fake-broker.js";
 
@@ -74,6 +75,26 @@ test("metrics count requests, retries, failovers and messages", { timeout: 60_00
     broker.disconnect();
   });
   assert.deepEqual([altair.metrics().disconnects, initial.requests], [1, 0]);
+  await new Promise((resolve) => subscription.on("connect", () => resolve(undefined)));
+});
+
+test("the token source is called for each request, and its errors reach the caller", { timeout: 60_000 }, async () => {
+  const tokens = ["a", "b"];
+  altair = new Altair(address, { tokenSource: () => tokens.shift() ?? assert.fail("no token") });
+  for (const value of [1, 2]) await altair.produce({ topic: "orders", value });
+  assert.deepEqual(broker.authorizations.filter(Boolean), ["Bearer a", "Bearer b"]);
+  await assert.rejects(altair.produce({ topic: "orders", value: 3 }), /no token/);
+  await assert.rejects(take(subscribe({ topics: "orders" }), 1), /no token/);
+});
+
+test("discovery ignores known addresses, and loopback addresses of a remote cluster", () => {
+  const brokers = new Brokers("https://one.example:8080", { token: "t" });
+  for (const host of ["one.example", "localhost", "127.0.0.2", "[::1]", "0.0.0.0", "two.example"])
+    brokers.add(`${host}:8080`);
+  assert.deepEqual(
+    [brokers.count, brokers.addressAt(1)],
+    [2, { url: "https://two.example:8080", authorization: "Bearer t" }],
+  );
 });
 
 test("the constructor rejects an address without http://", () => {
@@ -142,6 +163,7 @@ test("every request has credentials, and errors never contain the password", {
     [new Altair(address, { user: "usér", password: "pass@word" }), basic],
     [new Altair(addressWithCredentials), basic],
     [new Altair(address, { token: "key\n" }), "Bearer key"],
+    [new Altair(address, { tokenSource: () => "current" }), "Bearer current"],
   ])) {
     broker.authorizations = [];
     await client.produce(message);
@@ -281,7 +303,10 @@ test("messages are either serialized without loss or rejected with a TypeError",
   for (const fields of invalidFields)
     await assert.rejects(altair.produce(/** @type {any} */ ({ topic: "orders", value: 1, ...fields })), TypeError);
   const batch = /** @type {any} */ ({ topic: "orders", messages: [{ value: 1 }], ack: "all" });
-  await assert.rejects(altair.produceBatch(batch), /unknown field "ack" in the batch; expected topic, messages, acks$/);
+  await assert.rejects(
+    altair.produceBatch(batch),
+    /unknown field "ack" in the batch; expected topic, messages, acks, atomic, idempotencyKey$/,
+  );
   assert.equal(broker.idempotencyKeys.length, requestCount, "invalid messages are not sent");
   const [first] = await take(subscribe({ topics: "orders", from: "earliest" }), 1);
   await altair.produce({ .../** @type {any} */ (first), topic: "orders" });

@@ -1,4 +1,4 @@
-// Tests key lookup, conditional writes and schemas against a real broker.
+// Tests key lookup, conditional and idempotent writes, discovery and schemas against a real broker.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -71,6 +71,68 @@ test("any key and value can be written, read and deleted", options, async () => 
   }
 });
 
+test("keys are listed by prefix across pages, without deleted keys", options, async () => {
+  const names = Array.from({ length: 9 }, (_, index) => `é+/&${index}`);
+  const binary = Uint8Array.of(255, 254, 1);
+  await altair.produceBatch({ topic: "table", messages: [...names, binary, "é"].map((key) => ({ key, value: "v" })) });
+  await altair.delete("table", String(names.pop()));
+  const list = async (/** @type {any} */ settings) => {
+    const keys = [];
+    for await (const { key } of altair.keys("table", settings)) keys.push(key);
+    return keys.sort();
+  };
+  assert.deepEqual(await list({ prefix: "é+/&", pageSize: 2 }), names);
+  assert.deepEqual(await list({ prefix: binary.subarray(0, 2) }), [binary]);
+  assert.ok((await list(undefined)).includes("é"));
+  for (const invalid of ["é", { prefix: null }, { limit: 1 }]) await assert.rejects(list(invalid), TypeError);
+});
+
+test("a lock with a TTL can be acquired again after it expires", options, async () => {
+  await altair.put("table", "expiring", "ann", { ifAbsent: true, ttl: 50 });
+  while (await altair.get("table", "expiring")) await new Promise((resolve) => setTimeout(resolve, 20));
+  await altair.put("table", "expiring", "bob", { ifAbsent: true, ttl: "1h" });
+  assert.equal((await altair.get("table", "expiring"))?.value, "bob");
+});
+
+test(
+  "an idempotency key deduplicates calls, and an atomic batch is written entirely or not at all",
+  options,
+  async () => {
+    const produce = () => altair.produce({ topic: "table", key: "paid", value: "v", idempotencyKey: "payment-1" });
+    assert.deepEqual(
+      (await Promise.all([produce(), produce()])).map(({ duplicate }) => duplicate),
+      [false, true],
+    );
+    const batch = { topic: "table", atomic: true, messages: [{ key: "cart", value: "v" }] };
+    await assert.rejects(
+      altair.produceBatch({ ...batch, messages: [...batch.messages, { key: "k", value: "v", partition: 9 }] }),
+    );
+    assert.equal(await altair.get("table", "cart"), null);
+    await altair.produceBatch({ ...batch, idempotencyKey: "cart-1" });
+    const changed = { ...batch, messages: [{ key: "cart", value: "w" }] };
+    await assert.rejects(altair.produceBatch({ ...changed, idempotencyKey: "cart-1" }), { code: "ALT-3011" });
+    await assert.rejects(altair.produceBatch({ ...batch, idempotencyKey: "" }), TypeError);
+  },
+);
+
+test("ensureTopic accepts an existing topic, and createTopic does not", options, async () => {
+  const topic = { name: "ensured", partitions: 1, replicationFactor: 1 };
+  await Promise.all([altair.ensureTopic(topic), altair.ensureTopic(topic)]);
+  await altair.ensureTopic(topic);
+  await assert.rejects(altair.createTopic(topic), { code: "ALT-2101" });
+});
+
+test("a client fails over to a discovered address", options, async (context) => {
+  let client = altair;
+  // The proxy closes at the end of the subtest.
+  await context.test("discovery through a proxy", async (subtest) => {
+    client = await clientThatLosesAResponse(subtest, false);
+    await client.discover();
+  });
+  await client.put("table", "discovered", "v");
+  assert.ok(client.metrics().failovers > 0);
+});
+
 test("a missing topic or index is an error, not an absent key", options, async () => {
   await assert.rejects(altair.get("nothing", "milk"), { code: "ALT-2001" });
   await assert.rejects(altair.get("orders", "milk"), { code: "ALT-4004" });
@@ -84,7 +146,9 @@ test("a write whose condition fails has no effect", options, async () => {
   await assert.rejects(altair.delete("table", "lock", { ifOffset: first.offset }), failed);
   assert.equal((await altair.get("table", "lock"))?.value, "cat");
   await altair.delete("table", "lock", { ifOffset: second.offset });
+  await assert.rejects(altair.delete("table", "lock", { ifExists: true }), failed);
   await altair.put("table", "lock", "bob", { ifAbsent: true });
+  await altair.delete("table", "lock", { ifExists: true });
 });
 
 test("invalid keys, values and conditions are rejected before they are sent", options, async () => {
@@ -143,6 +207,7 @@ test("a failed condition is definite only if no earlier attempt can still apply"
   const lossy = () => clientThatLosesAResponse(context, false);
   assert.deepEqual(await putThrough(await lossy(), { ifAbsent: true }), ["ALT-3006", false]);
   assert.deepEqual(await putThrough(await lossy(), { ifOffset: offset + 1 }), ["ALT-3016", true]);
+  await assert.rejects((await lossy()).put("table", "absent", "w", { ifExists: true }), { code: "ALT-3006" });
   const withStoppedBroker = new Altair([`http://127.0.0.1:${(await freePorts(1))[0]}`, broker.address]);
   assert.deepEqual(await putThrough(withStoppedBroker, { ifAbsent: true }), ["ALT-3016", true]);
 });
@@ -181,4 +246,9 @@ test("the broker encodes keys and values with a schema, and decodes them on requ
 
   await altair.produce({ .../** @type {any} */ (decoded), topic: "table", key: "copy", partition: undefined });
   assert.deepEqual((await altair.get("table", "copy", { decode: true }))?.json(), { cakes: 1 });
+
+  await altair.request("POST", "/queues", { name: "billing", topics: ["orders"], from: "earliest" });
+  const stop = new AbortController();
+  await altair.work({ queue: "billing", decode: true, signal: stop.signal }, (job) => stop.abort(job.decodedValue));
+  assert.deepEqual(stop.signal.reason, decoded.decodedValue);
 });

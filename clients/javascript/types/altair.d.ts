@@ -37,6 +37,16 @@ export type BatchResult = {
 export type Settings = {
     timeout?: number;
 } & import("./broker-pool.js").Credentials;
+export type NewTopic = {
+    name: string;
+    partitions?: number;
+    replicationFactor?: number;
+    /**
+     * Topic settings, such as `{ retention: "7d" }`.
+     */
+    config?: Record<string, string>;
+    labels?: Record<string, string>;
+};
 import type { Condition, Key } from "./key-requests.js";
 export type RestRequest = {
     method: string;
@@ -56,25 +66,29 @@ export declare class Altair {
     constructor(addresses: string | string[], settings?: Settings);
     /**
      * Produces a message. Transient failures are retried without creating duplicates. Messages with the same key are
-     * written in call order, even if the caller does not await each call.
-     * @param {NewMessage & { topic: string, acks?: Acks }} message
+     * written in call order, even if the caller does not await each call. Calls with the same `idempotencyKey` and
+     * message write only once, even from different processes.
+     * @param {NewMessage & { topic: string, acks?: Acks, idempotencyKey?: string }} message
      * @returns {Promise<Receipt>}
      */
-    produce({ topic, acks, ...message }: NewMessage & {
+    produce({ topic, acks, idempotencyKey, ...message }: NewMessage & {
         topic: string;
         acks?: Acks;
+        idempotencyKey?: string;
     }): Promise<Receipt>;
     /**
      * Produces several messages in one request, which is much faster than one request per message. Transient failures
      * are retried until the timeout. Some messages can fail while others are written, so check `results`, which has the
-     * same order as `messages`.
-     * @param {{ topic: string, messages: NewMessage[], acks?: Acks }} batch
+     * same order as `messages`. With `atomic`, either all messages are written or none.
+     * @param {{ topic: string, messages: NewMessage[], acks?: Acks, atomic?: boolean, idempotencyKey?: string }} batch
      * @returns {Promise<{ topic: string, written: number, results: BatchResult[] }>}
      */
-    produceBatch({ topic, messages, acks, ...others }: {
+    produceBatch({ topic, messages, acks, atomic, idempotencyKey, ...others }: {
         topic: string;
         messages: NewMessage[];
         acks?: Acks;
+        atomic?: boolean;
+        idempotencyKey?: string;
     }): Promise<{
         topic: string;
         written: number;
@@ -94,23 +108,31 @@ export declare class Altair {
      * @param {string} topic
      * @param {Key} key
      * @param {unknown} value Encoded as by `produce`. Null deletes the key.
-     * @param {Condition} [condition]
+     * @param {import("./key-requests.js").PutOptions} [options]
      * @returns {Promise<Receipt & { offset: number }>}
      */
-    put(topic: string, key: Key, value: unknown, condition?: Condition): Promise<Receipt & {
+    put(topic: string, key: Key, value: unknown, options?: import("./key-requests.js").PutOptions): Promise<Receipt & {
         offset: number;
     }>;
     /**
      * Deletes a key by writing a tombstone. Without a condition, it also succeeds if the key is absent.
      * @param {string} topic
      * @param {Key} key
-     * @param {Pick<Condition, "ifOffset">} [condition]
+     * @param {Pick<Condition, "ifOffset" | "ifExists">} [condition]
      */
-    delete(topic: string, key: Key, condition?: Pick<Condition, "ifOffset">): Promise<Receipt & {
+    delete(topic: string, key: Key, condition?: Pick<Condition, "ifOffset" | "ifExists">): Promise<Receipt & {
         offset: number;
     }>;
     /**
-     * Returns a snapshot of the counters of this client and its subscriptions.
+     * Yields the current message of each key, in no particular order. A key that is written during the listing can be
+     * repeated. The topic needs `key_index`.
+     * @param {string} topic
+     * @param {import("./key-requests.js").ListOptions} [options]
+     * @returns {AsyncGenerator<Message, void, undefined>}
+     */
+    keys(topic: string, options?: import("./key-requests.js").ListOptions): AsyncGenerator<Message, void, undefined>;
+    /**
+     * Returns a snapshot of the counters of this client, its subscriptions and its workers.
      * @returns {import("./metrics.js").Metrics}
      */
     metrics(): import("./metrics.js").Metrics;
@@ -119,6 +141,35 @@ export declare class Altair {
      * @param {import("./subscription.js").SubscribeOptions} options
      */
     subscribe(options: import("./subscription.js").SubscribeOptions): Subscription;
+    /**
+     * Calls the handler for each message of a queue, and renews the message's lease meanwhile. Returning acknowledges
+     * the message. Throwing `Reject` dead-letters it, `Retry` delays it, and any other error counts as a failed attempt.
+     *
+     * Resolves after `options.signal` has stopped the worker. Rejects after a permanent error, such as an unknown queue
+     * or revoked credentials. In both cases, all handlers have finished. Unavailable brokers are retried indefinitely.
+     * @param {import("./worker/queue-worker.js").WorkOptions} options
+     * @param {(message: import("./worker/queue-message.js").QueueMessage) => unknown} handler
+     * @returns {Promise<void>}
+     */
+    work(options: import("./worker/queue-worker.js").WorkOptions, handler: (message: import("./worker/queue-message.js").QueueMessage) => unknown): Promise<void>;
+    /**
+     * Creates a topic, or fails with ALT-2101 if it exists. That error is also possible after a lost response.
+     * @param {NewTopic} topic
+     * @returns {Promise<void>}
+     */
+    createTopic(topic: NewTopic): Promise<void>;
+    /**
+     * Creates a topic unless it exists, in which case it changes nothing and needs no create permission.
+     * @param {NewTopic} topic
+     * @returns {Promise<void>}
+     */
+    ensureTopic(topic: NewTopic): Promise<void>;
+    /**
+     * Adds the addresses that the brokers advertise, so that a client with one address can fail over. It needs the
+     * describe permission on the cluster. Do not use it behind a load balancer that hides the brokers.
+     * @returns {Promise<void>}
+     */
+    discover(): Promise<void>;
     /**
      * Calls any endpoint of the broker's REST API, for example `request("POST", "/topics", { name: "orders" })`.
      * @param {string} method

@@ -6,6 +6,10 @@ export type Credentials = {
      * accept.
      */
     token?: string;
+    /**
+     * Returns the current token. It is called for each request and connection.
+     */
+    tokenSource?: () => string;
     user?: string;
     password?: string;
 };
@@ -13,16 +17,23 @@ export type BrokerAddress = {
     url: string;
     authorization: string | undefined;
 };
+export type RequestWatchdog = (timeoutMs: number, abort: (elapsedMs: number) => void, url: string) => () => void;
 /**
- * Either `token`, or `user` and `password`.
+ * Either `token`, or `tokenSource`, or `user` and `password`.
  *
  * @typedef {object} Credentials
  * @property {string} [token] An API token from `altair-cli token create`, or another bearer token that the brokers
  *   accept.
+ * @property {() => string} [tokenSource] Returns the current token. It is called for each request and connection.
  * @property {string} [user]
  * @property {string} [password]
  */
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
+/**
+ * Calls `abort` when a pending request has timed out. Returns a function that stops watching the request.
+ *
+ * @typedef {(timeoutMs: number, abort: (elapsedMs: number) => void, url: string) => () => void} RequestWatchdog
+ */
 /** The broker addresses and their credentials. Requests go to the current broker, and fail over round-robin. */
 export declare class Brokers {
     #private;
@@ -36,8 +47,14 @@ export declare class Brokers {
     get count(): number;
     /** Identifies the current broker for `addressAt` and `failOver`. */
     get cursor(): number;
-    /** @param {number} cursor @returns {BrokerAddress} */
+    /** Throws if the token source fails. @param {number} cursor @returns {BrokerAddress} */
     addressAt(cursor: number): BrokerAddress;
+    /**
+     * Adds an advertised address, with the scheme and credentials of the first address. A loopback address of a remote
+     * cluster is ignored, because it would send the credentials to an unrelated process on this machine.
+     * @param {string} hostPort
+     */
+    add(hostPort: string): void;
     /**
      * Switches to the next broker. If several requests fail on the same broker, only the first causes a switch.
      * @param {number} cursor The cursor that the failed request used.
@@ -50,13 +67,14 @@ export declare class Brokers {
      * @param {string} path
      * @param {{ method: string, headers: Record<string, string>, body?: string | Uint8Array<ArrayBuffer> | undefined }} init
      * @param {number} timeoutMs
+     * @param {RequestWatchdog} [watch]
      * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
      */
     send(path: string, { headers, ...init }: {
         method: string;
         headers: Record<string, string>;
         body?: string | Uint8Array<ArrayBuffer> | undefined;
-    }, timeoutMs: number): Promise<{
+    }, timeoutMs: number, watch?: RequestWatchdog): Promise<{
         body?: any;
         error?: AltairError;
         retryAfterMs?: number;

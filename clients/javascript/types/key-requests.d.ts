@@ -23,6 +23,27 @@ export type Condition = {
      * The key must not exist.
      */
     ifAbsent?: boolean;
+    /**
+     * The key must exist.
+     */
+    ifExists?: boolean;
+};
+export type PutOptions = Condition & {
+    ttl?: string | number;
+};
+export type ListOptions = {
+    /**
+     * Lists only the keys that start with this string or these bytes.
+     */
+    prefix?: Key;
+    /**
+     * The maximum number of keys per request, from 1 to 1000. Default: 100.
+     */
+    pageSize?: number;
+    /**
+     * Decodes keys and values that were written with a registered schema.
+     */
+    decode?: boolean;
 };
 /** @typedef {string | import("./serialize.js").Buffers} Key */
 /**
@@ -37,6 +58,18 @@ export type Condition = {
  * @typedef {object} Condition
  * @property {number} [ifOffset] The key's current message must have this offset.
  * @property {boolean} [ifAbsent] The key must not exist.
+ * @property {boolean} [ifExists] The key must exist.
+ */
+/**
+ * A condition, and the time after which the key expires: milliseconds, or a duration such as `30s`.
+ *
+ * @typedef {Condition & { ttl?: string | number }} PutOptions
+ */
+/**
+ * @typedef {object} ListOptions
+ * @property {Key} [prefix] Lists only the keys that start with this string or these bytes.
+ * @property {number} [pageSize] The maximum number of keys per request, from 1 to 1000. Default: 100.
+ * @property {boolean} [decode] Decodes keys and values that were written with a registered schema.
  */
 /**
  * Returns the path of a key. The key is always sent as base64url, because URL parsers normalize `.` and `..`.
@@ -45,6 +78,12 @@ export type Condition = {
  * @param {GetOptions} [options]
  */
 export declare function keyPath(topic: string, key: Key, options?: GetOptions): string;
+/**
+ * Returns the path of the first page of a listing.
+ * @param {string} topic
+ * @param {ListOptions} [options]
+ */
+export declare function keyListPath(topic: string, options?: ListOptions): string;
 /** @param {Key} key */
 export declare function keyToBase64(key: Key): string;
 /**
@@ -54,11 +93,11 @@ export declare function keyToBase64(key: Key): string;
  */
 export declare function valueToBody(value: unknown): string | Uint8Array<ArrayBuffer>;
 /**
- * @param {Condition} condition
+ * @param {PutOptions} options
  * @param {boolean} isDelete
  * @returns {Record<string, string>}
  */
-export declare function conditionHeaders(condition: Condition, isDelete: boolean): Record<string, string>;
+export declare function keyWriteHeaders(options: PutOptions, isDelete: boolean): Record<string, string>;
 /**
  * Returns the error to report if a write fails after an earlier attempt with an unknown outcome, which may have been
  * applied or may still be. Only a failed `ifOffset` remains definite, because a key never returns to an earlier offset.

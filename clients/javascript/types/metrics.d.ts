@@ -1,4 +1,4 @@
-/** The counters of a client and its subscriptions. They start at 0 and only increase. */
+/** The counters of a client, its subscriptions and its workers. They start at 0 and only increase. */
 export declare class Metrics {
     /** HTTP requests sent, including retries. */
     requests: number;
@@ -12,7 +12,7 @@ export declare class Metrics {
     messagesProduced: number;
     /** Messages that were rejected, or whose outcome is unknown, after all retries. */
     messagesFailed: number;
-    /** Messages that subscriptions delivered to the application, including redeliveries. */
+    /** Messages that subscriptions and workers delivered to the application, including redeliveries. */
     messagesConsumed: number;
     /** Connections that subscriptions lost. */
     disconnects: number;

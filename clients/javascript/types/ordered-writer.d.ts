@@ -1,4 +1,4 @@
-export type SendRequest = (path: string, text: string, startTime: number) => Promise<any>;
+export type SendRequest = (path: string, text: string, startTime: number, idempotencyKey?: string) => Promise<any>;
 export type PendingBatch = {
     acks: string | undefined;
     jsonMessages: string[];
@@ -18,7 +18,7 @@ export type PendingBatch = {
 /**
  * Sends a JSON request body, with retries. The timeout is measured from `startTime`.
  *
- * @typedef {(path: string, text: string, startTime: number) => Promise<any>} SendRequest
+ * @typedef {(path: string, text: string, startTime: number, idempotencyKey?: string) => Promise<any>} SendRequest
  */
 /**
  * Messages that will be sent in one request. More can be added while the preceding write is in flight.
@@ -42,14 +42,19 @@ export declare class OrderedWriter {
      * @param {string} topic
      * @param {string | undefined} acks
      * @param {Record<string, any>} message
+     * @param {string} [idempotencyKey] It identifies a whole request, so the message is not batched with others.
      */
-    write(topic: string, acks: string | undefined, message: Record<string, any>): Promise<any>;
+    write(topic: string, acks: string | undefined, message: Record<string, any>, idempotencyKey?: string): Promise<any>;
     /**
      * @param {string} topic
      * @param {string | undefined} acks
      * @param {Record<string, any>[]} messages
+     * @param {{ atomic?: boolean, idempotencyKey?: string }} [options]
      */
-    writeBatch(topic: string, acks: string | undefined, messages: Record<string, any>[]): Promise<any>;
+    writeBatch(topic: string, acks: string | undefined, messages: Record<string, any>[], { atomic, idempotencyKey }?: {
+        atomic?: boolean;
+        idempotencyKey?: string;
+    }): Promise<any>;
     /**
      * Runs a write that has its own request, in call order with all other writes of the same key.
      * @template Result

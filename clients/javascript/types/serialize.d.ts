@@ -66,6 +66,20 @@ export declare function toRestMessage(message: Record<string, any>): Record<stri
  * @returns {Uint8Array | undefined}
  */
 export declare function asBytes(value: unknown): Uint8Array | undefined;
+/** @param {string | number | undefined} duration */
+export declare function formatDuration(duration: string | number | undefined): string | undefined;
+/**
+ * Converts a duration that the SDK itself uses to whole milliseconds.
+ * @param {string} name Names the duration in the error message.
+ * @param {string | number} duration Milliseconds, or a number with one unit.
+ */
+export declare function toMilliseconds(name: string, duration: string | number): number;
+/**
+ * Escapes a name for a URL path. `.` and `..` are rejected, because URL parsers remove them.
+ * @param {"topic" | "queue"} kind
+ * @param {string} name
+ */
+export declare function pathSegment(kind: "topic" | "queue", name: string): string;
 /**
  * Like `JSON.stringify`, but throws for values that it would silently alter, such as `NaN` or a `Map`.
  * @param {unknown} document

@@ -75,6 +75,10 @@ export type Events = {
      */
     error: (error: Error) => void;
     /**
+     * A connection was opened, for the first time or after a `disconnect`.
+     */
+    connect: () => void;
+    /**
      * The connection was lost, and the subscription is reconnecting.
      */
     disconnect: () => void;

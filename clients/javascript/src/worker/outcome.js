@@ -1,0 +1,50 @@
+// The errors with which a handler chooses the outcome of its message.
+
+import { toMilliseconds } from "../serialize.js";
+
+const MAX_REASON_CHARS = 1000;
+
+/**
+ * The list of a settle request that a lease goes into, and the field that accompanies that list.
+ *
+ * @typedef {{ list: "done" | "release" | "failed" | "rejected", afterMs?: number, reason?: string }} Outcome
+ */
+
+/** Thrown by a handler to have its message redelivered after a delay. This does not count towards `max_attempts`. */
+export class Retry extends Error {
+  /** @param {number | string} delay Milliseconds, or a duration such as `30s`. */
+  constructor(delay) {
+    const delayMs = toMilliseconds("the retry delay", delay);
+    super(`retry after ${delayMs} ms`);
+    this.name = "Retry";
+    /** @readonly */
+    this.delayMs = delayMs;
+  }
+}
+
+/** Thrown by a handler to dead-letter its message without further attempts. The error's message is the reason. */
+export class Reject extends Error {
+  name = "Reject";
+}
+
+/**
+ * @param {unknown} thrown
+ * @returns {Outcome}
+ */
+export function outcomeFromThrown(thrown) {
+  if (thrown instanceof Retry) return { list: "release", afterMs: thrown.delayMs };
+  // A lone surrogate would make the broker reject the whole request, including the outcomes of other messages.
+  const reason = describe(thrown)
+    .slice(0, MAX_REASON_CHARS)
+    .replace(/\p{Surrogate}/gu, "\ufffd");
+  return { list: thrown instanceof Reject ? "rejected" : "failed", reason };
+}
+
+/** @param {any} thrown */
+function describe(thrown) {
+  try {
+    return String(thrown?.message || thrown);
+  } catch {
+    return "the handler threw a value that cannot be converted to a string";
+  }
+}

@@ -1,0 +1,26 @@
+export type Outcome = {
+    list: "done" | "release" | "failed" | "rejected";
+    afterMs?: number;
+    reason?: string;
+};
+/**
+ * The list of a settle request that a lease goes into, and the field that accompanies that list.
+ *
+ * @typedef {{ list: "done" | "release" | "failed" | "rejected", afterMs?: number, reason?: string }} Outcome
+ */
+/** Thrown by a handler to have its message redelivered after a delay. This does not count towards `max_attempts`. */
+export declare class Retry extends Error {
+    /** @readonly */
+    readonly delayMs: number;
+    /** @param {number | string} delay Milliseconds, or a duration such as `30s`. */
+    constructor(delay: number | string);
+}
+/** Thrown by a handler to dead-letter its message without further attempts. The error's message is the reason. */
+export declare class Reject extends Error {
+    name: string;
+}
+/**
+ * @param {unknown} thrown
+ * @returns {Outcome}
+ */
+export declare function outcomeFromThrown(thrown: unknown): Outcome;
