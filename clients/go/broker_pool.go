@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 )
 
 // brokerPool holds the broker URLs. Requests go to the current broker, and fail over round-robin.
@@ -15,6 +16,8 @@ type brokerPool struct {
 	mutex sync.Mutex
 	urls  []string
 	index int
+	// failovers counts the changes of index.
+	failovers atomic.Int64
 }
 
 // newBrokerPool validates the addresses. It also returns the first credentials in them, which it removes from
@@ -59,7 +62,8 @@ func (p *brokerPool) count() int {
 func (p *brokerPool) failOver(failed string) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
-	if p.urls[p.index] == failed {
+	if p.urls[p.index] == failed && len(p.urls) > 1 {
+		p.failovers.Add(1)
 		p.index = (p.index + 1) % len(p.urls)
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"crypto/tls"
 	"encoding/base64"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"strings"
@@ -43,9 +42,10 @@ type Config struct {
 
 // Client is a connection pool for one cluster. It is safe for concurrent use.
 type Client struct {
-	config  Config
-	brokers *brokerPool
-	http    *http.Client
+	config   Config
+	brokers  *brokerPool
+	http     *http.Client
+	counters counters
 	// configErr is returned by every call of a client that New created from invalid addresses.
 	configErr error
 }
@@ -96,7 +96,7 @@ func NewWithConfig(config Config) (*Client, error) {
 	return &Client{config: config, brokers: brokers, http: httpClient}, nil
 }
 
-// Close closes the idle connections. To end a subscription, cancel its context.
+// Close closes the idle connections. To end a subscription or a worker, cancel its context.
 func (c *Client) Close() {
 	c.http.CloseIdleConnections()
 }
@@ -127,7 +127,7 @@ func (c *Client) commonHeaders(ctx context.Context) (http.Header, error) {
 	if c.config.TokenSource != nil {
 		var err error
 		if token, err = c.config.TokenSource(ctx); err != nil {
-			return nil, fmt.Errorf("altair: cannot get a token: %w", err)
+			return nil, &tokenSourceError{err}
 		}
 	}
 	if token = strings.TrimSpace(token); token != "" {

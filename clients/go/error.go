@@ -39,16 +39,20 @@ const (
 	ErrNoKeyIndex           Code = "ALT-4004"
 	ErrConnectionFailed     Code = "ALT-7001"
 	ErrConnectionLost       Code = "ALT-7002"
+	ErrUnknownGroup         Code = "ALT-8002"
+	ErrGroupModeDiffers     Code = "ALT-8101"
+	ErrLeaseLost            Code = "ALT-8102"
+	ErrNoDeadLetterTopic    Code = "ALT-8106"
 )
 
 const (
-	errUnknownGroup      Code = "ALT-8002"
 	errUnknownMember     Code = "ALT-8003"
 	errFencedMemberEpoch Code = "ALT-8004"
 	errStaleGeneration   Code = "ALT-8005"
 	errNotOwner          Code = "ALT-8006"
 	errCommitGoesBack    Code = "ALT-8010"
 	errGroupNotEmpty     Code = "ALT-8011"
+	errUnknownLease      Code = "ALT-8103"
 )
 
 func (c Code) Error() string { return string(c) }
@@ -71,6 +75,7 @@ type Error struct {
 
 	cause      error
 	retryAfter time.Duration
+	printsHint bool
 }
 
 func (e *Error) Error() string {
@@ -80,6 +85,9 @@ func (e *Error) Error() string {
 	}
 	if e.Code != "" {
 		text += " (" + string(e.Code) + ")"
+	}
+	if e.printsHint {
+		text += "; " + e.Hint
 	}
 	return text
 }
@@ -91,6 +99,23 @@ func (e *Error) Is(target error) bool {
 
 // Unwrap returns the network or context error that ended the call, if any.
 func (e *Error) Unwrap() error { return e.cause }
+
+// tokenSourceError is a failure of [Config.TokenSource].
+type tokenSourceError struct{ cause error }
+
+func (e *tokenSourceError) Error() string { return "altair: cannot get a token: " + e.cause.Error() }
+func (e *tokenSourceError) Unwrap() error { return e.cause }
+
+// withModeHint replaces the hint of [ErrGroupModeDiffers] with one that names the method to call, and adds the hint
+// to the error's text. It returns other errors unchanged.
+func withModeHint(err error, hint string) error {
+	var failure *Error
+	if !errors.As(err, &failure) || failure.Code != ErrGroupModeDiffers {
+		return err
+	}
+	failure.Hint, failure.printsHint = hint, true
+	return err
+}
 
 // newResponseError converts a failed HTTP response.
 func newResponseError(broker string, response *http.Response, body []byte) *Error {

@@ -5,10 +5,12 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"iter"
 	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // GetOption changes a lookup by [Client.Get].
@@ -22,6 +24,11 @@ func MinOffset(offset int64) GetOption {
 // InPartition looks for the key in this partition, instead of the one that the key selects.
 func InPartition(partition int32) GetOption {
 	return func(query url.Values) { query.Set("partition", strconv.Itoa(int(partition))) }
+}
+
+// Decode sets DecodedKey and DecodedValue of a message that was written with a registered schema.
+func Decode() GetOption {
+	return func(query url.Values) { query.Set("decode", "true") }
 }
 
 // Condition makes [Client.Put] or [Client.Delete] fail with [ErrConditionFailed] unless it holds.
@@ -49,12 +56,58 @@ func (c *Client) Get(ctx context.Context, topic string, key []byte, options ...G
 	return document.toMessage(), nil
 }
 
+// ListKeys iterates over the newest message of each key that starts with prefix, in no particular order. It fetches
+// pages as needed, and ends after an error. A key that is written during the listing can appear more than once. The
+// topic needs key_index=true. Of the options, only [Decode] applies.
+func (c *Client) ListKeys(ctx context.Context, topic string, prefix []byte, options ...GetOption) iter.Seq2[Message, error] {
+	return func(yield func(Message, error) bool) {
+		query := keyQuery(options)
+		query.Set("limit", "1000")
+		if len(prefix) > 0 {
+			query.Set("prefix", base64.RawURLEncoding.EncodeToString(prefix))
+		}
+		for {
+			var page struct {
+				Keys []messageDocument
+				Next string
+			}
+			path := "/topics/" + url.PathEscape(topic) + "/keys?" + query.Encode()
+			if err := c.Request(ctx, http.MethodGet, path, nil, &page); err != nil {
+				yield(Message{}, err)
+				return
+			}
+			for _, item := range page.Keys {
+				if !yield(item.toMessage(), nil) {
+					return
+				}
+			}
+			if page.Next == "" {
+				return
+			}
+			query.Set("after", page.Next)
+		}
+	}
+}
+
 // Put sets the value of m.Key in m.Topic, under at most one condition. The topic needs key_index=true. A nil value
 // deletes the key.
 //
 // Unlike [Client.Produce], Put cannot set a timestamp, and it sends message headers as HTTP headers: their keys
 // must be lower-case tokens, and their values non-null text without line breaks or surrounding spaces.
 func (c *Client) Put(ctx context.Context, m Message, condition ...Condition) (Receipt, error) {
+	return c.put(ctx, m, 0, condition)
+}
+
+// PutWithTTL is like [Client.Put], but the key counts as absent once ttl has passed. With [IfAbsent], it acquires a
+// lock that expires.
+func (c *Client) PutWithTTL(ctx context.Context, m Message, ttl time.Duration, condition ...Condition) (Receipt, error) {
+	if ttl <= 0 || m.Value == nil {
+		return Receipt{}, errors.New("altair: PutWithTTL needs a positive TTL and a value that is not nil")
+	}
+	return c.put(ctx, m, ttl, condition)
+}
+
+func (c *Client) put(ctx context.Context, m Message, ttl time.Duration, condition []Condition) (Receipt, error) {
 	path, err := keyPath(m.Topic, m.Key, nil)
 	if err != nil {
 		return Receipt{}, err
@@ -62,6 +115,9 @@ func (c *Client) Put(ctx context.Context, m Message, condition ...Condition) (Re
 	header, err := putHeaders(m, condition)
 	if err != nil {
 		return Receipt{}, err
+	}
+	if ttl > 0 {
+		header.Set("Altair-Ttl", formatDuration(ttl))
 	}
 	var written receiptDocument
 	request := &call{
@@ -72,6 +128,7 @@ func (c *Client) Put(ctx context.Context, m Message, condition ...Condition) (Re
 		request.method = http.MethodDelete
 	}
 	err = c.send(ctx, request)
+	c.counters.countWrite(err)
 	if err == nil {
 		return written.toReceipt(m.Topic), nil
 	}
@@ -99,11 +156,16 @@ func keyPath(topic string, key []byte, options []GetOption) (string, error) {
 	if topic == "" || len(key) == 0 {
 		return "", errors.New("altair: key lookup needs a topic and a key that is not empty")
 	}
+	query := keyQuery(options)
+	return "/topics/" + url.PathEscape(topic) + "/keys/" + base64.RawURLEncoding.EncodeToString(key) + "?" + query.Encode(), nil
+}
+
+func keyQuery(options []GetOption) url.Values {
 	query := url.Values{"key_encoding": {"base64url"}}
 	for _, option := range options {
 		option(query)
 	}
-	return "/topics/" + url.PathEscape(topic) + "/keys/" + base64.RawURLEncoding.EncodeToString(key) + "?" + query.Encode(), nil
+	return query
 }
 
 func putHeaders(m Message, condition []Condition) (http.Header, error) {

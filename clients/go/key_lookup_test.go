@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"time"
 
 	altair "altair/clients/go"
 	"altair/clients/go/internal/testcluster"
@@ -88,6 +89,41 @@ func TestKeyLookup(t *testing.T) {
 		if got, err := client.Get(ctx, "prices", []byte("counter")); err != nil || string(got.Value) != "20" {
 			t.Fatalf("got %s and %v", got.Value, err)
 		}
+	})
+
+	t.Run("a listing covers all pages and skips deleted keys", func(t *testing.T) {
+		must(t, client.CreateTopic(ctx, altair.Topic{Name: "numbers", Config: config}))
+		produceNumbers(t, client, "numbers", 0, 1100)
+		_, err := client.Delete(ctx, "numbers", []byte("990"))
+		must(t, err)
+		_, err = client.Put(ctx, altair.Message{Topic: "numbers", Key: []byte("\xff&/"), Value: []byte("\xff&/")})
+		must(t, err)
+		for prefix, want := range map[string]int{"": 1100, "99": 10, "\xff&": 1, "none": 0} {
+			keys := map[string]bool{}
+			for m, err := range client.ListKeys(ctx, "numbers", []byte(prefix), altair.Decode()) {
+				must(t, err)
+				wantEqual(t, string(m.Value), string(m.Key))
+				keys[string(m.Key)] = true
+			}
+			wantEqual(t, len(keys), want)
+		}
+		for range client.ListKeys(ctx, "numbers", nil) {
+			break // The runtime panics if the iterator continues.
+		}
+		for _, listErr := range client.ListKeys(ctx, "missing", nil) {
+			err = listErr
+		}
+		wantError(t, err, altair.ErrUnknownTopic)
+	})
+
+	t.Run("a lock expires", func(t *testing.T) {
+		acquire := func(ttl time.Duration) error {
+			_, err := client.PutWithTTL(ctx, price("expiring", "mine"), ttl, altair.IfAbsent())
+			return err
+		}
+		must(t, acquire(50*time.Millisecond))
+		waitFor(t, "the lock to expire", func() bool { return acquire(time.Hour) == nil })
+		wantError(t, acquire(time.Hour), altair.ErrConditionFailed)
 	})
 
 	t.Run("invalid calls write nothing", func(t *testing.T) {

@@ -1,6 +1,8 @@
 package altair
 
 import (
+	"encoding/json"
+	"fmt"
 	"time"
 	"unicode/utf8"
 )
@@ -19,6 +21,18 @@ type Message struct {
 	// Partition and Offset locate a consumed message. They are ignored when producing; see [WithPartition].
 	Partition int32
 	Offset    int64
+
+	// DecodedKey and DecodedValue are set if decoding was requested, the data was written with a registered schema,
+	// and the user may read that schema. They are ignored when producing.
+	DecodedKey, DecodedValue *DecodedData
+
+	commit func()
+}
+
+// DecodedData is a key or value that the broker has converted from the format of its schema to JSON.
+type DecodedData struct {
+	SchemaID int
+	JSON     json.RawMessage
 }
 
 // Header is a message header. A message can have several headers with the same key.
@@ -37,6 +51,25 @@ func (m Message) Header(key string) ([]byte, bool) {
 	return nil, false
 }
 
+// JSON unmarshals the decoded value into target, or the raw value if it was not decoded. A nil value is JSON's null.
+func (m Message) JSON(target any) error {
+	data := m.Value
+	if m.DecodedValue != nil {
+		data = m.DecodedValue.JSON
+	} else if data == nil {
+		data = []byte("null")
+	}
+	return json.Unmarshal(data, target)
+}
+
+// Commit schedules the commit of this message and of all earlier ones in its partition. Any goroutine can call it.
+// It has no effect without [Options.ManualCommit], or once the connection that delivered the message has ended.
+func (m Message) Commit() {
+	if m.commit != nil {
+		m.commit()
+	}
+}
+
 // messageDocument is a consumed message in the broker's JSON format.
 type messageDocument struct {
 	Topic       string
@@ -50,6 +83,10 @@ type messageDocument struct {
 		Key string
 		valueFields
 	}
+	KeyJSON       json.RawMessage `json:"key_json"`
+	KeySchemaID   int             `json:"key_schema_id"`
+	ValueJSON     json.RawMessage `json:"value_json"`
+	ValueSchemaID int             `json:"value_schema_id"`
 }
 
 // valueFields holds a value as text or, if it is not valid UTF-8, as base64.
@@ -69,6 +106,12 @@ func (d *messageDocument) toMessage() Message {
 	}
 	for _, header := range d.Headers {
 		message.Headers = append(message.Headers, Header{header.Key, decodeField(header.Value, header.ValueBase64)})
+	}
+	if d.KeyJSON != nil {
+		message.DecodedKey = &DecodedData{d.KeySchemaID, d.KeyJSON}
+	}
+	if d.ValueJSON != nil {
+		message.DecodedValue = &DecodedData{d.ValueSchemaID, d.ValueJSON}
 	}
 	return message
 }
@@ -93,6 +136,24 @@ func (o object) setBytes(field string, data []byte) {
 	default:
 		o[field+"_base64"] = data
 	}
+}
+
+// setData stores a key or value: as JSON for the broker to encode if it has a schema, and otherwise as bytes.
+func (o object) setData(field string, data []byte, hasSchema bool) error {
+	switch {
+	case !hasSchema || data == nil:
+		o.setBytes(field, data)
+	case json.Valid(data):
+		o[field] = json.RawMessage(data)
+	default:
+		return fmt.Errorf("altair: a %s with a schema must be JSON; omit the schema for data that is already encoded", field)
+	}
+	return nil
+}
+
+// formatDuration returns a duration in the broker's syntax. The minimum is 1 ms.
+func formatDuration(duration time.Duration) string {
+	return fmt.Sprintf("%dms", max(duration.Milliseconds(), 1))
 }
 
 // isCompactInJSON reports whether data is text that JSON does not inflate more than base64 would. A large value

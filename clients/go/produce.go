@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"time"
-	"unicode/utf8"
 )
 
 // Receipt confirms that a message is on disk on a majority of its replicas.
@@ -23,48 +21,14 @@ type Receipt struct {
 	Duplicate bool
 	// ScheduleID identifies a delayed message.
 	ScheduleID string
+	// InMemory is true if the broker stores messages in memory, and loses them when it exits.
+	InMemory bool
 }
 
 // Result is the outcome for one message of a batch. The Receipt is valid if Err is nil.
 type Result struct {
 	Receipt
 	Err error
-}
-
-// ProduceOption changes how [Client.Produce] and [Client.ProduceBatch] write.
-type ProduceOption func(*produceOptions)
-
-type produceOptions struct {
-	idempotencyKey string
-	partition      *int32
-	delay, ttl     time.Duration
-	isAtomic       bool
-}
-
-// WithIdempotencyKey replaces the random idempotency key of a call. Calls with the same key and messages write
-// only once, even from different processes. The key has 1 to 255 visible ASCII characters.
-func WithIdempotencyKey(key string) ProduceOption {
-	return func(o *produceOptions) { o.idempotencyKey = key }
-}
-
-// WithPartition writes to this partition, instead of the one that the key selects.
-func WithPartition(partition int32) ProduceOption {
-	return func(o *produceOptions) { o.partition = &partition }
-}
-
-// WithDelay makes the messages appear in their topic only after this time.
-func WithDelay(delay time.Duration) ProduceOption {
-	return func(o *produceOptions) { o.delay = delay }
-}
-
-// WithTTL makes queues and webhooks dead-letter the messages once they are older than ttl.
-func WithTTL(ttl time.Duration) ProduceOption {
-	return func(o *produceOptions) { o.ttl = ttl }
-}
-
-// Atomic writes a batch as a transaction, so consumers see all of its messages or none.
-func Atomic() ProduceOption {
-	return func(o *produceOptions) { o.isAtomic = true }
 }
 
 // Produce writes a message to m.Topic. Transient failures are retried without creating duplicates. The broker
@@ -74,14 +38,16 @@ func (c *Client) Produce(ctx context.Context, m Message, options ...ProduceOptio
 	if err != nil {
 		return Receipt{}, err
 	}
-	body, err := settings.encode(m)
+	body, err := settings.encode(0, m)
 	if err != nil {
 		return Receipt{}, err
 	}
 	body["topic"] = m.Topic
 	var written receiptDocument
 	request := &call{method: http.MethodPost, path: "/messages", header: header, result: &written, isIdempotent: true}
-	if err := c.sendJSON(ctx, request, body); err != nil {
+	err = c.sendJSON(ctx, request, body)
+	c.counters.countWrite(err)
+	if err != nil {
 		return Receipt{}, err
 	}
 	return written.toReceipt(m.Topic), nil
@@ -111,6 +77,7 @@ func (c *Client) ProduceBatch(ctx context.Context, topic string, messages []Mess
 		default:
 			results[i].Err = latest[i].Error
 		}
+		c.counters.countWrite(results[i].Err)
 		firstErr = cmp.Or(firstErr, results[i].Err)
 	}
 	return results, firstErr
@@ -127,7 +94,7 @@ func (c *Client) sendBatch(ctx context.Context, topic string, messages []Message
 		if message.Topic != "" && message.Topic != topic {
 			return nil, fmt.Errorf("altair: message %d has the topic %q, but the batch is for %q", i, message.Topic, topic)
 		}
-		if encoded[i], err = settings.encode(message); err != nil {
+		if encoded[i], err = settings.encode(i, message); err != nil {
 			return nil, err
 		}
 	}
@@ -155,7 +122,8 @@ func (c *Client) sendBatch(ctx context.Context, topic string, messages []Message
 		outcomes = attempt
 		return transient
 	}
-	err = c.sendJSON(ctx, request, object{"topic": topic, "atomic": settings.isAtomic, "messages": encoded})
+	body := object{"topic": topic, "atomic": settings.isAtomic, "messages": encoded}
+	err = c.sendJSON(ctx, request, body)
 	return outcomes, err
 }
 
@@ -178,48 +146,20 @@ func newIdempotencyKey() string {
 	return hex.EncodeToString(key[:])
 }
 
-// encode returns a message in the broker's JSON format, without its topic.
-func (o produceOptions) encode(m Message) (object, error) {
-	body := object{}
-	body.setBytes("key", m.Key)
-	body.setBytes("value", m.Value)
-	var headers []object
-	for _, header := range m.Headers {
-		if !utf8.ValidString(header.Key) {
-			return nil, fmt.Errorf("altair: the header key %q is not valid UTF-8", header.Key)
-		}
-		encoded := object{"key": header.Key}
-		encoded.setBytes("value", header.Value)
-		headers = append(headers, encoded)
-	}
-	if headers != nil {
-		body["headers"] = headers
-	}
-	if !m.Timestamp.IsZero() {
-		body["timestamp_ms"] = m.Timestamp.UnixMilli()
-	}
-	if o.partition != nil {
-		body["partition"] = *o.partition
-	}
-	for field, duration := range map[string]time.Duration{"delay": o.delay, "ttl": o.ttl} {
-		if duration > 0 {
-			body[field] = fmt.Sprintf("%dms", max(duration.Milliseconds(), 1))
-		}
-	}
-	return body, nil
-}
-
 // receiptDocument is the broker's result for one written message.
 type receiptDocument struct {
 	Partition  *int32
 	Offset     *int64
 	Duplicate  bool
 	ScheduleID string `json:"schedule_id"`
+	InMemory   bool   `json:"in_memory"`
 	Error      *Error
 }
 
 func (d receiptDocument) toReceipt(topic string) Receipt {
-	receipt := Receipt{Topic: topic, Partition: -1, Offset: -1, Duplicate: d.Duplicate, ScheduleID: d.ScheduleID}
+	receipt := Receipt{
+		Topic: topic, Partition: -1, Offset: -1, Duplicate: d.Duplicate, ScheduleID: d.ScheduleID, InMemory: d.InMemory,
+	}
 	if d.Partition != nil {
 		receipt.Partition = *d.Partition
 	}

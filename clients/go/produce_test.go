@@ -128,6 +128,27 @@ func TestProduce(t *testing.T) {
 		wantError(t, client.CreateTopic(ctx, topic), altair.ErrTopicExists)
 		wantError(t, client.CreateTopic(ctx, altair.Topic{Name: "a/b"}), altair.ErrInvalidTopicName)
 	})
+
+	t.Run("options apply per call and per message", func(t *testing.T) {
+		createTopic(t, client, "mixed", 2)
+		due := time.Now().Add(time.Hour).In(time.FixedZone("west", -5*3600))
+		perMessage := [][]altair.ProduceOption{{altair.WithPartition(1)}, {altair.WithDeliverAt(due)}, nil}
+		results, err := client.ProduceBatch(ctx, "mixed", make([]altair.Message, 3),
+			altair.WithPartition(0), altair.PerMessage(func(i int) []altair.ProduceOption { return perMessage[i] }))
+		if err != nil || results[0].Partition != 1 || results[1].ScheduleID == "" || results[2].Partition != 0 {
+			t.Fatalf("got %+v and %v", results, err)
+		}
+	})
+
+	t.Run("metrics count requests and messages", func(t *testing.T) {
+		createTopic(t, client, "counted", 1)
+		counted := altair.New(startLossyProxy(t, broker, func() {}), broker)
+		produceNumbers(t, counted, "counted", 0, 5)
+		_, err := counted.Produce(ctx, altair.Message{Topic: "missing"})
+		wantError(t, err, altair.ErrUnknownTopic)
+		want := altair.Metrics{Requests: 3, Retries: 1, RequestErrors: 2, Failovers: 1, MessagesProduced: 5, MessagesFailed: 1}
+		wantEqual(t, counted.Metrics(), want)
+	})
 }
 
 func TestInvalidAddressesFailEveryCall(t *testing.T) {

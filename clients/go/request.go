@@ -31,6 +31,8 @@ type call struct {
 	isIdempotent bool
 	// isSingleAttempt leaves retries to the caller.
 	isSingleAttempt bool
+	// wait is how long the broker may hold the request. It is added to the timeouts.
+	wait time.Duration
 	// sendsRetryAge tells the broker how long ago the first attempt began.
 	sendsRetryAge bool
 	// checkResult can fail an attempt that had a successful status, so that it is retried.
@@ -71,7 +73,7 @@ func (c *Client) send(ctx context.Context, request *call) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.config.Timeout+request.wait)
 	defer cancel()
 	started := time.Now()
 	for attempt := 1; ; attempt++ {
@@ -80,6 +82,7 @@ func (c *Client) send(ctx context.Context, request *call) error {
 		}
 		broker := c.brokers.current()
 		err := c.sendOnce(ctx, broker, request)
+		c.counters.countRequest(attempt, err)
 		var failure *Error
 		if !errors.As(err, &failure) {
 			if err != nil && request.hadUnknownOutcome {
@@ -105,7 +108,7 @@ func (c *Client) sendOnce(ctx context.Context, broker string, request *call) err
 	// A long poll, or a request that cannot be retried after a timeout, gets all the remaining time.
 	if (request.isIdempotent || request.isSingleAttempt) && !strings.Contains(request.path, "wait=") {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.config.AttemptTimeout)
+		ctx, cancel = context.WithTimeout(ctx, c.config.AttemptTimeout+request.wait)
 		defer cancel()
 	}
 	outgoing, err := http.NewRequestWithContext(ctx, request.method, broker+"/api/v1"+request.path, bytes.NewReader(request.body))
@@ -159,8 +162,18 @@ func (c *Client) prepareRetry(broker string, failure *Error, attempt int) time.D
 			return 0
 		}
 	}
-	backoff := min(initialBackoff<<min(attempt-1, 10), maxBackoff)
-	return max(failure.retryAfter, backoff/2+rand.N(backoff/2))
+	return retryDelay(failure, attempt, maxBackoff)
+}
+
+// retryDelay returns an exponential backoff with jitter, or the delay that the broker asked for if that is longer.
+func retryDelay(err error, attempt int, limit time.Duration) time.Duration {
+	backoff := min(initialBackoff<<min(attempt-1, 10), limit)
+	delay := backoff/2 + rand.N(backoff/2)
+	var failure *Error
+	if errors.As(err, &failure) {
+		return max(delay, failure.retryAfter)
+	}
+	return delay
 }
 
 func sleep(ctx context.Context, delay time.Duration) error {

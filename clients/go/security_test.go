@@ -82,5 +82,6 @@ func TestAuthenticationOverTLS(t *testing.T) {
 		_, err := client.Produce(ctx, altair.Message{Topic: "salaries"})
 		wantError(t, err, want)
 		wantError(t, client.Subscribe(ctx, altair.Options{Topics: []string{"salaries"}}, nil), want)
+		wantError(t, startWorker(t, client, altair.WorkOptions{Queue: "payroll"}, nil).wait(), want)
 	}
 }

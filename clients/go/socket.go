@@ -19,8 +19,8 @@ const (
 	maxBufferedEvents = 64
 	// maxEventBytes is larger than any message that a broker sends.
 	maxEventBytes = 128 << 20
-	// commitInterval is how long acknowledgements are batched.
-	commitInterval = 100 * time.Millisecond
+	// defaultCommitInterval is how long acknowledgements are batched.
+	defaultCommitInterval = 100 * time.Millisecond
 )
 
 // event is a WebSocket message from the broker.
@@ -29,9 +29,16 @@ type event struct {
 	// Ack is the token that commits Message.
 	Ack string
 	// ID is the position to resume from without a group. Not every event has one.
-	ID     string
-	Missed *MissedRange
-	Error  *Error
+	ID       string
+	CaughtUp bool `json:"caught_up"`
+	Missed   *MissedRange
+	Error    *Error
+}
+
+// pendingCommit is the newest acknowledged message of a partition.
+type pendingCommit struct {
+	offset int64
+	token  string
 }
 
 // socket is one WebSocket connection of a subscription. Its goroutines read events, send acknowledgements and
@@ -51,7 +58,7 @@ type socket struct {
 	readSteps atomic.Uint64
 
 	acksMutex sync.Mutex
-	acks      map[topicPartition]string
+	acks      map[topicPartition]pendingCommit
 
 	// closing is canceled by close.
 	closing      context.Context
@@ -60,7 +67,7 @@ type socket struct {
 	acksSent chan struct{}
 }
 
-func (c *Client) openSocket(ctx context.Context, broker string, query url.Values) (*socket, error) {
+func (c *Client) openSocket(ctx context.Context, broker string, query url.Values, commitInterval time.Duration) (*socket, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.config.AttemptTimeout)
 	defer cancel()
 	header, err := c.commonHeaders(ctx)
@@ -80,11 +87,11 @@ func (c *Client) openSocket(ctx context.Context, broker string, query url.Values
 	s := &socket{
 		conn: conn, broker: broker, opened: time.Now(), timeout: c.config.AttemptTimeout,
 		events: make(chan event, maxBufferedEvents), lost: make(chan struct{}),
-		acks: map[topicPartition]string{}, acksSent: make(chan struct{}),
+		acks: map[topicPartition]pendingCommit{}, acksSent: make(chan struct{}),
 	}
 	s.closing, s.startClosing = context.WithCancel(context.Background())
 	go s.readEvents()
-	go s.sendAcks()
+	go s.sendAcks(commitInterval)
 	go s.sendHeartbeats()
 	return s, nil
 }
@@ -127,7 +134,10 @@ func (s *socket) drainErrors() (event, error) {
 func (s *socket) acknowledge(message Message, token string) {
 	s.acksMutex.Lock()
 	defer s.acksMutex.Unlock()
-	s.acks[topicPartition{message.Topic, message.Partition}] = token
+	partition := topicPartition{message.Topic, message.Partition}
+	if message.Offset >= s.acks[partition].offset {
+		s.acks[partition] = pendingCommit{message.Offset, token}
+	}
 }
 
 // close sends the remaining acknowledgements. The broker commits them and leaves the group before it completes
@@ -163,16 +173,16 @@ func (s *socket) readEvents() {
 	}
 }
 
-func (s *socket) sendAcks() {
+func (s *socket) sendAcks(commitInterval time.Duration) {
 	defer close(s.acksSent)
 	for isFinal := false; !isFinal; {
 		isFinal = sleep(s.closing, commitInterval) != nil
 		s.acksMutex.Lock()
 		acks := s.acks
-		s.acks = map[topicPartition]string{}
+		s.acks = map[topicPartition]pendingCommit{}
 		s.acksMutex.Unlock()
-		for _, token := range acks {
-			if !s.sendAck(token) {
+		for _, commit := range acks {
+			if !s.sendAck(commit.token) {
 				return
 			}
 		}

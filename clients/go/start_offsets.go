@@ -79,7 +79,7 @@ func (s *subscription) commitStartOffsets(ctx context.Context) error {
 
 func (s *subscription) listCommitted(ctx context.Context, path string) ([]topicPartition, error) {
 	var committed struct{ Offsets []topicPartition }
-	if err := s.client.Request(ctx, http.MethodGet, path, nil, &committed); err != nil && !errors.Is(err, errUnknownGroup) {
+	if err := s.client.Request(ctx, http.MethodGet, path, nil, &committed); err != nil && !errors.Is(err, ErrUnknownGroup) {
 		return nil, err
 	}
 	return committed.Offsets, nil

@@ -1,6 +1,7 @@
 package altair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/url"
@@ -21,9 +22,17 @@ type Options struct {
 	// Filter delivers only matching messages, for example `header.region ~ "eu-*"`. A group counts the other
 	// messages as consumed.
 	Filter string
+	// Decode sets DecodedKey and DecodedValue of messages that were written with a registered schema.
+	Decode bool
+	// ManualCommit leaves it to the application to call [Message.Commit]. It needs a Group.
+	ManualCommit bool
+	// CommitInterval is how long commits are batched. The default is 100 ms.
+	CommitInterval time.Duration
 
 	// OnConnect is called each time a connection has been opened.
 	OnConnect func()
+	// OnCaughtUp is called when all existing messages have been handled.
+	OnCaughtUp func()
 	// OnError is called for each transient error, such as a lost connection. The subscription continues.
 	OnError func(error)
 	// OnMissed is called when messages were removed, for example by retention, before they were consumed.
@@ -62,6 +71,7 @@ func (c *Client) Subscribe(ctx context.Context, o Options, handle func(Message) 
 		return err
 	}
 	s := &subscription{Options: o, client: c, handle: handle, query: query}
+	commitInterval := cmp.Or(o.CommitInterval, defaultCommitInterval)
 	needsStartOffsets := o.Group != "" && o.From != "" && o.From != "earliest"
 	for failures := 1; ; failures++ {
 		if needsStartOffsets {
@@ -71,7 +81,7 @@ func (c *Client) Subscribe(ctx context.Context, o Options, handle func(Message) 
 		broker := c.brokers.current()
 		if !needsStartOffsets {
 			var socket *socket
-			if socket, err = c.openSocket(ctx, broker, s.query); err == nil {
+			if socket, err = c.openSocket(ctx, broker, s.query, commitInterval); err == nil {
 				var handlerErr error
 				if handlerErr, err = s.consume(ctx, socket); handlerErr != nil {
 					return handlerErr
@@ -86,7 +96,7 @@ func (c *Client) Subscribe(ctx context.Context, o Options, handle func(Message) 
 		}
 		var failure *Error
 		if !errors.As(err, &failure) || !failure.Retriable {
-			return err
+			return withModeHint(err, "to process a queue, call Client.Work instead of Client.Subscribe")
 		}
 		s.reportError(failure)
 		if err := sleep(ctx, c.prepareRetry(broker, failure, failures)); err != nil {
@@ -106,17 +116,18 @@ func (s *subscription) consume(ctx context.Context, socket *socket) (handlerErr,
 		// The buffered messages of a group are dropped, because they can no longer be committed.
 		event, err := socket.next(ctx, s.Group != "")
 		if err != nil {
+			if ctx.Err() == nil {
+				s.client.counters.disconnects.Add(1)
+			}
 			return nil, err
 		}
 		switch {
 		case event.Message != nil:
-			message := event.Message.toMessage()
-			if err := s.handle(message); err != nil {
+			if err := s.deliver(socket, event.Message.toMessage(), event.Ack); err != nil {
 				return err, nil
 			}
-			if s.Group != "" {
-				socket.acknowledge(message, event.Ack)
-			}
+		case event.CaughtUp && s.OnCaughtUp != nil:
+			s.OnCaughtUp()
 		case event.Missed != nil && s.OnMissed != nil:
 			s.OnMissed(*event.Missed)
 		case event.Error != nil && event.Error.Retriable:
@@ -130,6 +141,18 @@ func (s *subscription) consume(ctx context.Context, socket *socket) (handlerErr,
 	}
 }
 
+func (s *subscription) deliver(socket *socket, message Message, ackToken string) error {
+	if s.ManualCommit {
+		message.commit = func() { socket.acknowledge(message, ackToken) }
+	}
+	s.client.counters.messagesConsumed.Add(1)
+	err := s.handle(message)
+	if err == nil && s.Group != "" && !s.ManualCommit {
+		socket.acknowledge(message, ackToken)
+	}
+	return err
+}
+
 func (s *subscription) reportError(err error) {
 	if s.OnError != nil {
 		s.OnError(err)
@@ -140,7 +163,7 @@ func (s *subscription) reportError(err error) {
 // current owner resumes from the committed offset, so nothing is lost.
 func isStaleCommit(code Code) bool {
 	switch code {
-	case errUnknownGroup, errUnknownMember, errFencedMemberEpoch, errStaleGeneration, errNotOwner, errCommitGoesBack:
+	case ErrUnknownGroup, errUnknownMember, errFencedMemberEpoch, errStaleGeneration, errNotOwner, errCommitGoesBack:
 		return true
 	}
 	return false
@@ -160,6 +183,15 @@ func (o Options) toQuery() (url.Values, error) {
 	}
 	if len(query["pattern"]) > 1 {
 		return nil, errors.New("altair: a subscription can have only one topic pattern; subscribe once per pattern")
+	}
+	if o.ManualCommit && o.Group == "" {
+		return nil, errors.New("altair: ManualCommit needs a Group")
+	}
+	if o.CommitInterval < 0 {
+		return nil, errors.New("altair: CommitInterval must not be negative")
+	}
+	if o.Decode {
+		query.Set("decode", "true")
 	}
 	for name, value := range map[string]string{"group": o.Group, "from": o.From, "filter": o.Filter} {
 		if value != "" {

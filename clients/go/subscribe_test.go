@@ -74,6 +74,33 @@ func TestSubscribe(t *testing.T) {
 		}
 	})
 
+	t.Run("manual commits cover only what the application commits", func(t *testing.T) {
+		createTopic(t, client, "manual", 1)
+		produceNumbers(t, client, "manual", 0, 10)
+		options := altair.Options{Topics: []string{"manual"}, Group: "manual", ManualCommit: true, CommitInterval: time.Hour}
+		var messages []altair.Message
+		wantError(t, client.Subscribe(ctx, options, func(m altair.Message) error {
+			if messages = append(messages, m); len(messages) < 10 {
+				return nil
+			}
+			messages[4].Commit()
+			messages[2].Commit()
+			return errEnough
+		}), errEnough)
+		wantEqual(t, take(t, client, options, 1)[0].Offset, 5)
+	})
+
+	t.Run("OnCaughtUp follows the existing messages", func(t *testing.T) {
+		createTopic(t, client, "existing", 2)
+		produceNumbers(t, client, "existing", 0, 10)
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		before := client.Metrics().MessagesConsumed
+		options := altair.Options{Topics: []string{"existing"}, From: "earliest", OnCaughtUp: cancel}
+		wantError(t, client.Subscribe(ctx, options, func(altair.Message) error { return nil }), context.Canceled)
+		wantEqual(t, client.Metrics().MessagesConsumed-before, 10)
+	})
+
 	t.Run("a filter selects messages", func(t *testing.T) {
 		createTopic(t, client, "filtered", 1)
 		produceNumbers(t, client, "filtered", 0, 10)

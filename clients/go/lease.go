@@ -1,0 +1,57 @@
+package altair
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// lease is one delivery of a message to a worker. Only the worker's event loop uses it.
+type lease struct {
+	token string
+	topicPartition
+	offset int64
+	// run holds the messages that must be handled after this one.
+	run *keyRun
+	// expires is the local estimate of the lease's end.
+	expires time.Time
+	// isRevoked is set once the broker has rejected the lease or has delivered its key again.
+	isRevoked bool
+
+	// cancelHandler and expiryTimer are set while the handler runs.
+	cancelHandler context.CancelCauseFunc
+	expiryTimer   *time.Timer
+}
+
+func (l *lease) String() string { return fmt.Sprintf("%s/%d@%d", l.Topic, l.Partition, l.offset) }
+
+func (l *lease) isLost() bool { return l.isRevoked || time.Now().After(l.expires) }
+
+// openContext returns the handler's context, which is canceled when the lease is lost.
+func (l *lease) openContext(parent context.Context) context.Context {
+	ctx, cancel := context.WithCancelCause(parent)
+	l.cancelHandler = cancel
+	l.expiryTimer = time.AfterFunc(time.Until(l.expires), func() { cancel(ErrLeaseLost) })
+	return ctx
+}
+
+// closeContext cancels the handler's context, if there is one.
+func (l *lease) closeContext(cause error) {
+	if l.cancelHandler != nil {
+		l.expiryTimer.Stop()
+		l.cancelHandler(cause)
+		l.cancelHandler, l.expiryTimer = nil, nil
+	}
+}
+
+func (l *lease) extend(expires time.Time) {
+	l.expires = expires
+	if l.expiryTimer != nil {
+		l.expiryTimer.Reset(time.Until(expires))
+	}
+}
+
+func (l *lease) revoke() {
+	l.isRevoked = true
+	l.closeContext(ErrLeaseLost)
+}

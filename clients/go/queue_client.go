@@ -1,0 +1,116 @@
+package altair
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+)
+
+const (
+	// maxLeasesPerRequest is the broker's limit for receiving and for settling.
+	maxLeasesPerRequest = 10_000
+	// receiveWait is short because a stopping worker awaits its last receive request. Canceling that request would
+	// let the messages in transit expire, which uses up one of their attempts.
+	receiveWait      = time.Second
+	maxWorkerBackoff = time.Second
+	// brokerSwitchBackoff follows a long poll that ended early, which means that the broker is shutting down.
+	brokerSwitchBackoff = 100 * time.Millisecond
+)
+
+// queueClient sends the requests of one worker. It is immutable.
+type queueClient struct {
+	client  *Client
+	path    string
+	lease   time.Duration
+	isKeyed bool
+	decode  bool
+}
+
+// leasedDocument is a received message in the broker's JSON format.
+type leasedDocument struct {
+	messageDocument
+	Lease   string
+	Attempt int
+}
+
+// openQueue reads the queue's settings. It retries transient errors until ctx is done.
+func (c *Client) openQueue(ctx context.Context, o WorkOptions) (*queueClient, error) {
+	path := "/queues/" + url.PathEscape(o.Queue)
+	var queue struct {
+		Mode     string
+		Settings struct {
+			LeaseMs int64 `json:"lease_ms"`
+		}
+	}
+	for attempt := 1; ; attempt++ {
+		err := c.send(ctx, &call{method: http.MethodGet, path: path, result: &queue, isSingleAttempt: true})
+		if err == nil {
+			break
+		}
+		if ctx.Err() != nil || !isTransient(err) {
+			return nil, err
+		}
+		if attempt == 1 {
+			o.OnError(err)
+		}
+		if err := sleep(ctx, retryDelay(err, attempt, maxWorkerBackoff)); err != nil {
+			return nil, err
+		}
+	}
+	lease := cmp.Or(o.Lease, max(time.Duration(queue.Settings.LeaseMs)*time.Millisecond, time.Second))
+	return &queueClient{client: c, path: path, lease: lease, isKeyed: queue.Mode == "keyed-queue", decode: o.Decode}, nil
+}
+
+// receive makes one attempt to lease up to count messages.
+func (q *queueClient) receive(ctx context.Context, count int) ([]leasedDocument, error) {
+	var response struct{ Messages []leasedDocument }
+	path := fmt.Sprintf("%s/receive?decode=%t", q.path, q.decode)
+	request := &call{method: http.MethodPost, path: path, result: &response, isSingleAttempt: true, wait: receiveWait}
+	body := object{"max": count, "wait": formatDuration(receiveWait), "lease": formatDuration(q.lease), "in_order": q.isKeyed}
+	broker, started := q.client.brokers.current(), time.Now()
+	if err := q.client.sendJSON(ctx, request, body); err != nil {
+		return nil, err
+	}
+	if len(response.Messages) == 0 && time.Since(started) < receiveWait/2 {
+		q.client.brokers.failOver(broker)
+		return nil, sleep(ctx, brokerSwitchBackoff)
+	}
+	return response.Messages, nil
+}
+
+// settle makes one attempt to settle or extend leases, and returns the errors of rejected leases by token. The broker
+// reports the rejection of a request's only lease as the error of the request.
+func (q *queueClient) settle(ctx context.Context, body object) (map[string]error, error) {
+	// A hung broker must leave time to renew the leases on another one.
+	ctx, cancel := context.WithTimeout(ctx, max(q.lease/3, 2*time.Second))
+	defer cancel()
+	var response struct {
+		Refused []struct {
+			Lease string
+			Error Error
+		}
+	}
+	request := &call{method: http.MethodPost, path: q.path + "/settle", result: &response, isSingleAttempt: true}
+	err := q.client.sendJSON(ctx, request, body)
+	rejections := map[string]error{}
+	for _, rejected := range response.Refused {
+		rejections[rejected.Lease] = &rejected.Error
+	}
+	return rejections, err
+}
+
+// isTransient reports whether a worker retries a request. All of its requests are safe to repeat.
+func isTransient(err error) bool {
+	var failure *Error
+	var noToken *tokenSourceError
+	return errors.As(err, &noToken) || errors.As(err, &failure) && (failure.Retriable || !failure.Definite)
+}
+
+func isAccessDenied(err error) bool {
+	var failure *Error
+	return errors.As(err, &failure) && (failure.Status == http.StatusUnauthorized || failure.Status == http.StatusForbidden)
+}
