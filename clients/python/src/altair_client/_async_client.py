@@ -1,0 +1,179 @@
+"""The asyncio client, which also implements the requests of the blocking client."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TypedDict
+
+from typing_extensions import Self, Unpack
+
+from ._broker_pool import BrokerPool, ClientOptions, Metrics, Request
+from ._encoding import Json, encode_json, path_segment, to_bytes
+from ._errors import AltairError, BatchError
+from ._key_requests import DeleteOptions, GetOptions, Key, PutOptions, build_get, build_list, build_write
+from ._message import Message, QueueMessage
+from ._ordered_writer import OrderedWriter
+from ._record import Acks, Receipt, Record, RecordOptions, parse_receipt
+from ._retries import RetryingCall
+from ._stream import MessageStream, SubscribeOptions
+from ._subscription import AsyncSubscription
+from ._worker.handler_pools import work_in_tasks
+from ._worker.queue_worker import WorkOptions
+
+_KEY_NOT_FOUND = "ALT-4003"
+_UNKNOWN_TOPIC = "ALT-2001"
+_TOPIC_EXISTS = "ALT-2101"
+
+
+class TopicOptions(TypedDict, total=False):
+    partitions: int
+    replication_factor: int
+    config: dict[str, str]
+    labels: dict[str, str]
+
+
+class AsyncClient:
+    """An asyncio client with the methods of `Client`. A cancelled write may or may not be applied."""
+
+    def __init__(self, addresses: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
+        self._pool = BrokerPool(addresses, options)
+        self._writer = OrderedWriter(self._pool)
+
+    async def produce(
+        self,
+        topic: str,
+        value: object,
+        *,
+        acks: Acks = "all",
+        idempotency_key: str | None = None,
+        **options: Unpack[RecordOptions],
+    ) -> Receipt:
+        """Write a record. Concurrent writes of one key are applied in the order in which they start."""
+        record = Record(value, **options)
+        request = _build_produce("/messages", topic, acks, record._json[1:-1], idempotency_key)
+        return parse_receipt(topic, await self._writer.write(request, topic, record._ordering_keys))
+
+    async def produce_batch(
+        self,
+        topic: str,
+        records: Iterable[Record],
+        *,
+        acks: Acks = "all",
+        atomic: bool = False,
+        idempotency_key: str | None = None,
+    ) -> list[Receipt]:
+        """Write up to 20,000 records in one request. Raises `BatchError` if only some are written."""
+        if not (batch := list(records)):
+            return []
+        if not all(isinstance(record, Record) for record in batch):
+            raise TypeError("each item of a batch must be a Record, such as Record(value, key=key)")
+        fields = b'"atomic":%b,"messages":[%b]' % (encode_json(atomic), b",".join(r._json for r in batch))
+        request = _build_produce("/messages/batch", topic, acks, fields, idempotency_key)
+        keys = (key for record in batch for key in record._ordering_keys)
+        response = await self._writer.write(request, topic, keys, len(batch))
+        results: list[Receipt | AltairError] = [
+            AltairError(result["error"]) if result.get("error") else parse_receipt(topic, result)
+            for result in response["results"]
+        ]
+        receipts = [result for result in results if isinstance(result, Receipt)]
+        if len(receipts) < len(results):
+            raise BatchError(results)
+        return receipts
+
+    async def work(
+        self, queue: str, handler: Callable[[QueueMessage], Awaitable[object]], **options: Unpack[WorkOptions]
+    ) -> None:
+        """Await `handler` for each message of a queue, like `Client.work`.
+
+        Cancellation stops the worker gracefully. A second cancellation also cancels the running handlers.
+        """
+        await work_in_tasks(self._pool, queue, handler, options)
+
+    def subscribe(
+        self, topics: str | Iterable[str], **options: Unpack[SubscribeOptions]
+    ) -> AsyncSubscription:
+        """Consume topics as a stream, standalone or in a consumer group."""
+        return AsyncSubscription(MessageStream(self._pool, topics, options))
+
+    async def get(self, topic: str, key: Key, **options: Unpack[GetOptions]) -> Message | None:
+        """Return the current message of a key, or None if the key is absent."""
+        with _suppress_code(_KEY_NOT_FOUND):
+            return Message(await RetryingCall(self._pool, build_get(topic, key, options)).run())
+        return None
+
+    async def put(self, topic: str, key: Key, value: object, **options: Unpack[PutOptions]) -> Receipt:
+        """Set the value of a key. None deletes the key. A failed condition raises ALT-3016."""
+        request = build_write(topic, key, value, options)
+        return parse_receipt(topic, await self._writer.write(request, topic, [to_bytes(key, "the key")]))
+
+    async def delete(self, topic: str, key: Key, **options: Unpack[DeleteOptions]) -> Receipt:
+        """Write a tombstone for a key."""
+        return await self.put(topic, key, None, **options)
+
+    async def keys(
+        self, topic: str, prefix: Key = "", *, page_size: int = 100, decode: bool = False
+    ) -> AsyncIterator[Message]:
+        """Yield the current message of each key with the prefix, in no particular order."""
+        after = None
+        while True:
+            page = await RetryingCall(self._pool, build_list(topic, prefix, page_size, decode, after)).run()
+            for document in page["keys"]:
+                yield Message(document)
+            if not (after := page["next"]):
+                return
+
+    async def create_topic(
+        self, name: str, *, exist_ok: bool = False, **options: Unpack[TopicOptions]
+    ) -> None:
+        """Create a topic. An existing topic raises ALT-2101, or is left unchanged with `exist_ok`."""
+        if exist_ok:
+            # Checking first needs no create permission.
+            with _suppress_code(_UNKNOWN_TOPIC):
+                await self.request("GET", f"/topics/{path_segment(name)}")
+                return
+        with _suppress_code(_TOPIC_EXISTS if exist_ok else None):
+            await self.request("POST", "/topics", {"name": name, **options})
+
+    async def discover(self) -> None:
+        """Add the addresses that the brokers advertise, so that a client with one address can fail over."""
+        scheme = self._pool.urls[0].partition(":")[0]
+        for broker in (await self.request("GET", "/brokers"))["brokers"]:
+            if (address := broker.get("http_address")) and f"{scheme}://{address}" not in self._pool.urls:
+                self._pool.urls.append(f"{scheme}://{address}")
+
+    async def request(self, method: str, path: str, body: object = None) -> Json:
+        """Call an endpoint of the REST API. `path` is relative to /api/v1."""
+        if not path.startswith("/"):
+            raise ValueError('the path must start with a slash, as in "/topics"')
+        request = Request(method.upper(), path, None if body is None else encode_json(body))
+        return await RetryingCall(self._pool, request).run()
+
+    def metrics(self) -> Metrics:
+        """Return a snapshot of the client's counters."""
+        return replace(self._pool.metrics)
+
+    async def close(self) -> None:
+        """Close the pooled connections. Stop workers and close subscriptions first."""
+        await self._pool.sessions.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+@contextmanager
+def _suppress_code(code: str | None) -> Iterator[None]:
+    try:
+        yield
+    except AltairError as error:
+        if error.code != code:
+            raise
+
+
+def _build_produce(path: str, topic: str, acks: Acks, fields: bytes, idempotency_key: str | None) -> Request:
+    body = b'{"topic":%b,"acks":%b,%b}' % (encode_json(topic), encode_json(acks), fields)
+    return Request(
+        "POST", path, body, {} if idempotency_key is None else {"idempotency-key": idempotency_key}
+    )

@@ -1,0 +1,232 @@
+"""Broker addresses, credentials, and single attempts of a request."""
+
+import asyncio
+import io
+import json
+import re
+import ssl
+from base64 import b64encode
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TypedDict
+from urllib.parse import SplitResult, unquote, urlsplit
+
+import aiohttp
+
+from ._encoding import Duration, Json, reject_unknown_options, to_seconds
+from ._errors import AltairError
+from ._sessions import SessionCache
+
+CONNECTION_ERRORS = (aiohttp.ClientError, asyncio.TimeoutError, OSError)
+ATTEMPT_TIMEOUT = 10.0
+LIVENESS_TIMEOUT = 1.0
+
+
+class ClientOptions(TypedDict, total=False):
+    user: str | None
+    password: str | None
+    token: str | Callable[[], str] | None
+    """A function is called on another thread before each request, so it should cache its token."""
+    tls: ssl.SSLContext | None
+    """For https addresses. Default: the system's certificate authorities."""
+    proxy: str | None
+    """The URL of an HTTP proxy. Proxy settings in the environment are ignored."""
+    timeout: Duration
+    """The total time for a request, including retries. Default: 30 seconds."""
+
+
+@dataclass
+class Metrics:
+    """Counters of a client, its subscriptions and its workers."""
+
+    requests: int = 0
+    retries: int = 0
+    request_errors: int = 0
+    failovers: int = 0
+    messages_produced: int = 0
+    messages_failed: int = 0
+    messages_consumed: int = 0
+    disconnects: int = 0
+
+
+@dataclass
+class Request:
+    method: str
+    path: str
+    body: bytes | None = None
+    headers: dict[str, str] = field(default_factory=dict)
+    root: str = "/api/v1"
+
+
+class BrokerPool:
+    """Sends requests to the current broker, and fails over round-robin."""
+
+    def __init__(self, addresses: str | Iterable[str], options: ClientOptions) -> None:
+        reject_unknown_options(options, ClientOptions.__annotations__)
+        urls = [
+            _parse_address(url) for url in (_split(addresses) if isinstance(addresses, str) else addresses)
+        ]
+        if not urls:
+            raise ValueError("at least one broker address is required, such as http://localhost:8080")
+        if options.get("tls") and any(url.scheme != "https" for url in urls):
+            raise ValueError("with tls, every address must start with https://")
+        # Error messages include these URLs, so they must not contain credentials.
+        self.urls = [f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path.rstrip('/')}" for url in urls]
+        self._token = options.get("token")
+        self._auth_headers = _build_auth_headers(options, urls)
+        self.timeout = to_seconds(options.get("timeout", 30))
+        if not self.timeout:
+            raise ValueError("timeout must be greater than 0")
+        self.sessions = SessionCache(options.get("tls"), options.get("proxy"))
+        self.metrics = Metrics()
+        self.cursor = 0
+        self._probes: dict[object, asyncio.Task[bool]] = {}
+
+    def url_at(self, cursor: int) -> str:
+        return self.urls[cursor % len(self.urls)]
+
+    def fail_over(self, cursor: int) -> None:
+        """Switch to the next broker, unless another request that used `cursor` already has."""
+        if cursor == self.cursor:
+            self.cursor = cursor + 1
+            self.metrics.failovers += len(self.urls) > 1
+
+    async def get_auth_headers(self) -> dict[str, str]:
+        if not callable(self._token):
+            return self._auth_headers
+        try:
+            return _build_bearer_header(await asyncio.to_thread(self._token))
+        except Exception as cause:
+            problem = {
+                "detail": "cannot get a token",
+                "reason": str(cause),
+                "retriable": True,
+                "definite": True,
+            }
+            raise AltairError(problem) from cause
+
+    async def send(self, request: Request, timeout: float, cursor: int) -> Json:
+        self.metrics.requests += 1
+        try:
+            return await self._exchange(self.url_at(cursor), request, timeout)
+        except AltairError as error:
+            self.metrics.request_errors += 1
+            if error.status == 0 or error.status >= 500:
+                self.fail_over(cursor)
+            raise
+
+    async def is_live(self, cursor: int) -> bool:
+        """Distinguish a slow request from a hung broker. Concurrent callers share one probe."""
+        key = asyncio.get_running_loop(), cursor
+        if key not in self._probes:
+            self._probes[key] = asyncio.create_task(self._probe(cursor))
+            self._probes[key].add_done_callback(lambda _: self._probes.pop(key))
+        return await asyncio.shield(self._probes[key])
+
+    async def _probe(self, cursor: int) -> bool:
+        """Use a new connection, because all pooled connections may be busy."""
+        url, timeout = f"{self.url_at(cursor)}/health/live", aiohttp.ClientTimeout(total=LIVENESS_TIMEOUT)
+        try:
+            async with (
+                self.sessions.create() as session,
+                session.get(url, timeout=timeout, allow_redirects=False),
+            ):
+                return True
+        except CONNECTION_ERRORS:
+            return False
+
+    async def _exchange(self, url: str, request: Request, timeout: float) -> Json:
+        session = await self.sessions.get()
+        try:
+            async with session.request(
+                request.method,
+                url + request.root + request.path,
+                data=None if request.body is None else io.BytesIO(request.body),
+                headers={
+                    "content-type": "application/json",
+                    **await self.get_auth_headers(),
+                    **request.headers,
+                },
+                timeout=aiohttp.ClientTimeout(total=max(timeout, 0.001)),
+                allow_redirects=False,
+            ) as response:
+                return _parse_response(url, response, await response.read())
+        except CONNECTION_ERRORS as cause:
+            raise connection_error(url, cause) from cause
+
+
+def connection_error(url: str, cause: Exception) -> AltairError:
+    is_untrusted = isinstance(cause, aiohttp.ClientConnectorCertificateError)
+    hint = "check that a broker is running at this address"
+    if is_untrusted:
+        hint = 'check the host name, or pass tls=ssl.create_default_context(cafile="ca.crt")'
+    problem = {
+        "detail": f"no response from {url}",
+        "reason": str(cause) or "timed out",
+        "hint": hint,
+        "retriable": not is_untrusted,
+        "definite": isinstance(cause, aiohttp.ClientConnectorError),
+    }
+    return AltairError(problem)
+
+
+def _parse_response(url: str, response: aiohttp.ClientResponse, body: bytes) -> Json:
+    status = response.status
+    try:
+        document = json.loads(body) if body else None
+        if status < 300:
+            return document
+    except ValueError:
+        document = None
+    if not isinstance(document, dict) or "retriable" not in document:
+        document = {
+            "detail": f"unexpected response from {url} with status {status}",
+            "hint": "check that this is a broker's HTTP address, and any proxy in front of it",
+            "retriable": status >= 500 or status == 429,
+            "definite": 300 <= status < 500,
+        }
+    error = AltairError({**document, "status": status})
+    if (seconds := response.headers.get("retry-after", "")).isdecimal():
+        error.retry_after = float(seconds)
+    raise error
+
+
+def _split(addresses: str) -> list[str]:
+    return re.split(r",\s*(?=https?://)", addresses)
+
+
+def _parse_address(address: str) -> SplitResult:
+    with suppress(ValueError):
+        url = urlsplit(address.strip())
+        if (
+            url.scheme in ("http", "https")
+            and url.hostname
+            and url.port != 0
+            and not url.query + url.fragment
+        ):
+            return url
+    raise ValueError(f"{address.rpartition('@')[2]!r} is not an address such as http://localhost:8080")
+
+
+def _build_auth_headers(options: ClientOptions, urls: list[SplitResult]) -> dict[str, str]:
+    user, password, token = options.get("user"), options.get("password"), options.get("token")
+    if token is not None:
+        if user is not None or password is not None:
+            raise ValueError("specify either a token or a user and password, not both")
+        return {} if callable(token) else _build_bearer_header(token)
+    if user is None and password is None:
+        logins = [(unquote(url.username), unquote(url.password or "")) for url in urls if url.username]
+        if not logins:
+            return {}
+        user, password = logins[0]
+    if not user or password is None:
+        raise ValueError("user and password must be specified together")
+    return {"authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
+
+
+def _build_bearer_header(token: str) -> dict[str, str]:
+    # A token that was read from a file usually ends with a newline.
+    if not re.fullmatch("[!-~]+", token.strip()):
+        raise ValueError("the token is empty or contains invalid characters")
+    return {"authorization": f"Bearer {token.strip()}"}

@@ -1,0 +1,74 @@
+"""HTTP connection pools."""
+
+import asyncio
+import ssl
+from collections.abc import AsyncGenerator
+
+import aiohttp
+
+from . import _io_thread
+
+_MAX_CONNECTIONS = 256
+
+
+class SessionCache:
+    """One aiohttp session per event loop, so that a client outlives a fork or an `asyncio.run`."""
+
+    def __init__(self, tls: ssl.SSLContext | None, proxy: str | None) -> None:
+        self._tls = tls
+        self._proxy = proxy
+        self._sessions: dict[
+            asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, AsyncGenerator[None, None]]
+        ] = {}
+
+    async def get(self) -> aiohttp.ClientSession:
+        loop = asyncio.get_running_loop()
+        if loop not in self._sessions:
+            for other in list(self._sessions):
+                if other.is_closed():
+                    self._sessions.pop(other, None)
+            session = self.create()
+            guard = _close_when_finalized(session)
+            self._sessions[loop] = session, guard
+            await anext(guard)
+        return self._sessions[loop][0]
+
+    def create(self) -> aiohttp.ClientSession:
+        """Return a separate session, which the caller must close."""
+        return aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(ssl=self._tls or True, limit=_MAX_CONNECTIONS),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            headers={"user-agent": "altair-client-python"},  # Shown as the client ID of a group member.
+            middlewares=[_disable_implicit_retry],
+            proxy=self._proxy,
+            timeout=aiohttp.ClientTimeout(total=10),
+        )
+
+    async def close(self) -> None:
+        """Close the sessions of the running loop and of the I/O thread."""
+        if entry := self._sessions.pop(asyncio.get_running_loop(), None):
+            await entry[1].aclose()
+        if _io_thread.current_loop() in self._sessions and not _io_thread.is_current_thread():
+            await _io_thread.run_async(self.close())
+
+
+async def _close_when_finalized(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
+    """Rely on asyncio to close this generator when its loop shuts down or the client is garbage collected."""
+    _io_thread.pinned.add(session)
+    try:
+        yield
+    finally:
+        await session.close()
+        _io_thread.pinned.discard(session)
+
+
+async def _disable_implicit_retry(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Keep aiohttp from repeating a PUT or DELETE, which would hide an attempt with an unknown outcome."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        raise aiohttp.ClientConnectionError(str(error)) from error
