@@ -16,8 +16,8 @@ import { QueueWorker } from "./worker/queue-worker.js";
 
 /** @typedef {import("./serialize.js").MessageInput} NewMessage */
 /**
- * When the broker acknowledges a write: once it is on disk on a majority of replicas (`all`), once it is on the
- * leader's disk (`leader`), or without waiting for a disk (`none`).
+ * Has no effect: every write has an idempotency key, so the broker acknowledges it only once it is on disk on a
+ * majority of replicas (`all`).
  *
  * @typedef {"all" | "leader" | "none"} Acks
  */
@@ -25,7 +25,7 @@ import { QueueWorker } from "./worker/queue-worker.js";
  * @typedef {object} Receipt
  * @property {string} topic
  * @property {number} partition Null for a delayed message.
- * @property {number | null} offset Null with `acks: "none"`.
+ * @property {number | null} offset Null for a delayed message, and for a duplicate of an atomic batch.
  * @property {boolean} duplicate True if an earlier attempt had already written the message.
  * @property {string} [schedule_id] The ID of a delayed message, which can be used to cancel it.
  * @property {true} [in_memory] Set if the broker stores messages in memory, and loses them when it exits.

@@ -10,7 +10,7 @@ export type Receipt = {
      */
     partition: number;
     /**
-     * Null with `acks: "none"`.
+     * Null for a delayed message, and for a duplicate of an atomic batch.
      */
     offset: number | null;
     /**
