@@ -56,7 +56,15 @@ fn format_string(string: &str) -> String {
     let lowercase = string.to_ascii_lowercase();
     let is_reserved = ["null", "true", "false", "yes", "no", "on", "off", "y", "n", "nan", "inf"]
         .contains(&lowercase.as_str());
-    if starts_plain && is_plain && !is_reserved { string.to_owned() } else { Value::from(string).to_string() }
+    if starts_plain && is_plain && !is_reserved {
+        return string.to_owned();
+    }
+    // JSON leaves some characters unescaped that YAML parsers reject.
+    let escape = |c: char| match c {
+        '\u{7f}'..='\u{9f}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => format!("\\u{:04x}", u32::from(c)),
+        _ => c.to_string(),
+    };
+    Value::from(string).to_string().chars().map(escape).collect()
 }
 
 #[cfg(test)]
@@ -80,7 +88,7 @@ mod tests {
     #[test]
     fn output_round_trips_through_a_yaml_parser() {
         let value = json!({
-            "a": ["x", {"deep": [[1, 2], []]}, "~", "- no", "#", ": ", "0x1", "1e3", "", " "], "b": {"c": "é\u{1}\t\"'"},
+            "a": ["x", {"deep": [[1, 2], []]}, "~", "- no", "#", ": ", "0x1", "1e3", "", " "], "b": {"c": "é\u{1}\u{7f}\u{9f}\t\"'"},
         });
         let parsed: Value = serde_saphyr::from_str(&to_yaml(&value)).unwrap();
         assert_eq!(parsed, value);
