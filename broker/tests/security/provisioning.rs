@@ -93,8 +93,8 @@ async fn recreated_resources_have_no_owner() {
     admin.claim_resources(request.clone()).await.unwrap();
     assert_eq!(applied().await, [true; 6]);
     for (owner, dry_run, code) in [
-        ("crm", true, ErrorCode::Conflict),
-        ("crm", false, ErrorCode::Conflict),
+        ("crm", true, ErrorCode::ResourceOwned),
+        ("crm", false, ErrorCode::ResourceOwned),
         ("a b", false, ErrorCode::InvalidRequest),
     ] {
         let other = pb::ChangeClaimsRequest { owner: owner.into(), dry_run, ..request.clone() };

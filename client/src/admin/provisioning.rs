@@ -12,9 +12,9 @@ calls! {
     /// Validates declarations of resources, and returns their settings in canonical form.
     validate_resources(ValidateResourcesRequest) -> ValidateResourcesResponse, Always;
     /// Records the owner of all given resources, or of none if one has another owner.
-    claim_resources(ChangeClaimsRequest) -> ChangeClaimsResponse, Always;
+    claim_resources(ChangeClaimsRequest) -> ChangeClaimsResponse, Deduplicated;
     /// Removes an owner's claims, so that another owner can claim the resources.
-    release_resources(ChangeClaimsRequest) -> ChangeClaimsResponse, Always;
+    release_resources(ChangeClaimsRequest) -> ChangeClaimsResponse, Deduplicated;
     /// Lists one page of claims.
     list_claims(ListClaimsRequest) -> ListClaimsResponse, Always;
     /// Compares a password with a user's credentials.

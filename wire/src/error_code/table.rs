@@ -235,6 +235,10 @@ errors! {
         "topic is protected",
         "A protected topic cannot be deleted or changed to retain fewer records.",
         "confirm that the records are no longer needed, then remove the protection and retry", run "altair-cli topic update <topic> --unprotect";
+    ResourceOwned: "ALT-2109", "resource_owned", FAILED_PRECONDITION, http 409, kafka 44, retriable false, definite true,
+        "resource has another owner",
+        "The resource files of another owner have claimed the resource.",
+        "remove the resource from your files, or have its owner release it";
     UnknownSchema: "ALT-2201", "unknown_schema", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
         "unknown schema",
         "The schema registry has no such subject, version or schema id, or the user has no permission to read \

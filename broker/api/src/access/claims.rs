@@ -32,7 +32,7 @@ impl AccessLayer {
     /// Records the owner of all resources in a batch, or of none.
     ///
     /// # Errors
-    /// `Conflict` if a resource has another owner; `InvalidRequest`.
+    /// `ResourceOwned` if a resource has another owner; `InvalidRequest`.
     pub fn claim_resources(
         &self,
         context: &RequestContext,

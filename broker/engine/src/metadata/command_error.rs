@@ -327,8 +327,7 @@ impl From<MetadataCommandError> for ApiError {
             | MetadataCommandError::Removed { .. }
             | MetadataCommandError::TooManyJobs { .. }
             | MetadataCommandError::TopicState { .. } => with_code(ErrorCode::Conflict),
-            MetadataCommandError::ResourceOwned { .. } => with_code(ErrorCode::Conflict)
-                .hint("remove the resource from your files, or have its owner release it"),
+            MetadataCommandError::ResourceOwned { .. } => with_code(ErrorCode::ResourceOwned),
             MetadataCommandError::UnknownJob { .. } => with_code(ErrorCode::UnknownJob),
             MetadataCommandError::SecurityPrecondition { exists: true, .. } => with_code(ErrorCode::UserExists),
             MetadataCommandError::SecurityPrecondition { exists: false, .. } => with_code(ErrorCode::UnknownUser),

@@ -28,7 +28,8 @@ impl<'a> Comparison<'a> {
         // Files without an owner, such as exports, may list the resources of any owner but not change them.
         if let Some(other) = current.filter(|_| current != owner && (owner.is_some() || !change.is_empty())) {
             let hint = "change it in that owner's files, or remove it there and apply them with --release";
-            self.reject(&change.id, format!("it belongs to owner {other:?}"), hint);
+            let error = ApiError::new(ErrorCode::ResourceOwned, format!("it belongs to owner {other:?}"));
+            self.problems.add(&change.id, error.hint(hint));
         } else if owner.is_some() && (current.is_none() || self.state.reservations.contains(&change.id)) {
             self.plan.claims.push(resource_ref(&change.id, acl));
             if change.action == ChangeAction::Update {
