@@ -1,29 +1,21 @@
 #!/usr/bin/env bash
 # Builds all release artifacts in target/release-VERSION, and smoke-tests them in a clean environment.
-# Requires Debian or Ubuntu, root, npm, jq and Docker. The build is reproducible: the same commit on the same
-# system produces identical files. To skip compilation, set ALTAIR_STATIC_BINARIES to a directory of prebuilt
-# static binaries.
+# Requires Debian or Ubuntu, root, npm, jq, Docker, Go and llvm-profdata.
+#
+# ALTAIR_PGO_PROFILE       A profile for profile-guided optimization, to use instead of recording one. The same commit
+#                          and profile on the same system produce identical files.
+# ALTAIR_STATIC_BINARIES   A directory of prebuilt static binaries, to use instead of compiling.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 type jq npm dpkg-shlibdeps >/dev/null
 docker info >/dev/null
 umask 022
 
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+source deploy/release/static-build.sh
 version=$(cargo pkgid --locked altair)
 version=${version##*[@#]}
 name=altair-$version
 out=$target/release-$version
-SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
-# Use a separate target directory, because these flags would invalidate the cache of regular builds.
-export SOURCE_DATE_EPOCH LC_ALL=C CARGO_PROFILE_RELEASE_STRIP=symbols CARGO_TARGET_DIR=$target/release-build
-cargo fetch --locked --quiet
-for dir in "$PWD" "$CARGO_TARGET_DIR" "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do
-  CARGO_BUILD_RUSTFLAGS="${CARGO_BUILD_RUSTFLAGS:-} --remap-path-prefix=$dir=/altair"
-done
-# Builds must pass --target, or Cargo would also apply these flags to build scripts and procedural macros.
-CARGO_BUILD_RUSTFLAGS+=" -C target-feature=+crt-static"
-export CARGO_BUILD_RUSTFLAGS
 
 work=$(mktemp -d)
 container=
@@ -33,12 +25,22 @@ tar=(tar --create --sort=name --format=gnu --numeric-owner --mtime="@$SOURCE_DAT
 # archive DIR NAME: writes a reproducible .tar.gz of DIR/NAME to standard output.
 archive() { "${tar[@]}" --dereference --owner=0 --group=0 --mode=u=rwX,go=rX --directory "$1" "$2" | gzip -9n; }
 
-# package_binaries TARGET: builds and archives static altair and altair-cli binaries for a Rust target triple.
+# Builds the binaries for this machine with profile-guided optimization, and adds the profile to the release.
+build_optimized_binaries() {
+  local profile
+  if [ -z "${ALTAIR_PGO_PROFILE:-}" ]; then deploy/release/record-profile.sh "$work/profile"; fi
+  # Cargo rebuilds when the name of the profile changes.
+  profile=$build_dir/$(sha256sum <"$work/profile" | cut -c -16).profdata
+  if [ ! -e "$profile" ]; then install -D -m 644 "$work/profile" "$profile"; fi
+  static_build "$host_target" "-C profile-use=$profile" altair altair-cli
+  gzip -9n <"$profile" >"$out/$static_name.profdata.gz"
+}
+
+# package_binaries TARGET: archives the static altair and altair-cli binaries of a Rust target triple.
 package_binaries() {
   local dir=$work/$name-linux-${1%%-*}
   mkdir "$dir"
-  if [ -z "${ALTAIR_STATIC_BINARIES:-}" ]; then cargo build --release --locked --target "$1" --bin altair --bin altair-cli; fi
-  cp "${ALTAIR_STATIC_BINARIES:-$CARGO_TARGET_DIR/$1/release}"/altair{,-cli} LICENSE deploy/systemd/altair.service "$dir"
+  cp "${ALTAIR_STATIC_BINARIES:-$build_dir/$1/release}"/altair{,-cli} LICENSE deploy/systemd/altair.service "$dir"
   archive "$work" "${dir##*/}" >"$out/${dir##*/}.tar.gz"
 }
 
@@ -59,17 +61,20 @@ smoke_test() {
   container=
 }
 
+# The profile may be in the output directory.
+if [ -n "${ALTAIR_PGO_PROFILE:-}" ]; then zcat --force "$ALTAIR_PGO_PROFILE" >"$work/profile"; fi
 rm -rf "$out"
 mkdir -p "$out"
 static_name=$name-linux-$(uname -m)
-host_target=$(rustc --print host-tuple)
+if [ -z "${ALTAIR_STATIC_BINARIES:-}" ]; then build_optimized_binaries; fi
 package_binaries "$host_target"
 docker import "$out/$static_name.tar.gz" altair:binaries >/dev/null
 smoke_test altair:binaries "/$static_name/altair" "/$static_name/altair-cli"
 docker rmi altair:binaries >/dev/null
 arm_target=aarch64-unknown-linux-gnu
 if [ -z "${ALTAIR_STATIC_BINARIES:-}" ] && [ -d "$(rustc --print target-libdir --target $arm_target)" ] && type aarch64-linux-gnu-gcc >/dev/null 2>&1; then
-  CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc package_binaries $arm_target
+  CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc static_build $arm_target "" altair altair-cli
+  package_binaries $arm_target
 else
   echo "skipped: ARM binaries are only built from source, and need \`rustup target add $arm_target\` and the gcc-aarch64-linux-gnu package"
 fi
@@ -106,8 +111,8 @@ else
 fi
 
 # `cargo package` also verifies that the packaged crates compile.
-cargo package --locked --quiet --target "$host_target" ${ALTAIR_STATIC_BINARIES:+--no-verify} -p altair-wire -p altair-client
-cp "$CARGO_TARGET_DIR"/package/altair-{wire,client}-"$version".crate "$out"
+cargo package --locked --quiet --target-dir "$build_dir" ${ALTAIR_STATIC_BINARIES:+--no-verify} -p altair-wire -p altair-client
+cp "$build_dir"/package/altair-{wire,client}-"$version".crate "$out"
 
 cp -r clients/javascript LICENSE "$work"
 mv "$work/LICENSE" "$work/javascript"
