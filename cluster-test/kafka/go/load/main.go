@@ -56,7 +56,9 @@ func main() {
 		log.Fatalf("set -brokers, -producers of at least 1, -rate of at least 0, and -size from %d to %d",
 			timestampBytes, maxValueBytes)
 	}
-	time.AfterFunc(*warmup+*duration+stallTimeout, func() { log.Fatal("the load did not finish in time") })
+	time.AfterFunc(*warmup+*duration+stallTimeout, func() {
+		log.Fatal("the load did not finish in time; a broker may be down, or the disk may be full")
+	})
 	admin := kadm.NewClient(connect())
 	createTopic(admin)
 	before := listOffsets(admin, *topic)
