@@ -5,6 +5,7 @@ use wire::ids::{GroupId, PartitionIndex, ProducerId, TopicId, TopicIdPartition};
 
 use super::test_fixture::{MetadataFixture, new_topic};
 use crate::group::Subscription;
+use crate::metadata::claim::{ClaimBatch, ClaimKind};
 use crate::metadata::command::{Command, SerializedQueue};
 use crate::metadata::feature_level;
 use crate::metadata::mirror::{
@@ -142,6 +143,20 @@ fn resync_of_a_deleted_source_topic_keeps_the_copy_and_allows_a_switchover() {
     begin_switchover(&mut cluster);
     assert_eq!(cluster.state.image().topic("orders.diverged-19700101T0000").unwrap().id, ORDERS);
     assert_eq!(role(&cluster), TopicRole::Detached);
+}
+
+#[test]
+fn resync_keeps_the_claim_only_if_a_new_copy_takes_the_name() {
+    let remove = change(MirrorChange::RemoveTopic("orders".into()));
+    for (outcome, claims) in [(add_copy(2, 1, true), 1), (remove, 0)] {
+        let mut cluster = target();
+        let resources = vec![ClaimKind::Topic.named("orders")];
+        cluster.apply_ok(Command::ClaimResources(ClaimBatch { owner: "shop".into(), resources }));
+        cluster.apply_ok(stop());
+        cluster.apply_ok(change(MirrorChange::Resync(vec!["orders".into()])));
+        cluster.apply_ok(outcome);
+        assert_eq!(cluster.state.image().claims.len(), claims);
+    }
 }
 
 #[test]

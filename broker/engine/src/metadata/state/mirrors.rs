@@ -12,6 +12,7 @@ use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};
 use super::MetadataState;
 use super::topic_roles::conflict;
 use super::topics::NAME_BYTES_MAX;
+use crate::metadata::claim::ClaimKind;
 use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -207,6 +208,7 @@ impl MetadataState {
             && let Some(id) = mirror.topics.remove(name).and_then(|entry| entry.local)
         {
             self.rename_diverged(id, name, time_ms)?;
+            self.remove_claim_if_deleted(&ClaimKind::Topic.named(name));
         }
         Ok(())
     }
