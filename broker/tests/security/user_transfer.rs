@@ -171,7 +171,7 @@ async fn mirror_follows_credentials_through_failover_failback_and_switchover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn level_12_rejects_unsupported_restores_and_mirrors_before_any_change() {
+async fn level_12_rejects_unsupported_restores_mirrors_and_owners_before_any_change() {
     let (broker, data, store) =
         (support::start().await, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (child, _log, started) = spawn_broker(serve_command(data.path()).env("ALTAIR_FEATURE_LEVEL", "12"));
@@ -201,5 +201,8 @@ async fn level_12_rejects_unsupported_restores_and_mirrors_before_any_change() {
         2,
         "cannot copy users until",
     );
+    let file = store.path().join("owned.yaml");
+    std::fs::write(&file, "{owner: shop, topics: [{name: orders}]}").unwrap();
+    old.check(&format!("apply -f {}", file.display()), 2, "resource owners are not available until");
     assert_eq!(old.run("topic list -q"), "");
 }
