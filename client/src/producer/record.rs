@@ -87,8 +87,11 @@ impl ProducerRecord {
     /// subscriptions expire the record if it is not acknowledged within that time. Key lookups then treat
     /// its key as absent. Other readers are not affected. As with [`delay`](Self::delay), such records are not
     /// ordered relative to other records.
+    ///
+    /// Zero means no TTL, so the record never expires. Any other TTL is at least one millisecond.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
+        let ttl = if ttl.is_zero() { ttl } else { ttl.max(Duration::from_millis(1)) };
         self.with_timing_header(TTL_HEADER, ttl)
     }
 
@@ -157,6 +160,13 @@ impl RecordDelayAndTtl {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_zero_ttl_means_no_ttl() {
+        let ttl_ms =
+            |nanos| ProducerRecord::new("locks", "v").ttl(Duration::from_nanos(nanos)).into_proto(0).ttl_ms;
+        assert_eq!([0, 1, 999_999, 2_000_000].map(ttl_ms), [0, 1, 1, 2]);
+    }
 
     #[test]
     fn timing_options_round_trip_and_last_value_wins() {

@@ -211,6 +211,8 @@ async fn cli_reports_absence_and_failed_conditions_in_its_exit_code() -> Result<
         ("delete table milk --if-offset 2 --if-exists", 0, "nothing was deleted"),
         ("delete table milk -q", 0, "table/0@4"),
         ("delete table ? --base64", 2, "not valid base64"),
+        ("produce table --key lock me --if-absent --ttl 0s", 2, "greater than zero"),
+        ("produce table --key lock me --if-offset 4 --ttl 0ms", 2, "greater than zero"),
         ("produce table --key lock me --if-absent --ttl 1h -q", 0, "table/0@5"),
         ("get table lock -o json", 0, "altair-expires-at"),
         ("produce table --key tea 2.10 -q", 0, "table/0@6"),

@@ -26,6 +26,12 @@ pub(super) async fn run(
     factory: ProducerRecordFactory,
     condition: Condition,
 ) -> Result<(), CommandFailure> {
+    if args.time.ttl.is_some_and(|ttl| ttl.is_zero()) {
+        return Err(CommandFailure::usage(
+            "the --ttl of a conditional write must be greater than zero",
+            "omit --ttl to write a key that never expires",
+        ));
+    }
     let record = match &args.value {
         Some(value) => factory
             .encoder
