@@ -137,6 +137,7 @@ pub use records::RecordsLayer;
 pub use records::fetch_filter::parse_filter;
 pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::invalid_records::InvalidRecordBudget;
+pub use records::key_listing::cursor::fuzz_key_cursor;
 pub use records::key_types::{
     GetKeyRequest, KeyPage, KeyRecord, ListKeysRequest, PutKeyRequest, PutKeyResult,
 };

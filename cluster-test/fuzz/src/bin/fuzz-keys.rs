@@ -1,4 +1,4 @@
-//! Fuzz target that parses arbitrary bytes as a key file and as the header of a sealed object.
+//! Fuzz target that parses arbitrary bytes as a key file, the header of a sealed object and a key listing's cursor.
 
 #![no_main]
 #![expect(clippy::disallowed_types, reason = "`fuzz_target!` can write its input to a file")]
@@ -7,4 +7,5 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let _ = encryption::RootKeys::parse(bytes);
     let _ = encryption::redact_keys(&String::from_utf8_lossy(bytes));
     let _ = encryption::sealed::key_id(bytes);
+    api::fuzz_key_cursor(bytes);
 });

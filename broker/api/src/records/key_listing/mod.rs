@@ -1,6 +1,6 @@
 //! Lists the keys of a topic in pages, by scanning one partition after another at its leader.
 
-mod cursor;
+pub(crate) mod cursor;
 pub(crate) mod rpc;
 
 use std::time::Duration;
