@@ -86,13 +86,13 @@ def lost_lease(fixture: ScenarioFixture) -> None:
     """Suspend a worker until its lease expires. The handler must learn that, and the redelivery must wait."""
     fixture.create_queues(lease="2s")
     fixture.produce([fixture.held_job("a"), {"key": "a"}])
-    for worker in fixture.start_workers():
+    for worker in fixture.start_workers(concurrency=2):
         worker.wait_for("start", 0)
         worker.process.send_signal(signal.SIGSTOP)
     for worker in fixture.workers:
         fixture.api.wait_for_queue(worker.queue, leased_records=0)
         worker.process.send_signal(signal.SIGCONT)
-    # A worker receives this job after the redelivery of the held one.
+    # A worker receives this job after the redelivery of the held one, which must not occupy a handler.
     fixture.produce([{"key": "b"}])
     for worker in fixture.workers:
         worker.wait_for("lost", 0)

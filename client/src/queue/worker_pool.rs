@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
@@ -193,10 +193,7 @@ impl WorkerPool {
             (Arc::clone(&self.settler), Arc::clone(&self.handler), Arc::clone(&self.stopping));
         let task = async move {
             let mut settlements = Vec::with_capacity(key_batch.len());
-            let key_guard = match key_lock {
-                Some(lock) => Some(lock.lock_owned().await),
-                None => None,
-            };
+            let guards = lock_key(key_lock, permit).await;
             let mut key_batch = VecDeque::from(key_batch);
             while !stopping.load(Ordering::Relaxed)
                 && key_batch.front().is_some_and(|record| !record.is_lease_lost())
@@ -209,7 +206,7 @@ impl WorkerPool {
                 }
             }
             settlements.extend(key_batch.into_iter().map(|record| record.release().map(drop).boxed()));
-            drop((key_guard, permit));
+            drop(guards);
             join_all(settlements).await;
         };
         self.tasks.spawn_on(task, &self.settler.rpc.core.runtime);
@@ -258,6 +255,22 @@ impl Drop for WorkerPool {
             }
         }
     }
+}
+
+/// Locks the key, if there is one. While an earlier delivery of the key is still being processed, the permit is
+/// returned to the pool, so that redeliveries of one slow key cannot occupy every handler.
+async fn lock_key(
+    key_lock: Option<KeyLock>,
+    permit: OwnedSemaphorePermit,
+) -> (Option<OwnedMutexGuard<()>>, Option<OwnedSemaphorePermit>) {
+    let Some(lock) = key_lock else { return (None, Some(permit)) };
+    if let Ok(guard) = Arc::clone(&lock).try_lock_owned() {
+        return (Some(guard), Some(permit));
+    }
+    let permits = Arc::clone(permit.semaphore());
+    drop(permit);
+    let guard = lock.lock_owned().await;
+    (Some(guard), permits.acquire_owned().await.ok())
 }
 
 /// Runs the handler on a record and settles it. Returns a future that completes with the settlement, and
