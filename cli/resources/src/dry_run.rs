@@ -55,8 +55,8 @@ pub(crate) async fn check(executor: &PlanExecutor<'_>) -> Result<Vec<String>, Ap
     problems.into_result(declared)?;
     validate(client, declared, Vec::from_iter(capacity_check)).await?;
     let describe = |(warning, ids): (String, Vec<ResourceId>)| match ids.len() - 1 {
-        0 => format!("{}: {warning}", ids[0]),
-        more => format!("{} and {more} more: {warning}", ids[0]),
+        0 => format!("{}: {warning}", plan.describe(&ids[0])),
+        more => format!("{} and {more} more: {warning}", plan.describe(&ids[0])),
     };
     Ok(warnings.into_iter().map(describe).collect())
 }

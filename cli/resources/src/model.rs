@@ -132,6 +132,14 @@ pub struct AclEntry {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
+impl ResourceSet {
+    /// Returns the webhooks and routes.
+    pub(crate) fn subscriptions(&self) -> impl Iterator<Item = ResourceId> {
+        let subscriptions = self.queues.iter().filter(|(_, queue)| queue.settings.push.is_some());
+        subscriptions.map(|(name, _)| ResourceKind::Queue.id(name))
+    }
+}
+
 impl ResourceKind {
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         let kinds = [Self::Subject, Self::Topic, Self::Queue, Self::User, Self::Acl, Self::Quota];

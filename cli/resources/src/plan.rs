@@ -1,6 +1,6 @@
 //! The result of a comparison: the changes to show to the user, and the requests that make them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use wire::pb;
@@ -15,6 +15,8 @@ pub struct Plan {
     pub changes: Vec<ResourceChange>,
     /// Warnings that do not prevent the changes.
     pub warnings: Vec<String>,
+    /// The declared and existing webhooks and routes.
+    pub(crate) subscriptions: BTreeSet<ResourceId>,
     /// The requests of each phase.
     pub(crate) operations: BTreeMap<Phase, Vec<(ResourceId, Operation)>>,
     pub(crate) added_acls: Vec<AclEntry>,
@@ -98,6 +100,16 @@ pub(crate) enum Operation {
 }
 
 impl Plan {
+    /// Returns the type of a resource as files name it, which tells subscriptions from queues.
+    pub fn kind_name(&self, id: &ResourceId) -> &'static str {
+        if self.subscriptions.contains(id) { "subscription" } else { id.kind.name() }
+    }
+
+    /// Returns the type and the name of a resource.
+    pub fn describe(&self, id: &ResourceId) -> String {
+        format!("{} {}", self.kind_name(id), id.name)
+    }
+
     /// Returns the changes that need a confirmation.
     pub fn destructive_changes(&self) -> impl Iterator<Item = &ResourceChange> {
         self.changes.iter().filter(|change| change.loss.is_some())

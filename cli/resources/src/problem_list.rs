@@ -33,5 +33,6 @@ impl ProblemList {
 /// Starts an error's message with the resource and the position of its declaration.
 pub(crate) fn locate(declared: &ResourceSet, id: &ResourceId, error: ApiError) -> ApiError {
     let source = declared.sources.get(id).map(|source| format!("{source}: ")).unwrap_or_default();
-    ApiError { message: format!("{source}{id}: {}", error.message), ..error }
+    let kind = if declared.subscriptions().any(|other| other == *id) { "subscription" } else { id.kind.name() };
+    ApiError { message: format!("{source}{kind} {}: {}", id.name, error.message), ..error }
 }

@@ -44,7 +44,10 @@ impl<'a> Reconciler<'a> {
         Box::pin(async move {
             let desired = resolve(self.client, self.declared).await?;
             let state = ClusterState::read(self.client, self.declared, self.undeclared).await;
-            compare(&desired, &state.map_err(ClientError::into_api)?, self.undeclared)
+            let state = state.map_err(ClientError::into_api)?;
+            let mut plan = compare(&desired, &state, self.undeclared)?;
+            plan.subscriptions = self.declared.subscriptions().chain(state.resources.subscriptions()).collect();
+            Ok(plan)
         })
     }
 

@@ -93,7 +93,8 @@ async fn resources_are_applied_exported_updated_and_pruned() -> Result<()> {
     eventually("the admin user", TIMEOUT, || async { cli.expect("user whoami", "", 0, "").ok() }).await?;
     let endpoint = std::net::TcpListener::bind("127.0.0.1:0")?;
     let shop = SHOP.replace("ENDPOINT", &endpoint.local_addr()?.to_string());
-    cli.expect("apply -f f.yaml --dry-run -o json", &shop, 0, r#""action": "create""#)?;
+    let plan = cli.expect("apply -f f.yaml --dry-run -o json", &shop, 0, r#""action": "create""#)?;
+    ensure!(plan.matches(r#""kind": "subscription""#).count() == 2, "{plan}");
     cli.expect("diff -f f.yaml", &shop, 10, "12 to create")?;
     cli.converge("", &shop, "applied 12 changes")?;
 
@@ -122,6 +123,7 @@ async fn resources_are_applied_exported_updated_and_pruned() -> Result<()> {
     cli.converge(" --release", without_quota, "owner: shop -> (unset)")?;
     cli.converge("", &format!("owner: ops\n{quota}"), "owner: (unset) -> ops")?;
     cli.converge("", "{owner: shop, topics: []}", "11 undeclared resources")?;
+    cli.expect("apply -f f.yaml --prune", "{owner: shop, topics: []}", 2, "delete subscription copy")?;
     cli.converge(" --prune --yes", "{owner: shop, topics: []}", "11 to delete")?;
     let rest = cli.expect("export", "", 0, "orders.eu")?;
     ensure!(rest.matches("\n  - ").count() == 3, "expected a topic, the admin user and a quota: {rest}");
@@ -149,6 +151,7 @@ fn check_rejections(cli: &CliRunner, shop: &str) -> Result<()> {
         ("owner: shop", "owner: ops", 4, "belongs to owner"),
         ("\"size\": 4", "\"size\": 5", 4, "incompatible"),
         ("prefix: true", "host: nowhere", 2, "nowhere"),
+        ("to: latest", "to: missing", 4, "subscription copy: topic"),
         ("1MiB", "0", 2, "quota user/billing"),
         ("users:", "users:\n  - {name: admin}", 4, "your own permission"),
     ] {

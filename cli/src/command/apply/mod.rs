@@ -18,7 +18,7 @@ use crate::value_syntax::{format_setting, pluralize};
 kind! {
     CHANGES = "changes" []
     action: "string", "create, update or delete";
-    kind: "string", "topic, queue (also for webhooks and routes), subject, user, acl or quota";
+    kind: "string", "topic, queue, subscription, subject, user, acl or quota";
     name: "string", "name of the resource";
     fields: "object", "the values before and after for each field that changes; null means unset";
     data_loss: "string or null", "the loss that the change can cause; such a change needs a confirmation";
@@ -43,7 +43,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ApplyArgs) -> Result<()
         "nothing was changed; run the command without --dry-run to apply it".to_owned()
     } else {
         let destructive: Vec<String> =
-            plan.destructive_changes().map(|change| change.id.to_string()).collect();
+            plan.destructive_changes().map(|change| plan.describe(&change.id)).collect();
         let question = format!("apply the plan, with data loss in {}", join_truncated(&destructive, 5, ", "));
         stderr_messages::confirm(&question, args.yes || destructive.is_empty(), "nothing was changed")?;
         reconciler.apply(&plan).await.inspect_err(|_| {
@@ -72,7 +72,7 @@ fn reconciler<'a>(
 }
 
 fn show_plan(context: &CommandContext, plan: &Plan, dry_run: bool) -> Result<(), CommandFailure> {
-    let rows = plan.changes.iter().map(|change| row(change, dry_run)).collect();
+    let rows = plan.changes.iter().map(|change| row(plan, change, dry_run)).collect();
     let shown = context.out.show(CommandOutput::list(&CHANGES, rows).detail(plan_text(plan)));
     stderr_messages::warn(&plan.warnings);
     match shown {
@@ -82,16 +82,16 @@ fn show_plan(context: &CommandContext, plan: &Plan, dry_run: bool) -> Result<(),
     }
 }
 
-fn row(ResourceChange { id, action, fields, loss }: &ResourceChange, dry_run: bool) -> Row {
+fn row(plan: &Plan, ResourceChange { id, action, fields, loss }: &ResourceChange, dry_run: bool) -> Row {
     let fields: Value = fields
         .iter()
         .map(|(key, (before, after))| (key.clone(), json!({ "before": before, "after": after })))
         .collect();
     let json = json!({
-        "action": action.name(), "kind": id.kind.name(), "name": id.name, "fields": fields,
+        "action": action.name(), "kind": plan.kind_name(id), "name": id.name, "fields": fields,
         "data_loss": loss, "dry_run": dry_run,
     });
-    Row::without_cells(format!("{}/{}", id.kind.name(), id.name), json)
+    Row::without_cells(format!("{}/{}", plan.kind_name(id), id.name), json)
 }
 
 fn plan_text(plan: &Plan) -> String {
@@ -100,7 +100,7 @@ fn plan_text(plan: &Plan) -> String {
     }
     let mut lines = Vec::new();
     for change in &plan.changes {
-        lines.push(format!("{} {}", change.action.name(), change.id));
+        lines.push(format!("{} {}", change.action.name(), plan.describe(&change.id)));
         for (key, (before, after)) in &change.fields {
             let (before, after) = (value_text(key, before), value_text(key, after));
             lines.push(match change.action {
