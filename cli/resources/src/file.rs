@@ -2,6 +2,7 @@
 
 mod resolver;
 mod sections;
+mod signing_secret;
 mod values;
 mod yaml_node;
 

@@ -26,6 +26,8 @@ pub struct ResourceSet {
     pub sources: BTreeMap<ResourceId, String>,
     /// Whether a file has a list of resources, even an empty one.
     pub has_lists: bool,
+    /// Warnings about the files.
+    pub warnings: Vec<String>,
 }
 
 /// The type of a resource. A resource depends only on resources of its own type or of an earlier one.

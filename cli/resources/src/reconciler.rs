@@ -47,6 +47,7 @@ impl<'a> Reconciler<'a> {
             let state = state.map_err(ClientError::into_api)?;
             let mut plan = compare(&desired, &state, self.undeclared)?;
             plan.subscriptions = self.declared.subscriptions().chain(state.resources.subscriptions()).collect();
+            plan.warnings.extend_from_slice(&self.declared.warnings);
             Ok(plan)
         })
     }

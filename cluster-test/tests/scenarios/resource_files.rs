@@ -106,6 +106,8 @@ async fn resources_are_applied_exported_updated_and_pruned() -> Result<()> {
 
     cli.env.extend([("KEY", "planted-2"), ("SECRET", "whsec_planted2planted2planted2planted2")]);
     cli.converge("", &shop, "headers: (hidden) -> (new value)\n  secret: (hidden)")?;
+    cli.env.push(("SECRET", "planted-3"));
+    cli.converge("", &shop, "subscription crm: its signing secret is plain text")?;
     cli.env.extend([("ALTAIR_USER", "billing"), ("ALTAIR_PASSWORD", "planted-2")]);
     let topic = "topics: [{name: orders.eu, partitions: 1}]";
     cli.expect(

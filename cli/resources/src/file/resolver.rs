@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use wire::pb;
 
 use super::sections::{
     AclSection, Document, QueueSection, QuotaSection, ReferenceSection, SchemaSection, SubscriptionSection,
     TopicSection, UserSection,
 };
+use super::signing_secret;
 use super::values::{ExternalText, HeaderValue, LocatedValue};
 use super::yaml_node::LineError;
 use crate::model::{AclEntry, QueueSpec, ResourceKind, ResourceSet, SchemaSpec, Secret, TopicSpec, UserSpec};
@@ -116,13 +115,12 @@ impl DocumentResolver<'_> {
         }
         let headers = self.read_headers(section.headers)?;
         let secret = section.secret.map(|source| self.read_secret(&source)).transpose()?;
-        if let Some(Secret(secret)) = &secret {
-            let key = secret.strip_prefix("whsec_").and_then(|key| STANDARD.decode(key).ok());
-            if !(24..=64).contains(&key.unwrap_or_default().len()) {
-                return Err("a signing secret must be whsec_ followed by 24 to 64 bytes in base64, such as \
-                    whsec_$(openssl rand -base64 32)"
-                    .to_owned());
-            }
+        let (secret, is_plain) = secret.as_ref().map(signing_secret::encode).transpose()?.unzip();
+        if is_plain == Some(true) {
+            self.set.warnings.push(format!(
+                "subscription {name}: its signing secret is plain text, which may be easy to guess; to verify \
+                 requests with a library, give it whsec_ followed by that text in base64"
+            ));
         }
         let queue = self.set.queues.entry(name).or_default();
         (queue.headers, queue.secret) = (headers, secret);

@@ -151,7 +151,7 @@ sections! {
         url: Option<String>,
         /// The target topic of a route.
         to: Option<String>,
-        /// The signing secret: `whsec_` followed by 24 to 64 bytes in base64.
+        /// The signing secret: `whsec_` followed by 24 to 64 bytes in base64, or plain text.
         secret: Option<LocatedValue<ExternalText>>,
         /// Request headers. Null keeps the current value.
         headers: BTreeMap<String, HeaderValue>,

@@ -116,6 +116,7 @@ fn config_map_is_loaded_with_its_schemas_and_secrets() {
     assert_eq!(set.users["a"].password, Some(Secret("planted ".to_owned())));
     assert_eq!(set.users["b"].password, std::env::var("PATH").ok().map(Secret));
 
+    write("team/secret", "whsec_planted");
     for (name, text, expected) in [
         ("b.yaml", "", "a.json:1: unknown key"),
         ("b.yaml", "subscriptions: [{name: a, topics: [t], url: u, secret: {file: team/secret}}]", "whsec_"),
