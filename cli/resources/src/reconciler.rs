@@ -48,6 +48,9 @@ impl<'a> Reconciler<'a> {
             let mut plan = compare(&desired, &state, self.undeclared)?;
             plan.subscriptions = self.declared.subscriptions().chain(state.resources.subscriptions()).collect();
             plan.warnings.extend_from_slice(&self.declared.warnings);
+            if !self.declared.has_lists {
+                plan.warnings.push("the input declares no resources".to_owned());
+            }
             Ok(plan)
         })
     }

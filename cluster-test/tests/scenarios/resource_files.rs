@@ -160,6 +160,7 @@ fn check_rejections(cli: &CliRunner, shop: &str) -> Result<()> {
         let file = shop.replace(old, new) + "---\nschemas: [{subject: new, text: '\"int\"'}]";
         cli.expect("apply -f f.yaml", &file, code, expected)?;
     }
+    cli.expect("diff -f -", "", 0, "declares no resources")?;
     cli.expect("apply -f f.yaml --prune --yes", "topics: []", 2, "need an owner").map(drop)
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::values::{
     ByteCount, ExternalText, FileValue, HeaderValue, LocatedValue, Milliseconds, Permission, TopicSettings,
-    unknown_name,
+    unknown_key,
 };
 use super::yaml_node::{LineError, Node};
 
@@ -78,7 +78,7 @@ fn parse_keys(
             Some(result) => result
                 .map_err(|error| LineError { message: format!("{name}: {}", error.message), ..error })?,
             None if name.starts_with("x-") || name == "$schema" => {}
-            None => return Err(unknown_name("key", key, properties().keys().map(String::as_str))),
+            None => return Err(unknown_key(key, &properties())),
         }
     }
     missing.first().map_or(Ok(()), |name| Err(node.error(format!("the key {name:?} is missing"))))

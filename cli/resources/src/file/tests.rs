@@ -47,6 +47,9 @@ fn equivalent_spellings_declare_the_same_resources() {
 fn errors_name_the_line_and_no_secret() {
     for (text, expected) in [
         ("\ntopic: []", r#"unknown key "topic"; did you mean "topics"?"#),
+        ("\nwebhooks: []", r#"declare webhooks under "subscriptions""#),
+        ("topics:\n- retention.ms: 1d", r#"declare retention.ms under "config""#),
+        ("queues:\n- retention_ms: 1d", "did you mean"),
         ("topics:\n- nmae: a", r#"did you mean "name"?"#),
         ("x-a: &a\n  partitons: 1\ntopics: [{<<: *a}]", r#"did you mean "partitions"?"#),
         ("topics:\n- config: {retension_ms: 1}", r#"did you mean "retention_ms"?"#),

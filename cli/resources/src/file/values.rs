@@ -47,8 +47,22 @@ pub(super) enum HeaderValue {
     External(LocatedValue<ExternalText>),
 }
 
+/// Reports a key that is not `known`, and names the key under which it belongs, or else the nearest one.
+pub(super) fn unknown_key(key: &Node, known: &Map<String, Value>) -> LineError {
+    let name = key.text().unwrap_or_default();
+    let parent = match name {
+        "webhooks" | "routes" => Some("subscriptions"),
+        "subjects" => Some("schemas"),
+        _ => TOPIC_SETTING_NAMES.split_whitespace().any(|setting| setting == name).then_some("config"),
+    };
+    match parent.filter(|parent| known.contains_key(*parent)) {
+        Some(parent) => key.error(format!("unknown key {name:?}; declare {name} under {parent:?}")),
+        None => unknown_name("key", key, known.keys().map(String::as_str)),
+    }
+}
+
 /// Reports that `node` is none of `names`, and suggests the nearest one.
-pub(super) fn unknown_name<'n>(
+fn unknown_name<'n>(
     what: &str,
     node: &Node,
     names: impl IntoIterator<Item = &'n str>,
