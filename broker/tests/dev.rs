@@ -87,7 +87,7 @@ fn dev_cluster_starts_with_the_resources_of_a_file() {
         commands.write_all(b"quit\n").expect("command should be written");
         let args = ["dev", "--brokers", "1", "--free-ports", "--apply", "../shop.yaml"];
         let output = altair(home.path(), &args).stdin(stdin).output().expect("altair should start");
-        (output.status.success(), stderr_text(&output))
+        (output.status.success(), format!("{}{}", stderr_text(&output), String::from_utf8_lossy(&output.stdout)))
     };
     for (text, succeeds, expected) in [
         ("topcis: []", false, "shop.yaml:1: unknown key"),
@@ -96,6 +96,7 @@ fn dev_cluster_starts_with_the_resources_of_a_file() {
     ] {
         let (success, log) = run(text);
         assert!(success == succeeds && log.contains(expected), "{text}: {log}");
+        assert_eq!(log.contains("warning: topic orders") && log.contains("topic list"), succeeds, "{log}");
     }
 }
 

@@ -124,11 +124,11 @@ impl<'a> Reconciler<'a> {
     }
 }
 
-/// Creates and updates the declared resources, and returns the number of changes.
+/// Creates and updates the declared resources, and returns the plan that was applied.
 ///
 /// # Errors
 /// Those of [`Reconciler::plan`] and [`Reconciler::apply`], or `Conflict` if a change needs a confirmation.
-pub async fn apply_without_data_loss(client: &Client, declared: &ResourceSet) -> Result<usize, ApiError> {
+pub async fn apply_without_data_loss(client: &Client, declared: &ResourceSet) -> Result<Plan, ApiError> {
     let reconciler = Reconciler {
         client,
         declared,
@@ -138,7 +138,7 @@ pub async fn apply_without_data_loss(client: &Client, declared: &ResourceSet) ->
     let plan = reconciler.plan().await?;
     check_confirmed(declared, &plan, &Plan::default())?;
     reconciler.apply(&plan).await?;
-    Ok(plan.changes.len())
+    Ok(plan)
 }
 
 /// Fails unless every destructive change is a confirmed change or its remainder.

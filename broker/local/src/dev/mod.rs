@@ -190,8 +190,10 @@ fn startup_banner(
     // With TLS, an example command that includes credentials is printed after the banner.
     let next = if args.tls {
         String::new()
-    } else {
+    } else if args.apply.is_empty() {
         format!("altair-cli {addr}topic create orders --rf {}   |   ", args.brokers.min(3))
+    } else {
+        format!("altair-cli {addr}topic list   |   ")
     };
     let kafka = kafka.map(|address| format!("Kafka clients: {address}\n")).unwrap_or_default();
     format!(

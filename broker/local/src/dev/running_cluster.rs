@@ -69,8 +69,11 @@ impl RunningDevCluster {
 
     /// Creates and updates the declared resources.
     pub(super) async fn apply(&self, declared: &ResourceSet) -> Result<()> {
-        let changes = Box::pin(resources::apply_without_data_loss(&self.client, declared)).await?;
-        print_stderr(&format!("resource changes applied: {changes}"));
+        let plan = Box::pin(resources::apply_without_data_loss(&self.client, declared)).await?;
+        for warning in &plan.warnings {
+            print_stderr(&format!("warning: {}", warning.replace(char::is_control, " ")));
+        }
+        print_stderr(&format!("resource changes applied: {}", plan.changes.len()));
         Ok(())
     }
 
