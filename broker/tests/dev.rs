@@ -87,7 +87,10 @@ fn dev_cluster_starts_with_the_resources_of_a_file() {
         commands.write_all(b"quit\n").expect("command should be written");
         let args = ["dev", "--brokers", "1", "--free-ports", "--apply", "../shop.yaml"];
         let output = altair(home.path(), &args).stdin(stdin).output().expect("altair should start");
-        (output.status.success(), format!("{}{}", stderr_text(&output), String::from_utf8_lossy(&output.stdout)))
+        (
+            output.status.success(),
+            format!("{}{}", stderr_text(&output), String::from_utf8_lossy(&output.stdout)),
+        )
     };
     for (text, succeeds, expected) in [
         ("topcis: []", false, "shop.yaml:1: unknown key"),

@@ -33,6 +33,7 @@ impl ProblemList {
 /// Starts an error's message with the resource and the position of its declaration.
 pub(crate) fn locate(declared: &ResourceSet, id: &ResourceId, error: ApiError) -> ApiError {
     let source = declared.sources.get(id).map(|source| format!("{source}: ")).unwrap_or_default();
-    let kind = if declared.subscriptions().any(|other| other == *id) { "subscription" } else { id.kind.name() };
+    let kind =
+        if declared.subscriptions().any(|other| other == *id) { "subscription" } else { id.kind.name() };
     ApiError { message: format!("{source}{kind} {}: {}", id.name, error.message), ..error }
 }

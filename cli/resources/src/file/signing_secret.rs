@@ -33,12 +33,16 @@ mod tests {
 
     #[test]
     fn key_is_the_decoded_secret_or_the_text() {
-        let convert = |text: &str| encode(&Secret(text.to_owned())).ok().map(|(secret, plain)| (secret.0, plain));
+        let convert =
+            |text: &str| encode(&Secret(text.to_owned())).ok().map(|(secret, plain)| (secret.0, plain));
         let standard = format!("whsec_{}", "abcd".repeat(8));
         for text in [standard.as_str(), &standard[PREFIX.len()..]] {
             assert_eq!(convert(text), Some((standard.clone(), false)));
         }
-        assert_eq!(convert("s3cret-value"), Some(("whsec_czNjcmV0LXZhbHVlAAAAAAAAAAAAAAAA".to_owned(), true)));
+        assert_eq!(
+            convert("s3cret-value"),
+            Some(("whsec_czNjcmV0LXZhbHVlAAAAAAAAAAAAAAAA".to_owned(), true))
+        );
         assert_eq!(convert(&"-".repeat(63)), Some((format!("whsec_{}", "LS0t".repeat(21)), true)));
         assert_eq!((convert("whsec_abcd"), convert(&"-".repeat(65))), (None, None));
     }

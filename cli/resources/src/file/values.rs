@@ -62,11 +62,7 @@ pub(super) fn unknown_key(key: &Node, known: &Map<String, Value>) -> LineError {
 }
 
 /// Reports that `node` is none of `names`, and suggests the nearest one.
-fn unknown_name<'n>(
-    what: &str,
-    node: &Node,
-    names: impl IntoIterator<Item = &'n str>,
-) -> LineError {
+fn unknown_name<'n>(what: &str, node: &Node, names: impl IntoIterator<Item = &'n str>) -> LineError {
     // In `{password:text}`, the key includes the value.
     let text = node.text().unwrap_or_default();
     let name: String = text.chars().take_while(|character| !":= ".contains(*character)).take(60).collect();
