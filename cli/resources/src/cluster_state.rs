@@ -11,6 +11,15 @@ use crate::model::{AclEntry, QueueSpec, ResourceId, ResourceSet, SubjectSpec, To
 /// The broker reports this label as the setting `max_compaction_lag_ms` too.
 const MAX_COMPACTION_LAG_LABEL: &str = "kafka/max.compaction.lag.ms";
 
+/// The settings that a topic takes from the broker configuration when it is created, with their built-in defaults.
+pub(crate) const INHERITED_SETTINGS: [(&str, &str); 5] = [
+    ("retention_ms", "604800000"),
+    ("retention_bytes", "none"),
+    ("segment_bytes", "1073741824"),
+    ("max_batch_bytes", "1048576"),
+    ("min_insync_replicas", "1"),
+];
+
 /// The value of every topic setting, including the defaults.
 pub(crate) type EffectiveConfig = BTreeMap<String, String>;
 

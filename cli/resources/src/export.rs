@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::cluster_state::ClusterState;
+use crate::cluster_state::{ClusterState, INHERITED_SETTINGS};
 use crate::file_fields::{self, FieldMap};
 use crate::model::{AclEntry, ResourceSet};
 
@@ -14,7 +14,7 @@ use crate::model::{AclEntry, ResourceSet};
 pub struct ClusterExport {
     /// The contents of the file.
     pub document: Value,
-    /// The resources that had to be omitted.
+    /// The resources and settings that had to be omitted.
     pub warnings: Vec<String>,
 }
 
@@ -31,8 +31,10 @@ impl ClusterExport {
             _ => {}
         }
         state.read_topics(client).await?;
+        declare_inherited_settings(&mut state);
         state.read_queues(client).await?;
         state.read_subjects(client).await?;
+        warnings.extend(registry_warnings(&state));
         match state.read_security(client).await {
             Err(error) if error.code() == ErrorCode::Denied => {
                 warnings.push(format!("users, ACLs and quotas are omitted: {error}"));
@@ -41,6 +43,36 @@ impl ClusterExport {
         }
         Ok(Self { document: to_document(&state, &mut warnings), warnings })
     }
+}
+
+/// Without these settings, a cluster with another broker configuration could delete records sooner.
+fn declare_inherited_settings(state: &mut ClusterState) {
+    for (name, topic) in &mut state.resources.topics {
+        for (key, default) in INHERITED_SETTINGS {
+            let value = state.topic_configs.get(name).and_then(|config| config.get(key));
+            if let Some(value) = value.filter(|value| *value != default) {
+                topic.config.insert(key.to_owned(), value.clone());
+            }
+        }
+    }
+}
+
+/// Names the registry settings that differ from their defaults, and that a file cannot declare.
+fn registry_warnings(state: &ClusterState) -> Vec<String> {
+    let global = &state.registry_config;
+    let mut settings = vec![
+        ("the global schema compatibility".to_owned(), &global.compatibility, "BACKWARD"),
+        ("the global compatibility policy".to_owned(), &global.compatibility_policy, "STRICT"),
+        ("the mode of the schema registry".to_owned(), &global.mode, "READWRITE"),
+    ];
+    for (name, config) in &state.subject_configs {
+        settings.push((format!("the mode of subject {name}"), &config.mode, "READWRITE"));
+    }
+    settings
+        .into_iter()
+        .filter(|(_, value, default)| !value.is_empty() && value.as_str() != *default)
+        .map(|(name, value, _)| format!("{name} ({value}) is omitted; set it with `schema config`"))
+        .collect()
 }
 
 pub(crate) fn to_document(state: &ClusterState, warnings: &mut Vec<String>) -> Value {

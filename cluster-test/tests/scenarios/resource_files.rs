@@ -81,6 +81,8 @@ async fn resources_are_applied_exported_updated_and_pruned() -> Result<()> {
         ("security.enabled", "true"),
         ("security.admin.password", "planted-admin"),
         ("limits.replicas", "30"),
+        ("topics.retention_bytes", "5GiB"),
+        ("topics.max_batch_bytes", "2MiB"),
         ALLOW_WEBHOOKS,
     ];
     let env = vec![
@@ -98,7 +100,11 @@ async fn resources_are_applied_exported_updated_and_pruned() -> Result<()> {
     cli.expect("diff -f f.yaml", &shop, 10, "12 to create")?;
     cli.converge("", &shop, "applied 12 changes")?;
 
-    let export = cli.expect("export", "", 0, "30d")?;
+    cli.expect("schema config --compatibility FULL", "", 0, "")?;
+    let export = cli.expect("export", "", 0, "compatibility (FULL) is omitted")?;
+    let counts = ["30d", "retention_ms", "retention_bytes", "max_batch_bytes", "min_insync_replicas"]
+        .map(|text| export.matches(text).count());
+    ensure!(counts == [1, 1, 3, 3, 0], "expected all settings except the built-in defaults: {export}");
     cli.expect("diff -f f.yaml", &export, 0, "no changes")?;
 
     check_rejections(&cli, &shop)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use wire::pb;
 
 use super::comparison::{Comparison, has_cleanup_policy};
-use crate::cluster_state::EffectiveConfig;
+use crate::cluster_state::{EffectiveConfig, INHERITED_SETTINGS};
 use crate::file_fields;
 use crate::model::{ResourceId, ResourceKind, TopicSpec};
 use crate::plan::{Operation, Phase, ResourceChange};
@@ -15,7 +15,15 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
     for (name, topic) in &declared.topics {
         let id = ResourceKind::Topic.id(name);
         let change = if let Some(current) = state.resources.topics.get(name) {
-            update(comparison, &id, current, &with_kept_fields(topic, current))
+            let mut topic = with_kept_fields(topic, current);
+            for (key, _) in INHERITED_SETTINGS {
+                // An inherited value never changes, so declaring it is no difference.
+                let effective = state.topic_configs.get(name).and_then(|config| config.get(key));
+                if !current.config.contains_key(key) && topic.config.get(key) == effective {
+                    topic.config.remove(key);
+                }
+            }
+            update(comparison, &id, current, &topic)
         } else {
             comparison.schedule(Phase::Topics, &id, Operation::CreateTopic(topic.create_request(name)));
             ResourceChange::from_fields(&id, None, file_fields::topic(topic))
