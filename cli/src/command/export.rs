@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &CommandContext) -> Result<(), CommandFailure> 
     let ClusterExport { mut document, warnings } = ClusterExport::read(&context.client()?).await?;
     for topic in document.get_mut("topics").and_then(Value::as_array_mut).into_iter().flatten() {
         for (key, value) in topic.get_mut("config").and_then(Value::as_object_mut).into_iter().flatten() {
-            *value = format_setting(key, value.as_str().unwrap_or_default()).into();
+            *value = format_file_setting(key, value.as_str().unwrap_or_default()).into();
         }
     }
     let text = match context.chosen_format() {
@@ -46,6 +46,12 @@ pub(crate) async fn run(context: &CommandContext) -> Result<(), CommandFailure> 
     stderr_messages::warn(&warnings);
     // YAML forbids unescaped control characters, so they are escaped in files too.
     Ok(writeln!(io::stdout().lock(), "{}", escape_json(&text))?)
+}
+
+/// Small numbers get no unit, because the values that only Kafka clients may set are valid only as plain numbers.
+fn format_file_setting(key: &str, value: &str) -> String {
+    let is_small = value.parse::<u64>().is_ok_and(|number| number < 1024);
+    if is_small { value.to_owned() } else { format_setting(key, value) }
 }
 
 /// Formats the lists in the order of the manual, and starts each entry with its name.
@@ -65,4 +71,17 @@ fn format_yaml(document: &Value) -> String {
         }
     }
     if lines.is_empty() { "{}".to_owned() } else { lines.join("\n") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::format_file_setting;
+
+    #[test]
+    fn values_below_the_minimum_have_no_unit() {
+        for (key, value) in [("retention_ms", "0"), ("retention_bytes", "0"), ("max_batch_bytes", "1023")] {
+            assert_eq!(format_file_setting(key, value), value);
+        }
+        assert_eq!(format_file_setting("retention_ms", "2592000000"), "30d");
+    }
 }
