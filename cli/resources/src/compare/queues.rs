@@ -72,6 +72,8 @@ fn record_loss(current: &QueueSpec, queue: &QueueSpec) -> Option<&'static str> {
         Some("drops the records that exceed the TTL")
     } else if queue.discards() && !current.discards() || attempts(queue) < attempts(current) {
         Some("discards the records that fail")
+    } else if current.headers.keys().any(|name| !queue.headers.contains_key(name)) {
+        Some("deletes header values, without which the endpoint may reject records")
     } else {
         (!filter.is_empty() && filter != current.settings.filter())
             .then_some("skips the records that the new filter excludes")

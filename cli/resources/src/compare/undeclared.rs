@@ -139,7 +139,7 @@ fn delete_subjects(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>)
     }
 }
 
-/// ACLs and quotas need no confirmation, because applying the previous files restores them completely.
+/// Allow ACLs and quotas need no confirmation, because applying the previous files undoes their deletion.
 fn delete(comparison: &mut Comparison<'_>, id: ResourceId, acl: Option<&AclEntry>) {
     let loss = match id.kind {
         Subject => Some("soft-deletes all versions"),
@@ -157,7 +157,7 @@ fn delete(comparison: &mut Comparison<'_>, id: ResourceId, acl: Option<&AclEntry
         }
         Acl => {
             comparison.plan.removed_acls.extend(acl.cloned());
-            None
+            acl.is_some_and(|acl| acl.deny).then_some("can permit the operations that the ACL denies")
         }
         Quota => {
             let (kind, name) = id.name.split_once('/').unwrap_or_default();

@@ -113,6 +113,8 @@ fn changes_that_lose_records_are_destructive_and_their_reversals_are_not() {
         (queue, "dead_letter_topic: d", "discard: true"),
         (queue, "discard: true", "discard: true, max_attempts: 3"),
         (queue, "", "filter: key = 7"),
+        ("subscriptions: [{name: s, topics: [a], url: u, ?}]", "headers: {a: x}", ""),
+        ("subscriptions: [{name: s, topics: [a], url: u, headers: {?}}]", "a: x, b: y", "a: x"),
     ] {
         for (before, after, expected) in [(safe, lossy, 1), (lossy, safe, 0)] {
             let mut cluster = cluster_with(&template.replace('?', before));
@@ -158,6 +160,15 @@ fn impossible_and_dangerous_changes_are_rejected() {
         cluster.0.caller.name = "me".to_owned();
         let error = cluster.plan(&owned(after), Delete).err().expect(expected).to_string();
         assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn pruning_an_acl_needs_a_confirmation_only_if_it_denies() {
+    for (effect, expected) in [("allow", 0), ("deny", 1)] {
+        let mut cluster = cluster_with(&format!("acls: [{{principal: u, topic: a, {effect}: [read]}}]"));
+        let plan = cluster.plan(&owned("acls: []"), Delete).unwrap();
+        assert_eq!((plan.changes.len(), plan.destructive_changes().count()), (1, expected));
     }
 }
 
