@@ -168,6 +168,14 @@ async fn mirror_follows_credentials_through_failover_failback_and_switchover() {
     CliSession::with_password(&eu_broker, "app", "third").run("user whoami");
     CliSession::with_token(&eu_broker, &token).check("user whoami", 5, "invalid API token");
     eu.check("user list", 0, "fired");
+
+    // The first mirror created this user, and the second deleted it.
+    for (target, mirror) in [(us, "mirror/eu"), (eu, "mirror/us")] {
+        let search = async || target.run("audit search --operation import_users -o json");
+        let entries = poll_until(search, |entries: &String| entries.contains("user/fired")).await;
+        assert!(entries.contains(mirror), "{entries}");
+        assert!(!entries.contains("stored_key") && !entries.contains("digest"), "{entries}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,7 @@ use wire::error_code::ErrorCode;
 use super::MirrorLayer;
 use crate::access::auth::authorize::may_administer;
 use crate::access::auth::user_import_plan::{MARK_PREFIX, ProtectedAdmins, UserImportPlan, write};
-use crate::access::auth::user_transfer::UserExport;
+use crate::access::auth::user_transfer::{MAX_AUDITED_PATHS, UserExport};
 use crate::invalid;
 
 /// The security entry with the id of the last mirror that completed a pass. Only the first pass takes over the
@@ -35,14 +35,16 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<BTreeMap<String, String>, ApiError>> {
         Box::pin(async move {
             let image = self.image();
-            if !image.mirrors.user_owner().is_some_and(|mirror| mirror.id == id && mirror.state.is_copying())
-            {
+            let Some(mirror) =
+                image.mirrors.user_owner().filter(|mirror| mirror.id == id && mirror.state.is_copying())
+            else {
                 return Err(ApiError::new(ErrorCode::NotReady, "the mirror is not copying users"));
-            }
+            };
             let first_pass =
                 write(&image.security_entries, LAST_MIRROR_PATH, Some(&SecretText(id.0.to_string())));
             let mut plan = self.plan_user_copy(&image, &export, first_pass.is_some());
-            self.access.commit_import(&plan, deadline).await?;
+            let audit = self.access.begin_mirror_audit(&mirror.name, audited_paths(&plan));
+            self.access.run_admitted(Ok(audit), self.access.commit_import(&plan, deadline)).await?;
             if let Some(completed) = first_pass {
                 self.access.commit_security_changes(vec![completed], deadline).await?;
             }
@@ -90,4 +92,13 @@ impl MirrorLayer {
             Err(ApiError::new(ErrorCode::MirrorConflict, message).hint("copy users with only one mirror"))
         })
     }
+}
+
+/// The paths that a plan writes or deletes. Credentials come first, because they matter most to an auditor.
+fn audited_paths(plan: &UserImportPlan) -> Vec<String> {
+    let mut paths: Vec<String> = plan.steps().flatten().map(|write| write.key.clone()).collect();
+    paths.retain(|path| !path.starts_with(MARK_PREFIX));
+    paths.sort_by_key(|path| !path.starts_with("user/") && !path.starts_with("key/"));
+    paths.truncate(MAX_AUDITED_PATHS);
+    paths
 }

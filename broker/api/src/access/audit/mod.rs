@@ -77,6 +77,17 @@ impl AccessLayer {
         Some(Box::new(ChangeToAudit { actor: AuditActor::from_context(context), operation, names, before }))
     }
 
+    /// Captures the state before a mirror writes these security entries. No user is involved, so the entry names
+    /// the mirror as its client.
+    pub(crate) fn begin_mirror_audit(&self, mirror: &str, names: Vec<String>) -> AdmittedRequestAudit {
+        let change = (self.is_security_enabled() && !names.is_empty()).then(|| {
+            let actor = AuditActor { client: format!("mirror/{mirror}"), ..AuditActor::default() };
+            let before = self.resource_states(Operation::ImportUsers, &names);
+            Box::new(ChangeToAudit { actor, operation: Operation::ImportUsers, names, before })
+        });
+        AdmittedRequestAudit { change, refresh_deadline: None }
+    }
+
     /// Runs a change, on current metadata if it needs that, then waits for its audit entry to be written.
     pub(crate) async fn run_audited<T>(
         &self,

@@ -22,7 +22,7 @@ use crate::{Operation, RequestContext};
 /// The size at which the writes of an import are split into another metadata command.
 const BATCH_BYTES: usize = 256 << 10;
 /// Maximum number of paths in the audit entry of an import.
-const MAX_AUDITED_PATHS: usize = 500;
+pub(crate) const MAX_AUDITED_PATHS: usize = 500;
 
 /// The users, API keys, ACLs and quotas of a cluster.
 #[derive(Debug, Clone, Default)]
