@@ -137,12 +137,13 @@ func newResponseError(broker string, response *http.Response, body []byte) *Erro
 // newNetworkError converts the failure of a request that got no response.
 func newNetworkError(broker string, cause error) *Error {
 	failure := &Error{
-		Code:      ErrConnectionLost,
-		Detail:    "no response from " + broker,
-		Reason:    cmp.Or(errors.Unwrap(cause), cause).Error(),
-		Hint:      "check that a broker is running at this address",
-		Retriable: true,
-		cause:     cause,
+		Code:       ErrConnectionLost,
+		Detail:     "no response from " + broker,
+		Reason:     cmp.Or(errors.Unwrap(cause), cause).Error(),
+		Hint:       "check that a broker is running, and that this is its HTTP port (8080 by default)",
+		Retriable:  true,
+		cause:      cause,
+		printsHint: true,
 	}
 	var operation *net.OpError
 	var untrusted *tls.CertificateVerificationError

@@ -229,6 +229,7 @@ export class Altair {
    * @returns {Promise<void>}
    */
   async ensureTopic(topic) {
+    if (typeof topic === "string") throw new TypeError("the topic must be an object with named fields");
     const existing = await this.request("GET", `/topics/${pathSegment("topic", topic.name)}`).catch(ignore("ALT-2001"));
     if (!existing) await this.createTopic(topic).catch(ignore("ALT-2101"));
   }

@@ -152,7 +152,7 @@ export class Brokers {
         detail: `no response from ${url}`,
         reason,
         retriable: true,
-        hint: "check that a broker is running at this address",
+        hint: "check that a broker is running, and that this is its HTTP port (8080 by default)",
       };
       return { error: new AltairError(problem, { cause }), failedOver: true };
     } finally {

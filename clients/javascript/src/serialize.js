@@ -47,7 +47,10 @@ const MESSAGE_FIELDS = [
  */
 export function rejectUnknownFields(object, allowed, description) {
   const unknown = Object.entries(object).find(([name, value]) => value !== undefined && !allowed.includes(name));
-  if (unknown) throw new TypeError(`unknown field "${unknown[0]}" in ${description}; expected ${allowed.join(", ")}`);
+  if (!unknown) return;
+  // A string or an array has numbered fields, even after the caller has destructured it.
+  if (unknown[0] === "0") throw new TypeError(`${description} must be an object with named fields`);
+  throw new TypeError(`unknown field "${unknown[0]}" in ${description}; expected ${allowed.join(", ")}`);
 }
 
 /**

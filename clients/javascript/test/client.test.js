@@ -121,6 +121,7 @@ test("the client fails over to the next address when a broker is down", { timeou
     .produce({ topic: "orders", value: "x" })
     .catch((error) => error);
   assert.match(error.message, /no response from http/);
+  assert.match(error.hint, /HTTP port/);
 });
 
 test("all requests fail over immediately from a broker that is not ready", {
@@ -307,6 +308,9 @@ test("messages are either serialized without loss or rejected with a TypeError",
     altair.produceBatch(batch),
     /unknown field "ack" in the batch; expected topic, messages, acks, atomic, idempotencyKey$/,
   );
+  for (const method of ["produce", "produceBatch", "subscribe", "createTopic", "ensureTopic"]) {
+    await assert.rejects(async () => /** @type {any} */ (altair)[method]("orders"), /must be an object/, method);
+  }
   assert.equal(broker.idempotencyKeys.length, requestCount, "invalid messages are not sent");
   const [first] = await take(subscribe({ topics: "orders", from: "earliest" }), 1);
   await altair.produce({ .../** @type {any} */ (first), topic: "orders" });

@@ -57,7 +57,7 @@ def test_a_failure_after_a_lost_response_is_not_definite(client, proxy, table):
     with pytest.raises(AltairError, match="ALT-3006", check=lambda error: not error.definite):
         proxied.put(table, "k", 1)
     proxy.drop_once(b"HTTP/1.1 20")
-    with pytest.raises(AltairError, match="no response", check=lambda error: not error.definite):
+    with pytest.raises(AltairError, match="HTTP port", check=lambda error: not error.definite):
         proxied.create_topic("created-once", partitions=1)
     proxied.create_topic("created-once", exist_ok=True)
 
@@ -150,6 +150,8 @@ def test_invalid_arguments_fail_before_any_request(client, url):
         "must be a Record": lambda: client.produce_batch("t", [{"value": 1}]),
         "if_offset must be": lambda: client.put("t", "k", 1, if_offset=None),
         "valid name": lambda: client.get("..", "k"),
+        "name must be a str, got list": lambda: client.work(["a", "b"], print),
+        "name must be a str, got NoneType": lambda: client.get(None, "k"),
         "concurrency": lambda: client.work("q", print, concurrency=0),
         "only argument": lambda: client.work("q", lambda: None),
         "AsyncClient": lambda: client.work("q", asyncio.sleep),

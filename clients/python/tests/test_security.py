@@ -76,5 +76,6 @@ def test_webhook_signatures_from_a_broker(client, topic):
     for change in changes:
         with pytest.raises(WebhookVerificationError):
             verify_webhook(**valid | change)
-    with pytest.raises(ValueError, match="secret"):
-        verify_webhook("", headers, body)
+    for invalid in ("", None, secret.encode()):
+        with pytest.raises(ValueError, match="secret"):
+            verify_webhook(invalid, headers, body)

@@ -158,7 +158,7 @@ class BrokerPool:
 
 def connection_error(url: str, cause: Exception) -> AltairError:
     is_untrusted = isinstance(cause, aiohttp.ClientConnectorCertificateError)
-    hint = "check that a broker is running at this address"
+    hint = "check that a broker is running, and that this is its HTTP port (8080 by default)"
     if is_untrusted:
         hint = 'check the host name, or pass tls=ssl.create_default_context(cafile="ca.crt")'
     problem = {

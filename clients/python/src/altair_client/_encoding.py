@@ -46,6 +46,8 @@ def to_bytes(data: object, description: str) -> bytes:
 
 
 def path_segment(name: str) -> str:
+    if not isinstance(name, str):
+        raise TypeError(f"a name must be a str, got {type(name).__name__}")
     if name in ("", ".", ".."):
         raise ValueError(f"{name!r} is not a valid name")
     return quote(name, safe="")

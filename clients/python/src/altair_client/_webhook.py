@@ -43,11 +43,11 @@ def verify_webhook(
 
 
 def _decode_secret(secret: str) -> bytes:
-    encoded = secret.strip().removeprefix("whsec_")
+    encoded = secret.strip().removeprefix("whsec_") if isinstance(secret, str) else ""
     try:
         key = b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
     except ValueError:
         key = b""
     if not key:
-        raise ValueError("the webhook secret must be whsec_ followed by base64")
+        raise ValueError("the webhook secret must be a str: whsec_ followed by base64")
     return key
