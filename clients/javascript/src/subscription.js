@@ -3,6 +3,7 @@ import { AltairError, errorFromResponse } from "./error.js";
 import { Message } from "./message.js";
 import { rejectUnknownFields } from "./serialize.js";
 import { openSocket } from "./socket.js";
+import { commitStartOffsets } from "./start-offsets.js";
 
 /**
  * @typedef {object} SubscribeOptions
@@ -236,8 +237,26 @@ export class Subscription {
     this.#pendingCommits.clear();
   }
 
+  /** @param {string} group */
+  async #commitStartOffsets(group) {
+    for (let failures = 0; !this.#closed; failures += 1) {
+      try {
+        // Afterwards, a partition without an offset was created later, so all of its messages are new.
+        if (await commitStartOffsets(this.#brokers, group, this.#query)) this.#query.set("from", "earliest");
+        return;
+      } catch (error) {
+        if (!(error instanceof AltairError)) throw error;
+        // The WebSocket reports a permanent error if it is affected too. A proxy may forward only the WebSocket.
+        if (!error.retriable && error.status < 500) return;
+      }
+      await backOff(failures);
+    }
+  }
+
   /** Keeps a connection open until the subscription ends. */
   async #reconnectLoop() {
+    if (this.#group && (this.#query.get("from") ?? "earliest") !== "earliest")
+      await this.#commitStartOffsets(this.#group);
     for (let failures = 0; !this.#closed; ) {
       const query = new URLSearchParams(this.#query);
       if (this.#lastEventId) query.set("last_event_id", this.#lastEventId);
@@ -259,9 +278,7 @@ export class Subscription {
       // In a group, the broker redelivers the uncommitted messages.
       if (this.#group) this.#buffer = [];
       failures = hasOpened ? 0 : failures + 1;
-      const backoffMs =
-        Math.min(RECONNECT_BACKOFF_MS * 2 ** failures, MAX_RECONNECT_BACKOFF_MS) * (0.5 + Math.random() / 2);
-      await new Promise((resolve) => setTimeout(resolve, backoffMs));
+      await backOff(failures);
       while (this.#buffer.length > MAX_BUFFERED_MESSAGES && !this.#closed)
         await new Promise((resolve) => setTimeout(resolve, RECONNECT_BACKOFF_MS));
     }
@@ -329,6 +346,12 @@ export class Subscription {
     this.#wake();
     this.#socket?.close();
   }
+}
+
+/** @param {number} failures */
+function backOff(failures) {
+  const maxMs = Math.min(RECONNECT_BACKOFF_MS * 2 ** failures, MAX_RECONNECT_BACKOFF_MS);
+  return new Promise((resolve) => setTimeout(resolve, maxMs * (0.5 + Math.random() / 2)));
 }
 
 /**

@@ -336,6 +336,7 @@ test("subscribing with the name of a queue points to work()", options, async () 
   for (const settings of [
     { topics: "jobs", group: "jobs" },
     { topics: "*", groupId: "jobs" },
+    { topics: "jobs", group: "jobs", from: "latest" },
   ]) {
     const first = altair.subscribe(settings)[Symbol.asyncIterator]().next();
     await assert.rejects(first, { code: "ALT-8101", hint: /work\(\{ queue: "jobs" \}/ });
