@@ -8,9 +8,14 @@ from harness import TIMEOUT, FaultProxy, serve, start_broker
 
 
 @pytest.fixture(scope="session")
-def port(tmp_path_factory):
-    with start_broker(tmp_path_factory.mktemp("broker"), "push.allow=127.0.0.1") as (http_port, _):
-        yield http_port
+def ports(tmp_path_factory):
+    with start_broker(tmp_path_factory.mktemp("broker"), "push.allow=127.0.0.1") as ports:
+        yield ports
+
+
+@pytest.fixture
+def port(ports):
+    return ports["http"]
 
 
 @pytest.fixture

@@ -41,16 +41,16 @@ def reserve_ports(count):
 
 @contextmanager
 def start_broker(directory, *settings):
-    """Yield the HTTP port and the gRPC port."""
+    """Yield the port of each listener."""
     with reserve_ports(4) as ports:
-        listeners = zip(("http", "grpc", "peer", "kafka"), ports, strict=True)
-        settings += tuple(f"{name}.addr=127.0.0.1:{port}" for name, port in listeners)
+        listeners = dict(zip(("http", "grpc", "peer", "kafka"), ports, strict=True))
+        settings += tuple(f"{name}.addr=127.0.0.1:{port}" for name, port in listeners.items())
         settings += (f"storage.data_dir={directory}", "storage.mode=memory", "telemetry.log_level=warn")
         with subprocess.Popen([BINARY, "serve", *(f"--set={setting}" for setting in settings)]) as broker:
             try:
                 wait_for(lambda: broker.poll() is not None or is_ready(ports[0]))
                 assert broker.poll() is None, "the broker failed to start"
-                yield ports[:2]
+                yield listeners
             finally:
                 broker.kill()
 

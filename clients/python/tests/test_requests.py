@@ -169,3 +169,22 @@ def test_durations_as_text_equal_timedeltas():
         d, h, m, s, ms = generator.choices(range(100), k=5)
         expected = timedelta(days=d, hours=h, minutes=m, seconds=s, milliseconds=ms)
         assert Retry(f"{d}d {h}h{m}m{s}s{ms}ms").delay == pytest.approx(Retry(expected).delay, abs=1e-6)
+
+
+def test_requests_and_subscriptions_use_the_proxy(proxy, topic):
+    with socket.socket() as unreachable:
+        unreachable.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{unreachable.getsockname()[1]}"
+        with Client(url, proxy=proxy.url, timeout=TIMEOUT) as client:
+            client.produce(topic, "proxied")
+            assert read(client, topic, 1)[0].text() == "proxied"
+
+
+def test_an_oversized_request_fails_definitely_even_after_a_lost_attempt(client, proxy, topic):
+    proxy.drop_once(b"POST")
+    with Client([proxy.url, f"http://127.0.0.1:{proxy.broker_port}"], timeout=TIMEOUT) as retrying:
+        for sender in (client, retrying):
+            with pytest.raises(AltairError, match="ALT-1001") as raised:
+                sender.produce(topic, "x" * (16 << 20))
+            assert (raised.value.status, raised.value.definite, raised.value.retriable) == (413, True, False)
+    assert client.produce(topic, "small").offset == 0

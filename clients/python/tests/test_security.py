@@ -22,7 +22,8 @@ def test_authentication_over_tls(tmp_path, monkeypatch):
     settings += ["security.enabled=true", f"security.admin.password={PASSWORD}"]
     tls, mutual_tls = (ssl.create_default_context(cafile="ca.crt") for _ in range(2))
     mutual_tls.load_cert_chain("admin.crt", "admin.key")
-    with start_broker("data", *settings) as (port, grpc_port):
+    with start_broker("data", *settings) as ports:
+        port, grpc_port = ports["http"], ports["grpc"]
         url = f"https://127.0.0.1:{port}"
         admin = Client(url, tls=tls, user="admin", password=PASSWORD)
         wait_for(lambda: can_log_in(admin))

@@ -1,9 +1,11 @@
 import asyncio
+import socket
+import struct
 import threading
 
 import pytest
 
-from altair_client import AltairError, AsyncClient, Client, Record
+from altair_client import AltairError, AsyncClient, Client, MissedRange, Record
 
 from harness import TIMEOUT, wait_for
 
@@ -51,3 +53,50 @@ def test_a_missing_topic_ends_the_subscription(client, topic):
         for subscription in (opened, client.subscribe(topic)):
             with pytest.raises(AltairError, match="ALT-2001"):
                 list(subscription)
+
+
+@pytest.mark.parametrize(("suffix", "start", "offset"), [("a", "latest", 2), ("*", -1, 1)])
+def test_a_group_misses_nothing_before_its_first_commit(client, proxy, topic, suffix, start, offset):
+    def produce():
+        client.produce_batch(f"{topic}.a", [Record("dropped")] * 2)
+
+    client.create_topic(f"{topic}.a", partitions=1)
+    produce()
+    proxy.drop_once(b"dropped", then=produce)
+    # The first member reconnects, and leaves without a commit. The second one replaces it.
+    for member in (Client(proxy.url, timeout=TIMEOUT), client):
+        options = {"group": topic, "start": start, "on_caught_up": produce}
+        with member.subscribe(f"{topic}.{suffix}", **options) as subscription:
+            assert next(iter(subscription)).offset == offset
+
+
+def delete_records(kafka_port, topic, before):
+    """Send a DeleteRecords v0 request for partition 0, because the REST API has no equivalent."""
+    header = struct.pack(">hhih", 21, 0, 1, -1)
+    body = struct.pack(f">ih{len(topic)}siiqi", 1, len(topic), topic.encode(), 1, 0, before, TIMEOUT * 1000)
+    with socket.create_connection(("127.0.0.1", kafka_port), TIMEOUT) as kafka, kafka.makefile("rb") as reply:
+        kafka.sendall(struct.pack(">i", len(header + body)) + header + body)
+        assert reply.read(int.from_bytes(reply.read(4), "big")).endswith(struct.pack(">qh", before, 0))
+
+
+def test_removed_messages_are_reported(client, ports, topic, caplog):
+    client.produce_batch(topic, map(Record, range(9)))
+    offsets = [{"topic": topic, "partition": 0, "offset": 1}]
+    missed = []
+    groups = {f"{topic}-callback": {"on_missed": missed.append}, f"{topic}-log": {}}
+    for group in groups:
+        client.request("POST", f"/groups/{group}/offsets", {"offsets": offsets})
+    delete_records(ports["kafka"], topic, before=5)
+    for group, options in groups.items():
+        with client.subscribe(topic, group=group, **options) as subscription:
+            assert next(iter(subscription)).offset == 5
+    assert missed == [MissedRange(topic, 0, range(1, 5))]
+    assert str(missed[0]) in caplog.text
+
+
+@pytest.mark.parametrize("start", [None, "latest"])
+def test_subscribing_with_the_name_of_a_queue_points_to_work(client, queue, start):
+    client.produce(queue, "pending")
+    with pytest.raises(AltairError, match=rf"ALT-8101.*work\('{queue}', handler\)"):
+        list(client.subscribe(queue, group=queue, start=start))
+    wait_for(lambda: client.request("POST", f"/queues/{queue}/receive", {})["messages"])

@@ -18,7 +18,8 @@ from ._broker_pool import ATTEMPT_TIMEOUT, CONNECTION_ERRORS, BrokerPool, Reques
 from ._encoding import Json, reject_unknown_options
 from ._errors import AltairError, logger
 from ._message import Message
-from ._retries import backoff
+from ._retries import backoff, is_transient
+from ._start_offsets import commit_start_offsets, is_pattern
 
 WebSocket: TypeAlias = "aiohttp.ClientWebSocketResponse[bool]"
 
@@ -26,6 +27,7 @@ _MAX_BUFFERED_MESSAGES = 1000
 _MAX_BUFFERED_CHARS = 8 << 20
 _COMMIT_INTERVAL = 1.0
 _UPGRADE_REQUIRED = 426
+_GROUP_IS_QUEUE = "ALT-8101"
 # A commit was rejected after a rebalance or a reset. The partition's owner resumes from the committed offset.
 _STALE_COMMIT_CODES = ("ALT-8004", "ALT-8005", "ALT-8006", "ALT-8010")
 
@@ -57,7 +59,9 @@ class MessageStream:
         reject_unknown_options(options, SubscribeOptions.__annotations__)
         self._pool = pool
         self._options = options
-        self._query = _build_query([topics] if isinstance(topics, str) else list(topics), options)
+        self._topics = [topics] if isinstance(topics, str) else list(topics)
+        self._query = _build_query(self._topics, options)
+        self._needs_start_offsets = options.get("start") not in (None, "earliest")
         self._buffer: deque[Message | Callable[[], None]] = deque()
         self._buffered_chars = 0
         self._commits: dict[tuple[str, int], int] = {}
@@ -140,6 +144,7 @@ class MessageStream:
             while not self.is_closed:
                 cursor = self._pool.cursor
                 try:
+                    await self._commit_start_offsets()
                     await self._read(await self._connect(session, cursor))
                     if self.is_closed:
                         return
@@ -147,7 +152,10 @@ class MessageStream:
                     self._pool.metrics.disconnects += 1
                     logger.warning("lost the connection to %s; reconnecting", self._pool.url_at(cursor))
                 except AltairError as error:
-                    if not error.retriable or (not self._has_connected and monotonic() > deadline):
+                    if error.code == _GROUP_IS_QUEUE:
+                        call = f"work({self._options.get('group')!r}, handler)"
+                        error.hint = f"to process a queue, call {call}; otherwise use a different group name"
+                    if not is_transient(error) or (not self._has_connected and monotonic() > deadline):
                         raise
                 if self._options.get("group"):
                     self._buffer.clear()  # The broker redelivers uncommitted messages.
@@ -155,6 +163,13 @@ class MessageStream:
                 self._pool.fail_over(cursor)
                 failures += 1
                 await asyncio.sleep(backoff(failures))
+
+    async def _commit_start_offsets(self) -> None:
+        if self._needs_start_offsets and (group := self._options.get("group")):
+            if await commit_start_offsets(self._pool, group, self._topics, str(self._options["start"])):
+                # A partition without an offset was created later, so all of its messages are new.
+                self._query = _build_query(self._topics, {**self._options, "start": "earliest"})
+            self._needs_start_offsets = False
 
     async def _connect(self, session: aiohttp.ClientSession, cursor: int) -> WebSocket:
         resume = [("last_event_id", self._last_event_id)] if self._last_event_id else []
@@ -232,7 +247,7 @@ class MessageStream:
 def _build_query(topics: list[str], options: SubscribeOptions) -> list[tuple[str, object]]:
     if not topics or not all(topics):
         raise ValueError("at least one topic is required, and topic names must not be empty")
-    patterns = [topic for topic in topics if "*" in topic or ">" in topic]
+    patterns = [topic for topic in topics if is_pattern(topic)]
     if len(patterns) > 1:
         raise ValueError(
             "a subscription supports only one topic pattern; create one subscription per pattern"
