@@ -24,9 +24,9 @@ type Message struct {
 
 	// DecodedKey and DecodedValue are set if decoding was requested, the data was written with a registered schema,
 	// and the user may read that schema. They are ignored when producing.
-	DecodedKey, DecodedValue *DecodedData
-
-	commit func()
+	DecodedKey, DecodedValue *DecodedData `json:",omitempty"`
+	// Committer implements [Message.Commit]. It is set only with [Options.ManualCommit].
+	Committer interface{ Commit() } `json:"-"`
 }
 
 // DecodedData is a key or value that the broker has converted from the format of its schema to JSON.
@@ -65,8 +65,8 @@ func (m Message) JSON(target any) error {
 // Commit schedules the commit of this message and of all earlier ones in its partition. Any goroutine can call it.
 // It has no effect without [Options.ManualCommit], or once the connection that delivered the message has ended.
 func (m Message) Commit() {
-	if m.commit != nil {
-		m.commit()
+	if m.Committer != nil {
+		m.Committer.Commit()
 	}
 }
 

@@ -143,7 +143,7 @@ func (s *subscription) consume(ctx context.Context, socket *socket) (handlerErr,
 
 func (s *subscription) deliver(socket *socket, message Message, ackToken string) error {
 	if s.ManualCommit {
-		message.commit = func() { socket.acknowledge(message, ackToken) }
+		message.Committer = commitFunc(func() { socket.acknowledge(message, ackToken) })
 	}
 	s.client.counters.messagesConsumed.Add(1)
 	err := s.handle(message)
@@ -152,6 +152,10 @@ func (s *subscription) deliver(socket *socket, message Message, ackToken string)
 	}
 	return err
 }
+
+type commitFunc func()
+
+func (f commitFunc) Commit() { f() }
 
 func (s *subscription) reportError(err error) {
 	if s.OnError != nil {
