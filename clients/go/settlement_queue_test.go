@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"altair/clients/go/internal/testcluster"
 )
 
 func holdLeases(count int) (*settlementQueue, []*lease) {
@@ -30,6 +32,18 @@ func TestRejectedRenewalCancelsOnlyItsHandler(t *testing.T) {
 	if retry := queue.nextBatch(); len(retry.settlements) != 1 || retry.settlements[0].lease != leases[1] {
 		t.Fatalf("retried %v", retry.body)
 	}
+}
+
+func TestConfirmedRenewalCountsFromWhenItWasSent(t *testing.T) {
+	queue, leases := holdLeases(1)
+	ctx := leases[0].openContext(context.Background())
+	batch := queue.nextBatch()
+	batch.created = batch.created.Add(-2 * queue.leaseDuration)
+	queue.complete(batch)
+	if want := batch.created.Add(queue.leaseDuration); !leases[0].expires.Equal(want) {
+		t.Fatalf("the lease expires at %v, want %v", leases[0].expires, want)
+	}
+	testcluster.WaitFor(t, "the handler's timer to use the new expiry", func() bool { return ctx.Err() != nil })
 }
 
 func TestOutcomeBacklogStaysInOrderAndLeavesSpaceForRenewals(t *testing.T) {

@@ -3,6 +3,7 @@ package altair_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -121,13 +122,26 @@ func (w *testWorker) stop() error {
 
 // startSettleProxy forwards requests to a broker, and drops the settle requests for which allow returns false.
 func startSettleProxy(t *testing.T, broker string, allow func() bool) string {
+	return startRewritingProxy(t, broker, func(path, body string) string {
+		if strings.HasSuffix(path, "/settle") && !allow() {
+			panic(http.ErrAbortHandler)
+		}
+		return body
+	})
+}
+
+// startRewritingProxy forwards each request to a broker with the body that rewrite returns.
+func startRewritingProxy(t *testing.T, broker string, rewrite func(path, body string) string) string {
 	target, err := url.Parse(broker)
 	must(t, err)
 	proxy := httputil.NewSingleHostReverseProxy(target)
 	server := httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
-		if strings.HasSuffix(request.URL.Path, "/settle") && !allow() {
+		original, err := io.ReadAll(request.Body)
+		if err != nil {
 			panic(http.ErrAbortHandler)
 		}
+		body := rewrite(request.URL.Path, string(original))
+		request.Body, request.ContentLength = io.NopCloser(strings.NewReader(body)), int64(len(body))
 		proxy.ServeHTTP(response, request)
 	}))
 	t.Cleanup(server.Close)

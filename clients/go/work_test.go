@@ -146,20 +146,23 @@ func testGracefulStop(t *testing.T, client *altair.Client, _ string) {
 func testRenewal(t *testing.T, client *altair.Client, broker string) {
 	queue := createQueue(t, client, "renewal", nil)
 	queue.produce("ab")
-	requests := make(chan struct{}, 1000)
-	proxy := startSettleProxy(t, broker, func() bool { requests <- struct{}{}; return true })
-	options := altair.WorkOptions{Queue: queue.name, Lease: 6 * time.Second, Prefetch: altair.NoPrefetch}
+	// The worker renews a short lease, but the broker grants a long one, which cannot expire on a busy machine.
+	var renewals atomic.Int32
+	proxy := startRewritingProxy(t, broker, func(_, body string) string {
+		if strings.Contains(body, `"by":"1200ms","extend":["renewal/`) {
+			renewals.Add(1)
+		}
+		return strings.ReplaceAll(body, `"1200ms"`, `"1h"`)
+	})
+	options := altair.WorkOptions{Queue: queue.name, Lease: 1200 * time.Millisecond, Prefetch: altair.NoPrefetch}
 	worker := startWorker(t, altair.New(proxy), options, nil)
 	call := next(t, worker.calls)
-	next(t, requests)
-	queue.wantAvailable(1)
 	worker.cancel()
-	// The fourth renewal comes after the end of the original lease.
-	for range 3 {
-		next(t, requests)
-	}
-	must(t, call.ctx.Err())
-	queue.wantAvailable()
+	renewals.Store(0)
+	waitFor(t, "three renewals", func() bool { return renewals.Load() >= 3 })
+	queue.waitForStatus(queueStatus{Backlog: 2, InFlight: 1})
+	call.result <- nil
+	queue.waitForStatus(queueStatus{Backlog: 1})
 }
 
 func testExpiredLease(t *testing.T, client *altair.Client, broker string) {

@@ -4,8 +4,8 @@ import argparse
 import signal
 import sys
 import tempfile
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import examples
@@ -19,7 +19,6 @@ ADMIN_PASSWORD = "the-admin-password"
 MIN_JOBS = 200
 EXAMPLES = [examples.readme_examples, examples.manual_examples, examples.application]
 SCENARIOS = [
-    scenarios.slow_handler,
     scenarios.poison_record,
     scenarios.refused_rejection,
     scenarios.graceful_stop,
@@ -32,7 +31,8 @@ FAILOVER_SCENARIOS = [scenarios.killed_leader, scenarios.keyed_load]
 
 def parse_arguments() -> argparse.Namespace:
     """Parse and validate the command line."""
-    checks: list[Callable[..., None]] = [
+    checks: list[Callable[..., object]] = [
+        scenarios.slow_handler,
         *EXAMPLES,
         *SCENARIOS,
         *FAILOVER_SCENARIOS,
@@ -74,16 +74,21 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
     """Run the selected checks, and raise an error at the first that fails."""
     drivers = {language: installation.driver(language) for language in arguments.workers}
 
-    def run_scenario(scenario: Callable[[ScenarioFixture], None], cluster: Cluster) -> None:
+    @contextmanager
+    def open_fixture(name: str, cluster: Cluster) -> Iterator[ScenarioFixture]:
         restart_killed_brokers(cluster)
-        name = scenario.__name__
         with tempfile.TemporaryDirectory() as directory, ExitStack() as processes:
-            scenario(
-                ScenarioFixture(name, RestApi(cluster), drivers, Path(directory), arguments.jobs, processes)
-            )
+            yield ScenarioFixture(name, RestApi(cluster), drivers, Path(directory), arguments.jobs, processes)
         print(f"passed: {name}", flush=True)
 
-    with Cluster(1) as cluster:
+    def run_scenario(scenario: Callable[[ScenarioFixture], None], cluster: Cluster) -> None:
+        with open_fixture(scenario.__name__, cluster) as fixture:
+            scenario(fixture)
+
+    with Cluster(1) as cluster, ExitStack() as background:
+        if (name := scenarios.slow_handler.__name__) in arguments.only:
+            fixture = background.enter_context(open_fixture(name, cluster))
+            background.enter_context(scenarios.slow_handler(fixture))
         for example in EXAMPLES:
             if example.__name__ in arguments.only:
                 example(RestApi(cluster), installation, arguments.examples)

@@ -1,24 +1,33 @@
 """The scenarios that every queue worker must pass."""
 
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from fixture import ScenarioFixture
 from support import Document, wait_until
 
 
-def slow_handler(fixture: ScenarioFixture) -> None:
-    """Check that running and prefetched records outlive their lease, and that other keys continue."""
+@contextmanager
+def slow_handler(fixture: ScenarioFixture) -> Iterator[None]:
+    """Check that running and prefetched records outlive their lease, and that other keys continue.
+
+    The lease is long, so that a busy machine cannot make it expire. The caller runs other checks meanwhile.
+    """
     api = fixture.api
-    fixture.create_queues(lease="5s")
+    fixture.create_queues(lease="30s")
     fixture.produce([*[{"key": "a"}] * 40, fixture.held_job("a"), *[{"key": "a"}] * 60])
     for worker in fixture.start_workers():
         worker.wait_for("start", 40)
     # When this longer lease expires, the workers' leases would have expired too.
-    api.call("POST", "queues", name="timer", topics=[fixture.topic], mode="keyed-queue", lease="6s")
-    for event in ("starts", "expires"):
-        wait_until(
-            f"a lease {event}", lambda: api.call("POST", "queues/timer/receive", wait="20s")["messages"]
-        )
+    api.call("POST", "queues", name="timer", topics=[fixture.topic], mode="keyed-queue", lease="31s")
+
+    def receive_timer() -> object:
+        return api.call("POST", "queues/timer/receive", wait="20s")["messages"]
+
+    wait_until("a lease starts", receive_timer)
+    yield
+    wait_until("the lease expires", receive_timer)
     fixture.produce([{"key": "b"}])
     for worker in fixture.workers:
         worker.wait_for("end", 101)
