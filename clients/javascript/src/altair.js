@@ -1,4 +1,4 @@
-import { Brokers } from "./broker-pool.js";
+import { Brokers, watchTimeout } from "./broker-pool.js";
 import { AltairError } from "./error.js";
 import {
   errorAfterUnknownAttempt,
@@ -290,6 +290,8 @@ export class Altair {
     let hasUnknownAttempt = false;
     const maxAttemptMs = ATTEMPT_TIMEOUT_MS + (/[?&]wait=/.test(path) ? MAX_LONG_POLL_MS : 0);
     if (!isIdempotent) await this.#brokers.selectLiveBroker();
+    // Without a retry or another broker, aborting early would only turn a slow response into an unknown outcome.
+    const watch = !isIdempotent && this.#brokers.count === 1 ? watchTimeout : undefined;
     for (let attempt = 1; ; attempt += 1) {
       const remainingMs = deadline - Date.now();
       if (remainingMs <= 0 && attempt === 1 && this.#timeout > 0) throw timedOutBeforeSendError();
@@ -299,7 +301,8 @@ export class Altair {
       if (hasUnknownAttempt) init.headers["altair-retry-age-ms"] = String(Math.max(1, Date.now() - firstAttemptTime));
       metrics.requests += 1;
       if (attempt > 1) metrics.retries += 1;
-      const { body, error, retryAfterMs, failedOver } = await this.#brokers.send(`/api/v1${path}`, init, timeoutMs);
+      const response = await this.#brokers.send(`/api/v1${path}`, init, timeoutMs, watch);
+      const { body, error, retryAfterMs, failedOver } = response;
       if (error) metrics.requestErrors += 1;
       // Try every broker once before backing off.
       const retryImmediately = failedOver && attempt % this.#brokers.count !== 0;

@@ -161,12 +161,18 @@ export class Brokers {
   }
 }
 
+/** Aborts at the timeout. @param {number} timeoutMs @param {(elapsedMs: number) => void} abort */
+export function watchTimeout(timeoutMs, abort) {
+  const timer = setTimeout(() => abort(timeoutMs), Math.max(1, timeoutMs));
+  return () => clearTimeout(timer);
+}
+
 /** Aborts at the timeout, or earlier if the broker is hung. @type {RequestWatchdog} */
 function watchLiveness(timeoutMs, abort, url) {
-  const timeoutTimer = setTimeout(() => abort(timeoutMs), Math.max(1, timeoutMs));
+  const cancelTimeout = watchTimeout(timeoutMs, abort);
   const livenessTimer = setInterval(async () => (await isLive(url)) || abort(2 * LIVENESS_CHECK_MS), LIVENESS_CHECK_MS);
   return () => {
-    clearTimeout(timeoutTimer);
+    cancelTimeout();
     clearInterval(livenessTimer);
   };
 }

@@ -154,6 +154,13 @@ test("idempotent and non-idempotent requests fail over from a hung broker", { ti
   assert.equal((await new Altair([deadAddress, address]).request("POST", "/messages", message)).offset, 1);
 });
 
+test("a request that cannot be retried waits for the only broker", { timeout: 60_000 }, async () => {
+  broker.isUnresponsive = true;
+  const request = new Altair(address, { timeout: 2500 }).request("POST", "/messages", {});
+  // The liveness check would report 2000 ms.
+  await assert.rejects(request, { reason: /^timed out after (?!2000 )/ });
+});
+
 test("every request has credentials, and errors never contain the password", {
   timeout: 60_000,
 }, async () => {

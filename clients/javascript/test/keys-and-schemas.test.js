@@ -99,10 +99,8 @@ test(
   options,
   async () => {
     const produce = () => altair.produce({ topic: "table", key: "paid", value: "v", idempotencyKey: "payment-1" });
-    assert.deepEqual(
-      (await Promise.all([produce(), produce()])).map(({ duplicate }) => duplicate),
-      [false, true],
-    );
+    const [first, second] = await Promise.all([produce(), produce()]);
+    assert.deepEqual([second.offset, second.duplicate], [first.offset, true]);
     const batch = { topic: "table", atomic: true, messages: [{ key: "cart", value: "v" }] };
     await assert.rejects(
       altair.produceBatch({ ...batch, messages: [...batch.messages, { key: "k", value: "v", partition: 9 }] }),

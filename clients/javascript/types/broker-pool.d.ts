@@ -81,3 +81,5 @@ export declare class Brokers {
         failedOver?: boolean;
     }>;
 }
+/** Aborts at the timeout. @param {number} timeoutMs @param {(elapsedMs: number) => void} abort */
+export declare function watchTimeout(timeoutMs: number, abort: (elapsedMs: number) => void): () => void;
