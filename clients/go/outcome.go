@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// maxSentDelay is too long for a retry, but still a valid duration. An invalid one would fail the whole settle request.
+const maxSentDelay = 365 * 24 * time.Hour
+
 // Reject returns an error with which a [Handler] dead-letters its message at once. The error can be wrapped, and its
 // text is stored with the dead letter. If the queue can neither dead-letter nor discard, the message is retried.
 func Reject(cause error) error {
@@ -56,7 +59,7 @@ func newOutcome(err error) outcome {
 	result := outcome{action: actionFail, reason: fmt.Sprintf("%.1000s", err.Error())}
 	var requested *outcomeError
 	if errors.As(err, &requested) {
-		result.action, result.delay = requested.action, requested.delay
+		result.action, result.delay = requested.action, min(requested.delay, maxSentDelay)
 	}
 	return result
 }

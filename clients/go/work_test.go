@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"runtime"
 	"runtime/pprof"
 	"strings"
@@ -97,6 +98,13 @@ func testRejectionFallback(t *testing.T, client *altair.Client, _ string) {
 	wantError(t, next(t, worker.reported), altair.ErrNoDeadLetterTopic)
 	again := next(t, worker.calls)
 	wantEqual(t, fmt.Sprint(again.Offset, again.Attempt), "0 2")
+
+	// The broker rejects only the lease with the delay, and not the whole request.
+	again.result <- altair.RetryAfter(math.MaxInt64)
+	if err := next(t, worker.reported); !strings.Contains(err.Error(), "at most 7 days") {
+		t.Fatal(err)
+	}
+	wantEqual(t, next(t, worker.calls).Attempt, 3)
 }
 
 func testKeyOrder(t *testing.T, client *altair.Client, _ string) {

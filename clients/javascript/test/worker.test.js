@@ -135,7 +135,8 @@ describe("a worker", { concurrency: true }, () => {
     });
     await worker.drain();
     assert.deepEqual(attempts, [2, 2, 1]);
-    assert.notDeepEqual(worker.errors, []);
+    // The broker rejected only the lease with the delay, and not the whole request.
+    assert.match(worker.errors.join(), /at most 7 days/);
   });
 
   test("keeps the order of binary keys through failures and lost requests", options, async (context) => {

@@ -20,9 +20,10 @@ def remaining(client, queue):
     return [int(message["value"]) for message in messages]
 
 
-def test_a_worker_on_another_thread_keeps_key_order_across_failures(client, proxy, queue):
+def test_a_worker_on_another_thread_keeps_key_order_across_failures(client, proxy, queue, caplog):
     client.produce_batch(queue, [Record(n, key=str(n % 3)) for n in range(300)])
     failures = {50: OSError("\udcff" * 2000), 100: Retry(0.01), 150: Reject("no dead-letter topic")}
+    failures[200] = Retry(2**40)
     handled, stop = [], threading.Event()
 
     def handle(message):
@@ -38,6 +39,7 @@ def test_a_worker_on_another_thread_keeps_key_order_across_failures(client, prox
         executor.submit(Client(proxy.url).work, queue, handle, concurrency=4, stop=stop).result()
     assert sorted(handled, key=lambda n: n % 3) == sorted(range(300), key=lambda n: n % 3)
     wait_for(lambda: client.request("GET", f"/queues/{queue}")["lag_records"] == 0)
+    assert "at most 7 days" in caplog.text, "the delay must not invalidate the whole request"
 
 
 def test_a_handler_learns_that_its_lease_cannot_be_renewed(client, proxy, queue):

@@ -3,6 +3,8 @@
 import { toMilliseconds } from "../serialize.js";
 
 const MAX_REASON_CHARS = 1000;
+/** Too long for a retry, but still a valid duration. An invalid one would fail the whole settle request. */
+const MAX_SENT_DELAY_MS = 365 * 86_400_000;
 
 /**
  * The list of a settle request that a lease goes into, and the field that accompanies that list.
@@ -32,7 +34,7 @@ export class Reject extends Error {
  * @returns {Outcome}
  */
 export function outcomeFromThrown(thrown) {
-  if (thrown instanceof Retry) return { list: "release", afterMs: thrown.delayMs };
+  if (thrown instanceof Retry) return { list: "release", afterMs: Math.min(thrown.delayMs, MAX_SENT_DELAY_MS) };
   // A lone surrogate would make the broker reject the whole request, including the outcomes of other messages.
   const reason = describe(thrown)
     .slice(0, MAX_REASON_CHARS)

@@ -24,6 +24,8 @@ from .signals import stop_on_signals, was_signalled
 Handler: TypeAlias = Callable[[QueueMessage], object]
 
 _MAX_REASON_CHARS = 1000
+# Too long for a retry, but still a valid duration. An invalid one would fail the whole settle request.
+_MAX_SENT_DELAY = 365 * 86400
 _INVALID_HANDLER = "the handler must be a function that does not yield; an async handler needs AsyncClient"
 
 
@@ -147,7 +149,7 @@ def _classify_result(worker: QueueWorker, result: object) -> Outcome:
 
 def _classify_exception(worker: QueueWorker, message: QueueMessage, error: BaseException) -> Outcome:
     if isinstance(error, Retry):
-        return Outcome("release", format_duration(error.delay))
+        return Outcome("release", format_duration(min(error.delay, _MAX_SENT_DELAY)))
     if isinstance(error, Reject):
         return Outcome("rejected", _format_reason(str(error)))
     if isinstance(error, asyncio.CancelledError) and worker.scheduler.is_stopping:
