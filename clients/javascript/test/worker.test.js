@@ -158,6 +158,22 @@ describe("a worker", { concurrency: true }, () => {
     assert.ok(exchanges.some(({ request }) => request.done?.length > 1));
   });
 
+  test("retries a lost acknowledgement before it sends later ones", options, async (context) => {
+    await createQueue("overtaken", numbered(3));
+    let [settleCount, handledCount] = [0, 0];
+    const { client, exchanges, received } = await startProxy(context, async (request) => {
+      if (!request.done || ++settleCount > 1) return false;
+      await waitUntil(context, () => handledCount === 3);
+      return true;
+    });
+    const handler = async () => {
+      await waitUntil(context, () => handledCount === 0 || settleCount > 0);
+      handledCount += 1;
+    };
+    await startWorker(context, { queue: "overtaken" }, handler, client).drain();
+    assert.equal(exchanges.flatMap(({ request }) => request.done ?? [])[0], received()[0].lease);
+  });
+
   test("serves other keys during a slow one, and releases the rest when it stops", options, async (context) => {
     await createQueue(
       "stopping",

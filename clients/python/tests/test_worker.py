@@ -42,6 +42,34 @@ def test_a_worker_on_another_thread_keeps_key_order_across_failures(client, prox
     assert "at most 7 days" in caplog.text, "the delay must not invalidate the whole request"
 
 
+def test_a_lost_acknowledgement_is_retried_before_later_ones(client, proxy, queue):
+    client.produce_batch(queue, map(Record, range(3)))
+    requests, stop = [], threading.Event()
+
+    def drop_first_acknowledgement(data):
+        if b'"done":[' not in data:
+            return False
+        requests.append(data)
+        return len(requests) == 1 and stop.wait(TIMEOUT)
+
+    def handle(message):
+        wait_for(lambda: message.offset == 0 or requests)
+        if message.offset == 2:
+            stop.set()
+
+    proxy.drops = drop_first_acknowledgement
+    Client(proxy.url).work(queue, handle, stop=stop)
+    assert f'"done":["{queue}/0@0:'.encode() in requests[1]
+
+
+def test_a_job_whose_lease_expired_is_released_instead_of_started():
+    runs = []
+    scheduler = JobScheduler(1, 0, runs.append, lambda: None)
+    scheduler.add([{}], 1, lease=0, is_keyed=False)
+    assert scheduler.start_next(runs[0]) is None
+    assert [job.outcome for job in scheduler.finished] == [RELEASE]
+
+
 def test_a_handler_learns_that_its_lease_cannot_be_renewed(client, proxy, queue):
     def handle(message):
         proxy.drops = lambda data: True
