@@ -46,8 +46,6 @@ impl<'a> Reconciler<'a> {
             let state = ClusterState::read(self.client, self.declared, self.undeclared).await;
             let state = state.map_err(ClientError::into_api)?;
             let mut plan = compare(&desired, &state, self.undeclared)?;
-            plan.subscriptions =
-                self.declared.subscriptions().chain(state.resources.subscriptions()).collect();
             plan.warnings.extend_from_slice(&self.declared.warnings);
             if !self.declared.has_lists {
                 plan.warnings.push("the input declares no resources".to_owned());

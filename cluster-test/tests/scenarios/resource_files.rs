@@ -145,7 +145,7 @@ async fn resources_are_applied_exported_updated_and_pruned() -> Result<()> {
     // The harness runs one cluster at a time.
     drop(cli);
     let copy = CliRunner { cluster: TestCluster::start_with(1, &[ALLOW_WEBHOOKS]).await?, env: Vec::new() };
-    copy.converge("", &export, "the header x-key has no value")
+    copy.converge("", &export, "subscription crm: the header x-key has no value")
 }
 
 /// Each file also has a valid schema, which would be the first change.

@@ -50,7 +50,7 @@ impl<'a> Comparison<'a> {
     }
 
     pub(super) fn warn(&mut self, id: &ResourceId, message: &str) {
-        self.plan.warnings.push(format!("{id}: {message}"));
+        self.plan.warnings.push(format!("{}: {message}", self.plan.describe(id)));
     }
 
     /// The settings of a declared or existing topic.

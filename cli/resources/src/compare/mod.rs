@@ -20,11 +20,12 @@ pub(crate) fn compare(
     state: &ClusterState,
     policy: UndeclaredPolicy,
 ) -> Result<Plan, ApiError> {
+    let subscriptions = desired.resources.subscriptions().chain(state.resources.subscriptions()).collect();
     let mut comparison = Comparison {
         declared: &desired.resources,
         declared_configs: &desired.topic_configs,
         state,
-        plan: Plan { registered: state.registered.clone(), ..Plan::default() },
+        plan: Plan { registered: state.registered.clone(), subscriptions, ..Plan::default() },
         problems: ProblemList::default(),
     };
     subjects::compare(&mut comparison);

@@ -81,7 +81,9 @@ fn check_unused(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>) {
     for (name, queue) in comparison.resulting_queues() {
         if !deleted.contains_key(&Queue.id(name)) {
             let topics = queue.settings.topics.iter().map(String::as_str).chain(queue.output_topics());
-            uses.extend(topics.map(|topic| (Topic.id(topic), format!("queue {name} uses it"))));
+            uses.extend(topics.map(|topic| {
+                (Topic.id(topic), format!("{} uses it", comparison.plan.describe(&Queue.id(name))))
+            }));
         }
     }
     let other_topics = state.resources.topics.iter().filter(|(name, _)| !declared.topics.contains_key(*name));
