@@ -62,6 +62,12 @@ fn split_command(text: &str) -> Option<Vec<String>> {
             ('>' | '}', _, Some(end)) if character == end => placeholder_end = None,
             (_, _, Some(_)) => {}
             ('<', None, _) if next.is_some_and(char::is_alphabetic) => placeholder_end = Some('>'),
+            // A quoted shell expansion, `"${name}"`, is a placeholder too.
+            ('"', None, _) if is_new_word && chars.clone().take(2).eq("${".chars()) => {
+                chars.find(|character| *character == '"');
+                words.push("1".to_owned());
+                continue;
+            }
             ('{', _, _) => placeholder_end = Some('}'),
             ('\'', None, _) => quote = Some('\''),
             ('\'', Some('\''), _) => quote = None,
