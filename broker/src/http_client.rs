@@ -1,4 +1,4 @@
-//! A small HTTP and HTTPS client for the broker's own outgoing requests (JWKS and trace export). It uses the
+//! A small HTTP and HTTPS client for the broker's own outgoing requests (OIDC and trace export). It uses the
 //! proxy configured in the environment.
 
 use std::time::Duration;
@@ -66,7 +66,8 @@ impl HttpClient {
 
     /// Sends a GET request and returns the response body.
     pub(crate) async fn get(&self, address: &str) -> Result<Bytes, HttpClientError> {
-        self.send(build_request(Method::GET, address, HeaderMap::new(), Bytes::new())?, REQUEST_TIMEOUT).await
+        self.send(build_request(Method::GET, address, HeaderMap::new(), Bytes::new())?, REQUEST_TIMEOUT, &[])
+            .await
     }
 
     /// Sends a POST request and returns the response body.
@@ -77,13 +78,27 @@ impl HttpClient {
         body: Bytes,
         request_timeout: Duration,
     ) -> Result<Bytes, HttpClientError> {
-        self.send(build_request(Method::POST, address, headers.clone(), body)?, request_timeout).await
+        self.send(build_request(Method::POST, address, headers.clone(), body)?, request_timeout, &[]).await
+    }
+
+    /// Posts an encoded form to an OAuth endpoint. Also returns the body of an OAuth error response.
+    pub(crate) async fn post_oauth_form(
+        &self,
+        address: &str,
+        mut headers: HeaderMap,
+        form: String,
+    ) -> Result<Bytes, HttpClientError> {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
+        headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
+        let request = build_request(Method::POST, address, headers, Bytes::from(form))?;
+        self.send(request, REQUEST_TIMEOUT, &[StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED]).await
     }
 
     async fn send(
         &self,
         request: Request<Full<Bytes>>,
         request_timeout: Duration,
+        accepted_errors: &[StatusCode],
     ) -> Result<Bytes, HttpClientError> {
         let uri = request.uri().clone();
         let exchange = async {
@@ -91,7 +106,7 @@ impl HttpClient {
                 let reason = format_error_chain(&error);
                 HttpClientError::Unreachable { uri: uri.clone(), reason }
             })?;
-            if !response.status().is_success() {
+            if !response.status().is_success() && !accepted_errors.contains(&response.status()) {
                 let retry_after =
                     response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
                 let retry_after = retry_after.map(str::to_owned);

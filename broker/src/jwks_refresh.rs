@@ -19,7 +19,7 @@ const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An error from fetching the issuer's JWKS.
 #[derive(Debug, thiserror::Error)]
-enum JwksError {
+pub(crate) enum JwksError {
     #[error(transparent)]
     Http(#[from] HttpClientError),
     #[error("invalid response from {}: {source}", redact(.address))]
@@ -72,10 +72,16 @@ pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &TaskScope)
     });
 }
 
-async fn fetch_jwks(config: &OidcConfig) -> Result<OidcIssuer, JwksError> {
+/// Returns the standard URL of an issuer's discovery document.
+pub(crate) fn discovery_url(issuer: &str) -> String {
+    format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
+}
+
+/// Fetches the issuer's keys, and returns a validator for the tokens that `config` describes.
+pub(crate) async fn fetch_jwks(config: &OidcConfig) -> Result<OidcIssuer, JwksError> {
     let client = HttpClient::new()?;
     let jwks_url = if config.jwks_url.is_empty() {
-        let address = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
+        let address = discovery_url(&config.issuer);
         let text = client.get(&address).await?;
         let discovery: DiscoveryDocument =
             serde_json::from_slice(&text).map_err(|source| JwksError::InvalidResponse { address, source })?;

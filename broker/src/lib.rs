@@ -10,5 +10,6 @@ mod http_client;
 mod jwks_refresh;
 pub mod logging;
 pub mod node;
+mod sso_client;
 pub mod tls_cert_reloading;
 mod trace_export;

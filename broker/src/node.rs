@@ -28,6 +28,7 @@ use wire::ids::{BrokerId, ReplicaId};
 use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode};
 use crate::disk_encryption::{self, EncryptedDataDir};
 use crate::frontends::frontends;
+use crate::sso_client::SsoClient;
 use crate::tls_cert_reloading;
 use crate::{jwks_refresh, trace_export};
 use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, RunningFrontend, UnboundFrontend};
@@ -526,6 +527,9 @@ fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &TaskScope) -
     api.records.start_security_tasks(&security_tasks);
     if config.security.enabled {
         jwks_refresh::spawn_refresher(&config.oidc, api, &tasks.child("issuer"));
+        if !config.sso.client_id.is_empty() {
+            api.access.enable_sso(Arc::new(SsoClient::new(&config.oidc, &config.sso)));
+        }
     }
     security_tasks
 }

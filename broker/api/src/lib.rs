@@ -49,6 +49,9 @@ pub use access::auth::authenticate::{
 };
 pub use access::auth::built_in_acls::is_built_in_acl;
 pub use access::auth::security_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
+pub use access::auth::sso_login::SsoSession;
+pub use access::auth::sso_provider::{SsoCallback, SsoLoginParameters, SsoProvider};
+pub use access::auth::sso_session::MAX_SSO_COOKIE_BYTES;
 pub use access::auth::user_transfer::{ImportUsersRequest, UserExport, UserImportResult};
 pub use access::claims::ClaimPage;
 pub use access::connection_auth::ConnectionAuth;

@@ -1,20 +1,41 @@
 // The login dialog and the user's session, for clusters that require authentication.
 
 import { apiGet, apiRequest, apiUrl } from "./api.js";
-import { formField, openDialog } from "./components.js";
+import { errorBox, formField, openDialog } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { setConnectionInfo } from "./shell-commands.js";
+import { finishSingleSignOn, startSingleSignOn } from "./single-sign-on.js";
 
-/** @typedef {{ secured: boolean, user: string | null, roles: string[], admin: boolean }} Session */
+/** @typedef {{ secured: boolean, user: string | null, roles: string[], admin: boolean, sso_console_url?: string }} Session */
 
 const SESSION_URL = apiUrl(["session"]);
 
-/** Prompts for a username and password, and reloads the page after a successful login. */
+/** @type {string | undefined} */
+let ssoConsoleUrl;
+const ssoAlert = h("div", { role: "alert" });
+
+/** @param {unknown} error */
+function showSsoError(error) {
+  setChildren(ssoAlert, errorBox(error));
+}
+
+/** @param {URL} consoleUrl the only address to which the provider redirects, so the login must also start there */
+function ssoSection(consoleUrl) {
+  const onclick = () => startSingleSignOn().catch(showSsoError);
+  const control =
+    consoleUrl.origin === location.origin
+      ? h("button", { type: "button", class: "primary", onclick }, "Use single sign-on")
+      : h("a", { href: consoleUrl.href + location.hash }, `Use single sign-on at ${consoleUrl.host}`);
+  return h("div", null, ssoAlert, h("p", null, control), h("p", { class: "muted" }, "Or use an Altair account:"));
+}
+
+/** Offers single sign-on and prompts for a username and password. Reloads the page after a successful login. */
 export function openLoginDialog() {
   if (document.querySelector("dialog[aria-label='Log in']")) return;
   openDialog({
     title: "Log in",
     content: [
+      ssoConsoleUrl && ssoSection(new URL(ssoConsoleUrl)),
       formField("Username", h("input", { name: "user", autocomplete: "username", required: true })),
       formField(
         "Password",
@@ -36,13 +57,17 @@ export function openLoginDialog() {
  * @param {HTMLElement} container
  */
 export async function initSession(container) {
+  await finishSingleSignOn().catch(showSsoError);
   /** @type {Session | null} */
   const session = await apiGet(["session"]).catch(() => null);
   setConnectionInfo({ usesTls: location.protocol === "https:", requiresAuth: session?.secured ?? false });
   if (!session?.secured) return true;
+  ssoConsoleUrl = session.sso_console_url;
+  if (session.user) setChildren(ssoAlert);
   const logOut = async () => {
-    await apiRequest("DELETE", SESSION_URL);
-    location.reload();
+    const { logout_url: logoutUrl } = await apiRequest("DELETE", SESSION_URL);
+    if (logoutUrl) location.assign(logoutUrl);
+    else location.reload();
   };
   setChildren(
     container,

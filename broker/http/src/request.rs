@@ -90,8 +90,9 @@ impl HttpRequest {
         let header = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().to_vec());
         let explicit_auth = header.or_else(|| websocket_authorization(headers));
         let has_explicit_auth = explicit_auth.is_some();
-        let authorization = explicit_auth
-            .or_else(|| session_cookie(headers).map(|session| format!("Bearer {session}").into_bytes()));
+        let authorization = explicit_auth.or_else(|| {
+            find_cookie(headers, SESSION_COOKIE).map(|session| format!("Bearer {session}").into_bytes())
+        });
         let HttpConnection { tls, admission, .. } = &*self.connection;
         let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
         let credentials = PresentedCredentials {
@@ -198,10 +199,11 @@ fn websocket_authorization(headers: &HeaderMap) -> Option<Vec<u8>> {
     Some(BASE64_URL_SAFE_NO_PAD.decode(encoded).unwrap_or_default())
 }
 
-fn session_cookie(headers: &HeaderMap) -> Option<&str> {
+/// Returns the value of a cookie, unless it is empty.
+pub(super) fn find_cookie<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, value)| *name == SESSION_COOKIE && !value.is_empty()).map(|(_, value)| value)
+    pairs.find(|(name, value)| *name == cookie_name && !value.is_empty()).map(|(_, value)| value)
 }
 
 fn requests_upgrade(headers: &HeaderMap, protocol: &str) -> bool {

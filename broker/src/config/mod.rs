@@ -11,6 +11,7 @@ mod layered_builder;
 mod listeners;
 mod load;
 mod reference_generator;
+mod sso_section;
 mod telemetry;
 mod validate;
 
@@ -30,6 +31,7 @@ pub use load::{ConfigLoadInputs, LoadedConfig, SettingWithOrigin, load};
 pub use push::PushConfig;
 pub use reference_generator::render_reference;
 use settings::{ConfigKeyInfo, ConfigSection};
+pub use sso_section::SsoConfig;
 pub use telemetry::{LogFormat, TelemetryConfig};
 
 /// The complete configuration of a broker.
@@ -69,6 +71,8 @@ pub struct BrokerConfig {
     pub admin: InitialAdminConfig,
     /// Authentication with OpenID Connect tokens.
     pub oidc: OidcConfig,
+    /// Single sign-on for the console.
+    pub sso: SsoConfig,
     /// Logging and tracing.
     pub telemetry: TelemetryConfig,
 }
@@ -94,6 +98,7 @@ impl BrokerConfig {
             &mut self.security,
             &mut self.admin,
             &mut self.oidc,
+            &mut self.sso,
             &mut self.telemetry,
         ]
     }

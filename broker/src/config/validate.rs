@@ -59,6 +59,7 @@ pub(super) fn problems(config: &BrokerConfig) -> Vec<ConfigViolation> {
     check_addresses(config, &mut violations);
     check_strings(config, &mut violations);
     check_limits(config, &mut violations);
+    check_sso(config, &mut violations);
     violations.0
 }
 
@@ -93,6 +94,36 @@ pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
 /// with such certificates cannot connect to each other.
 const SERVER_ONLY_MESSAGE: &str =
     "permits only server authentication, but brokers also connect to each other as TLS clients";
+
+fn check_sso(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
+    let sso = &config.sso;
+    if sso.client_id.is_empty() {
+        let is_intended = sso.client_secret.is_set() || !sso.console_url.is_empty();
+        violations.add_if(is_intended, "security.sso.client_id", "is required for single sign-on", "");
+        return;
+    }
+    violations.add_if(
+        config.oidc.issuer.is_empty(),
+        "security.oidc.issuer",
+        "is required for single sign-on",
+        "",
+    );
+    let url = sso.console_url.parse::<http::Uri>();
+    let is_valid =
+        url.is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")) && url.path().ends_with('/'));
+    violations.add_if(
+        !is_valid || sso.console_url.contains(['?', '#', '@']),
+        "security.sso.console_url",
+        "must be the console's HTTP or HTTPS URL, with a trailing slash and no query or fragment",
+        "security.sso.console_url: https://altair.example.com/",
+    );
+    violations.add_if(
+        !sso.scope.split(' ').any(|scope| scope == "openid"),
+        "security.sso.scope",
+        "must include openid, and be separated by spaces",
+        "security.sso.scope: openid profile email",
+    );
+}
 
 fn check_cluster(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
     let cluster = &config.cluster;

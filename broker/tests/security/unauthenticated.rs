@@ -25,6 +25,8 @@ const PUBLIC_HTTP_ROUTES: &[&str] = &[
     "/api/v1/session",
     "/api/v1/session/permissions",
     "/api/v1/session/rights",
+    "/api/v1/session/sso",
+    "/api/v1/session/sso-callback",
     "/api/openapi.json",
     "/health",
 ];

@@ -87,6 +87,8 @@ pub enum AuthMethod {
     Certificate,
     /// A token from the OIDC issuer.
     OidcToken,
+    /// A session token from single sign-on, with the session ID by which the user can revoke it.
+    SsoSession(String),
 }
 
 impl Principal {

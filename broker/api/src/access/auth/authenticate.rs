@@ -27,6 +27,7 @@ use crate::access::audit::pending_entries::AuditActor;
 use crate::access::auth::authorize::may_administer;
 use crate::access::auth::broker_auth_caches::login_failed;
 use crate::access::auth::security_admin::{put_entry, remove_entry};
+use crate::access::auth::sso_session;
 use crate::access::connection_auth::ConnectionAuth;
 use crate::access::request_context::{AuthMethod, AuthenticatedUser};
 use crate::{Principal, RequestContext};
@@ -104,7 +105,7 @@ pub struct ScramResponse {
 
 /// A retriable error for a broker that has no users yet. The initial administrator is created as soon as the
 /// cluster has formed.
-fn users_not_loaded() -> ApiError {
+pub(crate) fn users_not_loaded() -> ApiError {
     ApiError::new(ErrorCode::NotReady, "this broker has not loaded the cluster's users yet")
         .retry_after_ms(200)
 }
@@ -214,7 +215,7 @@ impl AccessLayer {
 
     /// Rejects a login, after a delay that grows with each failure. If this broker may not have the cluster's
     /// users yet, returns `NotReady` instead and does not count a failure.
-    async fn reject_login<T>(self, actor: AuditActor, error: ApiError) -> Result<T, ApiError> {
+    pub(crate) async fn reject_login<T>(self, actor: AuditActor, error: ApiError) -> Result<T, ApiError> {
         if !matches!(error.code, ErrorCode::LoginFailed | ErrorCode::LoginExpired) {
             return Err(error);
         }
@@ -293,7 +294,7 @@ impl AccessLayer {
         is_broker_issued.then(|| self.verify_broker_token(token))
     }
 
-    fn verify_broker_token(&self, token: &str) -> Result<Arc<AuthenticatedUser>, ApiError> {
+    pub(crate) fn verify_broker_token(&self, token: &str) -> Result<Arc<AuthenticatedUser>, ApiError> {
         let security = self.security();
         let login = match token.strip_prefix(API_KEY_PREFIX) {
             Some(rest) => {
@@ -302,6 +303,12 @@ impl AccessLayer {
                 let key = key.ok_or_else(|| login_failed("invalid API token"))?;
                 let (name, auth_method) = (key.user.clone(), AuthMethod::ApiKey(id.to_owned()));
                 AuthenticatedUser { name, auth_method, expires_ms: key.expires_ms, roles: Vec::new() }
+            }
+            None if token.starts_with(sso_session::PREFIX) => {
+                let issuer = &self.deps().config.oidc.issuer;
+                let user =
+                    security.signing_key.as_ref().and_then(|key| sso_session::verify(key, issuer, token));
+                user.ok_or_else(|| login_failed("invalid bearer token"))?
             }
             None => {
                 let session =
@@ -407,7 +414,9 @@ impl AccessLayer {
         let Principal::User(login) = &context.principal else { return ready(Ok(())).boxed() };
         let (login, deadline) = (login.clone(), context.deadline);
         async move {
-            let AuthMethod::Session(_, id) = &login.auth_method else { return Ok(()) };
+            let (AuthMethod::Session(_, id) | AuthMethod::SsoSession(id)) = &login.auth_method else {
+                return Ok(());
+            };
             let (security, now_ms) = (self.security(), self.now_ms());
             let revocation = |expires_ms| {
                 SecurityEntry::Revoked(RevokedSession { user: login.name.clone(), until_ms: expires_ms })

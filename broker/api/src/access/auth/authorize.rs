@@ -300,13 +300,15 @@ pub(crate) fn check_not_revoked(
     now_ms: i64,
 ) -> Result<(), ApiError> {
     let has_stamp = |stamp: &u64| security.users.get(&*login.name).is_some_and(|user| user.stamp == *stamp);
+    let is_session_active = |id: &String| {
+        let cutoff = security.revoked_sessions.get(&revocation_cutoff_id(&login.name));
+        let is_cut_off = cutoff.is_some_and(|last| login.expires_ms.is_none_or(|ms| ms <= last.until_ms));
+        !security.revoked_sessions.contains_key(id) && !is_cut_off
+    };
     let is_valid = match &login.auth_method {
         AuthMethod::Password(stamp) => has_stamp(stamp),
-        AuthMethod::Session(stamp, id) => {
-            let cutoff = security.revoked_sessions.get(&revocation_cutoff_id(&login.name));
-            let is_cut_off = cutoff.is_some_and(|last| login.expires_ms.is_none_or(|ms| ms <= last.until_ms));
-            has_stamp(stamp) && !security.revoked_sessions.contains_key(id) && !is_cut_off
-        }
+        AuthMethod::Session(stamp, id) => has_stamp(stamp) && is_session_active(id),
+        AuthMethod::SsoSession(id) => is_session_active(id),
         AuthMethod::ApiKey(id) => security.api_keys.get(id).is_some_and(|key| {
             let owner = security.users.get(&key.user);
             key.user == *login.name

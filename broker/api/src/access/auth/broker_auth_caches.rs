@@ -2,7 +2,7 @@
 //! request.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::Semaphore;
 use wire::api_error::ApiError;
@@ -10,6 +10,7 @@ use wire::error_code::ErrorCode;
 
 use crate::access::auth::login_throttle::LoginThrottle;
 use crate::access::auth::oidc_tokens::OidcValidator;
+use crate::access::auth::sso_provider::SsoProvider;
 
 /// Maximum number of passwords that are hashed concurrently. Each hash takes milliseconds of CPU time.
 const MAX_CONCURRENT_HASHES: usize = 2;
@@ -23,6 +24,7 @@ pub(crate) struct BrokerAuthCaches {
     pub(crate) throttle: LoginThrottle,
     pub(crate) hash_permits: Semaphore,
     pub(crate) oidc: OidcValidator,
+    pub(crate) sso: OnceLock<Arc<dyn SsoProvider>>,
 }
 
 #[derive(Default)]
@@ -39,6 +41,7 @@ impl Default for BrokerAuthCaches {
             throttle: LoginThrottle::default(),
             hash_permits: Semaphore::new(MAX_CONCURRENT_HASHES),
             oidc: OidcValidator::default(),
+            sso: OnceLock::new(),
         }
     }
 }

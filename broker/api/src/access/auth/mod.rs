@@ -13,5 +13,8 @@ pub(crate) mod oidc_tokens;
 pub(crate) mod parsed_security_cache;
 pub(crate) mod scram_credentials;
 pub(crate) mod security_admin;
+pub(crate) mod sso_login;
+pub(crate) mod sso_provider;
+pub(crate) mod sso_session;
 pub(crate) mod user_import_plan;
 pub(crate) mod user_transfer;
