@@ -13,6 +13,7 @@ if [ -z "${ALTAIR_BINARIES:-}" ]; then cargo build --release --locked --bin alta
 binaries=${ALTAIR_BINARIES:-$target/release}
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+source deploy/release/repository.sh
 architecture=$(dpkg --print-architecture)
 maintainer="The Altair authors <${DEBEMAIL:-altair@altair.invalid}>"
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
@@ -79,6 +80,7 @@ Description: clustered message broker
  This package contains the broker (altair) and the command-line tool
  (altair-cli).
 EOF
+if [ -n "$repository" ]; then echo "Homepage: $repository" >>"$root/DEBIAN/control"; fi
 (cd "$root" && find . -type f ! -path './DEBIAN/*' -printf '%P\0' | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
 package=$target/debian/altair_${version}_$architecture.deb
 dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null
