@@ -24,9 +24,10 @@ const BLOCK_COUNT = 270;
 
 /**
  * Starts a broker with in-memory storage on free ports, and waits until it is ready.
+ * @param {string[]} extraSettings `KEY=VALUE` pairs, which override the defaults
  * @returns {Promise<RealBroker>}
  */
-export async function startBroker() {
+export async function startBroker(extraSettings = []) {
   const binary = process.env.ALTAIR ?? fileURLToPath(new URL("../target/debug/altair", import.meta.url));
   assert.ok(existsSync(binary), `broker binary not found at ${binary}: build it, or set ALTAIR to its path`);
   const dataDir = await mkdtemp(join(tmpdir(), "altair-clients-"));
@@ -34,7 +35,7 @@ export async function startBroker() {
   const ports = Object.entries({ http, grpc, peer, kafka });
   const listeners = ports.map(([name, port]) => `${name}.addr=127.0.0.1:${port}`);
   const storage = [`storage.data_dir=${dataDir}`, "storage.mode=memory"];
-  const settings = [...listeners, ...storage, "push.allow=127.0.0.1", "telemetry.log_level=warn"];
+  const settings = [...listeners, ...storage, "push.allow=127.0.0.1", "telemetry.log_level=warn", ...extraSettings];
   const args = ["serve", ...settings.flatMap((setting) => ["--set", setting])];
   const broker = spawn(binary, args, { stdio: ["ignore", 2, 2] });
   const address = `http://127.0.0.1:${http}`;

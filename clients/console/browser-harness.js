@@ -34,6 +34,8 @@ export let page;
  * @type {string[]}
  */
 let pageErrors = [];
+/** @type {import("../real-broker.js").RealBroker | undefined} */
+let secondBroker;
 
 before(async () => {
   if (!chromiumPath) return;
@@ -54,7 +56,11 @@ beforeEach(async () => {
   page.setDefaultTimeout(ACTION_TIMEOUT_MS);
   page.on("pageerror", (error) => pageErrors.push(String(error.stack)));
   page.on("console", (message) => message.type() === "error" && pageErrors.push(message.text()));
-  page.on("request", (request) => new URL(request.url()).origin === broker.address || pageErrors.push(request.url()));
+  page.on(
+    "request",
+    (request) =>
+      [broker.address, secondBroker?.address].includes(new URL(request.url()).origin) || pageErrors.push(request.url()),
+  );
   if (process.env.CONSOLE_FROM_SOURCE) await page.route(/:\d+\/(console\/.*)?$/, serveFromSource);
 });
 
@@ -66,6 +72,8 @@ function serveFromSource(route) {
 
 afterEach(async () => {
   await page.close();
+  await secondBroker?.stop();
+  secondBroker = undefined;
   assert.deepEqual(pageErrors, []);
 });
 
@@ -80,6 +88,15 @@ export async function post(path, body, prefix = "/api/v1") {
   const text = await response.text();
   assert.ok(response.ok, `${path}: ${response.status} ${text}`);
   return JSON.parse(text);
+}
+
+/**
+ * Starts a broker that the page may open during the current test, and returns its address.
+ * @param {string[]} settings
+ */
+export async function startSecondBroker(settings) {
+  secondBroker = await startBroker(settings);
+  return secondBroker.address;
 }
 
 /** Makes the page poll immediately, as it does when its browser tab becomes visible. */

@@ -600,6 +600,7 @@ test("every page fits a phone screen and passes the accessibility checks", testO
   await post("/acls", { principal: "ann", permission: "read", resource: "topic", name: "phone" });
   const schema = JSON.stringify({ type: "enum", name: "Size", symbols: ["S".repeat(200)] });
   await post("/subjects/phone-value/versions", { schema }, "");
+  await post("/subjects/phone-value/versions", { schema: schema.replace("]", ',"M"]') }, "");
   const axe = await readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
   await page.goto(broker.address);
   await page.evaluate(axe);
@@ -623,6 +624,7 @@ test("every page fits a phone screen and passes the accessibility checks", testO
     "scheduled",
     "schemas",
     "schemas/phone-value",
+    "schemas/phone-value?compare=1",
     "schemas?id=1",
     "brokers",
     "brokers/1",

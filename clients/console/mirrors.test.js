@@ -26,7 +26,7 @@ test("a mirror can be paused, resumed and failed over after its source is lost",
   await page.goto(`${broker.address}/#/topics`);
   await page.getByRole("link", { name: "Mirrors" }).click();
   await page.getByText("No mirrors").waitFor();
-  await post("/mirrors", { name: "eu", from: [source.grpcAddress], topics: ["orders"] });
+  await post("/mirrors", { name: "eu", from: [source.grpcAddress], topics: ["orders"], users: true });
   await page.getByRole("row", { name: /^orders .*Mirroring/ }).waitFor();
 
   await page.getByRole("link", { name: "orders" }).click();
@@ -40,6 +40,7 @@ test("a mirror can be paused, resumed and failed over after its source is lost",
   await page.getByRole("link", { name: "Mirrored by eu" }).click();
 
   const mirror = page.getByRole("region", { name: "Mirror eu" });
+  await mirror.getByText(/^Users, ACLs and quotasCopied$/).waitFor();
   await confirmAction("Pause");
   await mirror.getByText("Paused", { exact: true }).waitFor();
   await confirmAction("Resume");

@@ -13,7 +13,9 @@ import {
   parseDuration,
 } from "../../broker/http/assets/format.js";
 import { pageUrl, parsePageUrl } from "../../broker/http/assets/hash-routes.js";
+import { indentJson, tokenizeJson } from "../../broker/http/assets/json-fields.js";
 import { describeLagTrend } from "../../broker/http/assets/lag-trend.js";
+import { diffLines, MAX_EDITS } from "../../broker/http/assets/line-diff.js";
 import { formToRecord, recordToForm, schemaFields } from "../../broker/http/assets/record-form.js";
 import {
   parseSearchText,
@@ -212,4 +214,30 @@ test("a schema needs JSON text, and does not apply to a tombstone or a missing k
   assert.deepEqual(schemaFields({ ...values, key: "", valueFormat: "none" }), {});
   assert.throws(() => schemaFields({ ...values, value: "tea" }), /the value must be JSON/);
   assert.throws(() => schemaFields({ ...values, keyFormat: "base64" }), /the key format is binary/);
+});
+
+test("indentJson has the layout of JSON.stringify", () => {
+  const value = { a: [], b: [{}, [1, null], { "{": '",:]' }], c: { d: "" } };
+  const parts = [...indentJson(tokenizeJson(JSON.stringify(value)) ?? [])];
+  assert.equal(parts.map(({ space, token }) => space + token).join(""), JSON.stringify(value, null, 2));
+});
+
+test("diffLines finds a shortest diff between all short texts, and stops at its limit", () => {
+  const texts = Array.from({ length: 63 }, (_, index) => (index + 1).toString(2).slice(1));
+  /** @type {(a: string, b: string) => number} */
+  const shortestLength = (a, b) => {
+    if (!a || !b) return a.length + b.length;
+    if (a[0] === b[0]) return 1 + shortestLength(a.slice(1), b.slice(1));
+    return 1 + Math.min(shortestLength(a.slice(1), b), shortestLength(a, b.slice(1)));
+  };
+  for (const before of texts)
+    for (const after of texts) {
+      const lines = diffLines([...before], [...after]) ?? [];
+      const sides = ["added", "removed"].map((omitted) =>
+        lines.map(({ kind, text }) => (kind === omitted ? "" : text)).join(""),
+      );
+      assert.deepEqual([...sides, lines.length], [before, after, shortestLength(before, after)]);
+    }
+  assert.equal(diffLines([], Array(MAX_EDITS).fill("a"))?.length, MAX_EDITS);
+  assert.equal(diffLines(["b"], Array(MAX_EDITS).fill("a")), undefined);
 });

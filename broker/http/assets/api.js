@@ -35,6 +35,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {string[]} from
  * @property {string[]} patterns
  * @property {boolean} schemas
+ * @property {boolean} users
  * @property {number} lag_records
  * @property {boolean} lag_unknown
  * @property {string[]} warnings
@@ -356,4 +357,15 @@ export function tryParseJson(text) {
   } catch {
     return undefined;
   }
+}
+
+/**
+ * Returns a rejection handler that turns a response with one of these statuses into `undefined`.
+ * @param {number[]} statuses
+ */
+export function ignoreStatus(...statuses) {
+  return (/** @type {unknown} */ error) => {
+    if (!(error instanceof ApiError && statuses.includes(error.status))) throw error;
+    return undefined;
+  };
 }

@@ -5,6 +5,7 @@ import { brokerHealthTable } from "./broker-health.js";
 import { fetchCluster, isBrokerUp } from "./cluster.js";
 import { commandBlock, dataTable, emptyState, errorBox, statusBadge } from "./components.js";
 import { h, setChildren, svg } from "./dom.js";
+import { encryptionSection } from "./encryption.js";
 import { fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
 import { formatBytes, formatNumber, pluralize } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
@@ -21,7 +22,7 @@ const MAX_LISTED_PARTITIONS = 200;
 /** @param {import("./page.js").Page} page */
 export function brokerListPage(page) {
   const list = h("div", { class: "stack" });
-  setChildren(page.container, page.title("Brokers"), list);
+  setChildren(page.container, page.title("Brokers"), list, encryptionSection(page));
   page.poll({
     intervalMs: POLL_INTERVAL_MS,
     container: list,

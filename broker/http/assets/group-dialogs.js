@@ -7,6 +7,7 @@ import { formatNumber, pluralize, UNKNOWN } from "./format.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").OffsetChange} OffsetChange */
+/** @typedef {{ topic: string, partition: number }} TopicPartition */
 /**
  * @typedef {object} DialogTarget the consumer group, queue or subscription that a dialog acts on
  * @property {string} name
@@ -70,12 +71,23 @@ export function openDeleteGroupDialog({ name, subcommand, url, onDone }, descrip
  * @param {object} options
  * @param {string} options.name
  * @param {string[]} options.topics
+ * @param {TopicPartition[]} [options.partitions] the partitions that can be reset individually
+ * @param {TopicPartition} [options.preselected]
  * @param {string} options.url the API endpoint that resets the offsets
  * @param {string} [options.positionField] the request field for the new position
- * @param {(position: string, topic: string | undefined) => string} options.command builds the equivalent CLI command
+ * @param {(position: string, topic?: string, partition?: string) => string} options.command builds the CLI command
  * @param {() => void} options.onDone
  */
-export function openResetOffsetsDialog({ name, topics, url, positionField = "to", command, onDone }) {
+export function openResetOffsetsDialog({
+  name,
+  topics,
+  partitions = [],
+  preselected,
+  url,
+  positionField = "to",
+  command,
+  onDone,
+}) {
   const preview = h("div", { "aria-live": "polite" });
   const customField = formField(
     "Offset or timestamp",
@@ -84,8 +96,12 @@ export function openResetOffsetsDialog({ name, topics, url, positionField = "to"
   );
   const selectedPosition = (/** @type {Record<string, string>} */ values) =>
     values.to === "custom" ? (values.position?.trim() ?? "") : (values.to ?? "");
+  // The form has no topic field if there is only one topic, but a partition needs its topic.
+  const selectedTopic = (/** @type {Record<string, string>} */ values) =>
+    values.topic || (values.partition ? topics[0] : undefined);
   const buildBody = (/** @type {Record<string, string>} */ values) => ({
-    ...(values.topic ? { topic: values.topic } : {}),
+    topic: selectedTopic(values),
+    partitions: values.partition ? [Number(values.partition)] : undefined,
     [positionField]: selectedPosition(values),
   });
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -103,14 +119,7 @@ export function openResetOffsetsDialog({ name, topics, url, positionField = "to"
     content: [
       formField("Reset to", selectInput("to", RESET_OPTIONS)),
       customField,
-      topics.length > 1 &&
-        formField(
-          "Topic",
-          selectInput("topic", [
-            ["", "All topics"],
-            ...topics.map((topic) => /** @type {[string, string]} */ ([topic, topic])),
-          ]),
-        ),
+      scopeFields(topics, partitions, preselected),
       preview,
     ],
     onChange: (values) => {
@@ -132,7 +141,7 @@ export function openResetOffsetsDialog({ name, topics, url, positionField = "to"
       }, DEBOUNCE_MS);
     },
     commands: (values) => [
-      command(selectedPosition(values) || "POSITION", values.topic),
+      command(selectedPosition(values) || "POSITION", selectedTopic(values), values.partition),
       curlCommand("POST", url, buildBody(values)),
     ],
     onSubmit: async (values) => {
@@ -142,6 +151,34 @@ export function openResetOffsetsDialog({ name, topics, url, positionField = "to"
     },
   });
   setResetEnabled = setSubmitEnabled;
+}
+
+/**
+ * Builds the fields that limit an offset reset to one topic, and to one partition of that topic.
+ * @param {string[]} topics
+ * @param {TopicPartition[]} partitions
+ * @param {TopicPartition | undefined} preselected
+ */
+function scopeFields(topics, partitions, preselected) {
+  const topicOptions = topics.map((topic) => /** @type {[string, string]} */ ([topic, topic]));
+  const topicSelect = selectInput("topic", [["", "All topics"], ...topicOptions], preselected?.topic);
+  const partitionSelect = h("select", { name: "partition" });
+  const listPartitions = () => {
+    const topic = topics.length > 1 ? topicSelect.value : topics[0];
+    const options = partitions
+      .filter((entry) => entry.topic === topic)
+      .map(({ partition }) => h("option", null, partition));
+    setChildren(partitionSelect, h("option", { value: "" }, "All partitions"), options);
+    partitionSelect.value = "";
+    partitionSelect.disabled = options.length === 0;
+  };
+  topicSelect.oninput = listPartitions;
+  listPartitions();
+  if (preselected) partitionSelect.value = String(preselected.partition);
+  return [
+    topics.length > 1 && formField("Topic", topicSelect),
+    partitions.length > 0 && formField("Partition", partitionSelect),
+  ];
 }
 
 /**

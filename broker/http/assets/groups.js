@@ -207,6 +207,7 @@ function groupSections(group, refresh) {
               { title: "End offset", className: "numeric desktop-only" },
               { title: "Lag", className: "numeric" },
               { title: "", className: "gauge" },
+              { title: "", className: "numeric desktop-only" },
             ],
             partitions.map((entry) => ({
               key: `${entry.topic}/${entry.partition}`,
@@ -230,6 +231,10 @@ function groupSections(group, refresh) {
                   title: entry.lag_ms ? `Lag time: ${formatDuration(entry.lag_ms)}` : undefined,
                 },
                 h("meter", { min: 0, max: maxLag, value: entry.lag_records ?? 0, "aria-hidden": "true" }),
+                actionButton("read", "Reset…", () => resetOffsets(group, refresh, entry), {
+                  class: "small",
+                  "aria-label": `Reset ${entry.topic}/${entry.partition}`,
+                }),
               ],
             })),
           ),
@@ -305,14 +310,23 @@ function pauseOrResume(group, refresh) {
 /**
  * @param {Group} group
  * @param {() => void} refresh
+ * @param {import("./group-dialogs.js").TopicPartition} [preselected]
  */
-function resetOffsets(group, refresh) {
-  const name = group.group_id;
+function resetOffsets(group, refresh, preselected) {
+  const { group_id: name, partitions = [] } = group;
   openResetOffsetsDialog({
     name,
-    topics: group.topics,
+    topics: [...new Set([...group.topics, ...partitions.map(({ topic }) => topic)])],
+    partitions,
+    preselected,
     url: apiUrl(["groups", name, "offsets", "reset"]),
-    command: (position, topic) => cliCommand("group seek", name, ["--to", position], ["--topic", topic]),
+    command: (position, topic, partition) =>
+      cliCommand(
+        "group seek",
+        name,
+        ["--to", position],
+        partition ? ["--partition", `${topic}/${partition}`] : ["--topic", topic],
+      ),
     onDone: refresh,
   });
 }

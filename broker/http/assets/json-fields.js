@@ -1,5 +1,5 @@
 // Flattens a JSON record value into dotted field paths, such as `customer.name`. Record lists can show these fields as
-// columns. Also parses JSON without rounding large integers.
+// columns. Also parses and indents JSON without rounding large integers.
 
 const MAX_FIELDS = 200;
 
@@ -62,4 +62,35 @@ export function parseJsonExactly(text, numericField) {
     const isRounded = typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER && key !== numericField;
     return isRounded && rawJson && context?.source ? rawJson(context.source) : value;
   });
+}
+
+/**
+ * Splits a JSON object or array into tokens, or returns undefined for any other text. Tokens are copied verbatim,
+ * because parsing and serializing would change large numbers.
+ * @param {string} text
+ * @returns {string[] | undefined}
+ */
+export function tokenizeJson(text) {
+  if (!/^\s*[{[]/.test(text)) return undefined;
+  try {
+    JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+  return text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
+}
+
+/**
+ * Yields each token with the white space that precedes it in pretty-printed JSON.
+ * @param {string[]} tokens
+ */
+export function* indentJson(tokens) {
+  let depth = 0;
+  for (const [index, token] of tokens.entries()) {
+    const previous = tokens[index - 1];
+    const depthChange = Number(previous === "{" || previous === "[") - Number(token === "}" || token === "]");
+    depth += depthChange;
+    const lineBreak = depthChange !== 0 || previous === "," ? `\n${"  ".repeat(Math.min(depth, 40))}` : "";
+    yield { space: previous === ":" ? " " : lineBreak, token, isProperty: tokens[index + 1] === ":" };
+  }
 }

@@ -115,6 +115,7 @@ function mirrorSection(mirror, refresh) {
         ["Source", mirror.from.join(", ")],
         ["Topics", mirror.patterns.join(", ")],
         ["Schemas", mirror.schemas ? "Copied" : "Not copied"],
+        ["Users, ACLs and quotas", mirror.users ? "Copied" : "Not copied"],
       ].map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value))),
     ),
     mirror.warnings.map((warning) => h("p", { class: "impact warn" }, toSentence(warning))),

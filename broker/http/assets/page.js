@@ -6,6 +6,7 @@ import { otherConsoleUrls } from "./cluster.js";
 import { errorBox, showToast } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatTime } from "./format.js";
+import { pageUrl, parsePageUrl } from "./hash-routes.js";
 
 const MAX_RETRY_BACKOFF_MS = 15_000;
 const RETRY_NOTE = "Retrying automatically.";
@@ -46,6 +47,17 @@ export class Page {
   title(text, ...controls) {
     document.title = `${text} · Altair`;
     return h("div", { class: "title" }, h("h1", { tabindex: -1 }, text), controls);
+  }
+
+  /**
+   * Changes a parameter of the page's URL without reopening the page.
+   * @param {string} name
+   * @param {string} value
+   */
+  setQueryParameter(name, value) {
+    this.query.set(name, value);
+    const { route } = parsePageUrl(location.hash);
+    history.replaceState(history.state, "", pageUrl([route, ...this.path], Object.fromEntries(this.query)));
   }
 
   /**

@@ -13,7 +13,7 @@ import {
   pluralize,
 } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
-import { flattenJson } from "./json-fields.js";
+import { flattenJson, indentJson, tokenizeJson } from "./json-fields.js";
 import { openProduceDialog } from "./produce-dialog.js";
 import { formatPosition, recordPageUrl } from "./record-trace.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
@@ -342,46 +342,25 @@ function truncatedView(length, initialLimit, byteLength, render) {
 }
 
 /**
- * Returns a function that pretty-prints JSON, or undefined if the text is not a JSON object or array. Tokens are copied
- * verbatim, because parsing and serializing would change large numbers.
+ * Returns a function that pretty-prints JSON, or undefined if the text is not a JSON object or array.
  * @param {string} text
  * @param {number} byteLength
  */
 export function jsonRenderer(text, byteLength) {
-  if (!/^\s*[{[]/.test(text)) return undefined;
-  try {
-    JSON.parse(text);
-  } catch {
-    return undefined;
-  }
-  const tokens = text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
+  const tokens = tokenizeJson(text);
+  if (!tokens) return undefined;
   const render = (/** @type {number} */ limit) => {
     /** @type {Child[]} */
     const output = [];
-    let depth = 0;
-    const newLine = () => output.push(`\n${"  ".repeat(Math.min(depth, 40))}`);
     let remainingChars = limit;
-    for (let index = 0; index < tokens.length && remainingChars > 0; index += 1) {
-      const next = tokens[index + 1];
-      const token = (tokens[index] ?? "").slice(0, remainingChars);
+    for (const { space, token, isProperty } of indentJson(tokens)) {
+      if (remainingChars <= 0) break;
+      const className = token.startsWith('"') ? (isProperty ? "property" : "string") : "literal";
+      output.push(
+        space,
+        "{}[],:".includes(token) ? token : h("span", { class: className }, token.slice(0, remainingChars)),
+      );
       remainingChars -= token.length;
-      if (token === "{" || token === "[") {
-        depth += 1;
-        output.push(token);
-        if (next !== "}" && next !== "]") newLine();
-      } else if (token === "}" || token === "]") {
-        depth -= 1;
-        if (tokens[index - 1] !== "{" && tokens[index - 1] !== "[") newLine();
-        output.push(token);
-      } else if (token === ",") {
-        output.push(token);
-        newLine();
-      } else if (token === ":") {
-        output.push(": ");
-      } else {
-        const className = token.startsWith('"') ? (next === ":" ? "property" : "string") : "literal";
-        output.push(h("span", { class: className }, token));
-      }
     }
     return h("pre", { tabindex: 0, class: "json" }, output);
   };

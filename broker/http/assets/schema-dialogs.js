@@ -1,10 +1,10 @@
 // The dialogs that register a schema, change the registry's settings, and delete a version or a subject.
 
-import { apiRequest } from "./api.js";
+import { apiRequest, ignoreStatus } from "./api.js";
 import { errorBox, formField, formValues, openDialog, selectInput, statusBadge, toSentence } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { navigate, pageUrl } from "./hash-routes.js";
-import { ignoreStatus, registryUrl, SCHEMA_FORMATS } from "./schema-registry.js";
+import { registryUrl, SCHEMA_FORMATS } from "./schema-registry.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
 
 /** @typedef {import("./schema-registry.js").SchemaSettings} SchemaSettings */

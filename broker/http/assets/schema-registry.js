@@ -1,6 +1,6 @@
 // The client for the schema registry's routes, which are served next to the console without a prefix.
 
-import { ApiError, apiRequest, resourceUrl } from "./api.js";
+import { ApiError, apiRequest, ignoreStatus, resourceUrl } from "./api.js";
 
 /** @typedef {{ name: string, subject: string, version: number }} SchemaReference */
 /** @typedef {{ schema: string, schemaType?: string, references?: SchemaReference[] }} Schema */
@@ -61,15 +61,4 @@ export async function fetchSchemaSettings(subject, signal) {
     ),
   );
   return { compatibility: config?.compatibilityLevel, mode: mode?.mode };
-}
-
-/**
- * Returns a rejection handler that turns a response with one of these statuses into `undefined`.
- * @param {number[]} statuses
- */
-export function ignoreStatus(...statuses) {
-  return (/** @type {unknown} */ error) => {
-    if (!(error instanceof ApiError && statuses.includes(error.status))) throw error;
-    return undefined;
-  };
 }

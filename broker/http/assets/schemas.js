@@ -1,5 +1,6 @@
 // The Schemas pages: the list of subjects, a subject with its versions, and a schema by its ID.
 
+import { ignoreStatus } from "./api.js";
 import { commandBlock, copyButton, dataTable, emptyState, statusBadge } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { UNKNOWN } from "./format.js";
@@ -8,7 +9,8 @@ import { listPage } from "./list-page.js";
 import { permissionButtons } from "./permissions.js";
 import { jsonRenderer, textView } from "./record-view.js";
 import { openDeleteDialog, openRegisterDialog, openSettingsDialog } from "./schema-dialogs.js";
-import { fetchSchemaSettings, formatLabel, ignoreStatus, registryGet } from "./schema-registry.js";
+import { schemaDiff } from "./schema-diff.js";
+import { fetchSchemaSettings, formatLabel, registryGet } from "./schema-registry.js";
 import { cliCommand } from "./shell-commands.js";
 
 /** @typedef {import("./dom.js").Child} Child */
@@ -20,6 +22,7 @@ import { cliCommand } from "./shell-commands.js";
  * @property {number[]} versions all versions, including soft-deleted ones
  * @property {number[]} liveVersions
  * @property {SchemaVersion} selected
+ * @property {SchemaVersion | undefined} compared the version that the diff compares with `selected`
  * @property {number[]} referencedBy IDs of the schemas that reference the selected version
  * @property {import("./schema-registry.js").SchemaSettings} settings
  */
@@ -133,36 +136,74 @@ export function subjectPage(page) {
   const refresh = page.poll({
     intervalMs: POLL_INTERVAL_MS,
     container: body,
-    load: (signal) => fetchSubject(subject, page.query.get("version"), signal),
-    render: (data) => subjectSections(data, refresh),
+    load: (signal) => fetchSubject(subject, page.query, signal),
+    render: (data) => {
+      const { selected, compared } = data;
+      const compareWith = (/** @type {string} */ version) => {
+        page.setQueryParameter("version", String(selected.version));
+        page.setQueryParameter("compare", version);
+        refresh();
+      };
+      const command = cliCommand("schema get", subject, ["--version", selected.version]);
+      return [
+        subjectHeader(data, refresh, compareWith),
+        cachedSection(body, [selected.version, selected.id, compared?.version, compared?.id].join(), () =>
+          compared ? schemaDiff(selected, compared) : schemaText(selected, command),
+        ),
+        referenceTable(selected),
+        data.referencedBy.length > 0 &&
+          linkSection(
+            "Referenced by",
+            data.referencedBy.map((id) => schemaIdLink(id, `Schema ${id}`)),
+          ),
+      ];
+    },
     renderNotFound: () => notFound("Subject or version not found"),
   });
 }
 
 /**
+ * Builds a section, unless `container` already has one with this key. A refresh therefore neither computes a diff again
+ * nor truncates a schema that the user has expanded.
+ * @param {HTMLElement} container
+ * @param {string} key
+ * @param {() => Child} render
+ */
+function cachedSection(container, key, render) {
+  return (
+    container.querySelector(`section[data-key="${CSS.escape(key)}"]`) ?? h("section", { "data-key": key }, render())
+  );
+}
+
+/**
  * @param {string} subject
- * @param {string | null} requestedVersion defaults to the latest live version, or to the latest deleted one
+ * @param {URLSearchParams} query its `version` defaults to the latest live version, or to the latest deleted one
  * @param {AbortSignal} signal
  * @returns {Promise<SubjectData>}
  */
-async function fetchSubject(subject, requestedVersion, signal) {
+async function fetchSubject(subject, query, signal) {
   const path = ["subjects", subject, "versions"];
   const [versions, liveVersions = [], settings] = await Promise.all([
     registryGet(path, { deleted: "true" }, signal),
     registryGet(path, {}, signal).catch(ignoreStatus(404)),
     fetchSchemaSettings(subject, signal),
   ]);
-  const version = requestedVersion ?? String(liveVersions.at(-1) ?? versions.at(-1));
+  const version = query.get("version") ?? String(liveVersions.at(-1) ?? versions.at(-1));
   const selected = await registryGet([...path, version], { deleted: "true" }, signal);
   const referencedBy = selected.deleted ? [] : await registryGet([...path, version, "referencedby"], {}, signal);
-  return { versions, liveVersions, selected, referencedBy, settings };
+  const comparedVersion = query.get("compare");
+  const compared = comparedVersion
+    ? await registryGet([...path, comparedVersion], { deleted: "true" }, signal)
+    : undefined;
+  return { versions, liveVersions, selected, compared, referencedBy, settings };
 }
 
 /**
  * @param {SubjectData} data
  * @param {() => void} refresh
+ * @param {(version: string) => void} compareWith
  */
-function subjectSections({ versions, liveVersions, selected, referencedBy, settings }, refresh) {
+function subjectHeader({ versions, liveVersions, selected, compared, settings }, refresh, compareWith) {
   const { subject, version } = selected;
   const button = permissionButtons("subject", subject);
   const deleteButton = (/** @type {number | undefined} */ target, /** @type {boolean} */ isPermanent) =>
@@ -172,11 +213,17 @@ function subjectSections({ versions, liveVersions, selected, referencedBy, setti
       () => openDeleteDialog({ subject, version: target, isPermanent, isOnlyVersion: versions.length === 1 }),
       { class: "danger" },
     );
+  const versionLabel = (/** @type {number} */ number) =>
+    `Version ${number}${liveVersions.includes(number) ? "" : " (deleted)"}`;
+  const versionOption = (/** @type {number} */ number) =>
+    number !== version &&
+    h("option", { "data-key": number, value: number, selected: number === compared?.version }, versionLabel(number));
+  const onchange = (/** @type {{ target: HTMLSelectElement }} */ { target }) => compareWith(target.value);
   const versionLink = (/** @type {number} */ number) =>
     h(
       "a",
       { href: pageUrl(["schemas", subject], { version: number }), "aria-current": number === version && "page" },
-      `Version ${number}${liveVersions.includes(number) ? "" : " (deleted)"}`,
+      versionLabel(number),
     );
   return [
     properties([
@@ -194,17 +241,17 @@ function subjectSections({ versions, liveVersions, selected, referencedBy, setti
       deleteButton(undefined, liveVersions.length === 0),
     ),
     h(
-      "section",
-      null,
+      "div",
+      { class: "version-bar" },
       h("nav", { class: "subnav", "aria-label": "Versions" }, versions.toReversed().map(versionLink)),
-      schemaText(selected, cliCommand("schema get", subject, ["--version", version])),
+      versions.length > 1 &&
+        h(
+          "label",
+          null,
+          "Compare with ",
+          h("select", { onchange }, h("option", { value: "" }, "None"), versions.toReversed().map(versionOption)),
+        ),
     ),
-    referenceTable(selected),
-    referencedBy.length > 0 &&
-      linkSection(
-        "Referenced by",
-        referencedBy.map((id) => schemaIdLink(id, `Schema ${id}`)),
-      ),
   ];
 }
 
@@ -225,12 +272,10 @@ function schemaByIdPage(page, id) {
         registryGet(["schemas", "ids", id, "versions"], { deleted: "true" }, signal),
       ]),
     render: ([schema, versions]) => [
-      h(
-        "section",
-        null,
+      cachedSection(body, id, () => [
         h("h2", null, formatLabel(schema)),
         schemaText(schema, cliCommand("schema get", ["--id", id])),
-      ),
+      ]),
       referenceTable(schema),
       linkSection("Registered as", versions.map(subjectVersionLink)),
     ],

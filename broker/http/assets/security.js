@@ -15,6 +15,7 @@ import {
 } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatBytes, formatDateTime, formatExactBytes, formatNumber, parseBytes } from "./format.js";
+import { RowFilter } from "./row-filter.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
 
 /** @typedef {{ name: string, roles: string[], has_password: boolean, created_ms: number }} User */
@@ -60,6 +61,11 @@ export function securityPage(page) {
   const title = page.title("Security");
   setChildren(page.container, title, body);
   const permissionCheck = permissionCheckSection();
+  /** @type {() => import("./dom.js").Child} */
+  let renderSections;
+  const redraw = () => setChildren(body, renderSections());
+  const userFilter = new RowFilter(page, "user", redraw);
+  const aclFilter = new RowFilter(page, "ACL", redraw);
   /** @type {() => void} */
   const refresh = page.poll({
     intervalMs: POLL_INTERVAL_MS,
@@ -79,7 +85,7 @@ export function securityPage(page) {
     },
     render: ({ session, users, acls, quotas, accessError }) => {
       if (accessError) return emptyState("Administrator access required", h("p", null, accessError.message));
-      return [
+      renderSections = () => [
         !session.secured &&
           h(
             "p",
@@ -88,10 +94,11 @@ export function securityPage(page) {
             " Users and ACLs take effect once authentication is enabled.",
           ),
         permissionCheck,
-        usersSection(users, () => refresh()),
-        aclsSection(acls, () => refresh()),
+        usersSection(users, userFilter, () => refresh()),
+        aclsSection(acls, aclFilter, () => refresh()),
         quotasSection(quotas, () => refresh()),
       ];
+      return renderSections();
     },
   });
 }
@@ -188,9 +195,11 @@ function openDeleteDialog({ title, description, command, url, successText }, ref
 
 /**
  * @param {User[]} users
+ * @param {RowFilter} filter
  * @param {() => void} refresh
  */
-function usersSection(users, refresh) {
+function usersSection(users, filter, refresh) {
+  const { visible, footer } = filter.select(users, ({ name, roles }) => [name, ...roles].join(" role:"));
   return h(
     "section",
     { "data-key": "users" },
@@ -198,42 +207,43 @@ function usersSection(users, refresh) {
       "div",
       { class: "title" },
       h("h2", null, "Users"),
+      filter.input(),
       h("button", { type: "button", onclick: () => openCreateUserDialog(refresh) }, "Create user…"),
     ),
-    users.length === 0
-      ? h("p", { class: "muted" }, "No users yet.")
-      : dataTable(
-          "Users",
-          [
-            { title: "User", className: "wrap" },
-            { title: "Roles", className: "wrap" },
-            { title: "Password", className: "desktop-only" },
-            { title: "Created", className: "desktop-only" },
-            { title: "" },
-          ],
-          users.map(({ name, roles, has_password: hasPassword, created_ms: createdMs }) => ({
-            key: name,
-            cells: [
-              name,
-              roles.join(", ") || { content: "none", className: "muted" },
-              hasPassword ? "set" : "not set",
-              formatDateTime(createdMs),
-              deleteButtonCell("Delete…", `Delete ${name}`, () =>
-                openDeleteDialog(
-                  {
-                    title: `Delete user ${name}?`,
-                    description:
-                      "This also deletes the user's API tokens and ACLs. The user's open sessions end within seconds.",
-                    command: cliCommand("user delete", name),
-                    url: apiUrl(["users", name]),
-                    successText: `User ${name} deleted.`,
-                  },
-                  refresh,
-                ),
+    visible.length > 0 &&
+      dataTable(
+        "Users",
+        [
+          { title: "User", className: "wrap" },
+          { title: "Roles", className: "wrap" },
+          { title: "Password", className: "desktop-only" },
+          { title: "Created", className: "desktop-only" },
+          { title: "" },
+        ],
+        visible.map(({ name, roles, has_password: hasPassword, created_ms: createdMs }) => ({
+          key: name,
+          cells: [
+            name,
+            roles.join(", ") || { content: "none", className: "muted" },
+            hasPassword ? "set" : "not set",
+            formatDateTime(createdMs),
+            deleteButtonCell("Delete…", `Delete ${name}`, () =>
+              openDeleteDialog(
+                {
+                  title: `Delete user ${name}?`,
+                  description:
+                    "This also deletes the user's API tokens and ACLs. The user's open sessions end within seconds.",
+                  command: cliCommand("user delete", name),
+                  url: apiUrl(["users", name]),
+                  successText: `User ${name} deleted.`,
+                },
+                refresh,
               ),
-            ],
-          })),
-        ),
+            ),
+          ],
+        })),
+      ),
+    footer,
   );
 }
 
@@ -279,9 +289,11 @@ function openCreateUserDialog(refresh) {
 
 /**
  * @param {Acl[]} acls
+ * @param {RowFilter} filter
  * @param {() => void} refresh
  */
-function aclsSection(acls, refresh) {
+function aclsSection(acls, filter, refresh) {
+  const { visible, footer } = filter.select(acls, describeAcl);
   return h(
     "section",
     { "data-key": "acls" },
@@ -289,6 +301,7 @@ function aclsSection(acls, refresh) {
       "div",
       { class: "title" },
       h("h2", null, "ACLs"),
+      filter.input(),
       h("button", { type: "button", onclick: () => openAddAclDialog(refresh) }, "Add ACL…"),
     ),
     h(
@@ -296,11 +309,11 @@ function aclsSection(acls, refresh) {
       { class: "muted" },
       "A request is denied unless an ACL allows it. Deny ACLs take precedence over allow ACLs.",
     ),
-    acls.length > 0 &&
+    visible.length > 0 &&
       dataTable(
         "ACLs",
         [{ title: "ACL", className: "wrap" }, { title: "" }],
-        acls.map((acl) => ({
+        visible.map((acl) => ({
           key: acl.id,
           cells: [
             statusBadge(acl.allow ? "good" : "bad", describeAcl(acl)),
@@ -319,6 +332,7 @@ function aclsSection(acls, refresh) {
           ],
         })),
       ),
+    footer,
   );
 }
 
