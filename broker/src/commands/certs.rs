@@ -10,10 +10,13 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
 use local_cluster::dev::write_secret;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod,
+    KeyPair, KeyUsagePurpose,
 };
 use time::OffsetDateTime;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::der_parser::asn1_rs::Tag;
+use x509_parser::extensions::ParsedExtension;
 use x509_parser::pem::Pem;
 
 /// P-256 is as strong as the key exchange. P-384, the library's default, would make every TLS handshake more
@@ -157,9 +160,9 @@ fn issue_certificate(out: &Path, name: &str, params: &CertificateParams) -> Resu
         )
     })?;
     let key = KeyPair::from_pem(&key).context("ca.key is not a valid private key")?;
-    check_ca_key(&out.join("ca.crt"), &key)?;
+    let issuer = load_ca_params(&out.join("ca.crt"), &key)?;
     let key_pair = KeyPair::generate_for(KEY_ALGORITHM)?;
-    let certificate = params.signed_by(&key_pair, &Issuer::new(ca_params()?, key))?;
+    let certificate = params.signed_by(&key_pair, &Issuer::new(issuer, key))?;
     let files = ["key", "crt"].map(|extension| out.join(format!("{name}.{extension}")));
     for file in files.iter().filter(|file| file.exists()) {
         writeln!(io::stderr(), "replacing {}", file.display())?;
@@ -168,22 +171,46 @@ fn issue_certificate(out: &Path, name: &str, params: &CertificateParams) -> Resu
     write_file(&files[1], &certificate.pem())
 }
 
-/// Fails if the CA certificate exists and has a different key, because a working certificate would then be
-/// replaced with an untrusted one.
-fn check_ca_key(ca_file: &Path, key: &KeyPair) -> Result<()> {
+/// Returns the parameters of the CA. Fails if its certificate exists and has a different key, because a working
+/// certificate would then be replaced with an untrusted one.
+fn load_ca_params(ca_file: &Path, key: &KeyPair) -> Result<CertificateParams> {
     if !ca_file.exists() {
-        return Ok(());
+        return ca_params();
     }
     let bundle = std::fs::read(ca_file).with_context(|| format!("reading {}", ca_file.display()))?;
-    let has_key = |pem: Pem| {
+    let has_key = |pem: &Pem| {
         pem.parse_x509().is_ok_and(|ca| *ca.public_key().subject_public_key.data == *key.public_key_raw())
     };
-    ensure!(
-        Pem::iter_from_buffer(&bundle).map_while(Result::ok).any(has_key),
-        "ca.key does not belong to {}: use the key of that certificate authority",
-        ca_file.display()
-    );
-    Ok(())
+    let pem = Pem::iter_from_buffer(&bundle).map_while(Result::ok).find(has_key).with_context(|| {
+        format!("ca.key does not belong to {}: use the key of that certificate authority", ca_file.display())
+    })?;
+    let ca = pem.parse_x509()?;
+    issuer_params(&ca).with_context(|| format!("the subject of {} is not supported", ca_file.display()))
+}
+
+/// Copies the subject and key ID of a CA, which another tool such as Helm may have created. Verifiers compare
+/// names byte by byte, so each attribute keeps its string type.
+fn issuer_params(ca: &X509Certificate<'_>) -> Option<CertificateParams> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    for attribute in ca.subject().iter_attributes() {
+        let oid: Vec<u64> = attribute.attr_type().iter()?.collect();
+        let text = attribute.as_str().ok()?;
+        let value = match attribute.attr_value().header.tag() {
+            Tag::PrintableString => DnValue::PrintableString(text.try_into().ok()?),
+            Tag::Ia5String => DnValue::Ia5String(text.try_into().ok()?),
+            Tag::Utf8String => DnValue::Utf8String(text.to_owned()),
+            _ => return None,
+        };
+        params.distinguished_name.push(DnType::from_oid(&oid), value);
+    }
+    for extension in ca.extensions() {
+        if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+            params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.to_vec());
+        }
+    }
+    // `rcgen` cannot represent repeated or multi-valued attributes.
+    (params.distinguished_name.iter().count() == ca.subject().iter().count()).then_some(params)
 }
 
 fn write_file(path: &Path, text: &str) -> Result<()> {
@@ -216,5 +243,27 @@ mod tests {
         std::fs::rename(out.join("saved"), out.join("ca.key")).unwrap();
         create(out, &hosts).unwrap();
         assert!(read()[0] == before[0] && read()[1] != before[1]);
+    }
+
+    #[test]
+    fn certificate_names_a_ca_from_another_tool_as_its_issuer() {
+        let dir = tempfile::tempdir().unwrap();
+        let (out, key) = (dir.path(), KeyPair::generate_for(KEY_ALGORITHM).unwrap());
+        let mut params = ca_params().unwrap();
+        let name = DnValue::PrintableString("shop".try_into().unwrap());
+        params.distinguished_name.push(DnType::OrganizationName, name);
+        params.key_identifier_method = KeyIdMethod::PreSpecified(vec![7; 20]);
+        write_key(&out.join("ca.key"), &key).unwrap();
+        write_file(&out.join("ca.crt"), &params.self_signed(&key).unwrap().pem()).unwrap();
+        create(out, &["localhost".to_owned()]).unwrap();
+        let [ca, broker] = ["ca.crt", "broker.crt"].map(|file| {
+            let bytes = std::fs::read(out.join(file)).unwrap();
+            x509_parser::pem::parse_x509_pem(&bytes).unwrap().1
+        });
+        assert_eq!(
+            broker.parse_x509().unwrap().issuer().as_raw(),
+            ca.parse_x509().unwrap().subject().as_raw()
+        );
+        assert!(broker.contents.windows(20).any(|bytes| bytes == [7_u8; 20]), "the authority key ID");
     }
 }
