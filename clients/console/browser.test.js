@@ -683,6 +683,8 @@ test("every chart has a value for each of its series", testOptions, async () => 
     await page.goto(`${broker.address}/#/${path}`);
     const values = page.locator(".chart .legend b").filter({ hasText: /\d/ });
     while ((await values.count()) !== seriesCount) {
+      // An idle topic has no chart, and records from before the first sample of the broker are not counted.
+      await post("/messages", { topic: "lagging", value: "1" });
       await pollNow();
       await page.waitForTimeout(500);
     }
