@@ -38,7 +38,7 @@ export async function startBroker(extraSettings = []) {
   const settings = [...listeners, ...storage, "push.allow=127.0.0.1", "telemetry.log_level=warn", ...extraSettings];
   const args = ["serve", ...settings.flatMap((setting) => ["--set", setting])];
   const broker = spawn(binary, args, { stdio: ["ignore", 2, 2] });
-  const address = `http://127.0.0.1:${http}`;
+  const address = `http://${Object.fromEntries(settings.map((setting) => setting.split("=")))["http.addr"]}`;
   const stop = async () => {
     const exited = new Promise((resolve) => broker.once("exit", resolve));
     if (broker.exitCode === null && broker.kill()) await exited;
