@@ -218,6 +218,12 @@ kafka-differential *ARGS="--seeds 200 --record":
     cargo build --release --locked --bin altair
     bash .ci/kafka-differential "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release/altair" live {{ARGS}}
 
+# Test the Helm chart with a Kubernetes API server (-k Installation) and brokers behind NAT (-k Clients). Needs root.
+[group('full')]
+chart-test *ARGS:
+    cargo build --locked --bin altair --bin altair-cli
+    bash deploy/helm/tests/run.sh "${CARGO_TARGET_DIR:-target}/debug" {{ARGS}}
+
 # Build the Debian package, run lintian, test it in a copy of this system, and check that it is reproducible.
 [group('full')]
 debian:

@@ -1,5 +1,30 @@
 # A three-broker cluster: kubectl apply -f deploy/kubernetes/altair.yaml. Generated from the chart in deploy/helm/altair by `just manifests`.
 ---
+# Without TLS, any host that reaches the inter-broker port is trusted as a broker.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: altair
+  labels:
+    app.kubernetes.io/name: altair
+    app.kubernetes.io/instance: altair
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: altair
+      app.kubernetes.io/instance: altair
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: altair
+              app.kubernetes.io/instance: altair
+    - ports:
+        - port: 7400
+        - port: 8080
+        - port: 9092
+---
 # Node drains evict one broker at a time, and wait until it is ready again before evicting the next.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -113,7 +138,7 @@ spec:
         app.kubernetes.io/instance: altair
       annotations:
         # A configuration change triggers a rolling restart.
-        checksum/config: 38bab84da16f7a482bdce66236e746022f0e97cfba98245a17b365ead8e2ff46
+        checksum/config: 4b56739197851f681ac71b1392c323c985be8d256dcaa29392568392e83d5eb6
     spec:
       # Shutdown takes 5 s for Services to update, then up to 20 s to transfer leadership and flush data.
       terminationGracePeriodSeconds: 60

@@ -12,7 +12,7 @@ image:
 config: {}
 
 storage:
-  # Volume size per broker. To increase it later, see "Expand volumes" in docs/install.md.
+  # Volume size per broker. To increase it later, see "Expand volumes" in docs/kubernetes.md.
   size: 100Gi
   # The storage class; empty selects the cluster's default. Use SSDs with ext4 or XFS.
   className: ""
@@ -22,16 +22,81 @@ resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
 
-# Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager creates it. Setting it enables TLS. The
-# certificate must cover *.<release>-peers.<namespace>.svc and <release>.<namespace>.svc, and must allow both
-# server and client authentication.
-tls:
+security:
+  # Enables authentication and TLS. The chart generates the password and the certificate authority (CA) unless
+  # you provide them. With `helm template` or Argo CD, provide both; see docs/kubernetes.md.
+  enabled: false
+  # Name of a Secret whose `password` key is the password of the initial user, `admin`. Setting it enables
+  # authentication for all requests, even without `enabled`.
   secret: ""
 
-# Name of a Secret whose `password` key is the password of the initial user, `admin`. Setting it enables
-# authentication for all requests.
-security:
+tls:
+  # Name of a Secret with tls.crt, tls.key and ca.crt. Setting it enables TLS. The certificate must cover
+  # *.<release>-peers.<namespace>.svc, <release>.<namespace>.svc and the external addresses, and must allow both
+  # server and client authentication.
   secret: ""
+  certManager:
+    # Enables TLS with a certificate from cert-manager, which stores it in `secret` or in <release>-tls.
+    enabled: false
+    # Empty creates a CA for this cluster. Brokers trust every server certificate of the issuer as a broker.
+    issuerRef: {}
+  # Additional DNS names and IP addresses for a certificate from the chart or from cert-manager.
+  extraHosts: []
+
+# One Service per broker, for Kafka and gRPC clients outside Kubernetes. A broker that gets no host from `domain`
+# or `hosts` advertises the IP address of its node and its node ports.
+externalAccess:
+  enabled: false
+  # NodePort or LoadBalancer.
+  type: NodePort
+  # Broker 1 advertises <release>-1.<domain>. The Services are annotated for ExternalDNS.
+  domain: ""
+  # DNS names or IP addresses by broker ID, such as { "1": 203.0.113.7 }. They override `domain`.
+  hosts: {}
+  # A broker's node port is the base plus its ID.
+  kafkaNodePortBase: 30010
+  grpcNodePortBase: 30040
+  annotations: {}
+  # Additional Service spec fields, such as loadBalancerSourceRanges or loadBalancerClass.
+  service: {}
+
+# An Ingress for the HTTP API and the console.
+ingress:
+  enabled: false
+  # Empty selects the cluster's default class.
+  className: ""
+  # Empty matches every host.
+  host: ""
+  # Name of a Secret with the certificate for `host`.
+  tlsSecret: ""
+  annotations: {}
+
+# The bootstrap Service for clients inside Kubernetes.
+service:
+  annotations: {}
+
+# Allows only the brokers to reach the inter-broker port.
+networkPolicy:
+  enabled: true
+  # The NetworkPolicy peers that can reach the client ports. Empty allows all sources.
+  clients: []
+
+# Brokers use their pod's zone label as their rack. If your Kubernetes does not set that label, enable this to
+# read the node's label in an init container. It adds a ClusterRole that can get nodes.
+rackAwareness:
+  enabled: false
+  nodeLabel: topology.kubernetes.io/zone
+  # Any image with sh, sed and curl.
+  image: curlimages/curl:8.11.1
+
+# A Job that runs `altair-cli apply` after each installation and upgrade.
+apply:
+  # The content of a resource file (docs/resource-files.md). Empty creates no Job.
+  resources: {}
+  # Additional arguments, such as [--prune, --yes].
+  extraArgs: []
+  # Environment variables for the secrets that the resources refer to.
+  extraEnv: []
 
 # Name of a Secret whose `disk.keys` key holds the root keys, one per line. Setting it encrypts the volumes. Set
 # it before the first start, because brokers refuse keys for unencrypted data; see docs/encryption.md.
@@ -40,6 +105,12 @@ encryption:
 
 # Additional pod spec fields, such as nodeSelector, tolerations, imagePullSecrets or a custom affinity.
 pod: {}
+podAnnotations: {}
+podLabels: {}
+# Additions to the broker's container and pod, in the syntax of Kubernetes.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
 
 monitoring:
   # Creates a ServiceMonitor and a PrometheusRule with the alerts, for the Prometheus Operator.

@@ -1,3 +1,5 @@
+{{- /* `helm upgrade --reuse-values` omits the defaults of newer values, so templates allow them to be absent. */}}
+
 {{- define "altair.name" -}}
 {{- if contains "altair" .Release.Name }}{{ .Release.Name | trunc 50 | trimSuffix "-" }}{{ else }}{{ printf "%s-altair" (.Release.Name | trunc 43 | trimSuffix "-") }}{{ end }}
 {{- end }}
@@ -36,23 +38,67 @@ storage:
   data_dir: /var/lib/altair
 telemetry:
   log_format: json
-{{- if .Values.tls.secret }}
+{{- if include "altair.tlsSecret" . }}
+{{- $files := empty (include "altair.generatesCa" .) | ternary "/etc/altair/tls" "/run/altair/broker" }}
 tls:
   mode: required
-  cert: /etc/altair/tls.crt
-  key: /etc/altair/tls.key
+  cert: {{ $files }}.crt
+  key: {{ $files }}.key
   ca: /etc/altair/ca.crt
 {{- end }}
 {{- if (.Values.encryption).secret }}
 encryption:
   keys_file: /etc/altair/disk.keys
 {{- end }}
-{{- if .Values.security.secret }}
+{{- if include "altair.adminSecret" . }}
 security:
   enabled: true
   admin:
     password: ${ALTAIR_ADMIN_PASSWORD}
 {{- end }}
+{{- end }}
+
+{{- /* The configuration that all brokers share: the generated settings, `config` and the ingress host. */}}
+{{- define "altair.sharedConfig" -}}
+{{- $host := and (.Values.ingress).enabled .Values.ingress.host }}
+{{- if or .Values.config $host }}
+{{- $config := mergeOverwrite (include "altair.config" . | fromYaml) (deepCopy (.Values.config | default dict)) }}
+{{- if $host }}
+{{- $hosts := $config.http.hosts | default list }}
+{{- if kindIs "string" $hosts }}{{ $hosts = nospace $hosts | splitList "," }}{{ end }}
+{{- $_ := set $config.http "hosts" (append $hosts $host | uniq) }}
+{{- end }}
+{{- toYaml $config }}
+{{- else }}
+{{- include "altair.config" . }}
+{{- end }}
+{{- end }}
+
+{{- /* The external addresses of a broker, as YAML. The argument is a list of the root context and the broker ID. */}}
+{{- define "altair.external" -}}
+{{- $root := first . }}
+{{- $id := last . }}
+{{- $access := $root.Values.externalAccess }}
+{{- $host := get ($access.hosts | default dict) (toString $id) }}
+{{- if and $access.domain (not $host) }}
+{{- $host = printf "%s-%d.%s" (include "altair.name" $root) $id $access.domain }}
+dnsName: {{ $host }}
+{{- end }}
+{{- $ports := dict "kafka" 9092 "grpc" 7400 }}
+{{- if not (and $host (eq (toString $access.type) "LoadBalancer")) }}
+{{- $ports = dict "kafka" (add ($access.kafkaNodePortBase | default 30010) $id) "grpc" (add ($access.grpcNodePortBase | default 30040) $id) }}
+nodePorts: {{ toJson $ports }}
+{{- end }}
+host: {{ quote $host }}
+{{- if contains ":" $host }}{{ $host = printf "[%s]" $host }}{{ end }}
+{{- range $protocol, $port := $ports }}
+{{ $protocol }}: "{{ $host | default "${ALTAIR_NODE_IP}" }}:{{ $port }}"
+{{- end }}
+{{- end }}
+
+{{- define "altair.image" -}}
+image: {{ .Values.image.repository }}:{{ .Values.image.tag }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
 {{- /* Converts a quantity to bytes for comparison, because Kubernetes normalizes 1024Gi to 1Ti. */ -}}

@@ -5,8 +5,14 @@ metadata:
   labels: {{- include "altair.labels" . | nindent 4 }}
 data:
   altair.yaml: |
-    {{- if .Values.config }}
-    {{- mergeOverwrite (include "altair.config" . | fromYaml) .Values.config | toYaml | nindent 4 }}
-    {{- else }}
-    {{- include "altair.config" . | nindent 4 }}
-    {{- end }}
+    {{- include "altair.sharedConfig" . | nindent 4 }}
+  {{- if (.Values.externalAccess).enabled }}
+  {{- range $id := untilStep 1 (int (add1 .Values.replicas)) 1 }}
+  {{- $broker := include "altair.external" (list $ $id) | fromYaml }}
+  {{- /* External clients get the second Kafka listener, so that the first stays the same in a rolling update. */}}
+  {{- $kafka := dict "addr" "0.0.0.0:9092" "internal_addr" "0.0.0.0:9094" "internal_advertise" $broker.kafka }}
+  {{- $addresses := dict "kafka" $kafka "grpc" (dict "advertise" $broker.grpc) }}
+  altair-{{ $id }}.yaml: |
+    {{- mergeOverwrite $addresses (include "altair.sharedConfig" $ | fromYaml) | toYaml | nindent 4 }}
+  {{- end }}
+  {{- end }}

@@ -15,10 +15,10 @@ spec:
       app.kubernetes.io/component: peers
   endpoints:
     - port: http
-      {{- if .Values.tls.secret }}
+      {{- if include "altair.tlsSecret" . }}
       scheme: https
       tlsConfig:
-        ca: { secret: { name: {{ .Values.tls.secret }}, key: ca.crt } }
+        ca: { secret: { name: {{ include "altair.tlsSecret" . }}, key: ca.crt } }
         serverName: {{ include "altair.name" . }}.{{ .Release.Namespace }}.svc
       {{- end }}
       {{- with .Values.monitoring.secret }}

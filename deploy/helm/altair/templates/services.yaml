@@ -4,6 +4,9 @@ kind: Service
 metadata:
   name: {{ include "altair.name" . }}
   labels: {{- include "altair.labels" . | nindent 4 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   selector: {{- include "altair.labels" . | nindent 4 }}
   ports:

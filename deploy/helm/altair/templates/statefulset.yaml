@@ -7,7 +7,11 @@
 {{- fail (printf "storage.size is %s, but the existing volumes are %s. Expand each broker's volume, delete the StatefulSet while keeping its pods, then run this upgrade again:\n\n  kubectl -n %s patch pvc data-%s-1 -p '%s'    # repeat for each broker\n  kubectl -n %s delete statefulset %s --cascade=orphan" $.Values.storage.size $size $.Release.Namespace $name $patch $.Release.Namespace $name) }}
 {{- end }}
 {{- end }}
-{{- $scheme := empty .Values.tls.secret | ternary "HTTP" "HTTPS" }}
+{{- $scheme := empty (include "altair.tlsSecret" .) | ternary "HTTP" "HTTPS" }}
+{{- $external := (.Values.externalAccess).enabled }}
+{{- $generatesCa := include "altair.generatesCa" . }}
+{{- $readsNode := (.Values.rackAwareness).enabled }}
+{{- $configFile := empty $external | ternary "/etc/altair/altair.yaml" "/etc/altair/altair-$(ALTAIR_NUMBER).yaml" }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -26,21 +30,29 @@ spec:
   template:
     metadata:
       labels: {{- include "altair.labels" . | nindent 8 }}
+        {{- with omit (.Values.podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance" }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
         # A configuration change triggers a rolling restart.
-        checksum/config: {{ include (print $.Template.BasePath "/config.yaml") . | sha256sum }}
+        checksum/config: {{ include "altair.sharedConfig" . | sha256sum }}
+        {{- if $external }}
+        checksum/addresses: {{ pick .Values.externalAccess "type" "domain" "hosts" "kafkaNodePortBase" "grpcNodePortBase" | toJson | sha256sum }}
+        {{- end }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       # Shutdown takes 5 s for Services to update, then up to 20 s to transfer leadership and flush data.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+      {{- if not (hasKey .Values.pod "securityContext") }}
+      {{- include "altair.podSecurityContext" . | nindent 6 }}
+      {{- end }}
+      {{- if and $readsNode (not .Values.pod.serviceAccountName) }}
+      serviceAccountName: {{ $name }}
+      {{- end }}
       {{- if not (hasKey .Values.pod "affinity") }}
       affinity:
         podAntiAffinity:
@@ -51,14 +63,26 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "altair.labels" . | nindent 20 }}
       {{- end }}
-      {{- with .Values.pod }}
+      {{- with omit .Values.pod "initContainers" }}
       {{- toYaml . | nindent 6 }}
+      {{- end }}
+      {{- if or $generatesCa $readsNode .Values.pod.initContainers }}
+      initContainers:
+        {{- if $generatesCa }}
+        {{- include "altair.certificateContainer" . | nindent 8 }}
+        {{- end }}
+        {{- if $readsNode }}
+        {{- include "altair.zoneContainer" (list . $configFile) | nindent 8 }}
+        {{- $configFile = "/run/altair/altair.yaml" }}
+        {{- end }}
+        {{- with .Values.pod.initContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- end }}
       containers:
         - name: altair
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [serve, --config, /etc/altair/altair.yaml]
+          {{- include "altair.image" . | nindent 10 }}
+          args: [serve, --config, {{ $configFile }}]
           env:
             - name: ALTAIR_POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -69,15 +93,25 @@ spec:
             # Empty if Kubernetes does not label pods with their zone.
             - name: ALTAIR_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            {{- with .Values.security.secret }}
+            {{- with include "altair.adminSecret" . }}
             - name: ALTAIR_ADMIN_PASSWORD
               valueFrom: { secretKeyRef: { name: {{ . }}, key: password } }
+            {{- end }}
+            {{- if $external }}
+            - name: ALTAIR_NODE_IP
+              valueFrom: { fieldRef: { fieldPath: status.hostIP } }
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
             - { name: grpc, containerPort: 7400 }
             - { name: http, containerPort: 8080 }
             - { name: kafka, containerPort: 9092 }
             - { name: peer, containerPort: 7500 }
+            {{- if $external }}
+            - { name: kafka-external, containerPort: 9094 }
+            {{- end }}
           # Allows up to an hour for log recovery after a crash.
           startupProbe:
             httpGet: { path: /health/live, port: http, scheme: {{ $scheme }} }
@@ -95,25 +129,44 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 1
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          {{- include "altair.containerSecurityContext" . | nindent 10 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/altair }
             - { name: config, mountPath: /etc/altair }
+            {{- if or $generatesCa $readsNode }}
+            - { name: generated, mountPath: /run/altair, readOnly: true }
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: config
           projected:
             defaultMode: 0440
             sources:
               - configMap: { name: {{ include "altair.name" . }} }
-              {{- with .Values.tls.secret }}
-              - secret: { name: {{ . }} }
+              {{- with include "altair.tlsSecret" . }}
+              - secret: { name: {{ . }}{{ if $generatesCa }}, items: [{ key: ca.crt, path: ca.crt }]{{ end }} }
               {{- end }}
               {{- with (.Values.encryption).secret }}
               - secret: { name: {{ . }}, items: [{ key: disk.keys, path: disk.keys }] }
               {{- end }}
+        {{- if or $generatesCa $readsNode }}
+        - { name: generated, emptyDir: { medium: Memory } }
+        {{- end }}
+        {{- if $generatesCa }}
+        - { name: ca, secret: { secretName: {{ $name }}-ca, defaultMode: 0440 } }
+        {{- end }}
+        {{- if $readsNode }}
+        - name: kubernetes-api
+          projected:
+            sources:
+              - serviceAccountToken: { path: token }
+              - configMap: { name: kube-root-ca.crt }
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

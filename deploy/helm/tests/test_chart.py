@@ -1,0 +1,178 @@
+"""Installs and upgrades the chart, and connects clients to the brokers that it configures."""
+
+import json
+import tempfile
+import unittest
+from pathlib import Path
+
+import api_server
+import nodes
+from api_server import CHART, Release, run, wait_for
+
+EXAMPLES = CHART.parent / "values"
+PREVIOUS_RELEASE = "c44ff47c"
+SWITCHES = "--set=security.enabled=true,externalAccess.enabled=true,ingress.enabled=true"
+
+
+def stop(process):
+    process.kill()
+    process.wait()
+
+
+def setUpModule():
+    directory = tempfile.TemporaryDirectory()
+    unittest.addModuleCleanup(directory.cleanup)
+    for process in api_server.start(directory.name):
+        unittest.addModuleCleanup(stop, process)
+    nodes.create_network()
+
+
+class ChartTest(unittest.TestCase):
+    def install(self, namespace, *args, chart=CHART):
+        release = Release(namespace)
+        release.upgrade(*args, chart=chart)
+        self.addCleanup(release.helm, "uninstall altair")
+        return release
+
+
+class Installation(ChartTest):
+    def test_api_server_accepts_every_example(self):
+        release = Release("examples")
+        options = [f"--values={path}" for path in EXAMPLES.glob("*.yaml")]
+        options += [f"--set={key}.enabled=true" for key in ("security", "externalAccess", "ingress")]
+        options += [
+            f"{SWITCHES},externalAccess.type=LoadBalancer,externalAccess.hosts.2=2001:db8::2,replicas=12"
+        ]
+        create = "create --dry-run=server --validate=strict --warnings-as-errors -f -"
+        for option in options:
+            with self.subTest(option):
+                release.kubectl(create, release.helm("template altair", CHART, option))
+        release.kubectl(create, (CHART.parents[1] / "kubernetes/altair.yaml").read_text())
+
+    def test_credentials_survive_scaling_and_reinstallation(self):
+        release = self.install("credentials", SWITCHES)
+
+        def state():
+            credentials = [nodes.read_secret(release, name) for name in ("altair-admin", "altair-ca")]
+            return credentials, release.get("statefulset/altair")["spec"]["template"]
+
+        before = state()
+        release.upgrade(SWITCHES, "--set=replicas=5")
+        self.assertEqual(state(), before, "scaling must not restart the brokers either")
+        release.get("service/altair-5-external")
+        release.helm("uninstall altair")
+        release.upgrade(SWITCHES)
+        self.assertEqual(state(), before)
+        with self.assertRaisesRegex(AssertionError, "immutable"):
+            release.kubectl("apply -f -", release.helm("template altair", CHART, SWITCHES))
+
+    def test_previous_chart_upgrades_with_the_same_configuration(self):
+        run(
+            "git -C",
+            CHART.parents[2],
+            "archive",
+            "-o",
+            Path("previous.tar").resolve(),
+            PREVIOUS_RELEASE,
+            "deploy",
+        )
+        run("tar -xf previous.tar")
+        for name, option in {
+            "secured": "--values=deploy/helm/values/secured.yaml",
+            "password": "--set=security.secret=mine",
+        }.items():
+            release = self.install(name, option, chart="deploy/helm/altair")
+            before = release.get("configmap/altair")["data"]
+            release.upgrade("--reuse-values")
+            self.assertEqual(release.get("configmap/altair")["data"], before)
+            brokers, clients = release.get("networkpolicy/altair")["spec"]["ingress"]
+            self.assertEqual(
+                brokers["from"], [{"podSelector": release.get("statefulset/altair")["spec"]["selector"]}]
+            )
+            self.assertEqual([port["port"] for port in clients["ports"]], [7400, 8080, 9092])
+        release.upgrade("--reuse-values", SWITCHES)
+
+    def test_invalid_values_are_rejected(self):
+        for values, message in [
+            ("externalAccess.type=ClusterIP", "NodePort"),
+            ("externalAccess.hosts.1=broker:9092", "pattern"),
+            ("externalAccess.enabled=true,tls.certManager.enabled=true", "address of broker 1"),
+        ]:
+            with self.assertRaisesRegex(AssertionError, message):
+                run("helm template altair", CHART, "--set", values)
+
+
+class Clients(ChartTest):
+    TOPIC = '--set-json=apply.resources={"topics":[{"name":"orders","partitions":6}]}'
+
+    def test_node_ports_and_ingress_host(self):
+        values = "externalAccess.enabled=true,ingress.enabled=true"
+        values += ",ingress.host=a.example.com,config.http.hosts=b.example.com"
+        release = self.start("plain", "--set", values, self.TOPIC)
+        self.check_clients(release, "192.0.2.12:30011", "192.0.2.12:30041", secured=False)
+        for host, status in {"a": "200", "b": "200", "c": "403"}.items():
+            request = f"curl -so /dev/null -w %{{http_code}} -H accept-language:en -H host:{host}.example.com"
+            self.assertEqual(run(request, "http://10.244.1.2:8080/api/v1/topics"), status)
+
+    def test_secured_node_ports(self):
+        release = self.start("node-ports", SWITCHES, self.TOPIC)
+        self.check_clients(release, "192.0.2.11:30011", "192.0.2.11:30041", secured=True)
+
+    def test_load_balancers_and_racks(self):
+        release = self.start("balanced", "--values", EXAMPLES / "external.yaml")
+        host = "altair-1.brokers.example.com"
+        status = self.check_clients(release, f"{host}:9092", f"{host}:7400", secured=True)
+        for number in nodes.BROKERS:
+            self.assertIn(f"zone-{number}", status)
+
+    def start(self, namespace, *args):
+        release = self.install(namespace, *args)
+        release.kubectl("create configmap kube-root-ca.crt --from-file=ca.crt=apiserver.crt")
+        spec = release.get("statefulset/altair")["spec"]
+        brokers = [nodes.Pod(release, spec["template"], number) for number in nodes.BROKERS]
+        nodes.route_services(release, brokers)
+        for pod in brokers:
+            self.addCleanup(stop, pod.start())
+        release.kubectl("create -f -", release.helm("get hooks altair"))
+        job = nodes.Pod(release, release.get("job/altair-apply")["spec"]["template"], nodes.CLIENT)
+        self.assertFalse(spec["selector"]["matchLabels"].items() <= job.labels.items())
+        probe = spec["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]
+        for number in nodes.BROKERS:
+            wait_for(f"curl -fksS {probe['scheme']}://10.244.{number}.2:8080{probe['path']}")
+        self.assertEqual(job.start().wait(), 0, (job.directory / "log").read_text())
+        return release
+
+    def check_clients(self, release, kafka, grpc, secured):
+        """Writes and reads every partition with both clients on both sides. Returns the status."""
+        cli, kcat = "altair-cli --timeout 60s", "kcat -m 60"
+        if secured:
+            Path("ca.crt").write_text(nodes.read_secret(release, "altair-ca")["ca.crt"])
+            with self.assertRaisesRegex(AssertionError, "authenticat"):
+                run(*nodes.client_command("outside", f"{cli} --ca ca.crt --addr {grpc} topic list"))
+            password = nodes.read_secret(release, "altair-admin")["password"]
+            cli = f"ALTAIR_PASSWORD={password} {cli} --user admin --ca ca.crt"
+            kcat += " -X security.protocol=SASL_SSL -X ssl.ca.location=ca.crt -X sasl.mechanism=SCRAM-SHA-256"
+            kcat += f" -X sasl.username=admin -X sasl.password={password}"
+            kcat += " -X ssl.endpoint.identification.algorithm=https"
+        service, written = f"altair.{release.namespace}.svc", []
+        sides = {"outside": (kafka, grpc), f"pod{nodes.CLIENT}": (f"{service}:9092", f"{service}:7400")}
+        for side, addresses in sides.items():
+            kafka_client, grpc_client = f"{kcat} -b {addresses[0]} -t orders", f"{cli} --addr {addresses[1]}"
+            brokers = json.loads(run(*nodes.client_command(side, f"{kafka_client} -L -J")))["brokers"]
+            self.assertEqual([".svc:" in broker["name"] for broker in brokers], [side != "outside"] * 3)
+            for partition in range(6):
+                written += [f"{side}-kafka-{partition}", f"{side}-grpc-{partition}"]
+                run(
+                    *nodes.client_command(side, f"{kafka_client} -P -p {partition}"), stdin=written[-2] + "\n"
+                )
+                run(
+                    *nodes.client_command(
+                        side, f"{grpc_client} produce orders --partition {partition} {written[-1]}"
+                    )
+                )
+            for consume in (
+                f"{kafka_client} -C -e",
+                f"{grpc_client} consume orders --from earliest -n {len(written)} -o value",
+            ):
+                self.assertCountEqual(run(*nodes.client_command(side, consume)).split(), written)
+        return run(*nodes.client_command("outside", f"{cli} --addr {grpc} cluster status"))
