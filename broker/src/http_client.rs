@@ -124,6 +124,12 @@ impl HttpClient {
     }
 }
 
+/// Returns true if `text` is an absolute HTTP or HTTPS URL.
+pub(crate) fn is_http_url(text: &str) -> bool {
+    let uri = text.parse::<Uri>();
+    uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some())
+}
+
 fn is_https(address: &str) -> bool {
     address.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
 }

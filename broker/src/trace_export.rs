@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::{Backoff, CompletedSpan, SpanRecorder};
 use engine::runtime::{Clock, Env};
-use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use percent_encoding::percent_decode_str;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::config::TelemetryConfig;
-use crate::http_client::{HttpClient, HttpClientError, REQUEST_TIMEOUT, redact};
+use crate::http_client::{HttpClient, HttpClientError, REQUEST_TIMEOUT, is_http_url, redact};
 
 /// Maximum number of spans queued for export. This is about one second of a busy broker's spans, or a few
 /// MiB.
@@ -65,12 +65,6 @@ struct CollectorConfig {
 struct SpanExportMetrics {
     sent: Counter,
     dropped: Counter,
-}
-
-/// Returns true if `text` is an HTTP or HTTPS URL with a host.
-pub(crate) fn is_valid_endpoint(text: &str) -> bool {
-    let uri = text.parse::<Uri>();
-    uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some())
 }
 
 /// Starts the span exporter if the configuration or the environment specifies a collector, and returns the
@@ -136,7 +130,7 @@ impl CollectorConfig {
         let address = traces_endpoint.or_else(|| {
             base.or_else(|| non_empty_var("OTEL_EXPORTER_OTLP_ENDPOINT")).map(with_traces_path)
         })?;
-        if !is_valid_endpoint(&address) {
+        if !is_http_url(&address) {
             tracing::warn!(
                 "trace export is disabled: the OTLP endpoint in the environment is not a URL such as \
                      http://127.0.0.1:4318"

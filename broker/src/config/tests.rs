@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::*;
 
 mod secrets;
+mod sso;
 
 /// Loads a configuration from the given file contents, environment variables and `--set` flags.
 fn load_text(text: &[u8], env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<LoadedConfig, ConfigError> {

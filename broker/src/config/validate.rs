@@ -7,8 +7,9 @@ use settings::address_validation::{validate_advertised, validate_host_port};
 use tracing::level_filters::STATIC_MAX_LEVEL;
 
 use super::BrokerConfig;
+use crate::http_client::is_http_url;
 use crate::tls_cert_reloading::is_server_only;
-use crate::{logging, trace_export};
+use crate::logging;
 
 /// Maximum length, in bytes, of a string that a broker announces to its peers.
 const MAX_ANNOUNCED_BYTES: usize = 1024;
@@ -103,16 +104,20 @@ fn check_sso(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
         return;
     }
     violations.add_if(
-        config.oidc.issuer.is_empty(),
+        !is_http_url(&config.oidc.issuer),
         "security.oidc.issuer",
-        "is required for single sign-on",
-        "",
+        "must be the identity provider's HTTP or HTTPS URL for single sign-on",
+        "security.oidc.issuer: https://login.example.com/realms/shop",
     );
-    let url = sso.console_url.parse::<http::Uri>();
-    let is_valid =
-        url.is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")) && url.path().ends_with('/'));
     violations.add_if(
-        !is_valid || sso.console_url.contains(['?', '#', '@']),
+        !sso.discovery_url.is_empty() && !is_http_url(&sso.discovery_url),
+        "security.sso.discovery_url",
+        "must be an HTTP or HTTPS URL",
+        "security.sso.discovery_url: https://login.internal/.well-known/openid-configuration",
+    );
+    let url = &sso.console_url;
+    violations.add_if(
+        !is_http_url(url) || !url.ends_with('/') || url.contains(['?', '#', '@']),
         "security.sso.console_url",
         "must be the console's HTTP or HTTPS URL, with a trailing slash and no query or fragment",
         "security.sso.console_url: https://altair.example.com/",
@@ -205,7 +210,7 @@ fn check_strings(config: &BrokerConfig, violations: &mut ConfigViolationCollecto
     }
     let collector = config.telemetry.otlp_endpoint.trim();
     violations.add_if(
-        !collector.is_empty() && !trace_export::is_valid_endpoint(collector),
+        !collector.is_empty() && !is_http_url(collector),
         "telemetry.otlp_endpoint",
         format!("{:?} is not a valid HTTP or HTTPS URL", crate::http_client::redact(collector)),
         "telemetry.otlp_endpoint: http://127.0.0.1:4318",
