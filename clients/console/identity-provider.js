@@ -49,6 +49,8 @@ export async function startIdentityProvider(issuer, clients) {
       ? serveLogin(provider, request, response)
       : serveProtocol(request, response),
   );
+  // On a slow machine, closing an idle connection could race with its next request.
+  server.keepAliveTimeout = 0;
   await once(server.listen(Number(new URL(issuer).port), "127.0.0.1"), "listening");
   return server;
 }

@@ -85,6 +85,8 @@ async function startIngress() {
     );
     request.pipe(forwarded).on("error", () => response.destroy());
   });
+  // On a slow machine, closing an idle connection could race with its next request.
+  ingress.keepAliveTimeout = 0;
   await once(ingress.listen(ingressPort, "127.0.0.1"), "listening");
   return ingress;
 }
