@@ -8,8 +8,8 @@ use tracing::level_filters::STATIC_MAX_LEVEL;
 
 use super::BrokerConfig;
 use crate::http_client::is_http_url;
-use crate::tls_cert_reloading::is_server_only;
 use crate::logging;
+use crate::tls_cert_reloading::is_server_only;
 
 /// Maximum length, in bytes, of a string that a broker announces to its peers.
 const MAX_ANNOUNCED_BYTES: usize = 1024;
