@@ -25,6 +25,25 @@ async function resetToEarliest(group, option) {
   return partitions.filter((entry) => entry.committed_offset === 0).map((entry) => `${entry.topic}/${entry.partition}`);
 }
 
+test("a queue reset that fails for one partition is reported as an error", testOptions, async () => {
+  await post("/topics", { name: "pies", partitions: 2 });
+  await post("/queues", { name: "ovens", topics: ["pies"] });
+  // A single broker cannot lose the leader of just one partition.
+  await page.route("**/queues/ovens/seek", async (route) => {
+    const json = await (await route.fetch()).json();
+    Object.assign(json.offsets[1], { from: null, to: null, error: { status: 503, detail: "no leader" } });
+    await route.fulfill({ status: 207, json });
+  });
+  await page.goto(`${broker.address}/#/queues/ovens`);
+  await page.getByRole("button", { name: "Reset offsets…" }).click();
+  await page.getByLabel("Reset to").selectOption("earliest");
+  await page.getByText("the reset would fail for pies/1: no leader").waitFor();
+  await page.getByRole("button", { name: "Reset offsets", exact: true }).click();
+  await page.getByRole("dialog").getByText("the reset failed for pies/1: no leader").waitFor();
+  assert.equal(await page.getByText("The offsets of ovens were reset").count(), 0);
+  await page.keyboard.press("Escape");
+});
+
 test("a reset of one partition or topic leaves the other offsets unchanged", testOptions, async () => {
   const offsets = ["cakes", "teas"].flatMap((topic) => [0, 1].map((partition) => ({ topic, partition, offset: 1 })));
   for (const name of ["cakes", "teas"]) await post("/topics", { name, partitions: 2 });

@@ -147,7 +147,14 @@ import { parseJsonExactly } from "./json-fields.js";
  */
 /** @typedef {{ name: string, records_per_second: number, bytes_per_second: number, size_bytes: number }} TopicStats */
 /** @typedef {Throughput & { connections: number, topics: TopicStats[], history: Throughput[] }} Stats */
-/** @typedef {{ topic: string, partition: number, from: number | null, to: number | null }} OffsetChange */
+/**
+ * @typedef {object} OffsetChange
+ * @property {string} topic
+ * @property {number} partition
+ * @property {number | null} from
+ * @property {number | null} to
+ * @property {{ detail: string }} [error] why the reset failed for this partition
+ */
 /**
  * @typedef {object} QueuePartition
  * @property {string} topic

@@ -1,6 +1,6 @@
 // The pause, delete and offset reset dialogs that consumer groups, queues and subscriptions share.
 
-import { apiRequest } from "./api.js";
+import { ApiError, apiRequest } from "./api.js";
 import { dataTable, errorBox, formField, openDialog, selectInput, showToast } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatNumber, pluralize, UNKNOWN } from "./format.js";
@@ -146,8 +146,14 @@ export function openResetOffsetsDialog({
     ],
     onSubmit: async (values) => {
       const { offsets } = await apiRequest("POST", url, { body: buildBody(values) });
-      showToast(`The offsets of ${name} were reset. ${summarizeReset(offsets).text}`);
       onDone();
+      const error = partialResetError(
+        offsets,
+        "failed",
+        "the other partitions were reset, and a retry resets them again",
+      );
+      if (error) throw error;
+      showToast(`The offsets of ${name} were reset. ${summarizeReset(offsets).text}`);
     },
   });
   setResetEnabled = setSubmitEnabled;
@@ -182,6 +188,20 @@ function scopeFields(topics, partitions, preselected) {
 }
 
 /**
+ * Returns an error that names the partitions for which a reset failed (HTTP 207), or undefined if there are none.
+ * @param {OffsetChange[]} changes
+ * @param {"failed" | "would fail"} outcome
+ * @param {string} hint
+ */
+function partialResetError(changes, outcome, hint) {
+  const failed = changes.filter(({ error }) => error);
+  if (failed.length === 0) return undefined;
+  const names = failed.map(({ topic, partition }) => `${topic}/${partition}`).join(", ");
+  const cause = failed[0]?.error;
+  return new ApiError({ ...cause, detail: `the reset ${outcome} for ${names}: ${cause?.detail}`, hint });
+}
+
+/**
  * Describes how many records an offset reset replays and skips.
  * @param {OffsetChange[]} changes
  */
@@ -205,7 +225,9 @@ function summarizeReset(changes) {
  */
 function resetPreview(changes) {
   const { text, skipsRecords } = summarizeReset(changes);
+  const error = partialResetError(changes, "would fail", "the preview covers only the other partitions");
   return [
+    error && errorBox(error),
     h("p", { class: skipsRecords ? "impact warn" : "impact" }, text),
     h(
       "details",
