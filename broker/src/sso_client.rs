@@ -14,7 +14,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -24,6 +24,9 @@ use crate::jwks_refresh::{discovery_url, fetch_jwks};
 
 /// Minimum time between two discovery requests, because any client can start a login.
 const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a logout waits for the discovery document. The session is already revoked, so the broker closes
+/// the connection after as little as 3 seconds.
+const LOGOUT_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a provider's error text in responses and logs.
 const MAX_ERROR_CHARS: usize = 500;
 /// Everything but the unreserved characters of RFC 3986.
@@ -33,13 +36,9 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub(crate) struct SsoClient {
     oidc: OidcConfig,
     sso: SsoConfig,
-    discovery: Mutex<DiscoveryCache>,
-}
-
-#[derive(Default)]
-struct DiscoveryCache {
-    attempted_at: Option<Instant>,
-    metadata: Option<Arc<ProviderMetadata>>,
+    /// When the last discovery request ended. Locked during a request.
+    last_discovery: Mutex<Option<Instant>>,
+    cached_metadata: Mutex<Option<Arc<ProviderMetadata>>>,
 }
 
 /// The fields of the discovery document that the code flow uses.
@@ -114,7 +113,11 @@ impl SsoProvider for SsoClient {
 
     fn logout_url(&self, id_token: Option<String>) -> BoxFuture<'_, Option<String>> {
         async move {
-            let metadata = self.metadata().await.ok()?;
+            let cached = self.cached_metadata.lock().await.clone();
+            let metadata = match cached {
+                Some(metadata) => metadata,
+                None => timeout(LOGOUT_DISCOVERY_TIMEOUT, self.metadata()).await.ok()?.ok()?,
+            };
             let mut query = vec![
                 ("client_id", self.sso.client_id.as_str()),
                 ("post_logout_redirect_uri", self.console_url()),
@@ -130,19 +133,24 @@ impl SsoProvider for SsoClient {
 
 impl SsoClient {
     pub(crate) fn new(oidc: &OidcConfig, sso: &SsoConfig) -> Self {
-        Self { oidc: oidc.clone(), sso: sso.clone(), discovery: Mutex::default() }
+        Self {
+            oidc: oidc.clone(),
+            sso: sso.clone(),
+            last_discovery: Mutex::default(),
+            cached_metadata: Mutex::default(),
+        }
     }
 
     /// Returns the discovery document. If a refresh fails, the previous document remains in use.
     async fn metadata(&self) -> Result<Arc<ProviderMetadata>, ApiError> {
-        let mut cache = self.discovery.lock().await;
-        if cache.attempted_at.is_none_or(|time| time.elapsed() >= MIN_DISCOVERY_INTERVAL) {
+        let mut last_discovery = self.last_discovery.lock().await;
+        if last_discovery.is_none_or(|time| time.elapsed() >= MIN_DISCOVERY_INTERVAL) {
             if let Ok(metadata) = self.discover().await {
-                cache.metadata = Some(Arc::new(metadata));
+                *self.cached_metadata.lock().await = Some(Arc::new(metadata));
             }
-            cache.attempted_at = Some(Instant::now());
+            *last_discovery = Some(Instant::now());
         }
-        cache.metadata.clone().ok_or_else(provider_unavailable)
+        self.cached_metadata.lock().await.clone().ok_or_else(provider_unavailable)
     }
 
     async fn discover(&self) -> Result<ProviderMetadata, ApiError> {
@@ -315,6 +323,19 @@ mod tests {
             let parsed = parse_metadata(document.to_string().as_bytes(), url, allows_http);
             assert_eq!(parsed.is_ok(), is_valid, "{document}");
         }
+    }
+
+    #[tokio::test]
+    async fn logout_completes_while_a_discovery_request_hangs() {
+        let client = SsoClient::new(&OidcConfig::default(), &SsoConfig::default());
+        let pending_request = client.last_discovery.lock().await;
+        assert_eq!(client.logout_url(None).await, None);
+        let document =
+            br#"{ "issuer": "a", "authorization_endpoint": "https://a", "token_endpoint": "https://a",
+            "jwks_uri": "https://a", "end_session_endpoint": "https://a/logout" }"#;
+        *client.cached_metadata.lock().await = Some(Arc::new(parse_metadata(document, "a", false).unwrap()));
+        assert!(client.logout_url(None).now_or_never().flatten().unwrap().starts_with("https://a/logout?"));
+        drop(pending_request);
     }
 
     #[test]
