@@ -7,19 +7,19 @@ metadata:
   name: altair
   labels:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
 spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: altair
-      app.kubernetes.io/instance: altair
+      app.kubernetes.io/instance: "altair"
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: altair
-              app.kubernetes.io/instance: altair
+              app.kubernetes.io/instance: "altair"
     - ports:
         - port: 7400
         - port: 8080
@@ -32,13 +32,13 @@ metadata:
   name: altair
   labels:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: altair
-      app.kubernetes.io/instance: altair
+      app.kubernetes.io/instance: "altair"
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -46,7 +46,7 @@ metadata:
   name: altair
   labels:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
 data:
   altair.yaml: |
     node:
@@ -80,11 +80,11 @@ metadata:
   name: altair
   labels:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
 spec:
   selector:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
   ports:
     - { name: grpc, port: 7400, targetPort: grpc }
     - { name: http, port: 8080, targetPort: http }
@@ -98,14 +98,14 @@ metadata:
   name: altair-peers
   labels:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
     app.kubernetes.io/component: peers
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
   ports:
     - { name: peer, port: 7500, targetPort: peer }
     - { name: grpc, port: 7400, targetPort: grpc }
@@ -118,7 +118,7 @@ metadata:
   name: altair
   labels:
     app.kubernetes.io/name: altair
-    app.kubernetes.io/instance: altair
+    app.kubernetes.io/instance: "altair"
 spec:
   serviceName: altair-peers
   replicas: 3
@@ -130,12 +130,12 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: altair
-      app.kubernetes.io/instance: altair
+      app.kubernetes.io/instance: "altair"
   template:
     metadata:
       labels:
         app.kubernetes.io/name: altair
-        app.kubernetes.io/instance: altair
+        app.kubernetes.io/instance: "altair"
       annotations:
         # A configuration change triggers a rolling restart.
         checksum/config: 4b56739197851f681ac71b1392c323c985be8d256dcaa29392568392e83d5eb6
@@ -160,7 +160,7 @@ spec:
                 labelSelector:
                   matchLabels:
                     app.kubernetes.io/name: altair
-                    app.kubernetes.io/instance: altair
+                    app.kubernetes.io/instance: "altair"
       containers:
         - name: altair
           image: altair:dev

@@ -6,7 +6,7 @@
 
 {{- define "altair.labels" -}}
 app.kubernetes.io/name: altair
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end }}
 
 {{- /* The seed brokers bootstrap the cluster, and brokers that are added later join through them. */}}
@@ -72,6 +72,19 @@ security:
 {{- else }}
 {{- include "altair.config" . }}
 {{- end }}
+{{- end }}
+
+{{- /* The ports of the client listeners by name, as YAML. `config` can move them, with nested or dotted keys. */}}
+{{- define "altair.clientPorts" -}}
+{{- $config := .Values.config | default dict }}
+{{- $ports := dict "grpc" 7400 "http" 8080 "kafka" 9092 }}
+{{- if (.Values.externalAccess).enabled }}{{ $_ := set $ports "secondKafka" 9094 }}{{ end }}
+{{- range $name, $key := dict "grpc" "grpc.addr" "http" "http.addr" "kafka" "kafka.addr" "secondKafka" "kafka.internal_addr" }}
+{{- $path := splitList "." $key }}
+{{- $address := get $config $key | default (get (get $config (first $path) | default dict) (last $path)) }}
+{{- with toString $address | regexFind ":[0-9]+$" | trimPrefix ":" | atoi }}{{ $_ := set $ports $name . }}{{ end }}
+{{- end }}
+{{- toYaml $ports }}
 {{- end }}
 
 {{- /* The external addresses of a broker, as YAML. The argument is a list of the root context and the broker ID. */}}

@@ -8,7 +8,7 @@ env:
   {{- with include "altair.adminSecret" . }}
   - { name: ALTAIR_USER, value: {{ ((($.Values.config).security).admin).name | default "admin" | quote }} }
   - name: ALTAIR_PASSWORD
-    valueFrom: { secretKeyRef: { name: {{ . }}, key: password } }
+    valueFrom: { secretKeyRef: { name: {{ quote . }}, key: password } }
   {{- end }}
   {{- with .Values.apply.extraEnv }}
   {{- toYaml . | nindent 2 }}
@@ -45,7 +45,7 @@ spec:
   template:
     metadata:
       # These labels must not match the selectors of the brokers' Services, disruption budget and network policy.
-      labels: { app.kubernetes.io/name: altair-apply, app.kubernetes.io/instance: {{ .Release.Name }} }
+      labels: { app.kubernetes.io/name: altair-apply, app.kubernetes.io/instance: {{ quote .Release.Name }} }
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false
@@ -70,6 +70,6 @@ spec:
             sources:
               - configMap: { name: {{ $name }} }
               {{- with include "altair.tlsSecret" . }}
-              - secret: { name: {{ . }}, items: [{ key: ca.crt, path: ca.crt }] }
+              - secret: { name: {{ quote . }}, items: [{ key: ca.crt, path: ca.crt }] }
               {{- end }}
 {{- end }}

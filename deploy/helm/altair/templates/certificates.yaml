@@ -18,7 +18,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "altair.labels" . | nindent 4 }}
 spec:
-  secretName: {{ include "altair.tlsSecret" . }}
+  secretName: {{ include "altair.tlsSecret" . | quote }}
   commonName: altair-broker
   dnsNames: {{ toJson $names }}
   ipAddresses: {{ toJson $addresses }}

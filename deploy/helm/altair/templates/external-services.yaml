@@ -1,8 +1,15 @@
 {{- if (.Values.externalAccess).enabled }}
 {{- $access := .Values.externalAccess }}
+{{- $usedPorts := list }}
 {{- range $id := untilStep 1 (int (add1 .Values.replicas)) 1 }}
 {{- $pod := printf "%s-%d" (include "altair.name" $) $id }}
 {{- $broker := include "altair.external" (list $ $id) | fromYaml }}
+{{- range $broker.nodePorts }}
+{{- if has . $usedPorts }}
+{{- fail (printf "node port %v is needed twice: set externalAccess.kafkaNodePortBase and externalAccess.grpcNodePortBase at least %v apart" . $.Values.replicas) }}
+{{- end }}
+{{- $usedPorts = append $usedPorts . }}
+{{- end }}
 {{- $annotations := dict }}
 {{- with $broker.dnsName }}{{ $annotations = dict "external-dns.alpha.kubernetes.io/hostname" . }}{{ end }}
 ---

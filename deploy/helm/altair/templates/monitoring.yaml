@@ -18,13 +18,13 @@ spec:
       {{- if include "altair.tlsSecret" . }}
       scheme: https
       tlsConfig:
-        ca: { secret: { name: {{ include "altair.tlsSecret" . }}, key: ca.crt } }
+        ca: { secret: { name: {{ include "altair.tlsSecret" . | quote }}, key: ca.crt } }
         serverName: {{ include "altair.name" . }}.{{ .Release.Namespace }}.svc
       {{- end }}
       {{- with .Values.monitoring.secret }}
       basicAuth:
-        username: { name: {{ . }}, key: username }
-        password: { name: {{ . }}, key: password }
+        username: { name: {{ quote . }}, key: username }
+        password: { name: {{ quote . }}, key: password }
       {{- end }}
       relabelings:
         - { targetLabel: cluster, replacement: {{ include "altair.name" . }} }

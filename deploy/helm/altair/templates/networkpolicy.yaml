@@ -14,18 +14,13 @@ spec:
         - podSelector:
             matchLabels: {{- include "altair.labels" . | nindent 14 }}
     - ports:
-        - port: 7400
-        - port: 8080
-        - port: 9092
-        {{- if ((.Values.config).kafka).internal_addr | toString | regexMatch ":[0-9]+$" }}
-        - port: {{ regexFind "[0-9]+$" .Values.config.kafka.internal_addr }}
-        {{- else if (.Values.externalAccess).enabled }}
-        - port: 9094
+        {{- range include "altair.clientPorts" . | fromYaml }}
+        - port: {{ . }}
         {{- end }}
       {{- with (.Values.networkPolicy).clients }}
       from:
         - podSelector:
-            matchLabels: { app.kubernetes.io/name: altair-apply, app.kubernetes.io/instance: {{ $.Release.Name }} }
+            matchLabels: { app.kubernetes.io/name: altair-apply, app.kubernetes.io/instance: {{ quote $.Release.Name }} }
         {{- toYaml . | nindent 8 }}
       {{- end }}
 {{- end }}

@@ -16,7 +16,7 @@ metadata:
   labels: {{- include "altair.labels" . | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $role }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Values.pod.serviceAccountName | default $name }}, namespace: {{ quote .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ .Values.pod.serviceAccountName | default $name | quote }}, namespace: {{ quote .Release.Namespace }} }
 {{- if not .Values.pod.serviceAccountName }}
 ---
 apiVersion: v1

@@ -9,6 +9,7 @@
 {{- end }}
 {{- $scheme := empty (include "altair.tlsSecret" .) | ternary "HTTP" "HTTPS" }}
 {{- $external := (.Values.externalAccess).enabled }}
+{{- $ports := include "altair.clientPorts" . | fromYaml }}
 {{- $generatesCa := include "altair.generatesCa" . }}
 {{- $readsNode := (.Values.rackAwareness).enabled }}
 {{- $configFile := empty $external | ternary "/etc/altair/altair.yaml" "/etc/altair/altair-$(ALTAIR_NUMBER).yaml" }}
@@ -95,7 +96,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             {{- with include "altair.adminSecret" . }}
             - name: ALTAIR_ADMIN_PASSWORD
-              valueFrom: { secretKeyRef: { name: {{ . }}, key: password } }
+              valueFrom: { secretKeyRef: { name: {{ quote . }}, key: password } }
             {{- end }}
             {{- if $external }}
             - name: ALTAIR_NODE_IP
@@ -105,12 +106,12 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            - { name: grpc, containerPort: 7400 }
-            - { name: http, containerPort: 8080 }
-            - { name: kafka, containerPort: 9092 }
+            - { name: grpc, containerPort: {{ $ports.grpc }} }
+            - { name: http, containerPort: {{ $ports.http }} }
+            - { name: kafka, containerPort: {{ $ports.kafka }} }
             - { name: peer, containerPort: 7500 }
             {{- if $external }}
-            - { name: kafka-external, containerPort: 9094 }
+            - { name: kafka-external, containerPort: {{ $ports.secondKafka }} }
             {{- end }}
           # Allows up to an hour for log recovery after a crash.
           startupProbe:
@@ -146,10 +147,10 @@ spec:
             sources:
               - configMap: { name: {{ include "altair.name" . }} }
               {{- with include "altair.tlsSecret" . }}
-              - secret: { name: {{ . }}{{ if $generatesCa }}, items: [{ key: ca.crt, path: ca.crt }]{{ end }} }
+              - secret: { name: {{ quote . }}{{ if $generatesCa }}, items: [{ key: ca.crt, path: ca.crt }]{{ end }} }
               {{- end }}
               {{- with (.Values.encryption).secret }}
-              - secret: { name: {{ . }}, items: [{ key: disk.keys, path: disk.keys }] }
+              - secret: { name: {{ quote . }}, items: [{ key: disk.keys, path: disk.keys }] }
               {{- end }}
         {{- if or $generatesCa $readsNode }}
         - { name: generated, emptyDir: { medium: Memory } }
@@ -173,6 +174,6 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources: { requests: { storage: {{ .Values.storage.size }} } }
