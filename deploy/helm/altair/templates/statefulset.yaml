@@ -45,9 +45,9 @@ spec:
         {{- end }}
     spec:
       # Shutdown takes 5 s for Services to update, then up to 20 s to transfer leadership and flush data.
-      terminationGracePeriodSeconds: 60
-      automountServiceAccountToken: false
-      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ dig "terminationGracePeriodSeconds" 60 .Values.pod | toJson }}
+      automountServiceAccountToken: {{ dig "automountServiceAccountToken" false .Values.pod | toJson }}
+      enableServiceLinks: {{ dig "enableServiceLinks" false .Values.pod | toJson }}
       {{- if not (hasKey .Values.pod "securityContext") }}
       {{- include "altair.podSecurityContext" . | nindent 6 }}
       {{- end }}
@@ -64,7 +64,7 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "altair.labels" . | nindent 20 }}
       {{- end }}
-      {{- with omit .Values.pod "initContainers" }}
+      {{- with omit .Values.pod "initContainers" "containers" "volumes" "terminationGracePeriodSeconds" "automountServiceAccountToken" "enableServiceLinks" }}
       {{- toYaml . | nindent 6 }}
       {{- end }}
       {{- if or $generatesCa $readsNode .Values.pod.initContainers }}
@@ -140,6 +140,9 @@ spec:
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+        {{- with .Values.pod.containers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
         - name: config
           projected:
@@ -165,7 +168,7 @@ spec:
               - serviceAccountToken: { path: token }
               - configMap: { name: kube-root-ca.crt }
         {{- end }}
-        {{- with .Values.extraVolumes }}
+        {{- with concat (.Values.extraVolumes | default list) (.Values.pod.volumes | default list) }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
