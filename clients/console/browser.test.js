@@ -661,7 +661,7 @@ test("every page fits a phone screen and passes the accessibility checks", testO
 
 test("the JavaScript package produces and consumes in a browser", testOptions, async () => {
   await post("/topics", { name: "package", partitions: 2 });
-  await page.route(`${broker.address}/package/*`, async (route) => {
+  await page.route(`${broker.address}/package/**`, async (route) => {
     const name = new URL(route.request().url()).pathname.replace("/package/", "");
     const body = await readFile(new URL(`../javascript/src/${name}`, import.meta.url));
     await route.fulfill({ body, contentType: "text/javascript" });
