@@ -22,7 +22,9 @@ async function resetToEarliest(group, option) {
   await page.getByRole("dialog").waitFor({ state: "detached" });
   /** @type {import("../../broker/http/assets/api.js").Group} */
   const { partitions = [] } = await (await fetch(`${broker.address}/api/v1/groups/${group}`)).json();
-  return partitions.filter((entry) => entry.committed_offset === 0).map((entry) => `${entry.topic}/${entry.partition}`);
+  const atStart = partitions.filter((entry) => entry.committed_offset === 0);
+  // The broker does not sort the topics by name.
+  return atStart.map((entry) => `${entry.topic}/${entry.partition}`).sort();
 }
 
 test("a queue reset that fails for one partition is reported as an error", testOptions, async () => {
