@@ -137,6 +137,8 @@ class Pod:
             (path, path, True) for path in ("/usr", "/bin", "/lib", "/lib64", "/proc") if Path(path).exists()
         ]
         mounts += [(shutil.which("altair"), "/altair", True), ("cluster-hosts", "/etc/hosts", True)]
+        # Every container runtime provides these devices, and a static binary reads them.
+        mounts += [(path, path, True) for path in ("/dev/random", "/dev/urandom")]
         for mount in container["volumeMounts"]:
             source = self.directory / mount["name"] / mount.get("subPath", "")
             mounts.append((source, mount["mountPath"], mount.get("readOnly")))
