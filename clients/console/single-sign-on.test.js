@@ -145,7 +145,7 @@ async function authorize(page, user, changes = {}) {
 test("a login returns to the requested page, and a logout ends both sessions", testOptions, async (t) => {
   const page = await openConsole(t, `${brokers[0]?.address}/#/topics`);
   await page.getByRole("link", { name: "Use single sign-on at localhost" }).click();
-  await logIn(page, "stranger");
+  await logIn(page, "denied-user");
   await page.getByRole("alert").getByText(`access_denied: ${DENIAL_TEXT}`).waitFor();
   await logIn(page, "ann");
   await page.getByRole("heading", { name: "Topics", exact: true }).waitFor();
