@@ -1,0 +1,275 @@
+//! Handles the commands that a queue task receives: settlements, seeks, cancellations, status queries and
+//! changes of its settings or partitions.
+
+use std::sync::Arc;
+
+use engine::queue::{AckState, Filter, OffsetRanges, QueueDefinition, QueueDispatcher};
+use mutant::Mutant;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::TopicPartition;
+
+use super::QueueTask;
+use crate::queues::lease_token::LeaseToken;
+use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
+use crate::queues::runtime::actor::command::{
+    DelayedRecordDueEntry, LocalLeaderPartition, QueueCommand, QueueStatusByPartition,
+};
+use crate::queues::runtime::actor::partition_leader_state::{
+    ItemResultsSender, PendingItemResult, QueuePartitionLeaderState, RequestResultCollector, not_leader_error,
+};
+use crate::queues::runtime::actor::settle::{SettlementWriteStatus, apply_settlement};
+use crate::queues::runtime::delayed_record_delivery;
+
+impl QueueTask {
+    pub(super) fn handle_command(&mut self, command: QueueCommand) {
+        match command {
+            QueueCommand::Receive(waiter) => {
+                self.last_request = Instant::now();
+                self.waiters.push_back(waiter);
+                if self.waiters.len() > self.prune_threshold {
+                    self.waiters.retain(|waiter| !waiter.reply.is_closed());
+                    self.prune_threshold = 2 * self.waiters.len() + 64;
+                }
+            }
+            QueueCommand::NotifyReady(reply) => {
+                self.last_request = Instant::now();
+                self.ready_watchers.retain(|watcher| !watcher.is_closed());
+                self.ready_watchers.push_back(reply);
+            }
+            QueueCommand::Settle(settlements, reply) => self.settle(settlements, reply),
+            QueueCommand::GetStatus(with_acked, reply) => {
+                drop(reply.send((self.statuses(with_acked), self.dead_lettered, self.discarded)))
+            }
+            QueueCommand::Seek(tp, offset, retries, reply) => {
+                let response =
+                    PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
+                let Some(partition) = self.find_partition(&tp) else {
+                    return response.complete(Err(not_leader_error()));
+                };
+                partition.outbox.seek = Some((offset, retries));
+                partition.outbox.responses.push(response);
+            }
+            QueueCommand::ForceAck(tp, offsets, reply) => {
+                let response =
+                    PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
+                match self.find_partition(&tp) {
+                    None => response.complete(Err(not_leader_error())),
+                    Some(_) if *tp.topic == *delayed_record_delivery::SCHEDULE_TOPIC => {
+                        self.cancels.push((tp, offsets, response))
+                    }
+                    Some(partition) => force_ack(partition, offsets, response),
+                }
+            }
+            QueueCommand::Park(lease, topic) => {
+                let dispatcher = self
+                    .find_partition(&lease.topic_partition)
+                    .and_then(|partition| partition.dispatcher.as_mut());
+                dispatcher
+                    .into_iter()
+                    .for_each(|dispatcher| dispatcher.park(lease.first, lease.number, topic));
+            }
+            QueueCommand::Unpark(topics) => {
+                let now_ms = self.update_time();
+                for dispatcher in
+                    self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut())
+                {
+                    topics.iter().for_each(|topic| dispatcher.unpark(*topic, now_ms));
+                }
+            }
+            QueueCommand::GetRecordStatus(tp, offset, reply) => {
+                let id = self.queue.id;
+                // The requester may have disconnected.
+                let _ = reply
+                    .send(self.find_partition(&tp).and_then(|partition| partition.record_status(id, offset)));
+            }
+            QueueCommand::ListDelayed(query) => self.delayed_queries.push(query),
+            QueueCommand::SetPartitions(led) => self.set_partitions(led),
+            QueueCommand::UpdateSettings(queue) => self.update_settings(queue),
+        }
+    }
+
+    /// Processes pending cancellations of delayed records. A record that is ready, is leased or has had a
+    /// failed attempt cannot be cancelled, because it may be in its target topic already or is about to be
+    /// written.
+    pub(super) fn process_cancels(&mut self) {
+        let id = self.queue.id;
+        for (tp, offsets, response) in std::mem::take(&mut self.cancels) {
+            let Some(partition) = self.find_partition(&tp) else {
+                response.complete(Err(not_leader_error()));
+                continue;
+            };
+            let is_unacked = offsets.iter().all(|offset| partition.is_unacked(id, *offset));
+            let cancellable = |offset: &u64| partition.dispatcher.as_ref()?.is_cancellable(*offset);
+            let cancellable: Option<Vec<bool>> = offsets.iter().map(cancellable).collect();
+            match cancellable {
+                _ if !is_unacked => {
+                    response.complete(Err(delayed_record_delivery::not_cancellable(&tp, &offsets)))
+                }
+                Some(all) if all.iter().all(|is_cancellable| *is_cancellable) => {
+                    force_ack(partition, offsets, response)
+                }
+                Some(_) => response.complete(Err(delayed_record_delivery::not_cancellable(&tp, &offsets)
+                    .reason("the delayed record has already reached its delivery time"))),
+                None if partition.init_failed || partition.backoff_until.is_some() => {
+                    response.complete(Err(not_leader_error()))
+                }
+                // The dispatcher is full, and it is unknown when it will resume reading.
+                None if partition.dispatcher.as_ref().is_some_and(QueueDispatcher::is_full) => {
+                    response.complete(Err(schedule_backlog_error()))
+                }
+                None => self.cancels.push((tp, offsets, response)),
+            }
+        }
+    }
+
+    pub(super) fn update_settings(&mut self, queue: Arc<QueueDefinition>) {
+        // The filter was validated when it was set.
+        self.filter = queue.settings.filter.as_deref().and_then(|text| Filter::parse(text).ok());
+        let now_ms = self.update_time();
+        let dispatchers = self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut());
+        for dispatcher in dispatchers {
+            dispatcher.set_max_attempts(queue.settings.max_attempts);
+            if should_retry_now(&self.queue, &queue) {
+                dispatcher.retry_now(now_ms);
+            }
+        }
+        self.queue = queue;
+    }
+
+    fn set_partitions(&mut self, led: Vec<LocalLeaderPartition>) {
+        let mut previous = std::mem::take(&mut self.partitions);
+        for (id, topic, replica) in led {
+            let is_same = |partition: &QueuePartitionLeaderState| {
+                Arc::ptr_eq(&partition.replica, &replica) && partition.topic == topic
+            };
+            let existing = previous.remove(&id).filter(is_same);
+            self.partitions.insert(
+                id,
+                existing.unwrap_or_else(|| {
+                    QueuePartitionLeaderState::new(id, topic, replica, self.generations.clone())
+                }),
+            );
+        }
+        for partition in previous.values_mut() {
+            partition.reset_dispatcher(&not_leader_error());
+            partition.update_budget(&self.read_ahead);
+        }
+    }
+
+    fn settle(&mut self, settlements: Vec<(LeaseToken, RequestedSettlement)>, reply: ItemResultsSender) {
+        let collector = RequestResultCollector::new(settlements.len(), reply);
+        let now_ms = self.update_time();
+        let mut settlements: Vec<_> = settlements.into_iter().enumerate().collect();
+        // Settle in offset order, because the outcome of a record affects later records with the same key.
+        settlements.sort_by_key(|(_, (lease, _))| lease.first);
+        for (index, (lease, outcome)) in settlements {
+            let response = PendingItemResult { collector: collector.clone(), index };
+            match self.partitions.values_mut().find(|partition| partition.matches(&lease.topic_partition)) {
+                None => response.complete(Err(not_leader_error())),
+                Some(partition) if partition.dispatcher.is_none() => {
+                    partition.deferred.push((lease, outcome, response))
+                }
+                Some(partition) => {
+                    self.jitter = next_jitter(self.jitter);
+                    settle_in_partition(
+                        partition,
+                        &self.queue,
+                        (lease, outcome, response),
+                        (now_ms, self.jitter),
+                    );
+                }
+            }
+        }
+    }
+
+    fn find_partition(&mut self, tp: &TopicPartition) -> Option<&mut QueuePartitionLeaderState> {
+        self.partitions.values_mut().find(|partition| partition.matches(tp))
+    }
+
+    /// Up to `limit` delayed records from each partition, starting at `from`.
+    pub(super) fn list_delayed(&self, from: (i64, u64), limit: usize) -> Vec<DelayedRecordDueEntry> {
+        let entries_of = |partition: &QueuePartitionLeaderState| -> Vec<DelayedRecordDueEntry> {
+            let delayed =
+                partition.dispatcher.iter().flat_map(|dispatcher| dispatcher.delayed_from(from).take(limit));
+            delayed.map(|(due_ms, offset)| (due_ms, partition.id.partition, offset)).collect()
+        };
+        self.partitions.values().flat_map(entries_of).collect()
+    }
+
+    fn statuses(&self, with_acked: bool) -> QueueStatusByPartition {
+        let status_of = |partition: &QueuePartitionLeaderState| {
+            let last_stable_offset = partition.replica.last_stable_offset().0;
+            let read = |state: &AckState| {
+                let acked = if with_acked { state.done.clone() } else { OffsetRanges::default() };
+                (state.floor, state.backlog_until(last_stable_offset), state.retries.len(), acked)
+            };
+            let state = partition.replica.with_ack_state(self.queue.id, read);
+            let is_initialized = state.is_some();
+            let (floor, backlog, retries, acked) = state.unwrap_or_default();
+            let (leased, waiting) = partition
+                .dispatcher
+                .as_ref()
+                .map_or((0, retries), |dispatcher| (dispatcher.leased_count(), dispatcher.delayed_count()));
+            let status = QueuePartitionStatus {
+                floor,
+                last_stable_offset,
+                backlog,
+                leased: u64::try_from(leased).unwrap_or(u64::MAX),
+                waiting: u64::try_from(waiting).unwrap_or(u64::MAX),
+                oldest_ms: 0,
+                lost: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_count),
+                lost_ms: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_ms),
+                is_initialized,
+            };
+            let tp = TopicPartition { topic: partition.topic.to_string(), partition: partition.id.partition };
+            (tp, (status, acked))
+        };
+        self.partitions.values().map(status_of).collect()
+    }
+}
+
+/// True if failed pushes may succeed now, because the endpoint URL changed or the subscription was resumed.
+fn should_retry_now(previous: &QueueDefinition, updated: &QueueDefinition) -> bool {
+    let url = |queue: &QueueDefinition| queue.settings.push.as_ref().map(|push| push.url.clone());
+    updated.settings.push.is_some()
+        && (url(previous) != url(updated)
+            || previous.settings.paused.is_some() && updated.settings.paused.is_none())
+}
+
+/// Advances the linear congruential generator used for jitter.
+pub(super) fn next_jitter(last: u64) -> u64 {
+    last.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407)
+}
+
+fn schedule_backlog_error() -> ApiError {
+    ApiError::new(ErrorCode::Overloaded, "the delayed record has not been loaded by the scheduler yet")
+        .reason("too many overdue delayed records are waiting for their topics to accept them")
+        .retry_after_ms(1_000)
+}
+
+/// Acknowledges records without a lease, even if a worker holds them.
+fn force_ack(partition: &mut QueuePartitionLeaderState, offsets: Vec<u64>, response: PendingItemResult) {
+    for offset in offsets {
+        partition.dispatcher.iter_mut().for_each(|dispatcher| dispatcher.cancel(offset));
+        partition.outbox.acked.add(offset, offset + 1);
+    }
+    partition.outbox.responses.push(response);
+}
+
+/// Applies a settlement, and completes its response immediately or once the change is written.
+pub(super) fn settle_in_partition(
+    partition: &mut QueuePartitionLeaderState,
+    queue: &QueueDefinition,
+    (lease, outcome, response): (LeaseToken, RequestedSettlement, PendingItemResult),
+    now: (i64, u64),
+) {
+    match apply_settlement(partition, queue, &lease, outcome, now) {
+        SettlementWriteStatus::Finished(result) => response.complete(result),
+        SettlementWriteStatus::Buffered if mutant::is_active(Mutant::AckNotAwaited) => {
+            response.complete(Ok(()))
+        }
+        SettlementWriteStatus::Buffered => partition.outbox.responses.push(response),
+    }
+}

@@ -1,0 +1,196 @@
+//! Applies the results of a queue task's reads, deliveries and writes to its partitions.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use engine::queue::{DeliveryPolicy, PendingDeadLetter, QueueDefinition, QueueDispatcher};
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::ids::TopicIdPartition;
+
+use super::command_handling::{next_jitter, settle_in_partition};
+use super::{QueueTask, partition_io};
+use crate::queues::runtime::actor::io_completion::{
+    InFlightAckStateWrite, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
+};
+use crate::queues::runtime::actor::partition_leader_state::{
+    LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog,
+};
+
+/// Backoff after an operation on a partition fails.
+const PARTITION_BACKOFF: Duration = Duration::from_millis(100);
+/// Backoff after a dead letter could not be written.
+const DEAD_LETTER_BACKOFF: Duration = Duration::from_secs(5);
+
+impl QueueTask {
+    pub(super) fn handle_event(&mut self, event: QueueIoCompletion) {
+        match event {
+            QueueIoCompletion::Initialized(id, generation, state) => {
+                let (policy, queue) = (delivery_policy(&self.queue), self.queue.clone());
+                self.jitter = next_jitter(self.jitter);
+                let (now_ms, jitter) = (self.update_time(), self.jitter);
+                let Some(partition) = self.current_partition(id, generation) else { return };
+                partition.in_flight.initializing = false;
+                match state {
+                    Ok(LoadedAckState { ack_state: state, epoch }) => {
+                        (partition.epoch, partition.seeks) = (epoch, state.seeks);
+                        let issued = partition.replica.last_lease.load(Ordering::Relaxed);
+                        let last_lease = issued.max(u64::from(epoch.0) << 32);
+                        let mut dispatcher = QueueDispatcher::new(&state, policy, last_lease);
+                        // Cancellations that are still in the outbox are not in the ack state yet, so apply
+                        // them to the new dispatcher.
+                        let cancelled = partition.outbox.acked.iter().flat_map(|(first, end)| first..end);
+                        cancelled.for_each(|offset| dispatcher.cancel(offset));
+                        partition.dispatcher = Some(dispatcher);
+                        (partition.has_ack_state, partition.init_failed) = (true, false);
+                        for settlement in std::mem::take(&mut partition.deferred) {
+                            settle_in_partition(partition, &queue, settlement, (now_ms, jitter));
+                        }
+                    }
+                    Err(error) => {
+                        partition.init_failed = true;
+                        partition.fail_deferred(&error);
+                        back_off(partition, &error);
+                    }
+                }
+            }
+            QueueIoCompletion::Read(id, generation, chunk) => self.on_chunk_read(id, generation, chunk),
+            QueueIoCompletion::Readable(id) => {
+                if let Some(partition) = self.partitions.get_mut(&id) {
+                    partition.in_flight.watching_log = false;
+                }
+            }
+            QueueIoCompletion::AcksWritten(id, generation, written, result) => {
+                self.on_acks_written(id, generation, written, &result)
+            }
+            QueueIoCompletion::Delivered(undelivered) => {
+                let now_ms = self.update_time();
+                for UndeliveredRecords { partition_id: id, generation, records, reason } in undelivered {
+                    let Some(partition) = self.current_partition(id, generation) else { continue };
+                    match (reason, &mut partition.dispatcher) {
+                        (UndeliveredReason::Failed(error), _) => {
+                            partition.reset_dispatcher(&error);
+                            back_off(partition, &error);
+                        }
+                        (UndeliveredReason::NotSent, Some(dispatcher)) => {
+                            // Undo in reverse order, because requeuing a record also revokes the leases of
+                            // later records with the same key.
+                            let reversed = records.iter().rev();
+                            reversed.for_each(|(offset, lease)| {
+                                dispatcher.undo_delivery(*offset, *lease, now_ms)
+                            });
+                        }
+                        (UndeliveredReason::Removed, Some(dispatcher)) => {
+                            for (offset, _) in records {
+                                dispatcher.cancel(offset);
+                                partition.outbox.acked.add(offset, offset + 1);
+                            }
+                        }
+                        (_, None) => {}
+                    }
+                }
+            }
+            QueueIoCompletion::DeadLettersWritten(id, generation, results) => {
+                self.on_dead_letters_written(id, generation, results)
+            }
+        }
+    }
+
+    fn on_dead_letters_written(
+        &mut self,
+        id: TopicIdPartition,
+        generation: u64,
+        results: Vec<(PendingDeadLetter, Result<(), ApiError>)>,
+    ) {
+        let queue = self.queue.clone();
+        let Some(partition) = self.current_partition(id, generation) else { return };
+        partition.in_flight.dead_lettering = false;
+        let mut written = 0;
+        for (dead, result) in results {
+            let Err(error) = result else {
+                partition.outbox.acked.add(dead.offset, dead.offset + 1);
+                written += 1;
+                continue;
+            };
+            partition.dead_letters.push_back(dead);
+            if partition.dlq_backoff_until.is_none() {
+                let partition = partition.replica.name();
+                tracing::warn!(queue = %queue.name, %partition, %error, "failed to write dead letters");
+            }
+            partition.dlq_backoff_until = Some(Instant::now() + DEAD_LETTER_BACKOFF);
+        }
+        self.dead_lettered += written;
+    }
+
+    /// The partition that an operation was started for, or `None` if its dispatcher generation has changed
+    /// since.
+    fn current_partition(
+        &mut self,
+        id: TopicIdPartition,
+        generation: u64,
+    ) -> Option<&mut QueuePartitionLeaderState> {
+        self.partitions.get_mut(&id).filter(|partition| partition.generation == generation)
+    }
+
+    fn on_acks_written(
+        &mut self,
+        id: TopicIdPartition,
+        generation: u64,
+        write: InFlightAckStateWrite,
+        result: &Result<(), ApiError>,
+    ) {
+        self.writing.remove(&id);
+        write.responses.into_iter().for_each(|response| response.complete(result.clone()));
+        let now_ms = self.update_time();
+        let Some(partition) = self.current_partition(id, generation) else { return };
+        match result {
+            Ok(()) => {
+                let Some(dispatcher) = &mut partition.dispatcher else { return };
+                write
+                    .acked
+                    .into_iter()
+                    .flat_map(|(first, end)| first..end)
+                    .for_each(|offset| dispatcher.on_ack_committed(offset, now_ms));
+            }
+            Err(error) => {
+                partition.reset_dispatcher(error);
+                back_off(partition, error);
+            }
+        }
+    }
+
+    fn on_chunk_read(
+        &mut self,
+        id: TopicIdPartition,
+        generation: u64,
+        chunk: Result<RecordsReadFromLog, ApiError>,
+    ) {
+        let now_ms = self.update_time();
+        let (queue, read_ahead) = (self.queue.clone(), self.read_ahead.clone());
+        let filter = self.filter.take();
+        if let Some(partition) = self.current_partition(id, generation) {
+            partition.in_flight.reading = false;
+            match chunk {
+                Ok(chunk) => {
+                    partition_io::add_chunk(partition, chunk, &queue, filter.as_ref(), now_ms, &read_ahead)
+                }
+                Err(error) => back_off(partition, &error),
+            }
+            partition.update_budget(&read_ahead);
+        }
+        self.filter = filter;
+    }
+}
+
+fn delivery_policy(queue: &QueueDefinition) -> DeliveryPolicy {
+    let settings = &queue.settings;
+    DeliveryPolicy {
+        keyed: settings.mode == engine::queue::QueueMode::KeyedQueue,
+        max_attempts: settings.max_attempts,
+    }
+}
+
+fn back_off(partition: &mut QueuePartitionLeaderState, error: &ApiError) {
+    tracing::debug!(partition = %partition.replica.name(), %error, "queue operation on partition failed, backing off");
+    partition.backoff_until = Some(Instant::now() + PARTITION_BACKOFF);
+}
