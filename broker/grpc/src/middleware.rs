@@ -132,8 +132,7 @@ impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
         let mut counted = counted;
         let mut authentication = self.caller.authenticate(counted.headers());
         let response_future: BoxFuture<'static, _> = match (&mut authentication).now_or_never() {
-            // Call the service synchronously, so that the requests of a connection are submitted in the order
-            // in which they were sent.
+            // Most callers are authenticated without waiting, which saves a clone of the services.
             Some(Ok(principal)) => {
                 counted.extensions_mut().insert(principal);
                 Box::pin(tokio::time::timeout(timeout, self.services.call(counted)))
