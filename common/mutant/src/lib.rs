@@ -176,6 +176,14 @@ mutants! {
         "consumers receive records of aborted transactions";
     UncommittedSeen = "undecided-seen", violates "transactions: an uncommitted record is visible":
         "consumers receive records of transactions that are still open";
+    LocalDeleteBeforeUpload = "local-delete-before-upload", violates "tiered storage: every offset is readable":
+        "local retention deletes segments whose upload is not committed";
+    CleanupDeletesActiveUpload = "cleanup-deletes-active-upload", violates "tiered storage: every listed object exists":
+        "the cleanup removes the objects of an upload that can still be committed";
+    StaleRemoteSegmentAccepted = "stale-remote-segment-accepted", violates "tiered storage: remote segments are contiguous":
+        "a remote segment is added although it does not start at the remote end offset";
+    AbandonedUploadKept = "abandoned-upload-kept", violates "tiered storage: only listed objects remain":
+        "the cleanup removes expired segments, but not uploads that were never committed";
 }
 
 /// Returns true if the mutant is active in this process.
