@@ -64,6 +64,12 @@ response_types! {
         high_watermark: u64 = replica.high_watermark,
         /// The replica's size on disk, in bytes.
         size_bytes: u64 = replica.size_bytes,
+        /// The first offset that is read from the broker's disk. Earlier records are read from remote storage.
+        local_start_offset: u64 = replica.local_start_offset.unwrap_or(replica.log_start_offset),
+        /// The offset after the last record in remote storage, or `None` if there are no remote segments.
+        remote_end_offset: Option<u64> = replica.remote_end_offset,
+        /// The size of the partition's remote segments, in bytes.
+        remote_bytes: u64 = replica.remote_bytes,
         /// Why the replica's state is unavailable, for example because its broker did not respond. If set,
         /// all offsets and sizes are 0.
         error: Option<String> = non_empty(replica.error),

@@ -19,6 +19,7 @@ use wire::pb;
 use super::chunk_decoder::split_fetched_batches;
 use super::consumer_types::{Position, topic_partition};
 use super::in_flight_fetches::InFlightFetches;
+use super::notices::Notice;
 use super::offset_lookup::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
 use super::partition_state::{
     InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIncarnationMatch,
@@ -390,6 +391,7 @@ impl Fetcher {
         }
         if let Some(Offset(end)) = end {
             partition_state.next = NextFetchAction::Fetch(end.max(from));
+            partition_state.awaits_remote_storage = false;
             let (topic, generation) = (Arc::clone(&partition_state.topic), partition_state.generation);
             state.push(FetchedPartitionBatches { tp: tp.clone(), topic, generation, from, batches, bytes });
         }
@@ -449,6 +451,12 @@ impl Fetcher {
             ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
                 partition_state.needs_topic_lookup = true;
                 self.back_off(partition_state, error.retry_after_ms);
+            }
+            ErrorCode::RemoteStorageUnavailable => {
+                self.back_off(partition_state, error.retry_after_ms);
+                if !std::mem::replace(&mut partition_state.awaits_remote_storage, true) {
+                    state.notify(Notice::RemoteStorageUnavailable { at: tp.clone(), error: Box::new(error) });
+                }
             }
             code if code.retriable() => {
                 partition_state.require_lookup_if_id_unknown();

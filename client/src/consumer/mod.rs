@@ -109,7 +109,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Registers a callback for gaps in a partition and for recreated topics; see [`Notice`]. It is called
+    /// Registers a callback for each [`Notice`], such as a gap in a partition or a recreated topic. It is called
     /// inside [`poll`](Self::poll), after all records before the gap have been returned and before any record
     /// after it. Without a listener, notices are logged.
     pub fn on_notice(&mut self, listener: impl FnMut(Notice) + Send + 'static) {
@@ -303,6 +303,7 @@ impl Consumer {
                     Some(PollQueueEntry::PositionReset(resume)) => {
                         resume.notice.into_iter().for_each(|notice| self.listener.notify(notice));
                     }
+                    Some(PollQueueEntry::Notice(notice)) => self.listener.notify(notice),
                     Some(PollQueueEntry::Error(_, error)) => return Err(error),
                     None => break,
                 }

@@ -1,12 +1,14 @@
-//! Consumer notices that report offset gaps and recreated topics.
+//! Consumer notices that report offset gaps, recreated topics and unavailable remote storage.
 
 use std::fmt;
 
+use wire::api_error::ApiError;
 use wire::ids::TopicPartition;
 
 use crate::non_poisoning_locks::Mutex;
 
-/// A discontinuity in the records of a partition; see [`Consumer::on_notice`](crate::Consumer::on_notice).
+/// A discontinuity or an interruption in the records of a partition; see
+/// [`Consumer::on_notice`](crate::Consumer::on_notice).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
@@ -27,6 +29,14 @@ pub enum Notice {
         /// The position reached in the old topic. Offsets restart in the new topic.
         reached: u64,
     },
+    /// The next records are in remote storage, which the broker cannot read. The consumer keeps retrying and
+    /// skips nothing. Reported once until the partition returns records again.
+    RemoteStorageUnavailable {
+        /// The partition.
+        at: TopicPartition,
+        /// The broker's error.
+        error: Box<ApiError>,
+    },
 }
 
 impl fmt::Display for Notice {
@@ -39,6 +49,7 @@ impl fmt::Display for Notice {
             Self::Recreated { at, .. } => {
                 write!(f, "the topic was recreated: reading {at} from its first record")
             }
+            Self::RemoteStorageUnavailable { at, error } => write!(f, "waiting to read {at}: {error:#}"),
         }
     }
 }

@@ -85,6 +85,8 @@ pub(super) struct PartitionFetchState {
     pub(super) out_of_range: Option<ApiError>,
     /// True if the topic or partition no longer exists and this has been reported.
     pub(super) is_deleted: bool,
+    /// True if unavailable remote storage has been reported since the last seek or fetched batch.
+    pub(super) awaits_remote_storage: bool,
     pub(super) backoff: Backoff,
     /// Number of consecutive errors reported to the application.
     pub(super) consecutive_errors: u32,
@@ -114,6 +116,7 @@ impl PartitionFetchState {
             needs_topic_lookup: false,
             out_of_range: None,
             is_deleted: false,
+            awaits_remote_storage: false,
             backoff: Backoff::default(),
             consecutive_errors: 0,
             not_before: None,
@@ -139,6 +142,7 @@ impl PartitionFetchState {
         self.start = self.position;
         (self.call, self.not_before, self.reset_cause, self.out_of_range) = (None, None, None, None);
         (self.is_reset_pending, self.needs_topic_lookup, self.is_deleted) = (false, false, false);
+        self.awaits_remote_storage = false;
         self.backoff.reset();
         self.consecutive_errors = 0;
     }

@@ -35,6 +35,8 @@ pub(super) enum PollQueueEntry {
     Error(TopicPartition, ClientError),
     /// A position reset, which takes effect after all previously fetched records.
     PositionReset(PositionAfterReset),
+    /// A notice that does not change the position.
+    Notice(Notice),
 }
 
 /// The offset at which a partition resumes after a reset, with an optional notice for the application.
@@ -283,6 +285,7 @@ impl SharedConsumerState {
                 }
                 // The partition is no longer assigned, so discard the error.
                 PollQueueEntry::Error(..) => {}
+                notice @ PollQueueEntry::Notice(_) => return Some(notice),
             }
         }
     }
@@ -400,7 +403,7 @@ impl PositionsAndPrefetchState {
         let (tp, generation) = match event {
             PollQueueEntry::Chunk(chunk) => (&chunk.tp, chunk.generation),
             PollQueueEntry::PositionReset(resume) => (&resume.tp, resume.generation),
-            PollQueueEntry::Error(..) => return false,
+            PollQueueEntry::Error(..) | PollQueueEntry::Notice(_) => return false,
         };
         self.is_paused(tp, generation)
     }
@@ -511,6 +514,11 @@ impl PositionsAndPrefetchState {
         if !self.ready.iter().any(is_same) {
             self.ready.push_back(PollQueueEntry::Error(tp.clone(), error));
         }
+    }
+
+    /// Queues a notice behind the records already fetched.
+    pub(super) fn notify(&mut self, notice: Notice) {
+        self.ready.push_back(PollQueueEntry::Notice(notice));
     }
 
     /// Halts a partition until a seek, and queues the error behind the records already fetched.

@@ -212,7 +212,7 @@ impl GroupConsumer {
         self.listener = Some(Box::new(move |change| listener(change).boxed()));
     }
 
-    /// Registers a callback for gaps in a partition and for recreated topics; see [`Notice`]. It is called
+    /// Registers a callback for each [`Notice`], such as a gap in a partition or a recreated topic. It is called
     /// inside [`poll`](Self::poll), before records after the gap are returned. Without a listener, notices
     /// are logged.
     pub fn on_notice(&mut self, listener: impl FnMut(Notice) + Send + 'static) {

@@ -82,6 +82,23 @@ async fn recreated_topic_returns_error_with_error_reset_policy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn remote_storage_outage_is_reported_once_and_skips_nothing() {
+    let cluster = FakeCluster::start(1, "t", 1);
+    let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
+    consumer.assign_topic("t").await.unwrap();
+    let notice_rx = notices(&mut consumer);
+    for first in [0, 10] {
+        cluster.with_partition("t", 0, |partition| {
+            partition.fetch_errors.extend([ErrorCode::RemoteStorageUnavailable; 5]);
+        });
+        fill(&cluster, 0, 1);
+        assert_eq!(offsets(&read(&mut consumer, 10).await, 0), (first..first + 10).collect::<Vec<u64>>());
+        let notices: Vec<String> = notice_rx.try_iter().map(|notice| notice.to_string()).collect();
+        assert!(matches!(&notices[..], [only] if only.contains("t/0: ALT-6006")), "{notices:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_deleted_before_being_read_are_reported() {
     let cluster = FakeCluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));

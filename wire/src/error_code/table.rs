@@ -482,6 +482,13 @@ errors! {
          was changed.",
         "provide the key that the message names in encryption.keys_file, encryption.keys or \
              encryption.keys_command";
+    RemoteStorageUnavailable: "ALT-6006", "remote_storage_unavailable", UNAVAILABLE, http 503, kafka 56, retriable true, definite true,
+        "remote storage is unavailable",
+        "The request needs the remote storage of a tiered topic, but the storage is unreachable, rejects the \
+         broker or is not this cluster's, or an object in it is missing or corrupt. Producing and reading \
+         local records still work.",
+        "retry from the same offset; if the error persists, correct remote_storage.url or the broker's \
+             credentials, or restore the object that the message names", run "altair-cli explain";
 
     ConnectionFailed: "ALT-7001", "connection_failed", UNAVAILABLE, http 503, kafka 13, retriable true, definite true,
         "cannot connect to the cluster",

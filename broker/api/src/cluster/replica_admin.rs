@@ -53,10 +53,16 @@ pub struct ReplicaDescription {
     pub log_start: Offset,
     /// The first offset that is not readable yet.
     pub last_stable_offset: Offset,
-    /// Total size of the replica's segments, in bytes.
+    /// Total size of the replica's local segments, in bytes.
     pub size_bytes: u64,
     /// Number of segments.
     pub segments: u32,
+    /// The first offset that is read from the disk instead of remote storage.
+    pub local_start: Offset,
+    /// The offset after the last remote segment, if there is one.
+    pub remote_end: Option<Offset>,
+    /// Total size of the partition's remote segments, in bytes.
+    pub remote_bytes: u64,
     /// The offset up to which the replica's log is compacted on disk.
     pub compacted_to: Offset,
     /// Bytes appended since the last compaction round was started.
@@ -248,6 +254,7 @@ impl Api {
                     (description.log_start, description.last_stable_offset) =
                         (log.log_start, log.last_stable_offset);
                     (description.size_bytes, description.segments) = (log.size_bytes, count(log.segments));
+                    description.local_start = log.log_start;
                     let compaction = replica.compaction_status();
                     (description.compacted_to, description.dirty_bytes) =
                         (compaction.state.completed.end, compaction.dirty_bytes);
@@ -360,6 +367,9 @@ fn placeholder_description(topic: &Topic, partition: &Partition, replica: Replic
         log_start: Offset(0),
         last_stable_offset: Offset(0),
         size_bytes: 0,
+        local_start: Offset(0),
+        remote_end: None,
+        remote_bytes: 0,
         compacted_to: Offset(0),
         dirty_bytes: 0,
         segments: 0,

@@ -346,6 +346,9 @@ pub fn replica_to_proto(replica: ReplicaDescription) -> pb::ReplicaStatus {
         size_bytes: replica.size_bytes,
         segments: replica.segments,
         compacted_offset: replica.compacted_to.0,
+        local_start_offset: Some(replica.local_start.0),
+        remote_end_offset: replica.remote_end.map(|offset| offset.0),
+        remote_bytes: replica.remote_bytes,
         dirty_bytes: replica.dirty_bytes,
         error: replica.error,
         last_log_term: replica.raft.last_term,
@@ -380,6 +383,9 @@ fn replica_from_proto(replica: pb::ReplicaStatus) -> ReplicaDescription {
         size_bytes: replica.size_bytes,
         segments: replica.segments,
         compacted_to: Offset(replica.compacted_offset),
+        local_start: Offset(replica.local_start_offset.unwrap_or(replica.log_start_offset)),
+        remote_end: replica.remote_end_offset.map(Offset),
+        remote_bytes: replica.remote_bytes,
         dirty_bytes: replica.dirty_bytes,
         error: replica.error,
         lost: replica.lost,
@@ -492,11 +498,17 @@ mod tests {
             segments: 9,
             compacted_to: Offset(5),
             dirty_bytes: 4,
+            local_start: Offset(7),
+            remote_end: Some(Offset(8)),
+            remote_bytes: 3,
             error: "slow".into(),
             lost: true,
             broker_responded: true,
         };
         assert_eq!(replica_from_proto(replica_to_proto(replica.clone())), replica);
+        let from_older_broker =
+            replica_from_proto(pb::ReplicaStatus { log_start_offset: 6, ..Default::default() });
+        assert_eq!((from_older_broker.local_start, from_older_broker.remote_end), (Offset(6), None));
 
         let request = TransferLeaderRequest { topic_partition, to: Some(BrokerId(4)) };
         let (decoded, timeout) =
