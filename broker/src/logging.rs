@@ -23,7 +23,7 @@ static RECENT_EVENTS: Mutex<RecentLogBuffer> =
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const KNOWN_CRATES: [&str; 33] = [
+const KNOWN_CRATES: [&str; 34] = [
     "altair",
     "api",
     "broker",
@@ -41,6 +41,7 @@ const KNOWN_CRATES: [&str; 33] = [
     "key_index",
     "local_cluster",
     "mirror",
+    "object_storage",
     "openraft",
     "outbound_http",
     "partition_log",

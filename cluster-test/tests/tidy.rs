@@ -37,8 +37,9 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("key-index", "storage/key-index", &["disk"]),
     ("schema-formats", "common/schema-formats", &[]),
     ("outbound-http", "common/outbound-http", &[]),
+    ("object-storage", "storage/object-storage", &["outbound-http", "wire"]),
     ("client", "client", &["wire"]),
-    ("backup", "cli/backup", &["client", "encryption", "outbound-http", "schema-formats", "wire"]),
+    ("backup", "cli/backup", &["client", "encryption", "object-storage", "schema-formats", "wire"]),
     ("resources", "cli/resources", &["client", "diagnostics", "schema-formats", "text-encoding", "wire"]),
     ("verify", "cli/verify", &["client", "wire"]),
     (
@@ -63,7 +64,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     (
         "engine",
         "broker/engine",
-        &["mutant", "settings", "wire", "disk", "raft-store", "partition-log", "key-index"],
+        &["mutant", "settings", "wire", "disk", "raft-store", "partition-log", "key-index", "object-storage"],
     ),
     (
         "api",
@@ -95,6 +96,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "outbound-http",
             "push",
             "mirror",
+            "object-storage",
             "settings",
             "wire",
             "disk",
@@ -117,6 +119,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "partition-log",
             "disk",
             "encryption",
+            "object-storage",
             "settings",
             "wire",
         ],
@@ -243,10 +246,10 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "cli/resources/src/file",
     "client/examples/",
     "cluster-test/",
-    // Stores backups in a local directory chosen by the operator.
-    "cli/backup/src/location/local_directory_store.rs",
+    // Stores objects in a local directory chosen by the operator.
+    "storage/object-storage/src/local_directory_store.rs",
     // Reads the token files that cloud providers mount into containers.
-    "cli/backup/src/location/aws_credential_provider",
+    "storage/object-storage/src/aws_credential_provider",
     // Histories are local files of the user who runs the check.
     "cli/verify/",
     "wire/build.rs",

@@ -7,13 +7,12 @@ use wire::error_code::ErrorCode;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
 use crate::batch_editing::fillers;
-use crate::encrypted_store::{current_key, name_checksum};
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::{PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
 use crate::progress_counters::CopyProgress;
-use crate::store::BackupStore;
+use crate::store::{BackupStore, current_key, name_checksum};
 
 /// A record file is closed once it reaches this size. Each partition that is being copied buffers one file in
 /// memory.
@@ -24,7 +23,7 @@ pub(crate) const FETCH_BYTES: u32 = 4 << 20;
 /// Destination and options for the backup of one partition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PartitionBackupParams<'a> {
-    pub(crate) store: &'a dyn BackupStore,
+    pub(crate) store: &'a BackupStore,
     /// The topic's directory in the store.
     pub(crate) topic_dir: &'a str,
     pub(crate) topic_id: &'a str,

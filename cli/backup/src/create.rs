@@ -13,7 +13,6 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::backup_partition::{PartitionBackupParams, backup_partition};
 use crate::cluster_clients::ClusterClients;
-use crate::encrypted_store;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::{
@@ -28,7 +27,7 @@ use crate::prune::prune;
 use crate::registry_file;
 use crate::registry_snapshot::RegistrySnapshot;
 use crate::reusable_record_files;
-use crate::store::BackupStore;
+use crate::store::{BackupStore, check_key, check_leftover_files, current_key};
 
 /// Number of partitions that are copied concurrently. Limits memory use and the extra load on the brokers.
 const MAX_CONCURRENT_PARTITIONS: usize = 4;
@@ -71,13 +70,13 @@ pub struct BackupResult {
 /// `UnknownTopic`, `BackupStore`, or any error from the cluster.
 pub async fn create(
     cluster: &ClusterClients,
-    store: &dyn BackupStore,
+    store: &BackupStore,
     options: &BackupOptions,
     progress: &CopyProgress,
 ) -> Result<BackupResult, ApiError> {
     let latest = manifest_storage::latest_run(store, &options.name).await?;
     if latest.is_none() {
-        encrypted_store::check_leftover_files(store, &options.name).await?;
+        check_leftover_files(store, &options.name).await?;
     } else if options.only_first_run {
         return Err(ApiError::new(ErrorCode::Conflict, format!("backup {:?} already exists", options.name)));
     }
@@ -134,7 +133,7 @@ async fn export_users(cluster: &ClusterClients) -> Result<BTreeMap<String, Strin
 /// records that the run needs.
 async fn copy_run(
     cluster: &ClusterClients,
-    store: &dyn BackupStore,
+    store: &BackupStore,
     options: &BackupOptions,
     progress: &CopyProgress,
     previous: &RunManifest,
@@ -158,7 +157,7 @@ async fn copy_run(
             .iter()
             .filter_map(|file| file_naming::parse_record_file_name(&file.name, file.bytes))
             // A file whose key was removed is copied again with the current key.
-            .filter(|(_, file)| encrypted_store::check_key(store, &topic_dir, file.key).is_ok())
+            .filter(|(_, file)| check_key(store, &topic_dir, file.key).is_ok())
         {
             files.entry(index).or_default().push(file);
         }
@@ -199,7 +198,7 @@ async fn copy_run(
             .into_iter()
             .collect(),
         transactions: snapshot.transactions,
-        key: encrypted_store::current_key(store),
+        key: current_key(store),
     };
     Ok((run, compacted_during_copy))
 }
@@ -207,7 +206,7 @@ async fn copy_run(
 /// Copies the partitions of one topic up to a snapshot.
 struct TopicCopier<'a> {
     cluster: &'a ClusterClients,
-    store: &'a dyn BackupStore,
+    store: &'a BackupStore,
     progress: &'a CopyProgress,
     snapshot: &'a ConsistentOffsetSnapshot<'a>,
     topic: &'a pb::TopicInfo,

@@ -16,7 +16,7 @@
 //! interrupted run creates no restore point, and the next run reuses the files that it copied. File names
 //! contain checksums, so corruption is detected.
 //!
-//! An [`EncryptedStore`] encrypts every file. The checksums in names are then keyed hashes, and the name of a
+//! A store with keys encrypts every file. The checksums in names are then keyed hashes, and the name of a
 //! record file ends with the ID of its key.
 //!
 //! Backup and restore use only the public protocol and need no access to the brokers' disks.
@@ -25,11 +25,9 @@ mod backup_partition;
 mod batch_editing;
 mod cluster_clients;
 mod create;
-mod encrypted_store;
 mod excluded_batches;
 mod file_naming;
 mod group_positions;
-mod location;
 mod manifest_format;
 mod manifest_storage;
 mod offset_snapshot;
@@ -52,17 +50,16 @@ mod verify;
 
 pub use cluster_clients::ClusterClients;
 pub use create::{BackupOptions, BackupResult, create};
-pub use encrypted_store::EncryptedStore;
-pub use location::BackupLocation;
 pub use manifest_format::{
     CompactionProgress, DecidedTransactionsSnapshot, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
     QueueProgressBackup, QueueSettingsBackup, RecordFileMetadata, RunManifest, TopicBackup, WebhookBackup,
 };
 pub use manifest_storage::{BackupSummary, ManifestWithPath, list_backups, list_runs};
+pub use object_storage::{StoreLocation, StoreOptions};
 pub use progress_counters::CopyProgress;
 pub use registry_import::{ImportReport, RegistryImport};
 pub use restore::{RestoreOptions, TopicRestoreResult, restore};
 pub use source_registry::SourceRegistry;
-pub use store::{BackupStore, FileEntry, StoreError};
+pub use store::BackupStore;
 pub use user_restore::UserRestore;
 pub use verify::{BadBackupFile, VerifyReport, verify};

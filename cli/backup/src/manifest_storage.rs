@@ -10,10 +10,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::time_text;
 
-use crate::encrypted_store::{check_key, name_checksum};
 use crate::file_naming::{self, ManifestName};
 use crate::manifest_format::{FORMAT_VERSION, RunManifest, TopicBackup};
-use crate::store::{BackupStore, StoreError, corrupt_file_error};
+use crate::store::{BackupStore, check_key, corrupt_file_error, name_checksum};
 
 /// Maximum number of concurrent requests to the store.
 const MAX_CONCURRENT_READS: usize = 8;
@@ -45,7 +44,7 @@ pub struct BackupSummary {
 ///
 /// # Errors
 /// `BackupStore`.
-pub async fn list_backups(store: &dyn BackupStore) -> Result<(Vec<BackupSummary>, Vec<ApiError>), ApiError> {
+pub async fn list_backups(store: &BackupStore) -> Result<(Vec<BackupSummary>, Vec<ApiError>), ApiError> {
     let (mut summaries, mut key_errors) = (Vec::new(), Vec::new());
     for name in store
         .list_dirs(String::new())
@@ -80,7 +79,7 @@ pub async fn list_backups(store: &dyn BackupStore) -> Result<(Vec<BackupSummary>
 /// # Errors
 /// `UnknownBackup` if the backup has no runs; `BackupStore`.
 pub async fn list_runs(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
 ) -> Result<(Vec<ManifestWithPath>, Vec<ApiError>), ApiError> {
     let names = manifest_names(store, backup).await?;
@@ -109,7 +108,7 @@ pub(crate) fn is_corrupt<T>(result: &Result<T, ApiError>) -> bool {
 /// Returns the name of the topic's first record file that is missing or has the wrong size. Fails if the store
 /// lacks the key of a file.
 pub(crate) async fn find_bad_file(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     topic: &TopicBackup,
 ) -> Result<Option<String>, ApiError> {
@@ -133,7 +132,7 @@ pub(crate) async fn find_bad_file(
 
 /// Fails if a file of the run is missing or has the wrong size. A concurrent run may have pruned it.
 pub(crate) async fn check_files_exist(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     run: &RunManifest,
 ) -> Result<(), ApiError> {
@@ -161,7 +160,7 @@ pub(crate) async fn check_files_exist(
 
 /// Returns the latest readable run, or `None` if there is none.
 pub(crate) async fn latest_run(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
 ) -> Result<Option<ManifestWithPath>, ApiError> {
     for name in manifest_names(store, backup).await?.into_iter().rev() {
@@ -176,7 +175,7 @@ pub(crate) async fn latest_run(
 /// Writes the manifest if all its record files exist. From then on the run can be restored, and other runs do
 /// not prune its files.
 pub(crate) async fn save_run(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     run: RunManifest,
 ) -> Result<ManifestWithPath, ApiError> {
@@ -197,10 +196,7 @@ pub(crate) async fn save_run(
     Ok(ManifestWithPath { file, run: Arc::new(run) })
 }
 
-pub(crate) async fn manifest_names(
-    store: &dyn BackupStore,
-    backup: &str,
-) -> Result<Vec<ManifestName>, ApiError> {
+pub(crate) async fn manifest_names(store: &BackupStore, backup: &str) -> Result<Vec<ManifestName>, ApiError> {
     file_naming::validate_name(backup)?;
     let files = store.list_files(file_naming::runs_dir(backup)).await?;
     let mut names: Vec<ManifestName> =
@@ -210,15 +206,13 @@ pub(crate) async fn manifest_names(
 }
 
 pub(crate) async fn read_run(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     name: ManifestName,
 ) -> Result<ManifestWithPath, ApiError> {
     let file = format!("{}/{name}", file_naming::runs_dir(backup));
-    let content = store.get(file.clone()).await.map_err(|error| match error {
-        StoreError::Missing(_) => corrupt_file_error(&file, "the file no longer exists"),
-        error => error.into(),
-    })?;
+    let content =
+        store.get(&file).await?.ok_or_else(|| corrupt_file_error(&file, "the file no longer exists"))?;
     // An encrypted store has authenticated the content together with the name.
     if store.keys().is_none() && crc32c::crc32c(&content) != name.crc() {
         check_key(store, &file, sealed::key_id(&content).ok().map(|key| key.0))?;
@@ -236,7 +230,7 @@ pub(crate) async fn read_run(
 }
 
 /// The error for a backup name that has no runs.
-pub(crate) fn unknown_backup_error(store: &dyn BackupStore, backup: &str) -> ApiError {
+pub(crate) fn unknown_backup_error(store: &BackupStore, backup: &str) -> ApiError {
     let message = format!("backup {backup:?} does not exist at {}", store.location());
     ApiError::new(ErrorCode::UnknownBackup, message)
 }
@@ -246,10 +240,10 @@ mod tests {
     use super::*;
     use crate::manifest_format::{PartitionBackup, RecordFileMetadata};
     use crate::prune::prune;
-    use crate::store::tests::MemoryStore;
+    use object_storage::MemoryStore;
 
     /// Writes one record file and returns the manifest of a run with a single topic that references it.
-    async fn run(store: &MemoryStore, topic: &str, moment_ms: i64) -> RunManifest {
+    async fn run(store: &BackupStore, topic: &str, moment_ms: i64) -> RunManifest {
         let file = RecordFileMetadata { first: 0, end: 1, bytes: 4, crc: 0, tail: 0, key: None };
         let name = format!(
             "{}/{}",
@@ -267,9 +261,10 @@ mod tests {
     /// other run's operation in the middle of the first run.
     #[tokio::test]
     async fn run_with_pruned_files_fails_with_conflict() {
-        let store = MemoryStore::default();
+        let objects = std::sync::Arc::new(MemoryStore::default());
+        let store = BackupStore::new(objects.clone(), None);
         let orders = run(&store, "orders", 1_000).await;
-        store.inject_after("put nightly/runs", "remove nightly/records/orders");
+        objects.inject_after("put nightly/runs", "remove nightly/records/orders");
         let error = save_run(&store, "nightly", orders).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Conflict, "{error:?}");
         assert_eq!(manifest_names(&store, "nightly").await.unwrap(), []);
@@ -283,7 +278,7 @@ mod tests {
             file_naming::runs_dir("nightly"),
             ManifestName::new(late.moment_ms, crc32c::crc32c(&content))
         );
-        store.inject_after(
+        objects.inject_after(
             "remove nightly/records/orders",
             &format!("put {name} {}", String::from_utf8_lossy(&content)),
         );

@@ -50,7 +50,7 @@ type RestorableTimeAndReason = (i64, &'static str);
 
 /// Two consecutive runs, and the requested time between them.
 pub(crate) struct AdjacentBackupRuns<'a> {
-    store: &'a dyn BackupStore,
+    store: &'a BackupStore,
     backup: &'a str,
     previous: &'a RunManifest,
     next: &'a RunManifest,
@@ -63,7 +63,7 @@ pub(crate) struct AdjacentBackupRuns<'a> {
 
 impl<'a> AdjacentBackupRuns<'a> {
     pub(crate) fn new(
-        store: &'a dyn BackupStore,
+        store: &'a BackupStore,
         backup: &'a str,
         previous: &'a RunManifest,
         next: &'a RunManifest,

@@ -22,7 +22,7 @@ use crate::store::BackupStore;
 /// writing its manifest, and this function checks for new runs after deleting files, so at least one of them
 /// detects the conflict.
 pub(crate) async fn prune(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     newest: &ManifestWithPath,
     retention_ms: u64,
@@ -76,7 +76,7 @@ pub(crate) async fn prune(
 
 /// Fails if a run that is not among `seen_manifests` needs a file that was deleted.
 async fn check_concurrent_runs(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     seen_manifests: &BTreeSet<String>,
 ) -> Result<(), ApiError> {
@@ -111,20 +111,19 @@ mod tests {
     use encryption::{RootKeys, generate_key_line, system_random};
 
     use super::*;
-    use crate::encrypted_store::EncryptedStore;
-    use crate::store::tests::MemoryStore;
+    use object_storage::MemoryStore;
 
-    async fn save_empty_run(store: &dyn BackupStore, moment_ms: i64) -> ManifestWithPath {
+    async fn save_empty_run(store: &BackupStore, moment_ms: i64) -> ManifestWithPath {
         let run = RunManifest { moment_ms, ..RunManifest::default() };
         manifest_storage::save_run(store, "nightly", run).await.unwrap()
     }
 
     #[tokio::test]
     async fn record_files_are_kept_while_a_run_needs_a_removed_key() {
-        let inner: Arc<dyn BackupStore> = Arc::new(MemoryStore::default());
+        let inner = Arc::new(MemoryStore::default());
         let [old, new] = [(); 2].map(|()| {
             let keys = RootKeys::parse(generate_key_line(&system_random()).as_bytes()).unwrap();
-            EncryptedStore::new(inner.clone(), keys)
+            BackupStore::new(inner.clone(), Some(keys))
         });
         let file = format!("{}/0/0-1-0-0.batches", file_naming::topic_dir("nightly", "orders"));
         old.put(file.clone(), Bytes::from_static(b"file")).await.unwrap();
@@ -135,9 +134,9 @@ mod tests {
         assert_eq!(prune(&new, "nightly", &newest, 6_000).await.unwrap(), 1);
         let (runs, key_errors) = manifest_storage::list_runs(&new, "nightly").await.unwrap();
         assert_eq!((runs.len(), key_errors.len()), (1, 1));
-        assert!(old.get(file.clone()).await.is_ok());
+        assert!(old.get(&file).await.unwrap().is_some());
 
         assert_eq!(prune(&new, "nightly", &newest, 10).await.unwrap(), 1);
-        assert!(old.get(file).await.is_err());
+        assert!(old.get(&file).await.unwrap().is_none());
     }
 }

@@ -10,11 +10,11 @@ use wire::error_code::ErrorCode;
 
 use crate::file_naming::schemas_dir;
 use crate::registry_snapshot::RegistrySnapshot;
-use crate::store::{BackupStore, StoreError, corrupt_file_error};
+use crate::store::{BackupStore, corrupt_file_error};
 
 /// Stores a snapshot and returns the file's name, or `None` if the snapshot is empty.
 pub(crate) async fn save(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     snapshot: &RegistrySnapshot,
 ) -> Result<Option<String>, ApiError> {
@@ -35,7 +35,7 @@ pub(crate) async fn save(
 /// # Errors
 /// `DamagedBackup` or `BackupStore`.
 pub(crate) async fn read(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     name: &str,
 ) -> Result<RegistrySnapshot, ApiError> {
@@ -43,10 +43,7 @@ pub(crate) async fn read(
     if !is_file_name(name) {
         return Err(corrupt_file_error(&file, "the manifest has an invalid file name"));
     }
-    let content = store.get(file.clone()).await.map_err(|error| match error {
-        StoreError::Missing(_) => corrupt_file_error(&file, "the file is missing"),
-        error => error.into(),
-    })?;
+    let content = store.get(&file).await?.ok_or_else(|| corrupt_file_error(&file, "the file is missing"))?;
     // An encrypted store has authenticated the content together with the name.
     if store.keys().is_none() && file_name(store, &content) != name {
         return Err(corrupt_file_error(&file, "checksum mismatch"));
@@ -56,7 +53,7 @@ pub(crate) async fn read(
 
 /// Deletes the registry files that no run references.
 pub(crate) async fn prune(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     referenced: &BTreeSet<String>,
 ) -> Result<(), ApiError> {
@@ -69,7 +66,7 @@ pub(crate) async fn prune(
 }
 
 /// In an encrypted store the hash is keyed, so it reveals nothing, and runs with different keys share no file.
-fn file_name(store: &dyn BackupStore, content: &[u8]) -> String {
+fn file_name(store: &BackupStore, content: &[u8]) -> String {
     let digest = digest(&SHA256, content);
     let keyed = store.keys().map(|keys| keys.first().hash_digest(digest.as_ref()));
     let hash = keyed.as_ref().map_or(digest.as_ref(), |keyed| keyed);

@@ -89,7 +89,7 @@ pub struct TopicRestoreResult {
 /// error from the cluster.
 pub async fn restore(
     cluster: &ClusterClients,
-    store: &dyn BackupStore,
+    store: &BackupStore,
     options: &RestoreOptions,
     progress: &CopyProgress,
 ) -> Result<Vec<TopicRestoreResult>, ApiError> {
@@ -160,7 +160,7 @@ pub async fn restore(
 /// Imports the schemas that the restored records can refer to. Returns a note if any were missing.
 async fn restore_schemas(
     cluster: &ClusterClients,
-    store: &dyn BackupStore,
+    store: &BackupStore,
     options: &RestoreOptions,
     points: &[&TopicRestorePoint],
 ) -> Result<Option<String>, ApiError> {
@@ -199,7 +199,7 @@ async fn restore_schemas(
 
 struct TopicRestorer<'a> {
     cluster: &'a ClusterClients,
-    store: &'a dyn BackupStore,
+    store: &'a BackupStore,
     options: &'a RestoreOptions,
     progress: &'a CopyProgress,
     /// The name of the topic in the target cluster.

@@ -11,13 +11,12 @@ use wire::ids::ProducerId;
 use wire::record::{BatchHeader, settled, split_batches};
 
 use crate::batch_editing::{self, fillers, reassign_producer, slice_batch};
-use crate::encrypted_store::checksum_matches;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::{PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
 use crate::progress_counters::CopyProgress;
-use crate::store::{BackupStore, StoreError, corrupt_file_error};
+use crate::store::{BackupStore, checksum_matches, corrupt_file_error};
 
 /// Maximum size of one append request, unless a single batch is larger.
 const MAX_APPEND_BYTES: usize = 4 << 20;
@@ -26,7 +25,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// Reads the record files of one partition from a store.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecordFileReader<'a> {
-    pub(crate) store: &'a dyn BackupStore,
+    pub(crate) store: &'a BackupStore,
     /// The topic's directory in the store.
     pub(crate) topic_dir: &'a str,
     pub(crate) index: u32,
@@ -40,10 +39,11 @@ impl RecordFileReader<'_> {
     /// `DamagedBackup` if the file is missing or corrupt.
     pub(crate) async fn read(&self, file: &RecordFileMetadata) -> Result<Bytes, ApiError> {
         let name = format!("{}/{}", self.topic_dir, file_naming::record_file_name(self.index, file));
-        let content = self.store.get(name.clone()).await.map_err(|error| match error {
-            StoreError::Missing(_) => corrupt_file_error(&name, "the file does not exist"),
-            error => error.into(),
-        })?;
+        let content = self
+            .store
+            .get(&name)
+            .await?
+            .ok_or_else(|| corrupt_file_error(&name, "the file does not exist"))?;
         let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
         if bytes != file.bytes {
             return Err(corrupt_file_error(

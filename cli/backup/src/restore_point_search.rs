@@ -19,7 +19,7 @@ use crate::store::BackupStore;
 /// # Errors
 /// `UnknownBackup`, `DamagedBackup`, `BackupStore`.
 pub(crate) async fn select_topics(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     topics: &[String],
     until_ms: Option<i64>,
@@ -34,7 +34,7 @@ pub(crate) async fn select_topics(
 }
 
 struct RestorePointSearch<'a> {
-    store: &'a dyn BackupStore,
+    store: &'a BackupStore,
     backup: &'a str,
     names: Vec<ManifestName>,
     /// Number of runs that were taken at or before the requested time.
@@ -187,11 +187,12 @@ fn topic_names(topics: &[String], run: &RunManifest) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::tests::MemoryStore;
+    use object_storage::MemoryStore;
 
     #[tokio::test]
     async fn manifest_is_read_once_for_all_topics() {
-        let store = MemoryStore::default();
+        let objects = std::sync::Arc::new(MemoryStore::default());
+        let store = BackupStore::new(objects.clone(), None);
         for (moment_ms, topics) in
             [(1_000, ["a", "b", "old"]), (2_000, ["a", "b", "c"]), (3_000, ["a", "b", "c"])]
         {
@@ -207,11 +208,11 @@ mod tests {
             (to_strings(&[]), Some(2_500), vec![("a", 2_500), ("b", 2_500), ("c", 2_500)], 2),
             (to_strings(&["a"]), Some(9_000), vec![("a", 3_000)], 1),
         ] {
-            let reads_before = store.count("get");
+            let reads_before = objects.count("get");
             let selected = select_topics(&store, "nightly", &topics, until_ms).await.unwrap();
             let names: Vec<_> =
                 selected.iter().map(|entry| (entry.topic.name.as_str(), entry.time_ms)).collect();
-            assert_eq!((names, store.count("get") - reads_before), (expected, reads));
+            assert_eq!((names, objects.count("get") - reads_before), (expected, reads));
         }
         let missing =
             select_topics(&store, "nightly", &to_strings(&["a", "nobody"]), None).await.unwrap_err();

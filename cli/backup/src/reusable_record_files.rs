@@ -10,10 +10,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::split_batches;
 
-use crate::encrypted_store::checksum_matches;
 use crate::manifest_format::{CompactionProgress, PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
-use crate::store::BackupStore;
+use crate::store::{BackupStore, checksum_matches};
 
 /// Fetch size that returns a single batch. The broker always returns the first batch, whatever its size.
 const SINGLE_BATCH_FETCH_BYTES: u32 = 1;
@@ -75,7 +74,7 @@ fn has_same_name(file: &RecordFileMetadata, other: &RecordFileMetadata) -> bool 
 
 /// Trims a chain to the files that still match the partition between its log start offset and its end offset.
 pub(crate) async fn trim_to_partition(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     mut chain: Vec<RecordFileMetadata>,
     partition: &mut PartitionClient,
     start: u64,
@@ -99,7 +98,7 @@ pub(crate) async fn trim_to_partition(
 
 /// Returns true if the partition still has the file's last batch at the same offset.
 async fn last_batch_matches(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     partition: &mut PartitionClient,
     file: &RecordFileMetadata,
 ) -> Result<bool, ApiError> {

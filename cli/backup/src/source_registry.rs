@@ -13,9 +13,9 @@ use serde_json::Value;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::location::http_client::HttpClient;
 use crate::registry_import::RegistryImport;
 use crate::registry_snapshot::{SettingsCopy, VersionCopy};
+use object_storage::HttpClient;
 
 /// Number of subjects that are read concurrently.
 const MAX_CONCURRENT_SUBJECTS: usize = 8;

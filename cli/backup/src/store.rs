@@ -1,78 +1,94 @@
-//! The storage interface for backups: named files that are written atomically.
+//! The files of backups: their optional encryption, and the keyed checksums in file names.
+//!
+//! A checksum of plaintext in a name would let an attacker confirm a guess of a short record, so names hold keyed
+//! hashes instead. A file is authenticated together with its whole name, which makes checking its checksum
+//! unnecessary. A backup is entirely encrypted or entirely unencrypted.
 
-use std::fmt::Debug;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use encryption::RootKeys;
-use futures::future::BoxFuture;
+use encryption::sealed::{self, UnsealError};
+use encryption::{RootKeyId, RootKeys, system_random};
+use object_storage::{FileEntry, ObjectStore, StoreError};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// Storage for backup files. File names are relative paths separated by `/`.
-pub trait BackupStore: Debug + Send + Sync {
+use crate::file_naming;
+
+/// An object store that holds backups. With keys, it encrypts every file with AES-256-GCM.
+#[derive(Debug)]
+pub struct BackupStore {
+    objects: Arc<dyn ObjectStore>,
+    keys: Option<RootKeys>,
+}
+
+impl BackupStore {
+    /// Wraps an object store. The first key encrypts, and all keys decrypt.
+    pub fn new(objects: Arc<dyn ObjectStore>, keys: Option<RootKeys>) -> Self {
+        Self { objects, keys }
+    }
+
     /// The store's location, as the user specified it.
-    fn location(&self) -> String;
-
-    /// Writes a file atomically. Once the future completes, the file is durable. Until then, it is absent or
-    /// unchanged.
-    fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>>;
-
-    /// Reads a whole file.
-    fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>>;
-
-    /// Lists the files under `dir` recursively, with paths relative to `dir`. A missing directory is treated
-    /// as empty.
-    fn list_files(&self, dir: String) -> BoxFuture<'_, Result<Vec<FileEntry>, StoreError>>;
-
-    /// Lists the subdirectories of `dir`. An empty `dir` means the store's root.
-    fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
-
-    /// Deletes a file. Deleting a missing file is not an error.
-    fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>>;
+    pub fn location(&self) -> String {
+        self.objects.location()
+    }
 
     /// The keys with which the store encrypts and authenticates its files, if it does.
-    fn keys(&self) -> Option<&RootKeys> {
-        None
+    pub fn keys(&self) -> Option<&RootKeys> {
+        self.keys.as_ref()
+    }
+
+    pub(crate) async fn put(&self, name: String, mut content: Bytes) -> Result<(), ApiError> {
+        if let Some(keys) = &self.keys {
+            content =
+                sealed::seal(keys.first(), authenticated_name(&name), &content, &system_random()).into();
+        }
+        self.objects.put(name, content).await.map_err(to_api_error)
+    }
+
+    /// Reads a whole file. Returns `None` if it does not exist.
+    pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, ApiError> {
+        let stored = match self.objects.get(name.to_owned()).await {
+            Err(StoreError::Missing(_)) => return Ok(None),
+            result => result.map_err(to_api_error)?,
+        };
+        let Some(keys) = &self.keys else { return Ok(Some(stored)) };
+        let is_plain_manifest = name.ends_with(".json") && stored.starts_with(b"{");
+        let content = sealed::unseal(keys, authenticated_name(name), stored.into());
+        content.map(Bytes::from).map(Some).map_err(|error| match error {
+            UnsealError::Corrupt(_) if is_plain_manifest => not_encrypted_error(name),
+            UnsealError::Corrupt(reason) => corrupt_file_error(name, reason),
+            UnsealError::MissingKey(id) => missing_key_error(self, name, id),
+            UnsealError::UnsupportedVersion => {
+                ApiError::new(ErrorCode::UnsupportedVersion, format!("cannot read {name}: {error}"))
+            }
+        })
+    }
+
+    /// Lists the files under `dir` recursively, with the size of their plaintext.
+    pub(crate) async fn list_files(&self, dir: String) -> Result<Vec<FileEntry>, ApiError> {
+        let mut files = self.objects.list_files(dir).await.map_err(to_api_error)?;
+        if self.keys.is_some() {
+            for file in &mut files {
+                file.bytes = file.bytes.saturating_sub(sealed::OVERHEAD_BYTES as u64);
+            }
+        }
+        Ok(files)
+    }
+
+    pub(crate) async fn list_dirs(&self, dir: String) -> Result<Vec<String>, ApiError> {
+        self.objects.list_dirs(dir).await.map_err(to_api_error)
+    }
+
+    pub(crate) async fn remove(&self, name: String) -> Result<(), ApiError> {
+        self.objects.remove(name).await.map_err(to_api_error)
     }
 }
 
-/// One file in a listing of a store.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileEntry {
-    /// Path relative to the listed directory.
-    pub name: String,
-    /// File size in bytes.
-    pub bytes: u64,
-}
-
-/// An error from a backup store.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// The file does not exist.
-    #[error("{0} does not exist")]
-    Missing(String),
-    /// The store is unreachable or rejected the operation.
-    #[error("{what}: {reason}")]
-    Failed {
-        /// Describes the operation that failed.
-        what: String,
-        /// The error that the store reported.
-        reason: String,
-    },
-    /// An encrypted file is corrupt, or cannot be decrypted with the store's keys.
-    #[error(transparent)]
-    Undecryptable(ApiError),
-}
-
-impl From<StoreError> for ApiError {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::Missing(name) => {
-                Self::new(ErrorCode::DamagedBackup, format!("{name} does not exist"))
-            }
-            StoreError::Failed { what, reason } => Self::new(ErrorCode::BackupStore, what).reason(reason),
-            StoreError::Undecryptable(error) => error,
-        }
+fn to_api_error(error: StoreError) -> ApiError {
+    match error {
+        StoreError::Missing(_) => ApiError::new(ErrorCode::DamagedBackup, error.to_string()),
+        StoreError::Failed { what, reason } => ApiError::new(ErrorCode::BackupStore, what).reason(reason),
     }
 }
 
@@ -80,95 +96,63 @@ pub(crate) fn corrupt_file_error(file: &str, reason: &str) -> ApiError {
     ApiError::new(ErrorCode::DamagedBackup, format!("backup file {file} is unusable")).reason(reason)
 }
 
-#[cfg(test)]
-pub(crate) mod tests {
-    use std::collections::BTreeMap;
-    use std::sync::Mutex;
+/// Returns a file's name without the name of its backup, so that a backup can be renamed.
+fn authenticated_name(name: &str) -> &str {
+    name.split_once('/').map_or(name, |(_, name)| name)
+}
 
-    use futures::FutureExt as _;
-    use futures::future::ready;
+/// Returns the ID of the key with which the store encrypts new files.
+pub(crate) fn current_key(store: &BackupStore) -> Option<u32> {
+    store.keys().map(|keys| keys.first().id().0)
+}
 
-    use super::*;
+/// Returns `checksum` as it appears in the name of a new file.
+pub(crate) fn name_checksum(store: &BackupStore, checksum: u32) -> u32 {
+    store.keys().map_or(checksum, |keys| keys.first().hash_checksum(checksum))
+}
 
-    /// An in-memory store that logs its operations, such as `get nightly/runs/…`.
-    #[derive(Debug, Default)]
-    pub(crate) struct MemoryStore {
-        files: Mutex<BTreeMap<String, Bytes>>,
-        operations: Mutex<Vec<String>>,
-        injected: Mutex<Option<(String, String)>>,
+/// Returns true if `in_name` stands for `checksum` in the name of a file that is encrypted with `key`.
+pub(crate) fn checksum_matches(store: &BackupStore, key: Option<u32>, in_name: u32, checksum: u32) -> bool {
+    let Some(key) = key else { return in_name == checksum };
+    store
+        .keys()
+        .and_then(|keys| keys.get(RootKeyId(key)))
+        .is_some_and(|key| key.hash_checksum(checksum) == in_name)
+}
+
+/// Fails unless the store can read the file `name`, which is encrypted with `key` or unencrypted.
+pub(crate) fn check_key(store: &BackupStore, name: &str, key: Option<u32>) -> Result<(), ApiError> {
+    match (store.keys(), key.map(RootKeyId)) {
+        (None, None) => Ok(()),
+        (Some(_), None) => Err(not_encrypted_error(name)),
+        (Some(keys), Some(key)) if keys.get(key).is_some() => Ok(()),
+        (_, Some(key)) => Err(missing_key_error(store, name, key)),
     }
+}
 
-    impl MemoryStore {
-        /// Injects a concurrent operation (`remove DIR` or `put FILE CONTENT`), which runs once after the
-        /// first operation that starts with `prefix`.
-        pub(crate) fn inject_after(&self, prefix: &str, injected: &str) {
-            *self.injected.lock().unwrap() = Some((prefix.to_owned(), injected.to_owned()));
-        }
-
-        /// Counts the operations that start with `prefix`.
-        pub(crate) fn count(&self, prefix: &str) -> usize {
-            self.operations.lock().unwrap().iter().filter(|operation| operation.starts_with(prefix)).count()
-        }
-
-        fn record_operation(&self, operation: String) {
-            let injected =
-                self.injected.lock().unwrap().take_if(|(prefix, _)| operation.starts_with(prefix.as_str()));
-            let mut files = self.files.lock().unwrap();
-            match injected.as_ref().and_then(|(_, injected)| injected.split_once(' ')) {
-                Some(("remove", dir)) => files.retain(|name, _| !name.starts_with(dir)),
-                Some((_, file)) => {
-                    let (name, content) = file.split_once(' ').unwrap();
-                    files.insert(name.to_owned(), Bytes::copy_from_slice(content.as_bytes()));
-                }
-                None => {}
-            }
-            self.operations.lock().unwrap().push(operation);
-        }
-
-        /// Lists the files under `dir`, with paths relative to it.
-        fn files_under(&self, dir: &str) -> Vec<FileEntry> {
-            let dir = if dir.is_empty() { String::new() } else { format!("{dir}/") };
-            let files = self.files.lock().unwrap();
-            let entries = files.iter().filter_map(|(name, content)| {
-                Some(FileEntry { name: name.strip_prefix(&dir)?.to_owned(), bytes: content.len() as u64 })
-            });
-            entries.collect()
+/// Fails if the record files of a backup are encrypted and the store is not, or the reverse. Only the files of an
+/// interrupted first run need this check, because otherwise reading the latest manifest fails.
+pub(crate) async fn check_leftover_files(store: &BackupStore, backup: &str) -> Result<(), ApiError> {
+    let dir = file_naming::records_dir(backup);
+    for file in store.list_files(dir.clone()).await? {
+        let parsed =
+            file.name.split_once('/').and_then(|(_, name)| file_naming::parse_record_file_name(name, 0));
+        if let Some((_, parsed)) = parsed.filter(|(_, parsed)| parsed.key.is_some() != store.keys().is_some())
+        {
+            return check_key(store, &format!("{dir}/{}", file.name), parsed.key);
         }
     }
+    Ok(())
+}
 
-    impl BackupStore for MemoryStore {
-        fn location(&self) -> String {
-            "memory".to_owned()
-        }
+fn missing_key_error(store: &BackupStore, name: &str, key: RootKeyId) -> ApiError {
+    let given =
+        store.keys().map_or("no keys were given".to_owned(), |keys| format!("the given keys are {keys}"));
+    ApiError::new(ErrorCode::BackupKey, format!("backup file {name} needs the key {key}, but {given}"))
+        .hint("pass a file with that key as --keys-file, or set ALTAIR_BACKUP_KEYS")
+}
 
-        fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
-            self.files.lock().unwrap().insert(name.clone(), content);
-            self.record_operation(format!("put {name}"));
-            ready(Ok(())).boxed()
-        }
-
-        fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
-            self.record_operation(format!("get {name}"));
-            let found = self.files.lock().unwrap().get(&name).cloned();
-            ready(found.ok_or(StoreError::Missing(name))).boxed()
-        }
-
-        fn list_files(&self, dir: String) -> BoxFuture<'_, Result<Vec<FileEntry>, StoreError>> {
-            ready(Ok(self.files_under(&dir))).boxed()
-        }
-
-        fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-            let names = self.files_under(&dir);
-            let mut dirs: Vec<String> =
-                names.iter().filter_map(|file| Some(file.name.split_once('/')?.0.to_owned())).collect();
-            dirs.dedup();
-            ready(Ok(dirs)).boxed()
-        }
-
-        fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>> {
-            self.files.lock().unwrap().remove(&name);
-            self.record_operation(format!("remove {name}"));
-            ready(Ok(())).boxed()
-        }
-    }
+fn not_encrypted_error(name: &str) -> ApiError {
+    ApiError::new(ErrorCode::BackupKey, format!("keys were given, but backup file {name} is not encrypted"))
+        .hint("omit --keys-file and ALTAIR_BACKUP_KEYS for this backup; to start encrypting, use a new backup name")
 }

@@ -25,11 +25,7 @@ impl UserRestore {
     ///
     /// # Errors
     /// `UnknownBackup` if there is none; `DamagedBackup`, `BackupKey`, `BackupStore`.
-    pub async fn read(
-        store: &dyn BackupStore,
-        backup: &str,
-        until_ms: Option<i64>,
-    ) -> Result<Self, ApiError> {
+    pub async fn read(store: &BackupStore, backup: &str, until_ms: Option<i64>) -> Result<Self, ApiError> {
         let mut names = manifest_storage::manifest_names(store, backup).await?;
         if names.is_empty() {
             return Err(manifest_storage::unknown_backup_error(store, backup));

@@ -48,7 +48,7 @@ type RecordFilesByPartition = BTreeMap<(String, u32), BTreeMap<String, RecordFil
 /// `UnknownBackup`, or `BackupStore` if the store cannot be read. Corrupt files are reported in the result,
 /// not as errors.
 pub async fn verify(
-    store: &dyn BackupStore,
+    store: &BackupStore,
     backup: &str,
     progress: &CopyProgress,
 ) -> Result<VerifyReport, ApiError> {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use backup::BackupLocation as Store;
+use backup::StoreLocation as Store;
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;

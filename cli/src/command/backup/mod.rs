@@ -6,10 +6,9 @@ mod progress_bar;
 mod users;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use backup::{
-    BackupLocation, BackupOptions, BackupStore, ClusterClients, CopyProgress, EncryptedStore, RestoreOptions,
+    BackupOptions, BackupStore, ClusterClients, CopyProgress, RestoreOptions, StoreLocation, StoreOptions,
     UserRestore,
 };
 use encryption::KeySource;
@@ -61,23 +60,23 @@ fn connect(context: &CommandContext) -> Result<ClusterClients, CommandFailure> {
 /// failed lookup of a secret cannot lead to an unencrypted backup.
 fn open_store(
     context: &CommandContext,
-    location: &BackupLocation,
+    location: &StoreLocation,
     access: &StoreAccessArgs,
-) -> Result<Arc<dyn BackupStore>, CommandFailure> {
-    let store = location.open(access.endpoint.as_deref(), context.timeout())?;
+) -> Result<BackupStore, CommandFailure> {
+    let store = location.open(access.endpoint.as_deref(), StoreOptions::for_backups(context.timeout()))?;
     let from_environment = || {
         let text = std::env::var_os(KEYS_VARIABLE)?.to_string_lossy().into_owned();
         Some(KeySource::Text { origin: KEYS_VARIABLE, text })
     };
     let Some(source) = access.keys_file.clone().map(KeySource::File).or_else(from_environment) else {
-        return Ok(store);
+        return Ok(BackupStore::new(store, None));
     };
     let keys = source.load().map_err(|error| CommandFailure::new(ErrorCode::BackupKey, error.to_string()))?;
-    Ok(Arc::new(EncryptedStore::new(store, keys)))
+    Ok(BackupStore::new(store, Some(keys)))
 }
 
 /// Returns true if a broker is known to encrypt its data directory and the backup is unencrypted.
-async fn exposes_encrypted_data(cluster: &ClusterClients, store: &dyn BackupStore) -> bool {
+async fn exposes_encrypted_data(cluster: &ClusterClients, store: &BackupStore) -> bool {
     if store.keys().is_some() {
         return false;
     }
@@ -99,9 +98,9 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
     if args.users && store.keys().is_none() {
         stderr_messages::warn(&[UNENCRYPTED_USERS_WARNING.to_owned()]);
     }
-    let work = backup::create(&cluster, store.as_ref(), &options, &progress);
+    let work = backup::create(&cluster, &store, &options, &progress);
     let work = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work);
-    let is_exposed = async { Ok(exposes_encrypted_data(&cluster, store.as_ref()).await) };
+    let is_exposed = async { Ok(exposes_encrypted_data(&cluster, &store).await) };
     let (created, is_exposed) = tokio::try_join!(work, is_exposed)?;
     if is_exposed {
         stderr_messages::warn(&[
@@ -149,18 +148,18 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
 async fn list(
     context: &CommandContext,
     name: Option<String>,
-    from: BackupLocation,
+    from: StoreLocation,
     access: StoreAccessArgs,
 ) -> Result<(), CommandFailure> {
     let store = open_store(context, &from, &access)?;
     let Some(name) = name else {
-        let listed = report_key_errors(backup::list_backups(store.as_ref()).await?)?;
+        let listed = report_key_errors(backup::list_backups(&store).await?)?;
         return context.out.show(CommandOutput::list(
             &output_format::BACKUPS,
             listed.iter().map(output_format::backup).collect(),
         ));
     };
-    let runs = report_key_errors(backup::list_runs(store.as_ref(), &name).await?)?;
+    let runs = report_key_errors(backup::list_runs(&store, &name).await?)?;
     let rows = runs.iter().map(|stored_run| output_format::run(&name, &stored_run.run)).collect();
     context.out.show(CommandOutput::list(&output_format::RESTORE_POINTS, rows))
 }
@@ -178,12 +177,12 @@ fn report_key_errors<T>((readable, key_errors): (Vec<T>, Vec<ApiError>)) -> Resu
 async fn verify(
     context: &CommandContext,
     name: &str,
-    from: BackupLocation,
+    from: StoreLocation,
     access: StoreAccessArgs,
     show_progress: bool,
 ) -> Result<(), CommandFailure> {
     let (store, progress) = (open_store(context, &from, &access)?, CopyProgress::default());
-    let work = backup::verify(store.as_ref(), name, &progress);
+    let work = backup::verify(&store, name, &progress);
     let verified = with_progress_bar(context, &progress, show_progress, work).await?;
     let summary = format!(
         "read {} in {}, {}",
@@ -208,7 +207,7 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
     let until_ms = relative_time_resolution::resolve(&cluster.client, args.until).await?;
     let mut saved_users = None;
     if args.users || args.only_users {
-        let saved = UserRestore::read(store.as_ref(), &args.name, until_ms).await?;
+        let saved = UserRestore::read(&store, &args.name, until_ms).await?;
         if saved.is_outdated {
             let time = time_text(saved.time_ms);
             stderr_messages::warn(&[format!(
@@ -232,7 +231,7 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
         skip_schemas: args.no_schemas,
         dry_run: args.dry_run,
     };
-    let work = backup::restore(&cluster, store.as_ref(), &options, &progress);
+    let work = backup::restore(&cluster, &store, &options, &progress);
     let restored = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let rows = restored
         .iter()

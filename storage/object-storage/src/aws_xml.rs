@@ -4,7 +4,7 @@
 const MAX_ERROR_CHARS: usize = 300;
 
 /// Extracts the code and message from the XML error response of an AWS service.
-pub(super) fn parse_error_body(body: &[u8]) -> (String, String) {
+pub(crate) fn parse_error_body(body: &[u8]) -> (String, String) {
     let text = String::from_utf8_lossy(body);
     let sanitized = |name: &str| {
         let value = xml_text(&text, name).unwrap_or_default();
@@ -14,7 +14,7 @@ pub(super) fn parse_error_body(body: &[u8]) -> (String, String) {
 }
 
 /// Returns the contents of all XML elements with this name. They must not be nested in each other.
-pub(super) fn xml_elements<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t str> {
+pub(crate) fn xml_elements<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t str> {
     let (begin, end) = (format!("<{name}>"), format!("</{name}>"));
     let mut rest = text;
     std::iter::from_fn(move || {
@@ -26,7 +26,7 @@ pub(super) fn xml_elements<'t>(text: &'t str, name: &str) -> impl Iterator<Item 
 }
 
 /// Returns the unescaped text of the first XML element with this name.
-pub(super) fn xml_text(text: &str, name: &str) -> Option<String> {
+pub(crate) fn xml_text(text: &str, name: &str) -> Option<String> {
     let part = xml_elements(text, name).next()?;
     let entities = [
         ("&lt;", "<"),

@@ -1,28 +1,19 @@
-//! Backup locations: parses a directory or S3 URL from the command line and opens its store.
-
-mod aws_credential_provider;
-mod aws_xml;
-pub(crate) mod http_client;
-mod local_directory_store;
-#[cfg(test)]
-mod mock_http_server;
-mod s3;
-mod sigv4;
+//! Parses a directory or an S3 URL, and opens its store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::store::BackupStore;
-use local_directory_store::LocalStore;
-use s3::S3Store;
+use crate::local_directory_store::LocalStore;
+use crate::options::StoreOptions;
+use crate::s3::S3Store;
+use crate::store::ObjectStore;
 
-/// The location of backups, as given on the command line.
+/// The location of an object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BackupLocation {
+pub enum StoreLocation {
     /// A local or mounted directory.
     Directory(PathBuf),
     /// A bucket in Amazon S3 or an S3-compatible server.
@@ -34,14 +25,28 @@ pub enum BackupLocation {
     },
 }
 
-impl BackupLocation {
+impl StoreLocation {
+    /// Parses `s3://bucket/prefix` or `file:///directory`.
+    ///
+    /// # Errors
+    /// Describes the expected syntax.
+    pub fn parse_url(url: &str) -> Result<Self, String> {
+        match url.starts_with("s3://") || url.starts_with("file:///") {
+            true => url.parse(),
+            false => Err("expected s3://bucket/prefix or file:///directory".to_owned()),
+        }
+    }
+
     /// Opens the store at this location. `endpoint` is the URL of an S3-compatible server; if it is `None`,
-    /// the environment may set one. Credentials come from the environment. `timeout` limits each wait for an
-    /// unresponsive server.
+    /// the environment may set one. Credentials come from the environment. Makes no request.
     ///
     /// # Errors
     /// `InvalidRequest` if the location or the endpoint is invalid.
-    pub fn open(&self, endpoint: Option<&str>, timeout: Duration) -> Result<Arc<dyn BackupStore>, ApiError> {
+    pub fn open(
+        &self,
+        endpoint: Option<&str>,
+        options: StoreOptions,
+    ) -> Result<Arc<dyn ObjectStore>, ApiError> {
         match self {
             Self::Directory(_) if endpoint.is_some() => {
                 let message = "an endpoint applies only to S3 buckets, not to directories";
@@ -51,13 +56,14 @@ impl BackupLocation {
             Self::Directory(path) => Ok(Arc::new(LocalStore::new(path.clone()))),
             Self::Bucket { bucket, prefix } => {
                 let env_var = |name: &str| std::env::var(name).ok();
-                Ok(Arc::new(S3Store::open(bucket, prefix, endpoint, timeout, &env_var)?))
+                Ok(Arc::new(S3Store::open(bucket, prefix, endpoint, options, &env_var)?))
             }
         }
     }
 }
 
-impl std::str::FromStr for BackupLocation {
+/// Parses the location of backups, which may also be a plain path.
+impl std::str::FromStr for StoreLocation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -93,17 +99,17 @@ mod tests {
 
     #[test]
     fn location_parses_as_directory_or_bucket() {
-        let bucket = |bucket: &str, prefix: &str| BackupLocation::Bucket {
+        let bucket = |bucket: &str, prefix: &str| StoreLocation::Bucket {
             bucket: bucket.into(),
             prefix: prefix.into(),
         };
-        assert_eq!("/mnt/backups".parse(), Ok(BackupLocation::Directory("/mnt/backups".into())));
-        assert_eq!("file:///mnt".parse(), Ok(BackupLocation::Directory("/mnt".into())));
+        assert_eq!("/mnt/backups".parse(), Ok(StoreLocation::Directory("/mnt/backups".into())));
+        assert_eq!("file:///mnt".parse(), Ok(StoreLocation::Directory("/mnt".into())));
         assert_eq!("s3://shop".parse(), Ok(bucket("shop", "")));
         assert_eq!("s3://shop/a/b".parse(), Ok(bucket("shop", "a/b")));
         for invalid in ["", "s3://", "s3:///a", "s3://a b", "s3://a/../b", "http://a", "file://a"] {
-            assert!(invalid.parse::<BackupLocation>().is_err(), "{invalid}");
+            assert!(invalid.parse::<StoreLocation>().is_err(), "{invalid}");
         }
-        assert!(BackupLocation::Directory("a".into()).open(Some("http://a"), Duration::ZERO).is_err());
+        assert!(StoreLocation::Directory("a".into()).open(Some("http://a"), StoreOptions::BROKER).is_err());
     }
 }

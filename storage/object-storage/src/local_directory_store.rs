@@ -1,4 +1,4 @@
-//! A backup store in a local directory.
+//! An object store in a local directory.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -7,19 +7,19 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::store::{BackupStore, FileEntry, StoreError};
+use crate::store::{FileEntry, ObjectStore, StoreError};
 
 /// Suffix of the temporary name under which a file is written before it is renamed.
 const TEMP_SUFFIX: &str = ".part";
 
-/// A backup store in a local or mounted directory.
+/// An object store in a local or mounted directory.
 #[derive(Debug)]
-pub(super) struct LocalStore {
+pub(crate) struct LocalStore {
     root: PathBuf,
 }
 
 impl LocalStore {
-    pub(super) fn new(root: PathBuf) -> Self {
+    pub(crate) fn new(root: PathBuf) -> Self {
         Self { root }
     }
 
@@ -50,7 +50,7 @@ impl LocalStore {
     }
 }
 
-impl BackupStore for LocalStore {
+impl ObjectStore for LocalStore {
     fn location(&self) -> String {
         self.root.display().to_string()
     }

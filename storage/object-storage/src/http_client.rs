@@ -20,33 +20,35 @@ const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// The error of one request attempt.
 #[derive(Debug)]
-pub(crate) struct HttpAttemptError {
-    pub(crate) reason: String,
-    pub(crate) is_transient: bool,
+pub struct HttpAttemptError {
+    /// Why the attempt failed.
+    pub reason: String,
+    /// Whether another attempt may succeed.
+    pub is_transient: bool,
 }
 
 impl HttpAttemptError {
-    pub(super) fn permanent(reason: impl Into<String>) -> Self {
+    pub(crate) fn permanent(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_transient: false }
     }
 
-    pub(super) fn transient(reason: impl Into<String>) -> Self {
+    pub(crate) fn transient(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_transient: true }
     }
 }
 
 /// An HTTP client for large bodies, which times out only if a transfer stalls.
 #[derive(Clone)]
-pub(crate) struct HttpClient {
+pub struct HttpClient {
     pool: PooledClient,
     /// Limits the wait for a response, and for each chunk of its body.
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl HttpClient {
     /// Creates a client that trusts the system's root certificates. Without any, it can still reach plain
     /// HTTP servers. Fails if the proxy settings, which it reads through `env_var`, are invalid.
-    pub(crate) fn new(env_var: impl Fn(&str) -> Option<String>, timeout: Duration) -> Result<Self, ApiError> {
+    pub fn new(env_var: impl Fn(&str) -> Option<String>, timeout: Duration) -> Result<Self, ApiError> {
         let proxy = HttpProxy::from_env(env_var).map_err(|error| {
             ApiError::new(ErrorCode::InvalidRequest, error.to_string())
                 .hint("use a URL such as http://proxy.example:3128")
@@ -59,10 +61,7 @@ impl HttpClient {
     }
 
     /// Sends a request and reads the complete response, whatever its status.
-    pub(crate) async fn exchange(
-        &self,
-        request: Request<Full<Bytes>>,
-    ) -> Result<Response<Bytes>, HttpAttemptError> {
+    pub async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, HttpAttemptError> {
         let timed_out = |_| HttpAttemptError::transient("the request timed out");
         let length = request.headers().get("content-length").and_then(|length| length.to_str().ok());
         let length: u64 = length.and_then(|length| length.parse().ok()).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Tests of the credential provider. All credential endpoints are mock servers on loopback.
 
-use super::super::mock_http_server::serve;
 use super::*;
+use crate::mock_http_server::serve;
 
 const FAR_FUTURE: &str = "2100-01-01T00:00:00Z";
 

@@ -3,7 +3,7 @@
 //! <https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-header-based-auth.html>
 
 use std::fmt::{self, Write as _};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::{digest, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -13,11 +13,11 @@ const SERVICE: &str = "s3";
 
 /// AWS credentials: an access key ID and its secret.
 #[derive(Clone)]
-pub(super) struct Credentials {
-    pub(super) key: String,
-    pub(super) secret: String,
+pub(crate) struct Credentials {
+    pub(crate) key: String,
+    pub(crate) secret: String,
     /// The session token of temporary credentials.
-    pub(super) token: Option<String>,
+    pub(crate) token: Option<String>,
 }
 
 impl fmt::Debug for Credentials {
@@ -28,23 +28,23 @@ impl fmt::Debug for Credentials {
 
 /// A request before it is signed.
 #[derive(Debug)]
-pub(super) struct UnsignedRequest<'a> {
-    pub(super) method: &'a str,
-    pub(super) host: &'a str,
+pub(crate) struct UnsignedRequest<'a> {
+    pub(crate) method: &'a str,
+    pub(crate) host: &'a str,
     /// The percent-encoded path, exactly as it is sent.
-    pub(super) path: &'a str,
+    pub(crate) path: &'a str,
     /// The query string exactly as it is sent: sorted by name, without the leading `?`.
-    pub(super) query: &'a str,
-    pub(super) body: &'a [u8],
-    pub(super) region: &'a str,
+    pub(crate) query: &'a str,
+    pub(crate) body: &'a [u8],
+    pub(crate) region: &'a str,
     /// Whether to send a checksum header, so that the server verifies the body before storing it.
-    pub(super) has_checksum: bool,
+    pub(crate) has_checksum: bool,
     /// Time of the request, in Unix milliseconds.
-    pub(super) time_ms: i64,
+    pub(crate) time_ms: i64,
 }
 
 /// Returns the signature and body digest headers of a request. Without credentials, the signature is omitted.
-pub(super) fn signed_headers(
+pub(crate) fn signed_headers(
     request: &UnsignedRequest<'_>,
     credentials: Option<&Credentials>,
 ) -> Vec<(&'static str, String)> {
@@ -83,10 +83,17 @@ pub(super) fn signed_headers(
 }
 
 /// Percent-encodes text for a URL. If `keeps_slash` is true, `/` is preserved as a path separator.
-pub(super) fn percent_encode(text: &str, keeps_slash: bool) -> String {
+pub(crate) fn percent_encode(text: &str, keeps_slash: bool) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED.remove(b'/');
     utf8_percent_encode(text, if keeps_slash { ESCAPED_IN_PATH } else { ESCAPED }).to_string()
+}
+
+/// Returns the current time in Unix milliseconds.
+#[expect(clippy::disallowed_methods, reason = "servers check signatures against the real time")]
+pub(crate) fn system_time_ms() -> i64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Formats a time for `x-amz-date`, such as `20130524T000000Z`.

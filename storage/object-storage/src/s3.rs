@@ -1,4 +1,4 @@
-//! A backup store in Amazon S3 or an S3-compatible server.
+//! An object store in Amazon S3 or an S3-compatible server.
 //!
 //! It uses only operations that all such servers support: get, put, delete and list. No object is larger than
 //! a record file, so multipart uploads are not needed. Credentials come from the environment and are never
@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Clock;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::uri::Scheme;
@@ -20,15 +19,13 @@ use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::aws_credential_provider::CredentialProvider;
-use super::aws_xml::{parse_error_body, xml_elements, xml_text};
-use super::http_client::{HttpAttemptError, HttpClient};
-use super::sigv4::{UnsignedRequest, percent_encode, signed_headers};
-use crate::store::{BackupStore, FileEntry, StoreError};
+use crate::aws_credential_provider::CredentialProvider;
+use crate::aws_xml::{parse_error_body, xml_elements, xml_text};
+use crate::http_client::{HttpAttemptError, HttpClient};
+use crate::options::StoreOptions;
+use crate::sigv4::{UnsignedRequest, percent_encode, signed_headers, system_time_ms};
+use crate::store::{FileEntry, ObjectStore, StoreError};
 
-/// Maximum attempts for a request that fails with a transient error. With backoff, they take about one
-/// minute.
-const MAX_ATTEMPTS: u32 = 12;
 /// Maximum attempts if the server has never responded, because its address may be wrong.
 const MAX_INITIAL_ATTEMPTS: u32 = 7;
 /// S3 error codes that are transient even if the HTTP status does not indicate it.
@@ -37,8 +34,8 @@ const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(10);
 const DEFAULT_REGION: &str = "us-east-1";
 
-/// A backup store under a key prefix of an S3 bucket.
-pub(super) struct S3Store {
+/// An object store under a key prefix of an S3 bucket.
+pub(crate) struct S3Store {
     name: String,
     scheme: Scheme,
     /// The server's host, including the port.
@@ -50,6 +47,7 @@ pub(super) struct S3Store {
     /// Key prefix of the store. Ends with `/` unless it is empty.
     key_prefix: String,
     http: HttpClient,
+    options: StoreOptions,
     /// Number of responses from the server so far.
     responses: AtomicU64,
     /// Whether the server accepts object checksums, once that is known. Buckets with Object Lock require
@@ -68,11 +66,11 @@ impl S3Store {
     ///
     /// # Errors
     /// `InvalidRequest` if the endpoint, proxy or credential settings are invalid.
-    pub(super) fn open(
+    pub(crate) fn open(
         bucket: &str,
         key_prefix: &str,
         endpoint: Option<&str>,
-        timeout: Duration,
+        options: StoreOptions,
         env_var: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ApiError> {
         let env_var = |names: &[&str]| {
@@ -106,7 +104,7 @@ impl S3Store {
         let key_prefix = if key_prefix.is_empty() { String::new() } else { format!("{key_prefix}/") };
         let (scheme, host, name) = (scheme.clone(), host.to_string(), bucket.to_owned());
         let (responses, accepts_checksums) = (AtomicU64::new(0), OnceLock::new());
-        let http = HttpClient::new(|name| env_var(&[name]), timeout)?;
+        let http = HttpClient::new(|name| env_var(&[name]), options.timeout)?;
         Ok(Self {
             name,
             scheme,
@@ -116,6 +114,7 @@ impl S3Store {
             credential_provider,
             key_prefix,
             http,
+            options,
             responses,
             accepts_checksums,
         })
@@ -140,7 +139,8 @@ impl S3Store {
             if responses > before {
                 last_response = Instant::now();
             }
-            let max_attempts = if responses > 0 { MAX_ATTEMPTS } else { MAX_INITIAL_ATTEMPTS };
+            let max_attempts =
+                self.options.max_attempts.min(if responses > 0 { u32::MAX } else { MAX_INITIAL_ATTEMPTS });
             if !error.is_transient || attempt >= max_attempts || last_response.elapsed() >= self.http.timeout
             {
                 let message = format!("cannot {operation} at {}", self.location());
@@ -192,7 +192,7 @@ impl S3Store {
             body: &s3_request.body,
             region: &self.region,
             has_checksum,
-            time_ms: Clock::system().now_ms(),
+            time_ms: system_time_ms(),
         };
         let separator = if s3_request.query.is_empty() { "" } else { "?" };
         let uri = format!("{}://{}{path}{separator}{}", self.scheme, self.host, s3_request.query);
@@ -332,7 +332,7 @@ fn next_backoff(backoff: Duration) -> Duration {
     (backoff * 2).min(MAX_RETRY_BACKOFF)
 }
 
-impl BackupStore for S3Store {
+impl ObjectStore for S3Store {
     fn location(&self) -> String {
         format!("s3://{}/{}", self.name, self.key_prefix).trim_end_matches('/').to_owned()
     }
@@ -385,13 +385,19 @@ impl BackupStore for S3Store {
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
-    use super::super::mock_http_server::serve;
     use super::*;
+    use crate::mock_http_server::serve;
 
     fn open(endpoint: Option<&str>, variables: &[(&str, &str)]) -> Result<S3Store, ApiError> {
         let env_var =
             |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        S3Store::open("backups", "/shop/", endpoint, Duration::from_secs(40), &env_var)
+        S3Store::open(
+            "backups",
+            "/shop/",
+            endpoint,
+            StoreOptions::for_backups(Duration::from_secs(40)),
+            &env_var,
+        )
     }
 
     #[test]
@@ -491,7 +497,14 @@ mod tests {
     async fn unresponsive_server_times_out() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
-        let bucket = S3Store::open("backups", "", Some(&url), Duration::from_millis(50), &|_| None).unwrap();
+        let bucket = S3Store::open(
+            "backups",
+            "",
+            Some(&url),
+            StoreOptions::for_backups(Duration::from_millis(50)),
+            &|_| None,
+        )
+        .unwrap();
         let error = bucket.get("a".to_owned()).await.unwrap_err();
         assert!(matches!(error, StoreError::Failed { .. }), "{error}");
     }
@@ -501,6 +514,12 @@ mod tests {
         let backoffs = std::iter::successors(Some(MIN_RETRY_BACKOFF), |backoff| Some(next_backoff(*backoff)));
         let total_secs =
             |attempts: u32| backoffs.clone().take(attempts as usize - 1).sum::<Duration>().as_secs();
-        assert_eq!((total_secs(MAX_INITIAL_ATTEMPTS), total_secs(MAX_ATTEMPTS)), (12, 62));
+        assert_eq!(
+            (
+                total_secs(MAX_INITIAL_ATTEMPTS),
+                total_secs(StoreOptions::for_backups(Duration::ZERO).max_attempts)
+            ),
+            (12, 62)
+        );
     }
 }

@@ -15,7 +15,6 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use client::Clock;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
 use serde::Deserialize;
@@ -23,9 +22,9 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::aws_xml::{parse_error_body, xml_text};
-use super::http_client::{HttpAttemptError, HttpClient};
-use super::sigv4::{Credentials, percent_encode};
+use crate::aws_xml::{parse_error_body, xml_text};
+use crate::http_client::{HttpAttemptError, HttpClient};
+use crate::sigv4::{Credentials, percent_encode, system_time_ms};
 
 /// Temporary credentials are refreshed this many milliseconds before they expire.
 const REFRESH_MARGIN_MS: i64 = 300_000;
@@ -40,10 +39,10 @@ const LOCAL_AGENT_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:e
 const IMDS_TOKEN_TTL_SECS: u32 = 300;
 
 /// Reads the environment: returns the value of the first given variable that is not empty.
-pub(super) type EnvLookup<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
+pub(crate) type EnvLookup<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
 
 /// Holds static credentials, or fetches and caches temporary ones.
-pub(super) struct CredentialProvider {
+pub(crate) struct CredentialProvider {
     source: CredentialSource,
     cached: Mutex<Option<ExpiringCredentials>>,
 }
@@ -78,7 +77,7 @@ impl CredentialProvider {
     ///
     /// # Errors
     /// `InvalidRequest` if credentials would be fetched from a remote host without TLS.
-    pub(super) fn new(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
+    pub(crate) fn new(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
         let key = env_var(&["AWS_ACCESS_KEY_ID"]).zip(env_var(&["AWS_SECRET_ACCESS_KEY"]));
         let static_credentials = key.map(|(key, secret)| ExpiringCredentials {
             credentials: Credentials { key, secret, token: env_var(&["AWS_SESSION_TOKEN"]) },
@@ -93,16 +92,16 @@ impl CredentialProvider {
     }
 
     /// Returns true if no credentials are configured, so requests are sent unsigned.
-    pub(super) fn is_anonymous(&self) -> bool {
+    pub(crate) fn is_anonymous(&self) -> bool {
         self.source == CredentialSource::Anonymous
     }
 
     /// Returns credentials, refreshing them if they expire soon. Returns `None` if none are configured.
-    pub(super) async fn credentials(
+    pub(crate) async fn credentials(
         &self,
         http: &HttpClient,
     ) -> Result<Option<Credentials>, HttpAttemptError> {
-        let now_ms = Clock::system().now_ms();
+        let now_ms = system_time_ms();
         let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(fetched) = cached.filter(|fetched| fetched.expires_at_ms - REFRESH_MARGIN_MS > now_ms) {
             return Ok(Some(fetched.credentials));
