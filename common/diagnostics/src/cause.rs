@@ -66,6 +66,10 @@ causes! {
     OpenTransaction: "open-transaction", Stops, "Consumers cannot read past the first record of an open transaction.";
     PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record, or the queue has dead letters.";
     KeyIndexBehind: "key-index-behind", Stops, "A leader's key index is too far behind the log, so key lookups and conditional writes can fail.";
+    RemoteObjectUnreadable: "remote-object-unreadable", Stops, "An object in remote storage is missing or corrupt, so its records cannot be read.";
+    RemoteStorageUnavailable: "remote-storage-unavailable", Threatens, "Remote storage is unreachable, rejects a broker, or is not this cluster's.";
+    UploadsStalled: "uploads-stalled", Threatens, "Uploads to remote storage keep failing, so records accumulate on the disks.";
+    RemoteSegmentLimit: "remote-segment-limit", Threatens, "A partition has the maximum number of remote segments, so its uploads have stopped.";
     MirrorSourceSealed: "mirror-source-sealed", Stops, "A mirror's copy and its source topic are both read-only, so neither cluster accepts writes.";
     MirrorStopped: "mirror-stopped", Stops, "A mirror has stopped copying a topic, because the copy may differ from the topic in the source \
          cluster.";

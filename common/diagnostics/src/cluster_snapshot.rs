@@ -62,6 +62,10 @@ facts! {
         detached_topics: BTreeSet<String>,
         /// The topics whose automatic partition growth a keyed queue suspends.
         growth_suspended_topics: BTreeSet<String>,
+        /// The topics that use tiered storage.
+        tiered_topics: BTreeSet<String>,
+        /// The partitions that cannot upload to or read from remote storage, by name.
+        tiering_problems: BTreeMap<String, TieringProblem>,
         /// Descriptions of the facts that could not be gathered.
         unknown: Vec<String>,
     }
@@ -86,6 +90,20 @@ facts! {
         lag_ms: u64,
         /// Total number of offsets that the source deleted before they were copied.
         lost: u64,
+    }
+
+    /// The problems of one partition with remote storage.
+    TieringProblem {
+        /// The latest error, if uploads keep failing.
+        upload_error: Option<String>,
+        /// Whether the partition has the maximum number of remote segments.
+        list_full: bool,
+        /// The error of a remote read that has not succeeded since.
+        read_error: Option<String>,
+        /// Whether that error names a missing or corrupt object, as opposed to an outage.
+        object_unreadable: bool,
+        /// Consumers at or above this offset are not affected by `read_error`.
+        unaffected_from: u64,
     }
 
     /// A sample of the delayed records that a topic rejects.
@@ -126,6 +144,8 @@ facts! {
         certificate_ends_ms: Option<i64>,
         /// Why the key source would not open the encrypted data directory at the next start.
         key_source_problem: Option<String>,
+        /// Why the broker cannot use remote storage, if it cannot.
+        remote_storage_problem: Option<String>,
         /// Bytes produced to the broker during the last minute.
         bytes_in: Option<u64>,
         /// The number of replicas that the broker hosts and its limit, if it is near or above that limit.
@@ -454,9 +474,12 @@ impl Facts {
                     |rejection: &ClientRejection| rejection.kind == "topic" && rejection.about == *name;
                 self.topic_partitions(name).next().is_some()
                     || self.rejected_delayed.contains_key(name)
+                    || self.tiering_problems.keys().any(|partition| topic_of(partition) == name)
                     || self.troubles.iter().any(is_for_topic)
             }
-            SubjectKind::Partition => self.partitions.contains_key(name),
+            SubjectKind::Partition => {
+                self.partitions.contains_key(name) || self.tiering_problems.contains_key(name)
+            }
             SubjectKind::Group => self.groups.contains_key(name) || self.queues.contains_key(name),
             SubjectKind::Queue => self.queues.contains_key(name),
             SubjectKind::Subscription => self.queues.get(name).is_some_and(|queue| queue.endpoint.is_some()),

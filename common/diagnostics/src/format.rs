@@ -97,6 +97,15 @@ pub(crate) fn percent(part: u64, total: u64) -> u64 {
     part.saturating_mul(100).checked_div(total).unwrap_or(0).min(100)
 }
 
+/// Names the first partition and counts the others. Returns `None` if there are none.
+pub(crate) fn summarize_names<'a>(mut partitions: impl Iterator<Item = &'a str>) -> Option<String> {
+    let first = partitions.next()?;
+    Some(match u64::try_from(partitions.count()).unwrap_or(u64::MAX) {
+        0 => first.to_owned(),
+        others => format!("{first} and {}", pluralize(others, "other partition")),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

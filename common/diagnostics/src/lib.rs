@@ -17,7 +17,7 @@ pub use cause::{Cause, CauseImpact, Certainty, Code};
 pub use cluster_snapshot::{
     Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts, FsyncStats, Group,
     KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader, RejectedRecords, ReplicationStatus,
-    Transaction, WriteStats,
+    TieringProblem, Transaction, WriteStats,
 };
 pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};
 pub use subject::{DiagnosisSubject, SubjectKind};

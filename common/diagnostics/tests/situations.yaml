@@ -566,3 +566,47 @@
 - explain: cluster
   expect: nothing
   facts: *sealed
+
+- explain: cluster
+  expect: remote-storage-unavailable
+  says: ["brokers 1 and 2 cannot use remote storage: connection refused"]
+  also: [uploads-stalled]
+  facts: &store_down
+    brokers:
+      "1": { remote_storage_problem: connection refused }
+      "2": { remote_storage_problem: connection refused }
+    partitions: { events/0: { leader: 1 }, orders/0: { leader: 1 } }
+    tiered_topics: [events]
+    tiering_problems: { events/0: { upload_error: connection refused } }
+
+- { explain: broker 2, expect: remote-storage-unavailable, facts: *store_down }
+- { explain: topic events, expect: remote-storage-unavailable, facts: *store_down }
+- { explain: topic orders, expect: nothing, facts: *store_down }
+
+- explain: topic events
+  expect: uploads-stalled
+  says: ["events/0 and 1 other partition cannot upload: access denied"]
+  next: altair-cli partition list events -o wide
+  facts: &no_uploads
+    tiering_problems:
+      events/0: { upload_error: access denied }
+      events/1: { upload_error: access denied }
+      events/2: { list_full: true }
+
+- { explain: partition events/2, expect: remote-segment-limit, also: [], facts: *no_uploads }
+
+- explain: group replay
+  expect: remote-object-unreadable
+  says: [a/index is missing]
+  also: []
+  facts: &lost_object
+    tiering_problems:
+      events/0: { read_error: a/index is missing, object_unreadable: true, unaffected_from: 51 }
+    groups:
+      replay: { partitions: { events/0: { committed: 50, lag: 900, lag_ms: 600000 } } }
+      ahead: { partitions: { events/0: { committed: 800, lag: 150, lag_ms: 600000 } } }
+    queues:
+      jobs: { topics: [events], open: 900, oldest_ms: 600000 }
+
+- { explain: group ahead, expect: nobody-reads, also: [], facts: *lost_object }
+- { explain: queue jobs, expect: remote-object-unreadable, certainty: likely, also: [], facts: *lost_object }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::cluster_snapshot::Facts;
-use crate::format::pluralize;
+use crate::format::{pluralize, summarize_names};
 use crate::{Cause, Code};
 
 /// Returns one cause for all of the given partitions whose leader has a lagging key index.
@@ -24,12 +24,4 @@ pub(super) fn placement_cause(facts: &Facts, partitions: &BTreeSet<&str>) -> Opt
     let text = format!("the key index found {} in the wrong partition, in {names}", pluralize(keys, "key"));
     let effect = "key lookups, conditional writes and deletes by key ignore these records";
     Some(Cause::new(Code::MisplacedKeys, text).effects(vec![effect.to_owned()]))
-}
-
-fn summarize_names<'a>(mut partitions: impl Iterator<Item = &'a str>) -> Option<String> {
-    let first = partitions.next()?;
-    Some(match u64::try_from(partitions.count()).unwrap_or(u64::MAX) {
-        0 => first.to_owned(),
-        others => format!("{first} and {}", pluralize(others, "other partition")),
-    })
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::RuleFindings;
 use super::partition_lag_causes::{LagCause, LaggingPartition, last_minute_rate, share_percent};
-use super::{outage, rejected_clients, transactions};
+use super::{outage, rejected_clients, tiered_storage, transactions};
 use crate::cluster_snapshot::{ConsumerProgress, Facts, Group, MembershipChange, topic_of};
 use crate::format::{format_count, format_duration_ms, format_rate, pluralize, shell_quote};
 use crate::{Cause, CauseImpact, Certainty, Code};
@@ -56,6 +56,11 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         .into_iter()
         .partition(|(partition, progress)| transactions::explains_lag(facts, partition, progress));
     lagging.retain(|(partition, _)| !outage::is_unavailable(facts, partition));
+    let awaits_remote = |partition: &str| {
+        group.partitions.get(partition).is_some_and(|at| tiered_storage::explains_lag(facts, partition, at))
+    };
+    findings.causes.extend(tiered_storage::read_causes(facts, &awaits_remote, CauseImpact::Stops));
+    lagging.retain(|(partition, _)| !awaits_remote(partition));
     findings.causes.extend(transactions::causes(
         facts,
         blocked.iter().map(|(partition, _)| partition.as_str()),

@@ -11,6 +11,7 @@ mod partition_lag_causes;
 mod queues;
 mod rejected_clients;
 mod slow_requests;
+mod tiered_storage;
 mod transactions;
 mod unhealthy_brokers;
 
@@ -39,6 +40,7 @@ pub(crate) fn evaluate(facts: &Facts, subject: &DiagnosisSubject) -> RuleFinding
             let partitions: BTreeSet<&str> =
                 facts.topic_partitions(name).map(|(name, _)| name.as_str()).collect();
             let mut findings = diagnose_topic(facts, name, &partitions);
+            findings.causes.extend(tiered_storage::partition_causes(facts, &|other| topic_of(other) == name));
             findings.causes.extend(overdue_delayed_records::rejection_cause(facts, name));
             if facts.growth_suspended_topics.contains(name) {
                 let line = "Automatic partition growth is suspended, because a keyed queue or an ordered \
@@ -47,7 +49,11 @@ pub(crate) fn evaluate(facts: &Facts, subject: &DiagnosisSubject) -> RuleFinding
             }
             findings
         }
-        SubjectKind::Partition => diagnose_topic(facts, topic_of(name), &BTreeSet::from([name])),
+        SubjectKind::Partition => {
+            let mut findings = diagnose_topic(facts, topic_of(name), &BTreeSet::from([name]));
+            findings.causes.extend(tiered_storage::partition_causes(facts, &|other| other == name));
+            findings
+        }
         SubjectKind::Group if !facts.groups.contains_key(name) => {
             queues::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS)
         }
@@ -67,9 +73,14 @@ pub(crate) fn subject_names(facts: &Facts, kind: SubjectKind) -> Vec<String> {
             let mut topics: BTreeSet<&str> = facts.partitions.keys().map(|name| topic_of(name)).collect();
             topics.extend(facts.rejected_delayed.keys().map(String::as_str));
             topics.extend(facts.mirrored_topics.keys().map(String::as_str));
+            topics.extend(facts.tiering_problems.keys().map(|name| topic_of(name)));
             topics.into_iter().map(str::to_owned).collect()
         }
-        SubjectKind::Partition => facts.partitions.keys().cloned().collect(),
+        SubjectKind::Partition => {
+            let names: BTreeSet<&String> =
+                facts.partitions.keys().chain(facts.tiering_problems.keys()).collect();
+            names.into_iter().cloned().collect()
+        }
         SubjectKind::Group => facts.groups.keys().cloned().collect(),
         SubjectKind::Queue => facts.queues.keys().cloned().collect(),
         SubjectKind::Subscription => {
@@ -83,6 +94,7 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     let mut findings = outage::diagnose_cluster(facts)
         .merge(unhealthy_brokers::diagnose_all(facts))
         .merge(slow_requests::diagnose_all(facts));
+    findings.causes.extend(tiered_storage::broker_cause(facts, &facts.brokers.keys().copied().collect()));
     // A cause that stops one group or queue only counts as slowing the cluster.
     let top_cause_of = |subject: String, subject_findings: RuleFindings| {
         // An outage is reported once for the whole cluster.
@@ -107,6 +119,7 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
             queues::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS),
         )
     });
+    findings.causes.extend(tiered_storage::partition_causes(facts, &|_| true));
     findings.causes.extend(groups.chain(queues));
     let partitions = facts.partitions.keys().map(String::as_str);
     findings.causes.extend(transactions::causes(
@@ -167,5 +180,8 @@ fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Rul
         .filter_map(|name| facts.partitions.get(*name))
         .flat_map(|partition| partition.replicas.iter().copied().chain(partition.leader))
         .collect();
+    if facts.tiered_topics.contains(name) {
+        findings.causes.extend(tiered_storage::broker_cause(facts, &hosts));
+    }
     findings.merge(unhealthy_brokers::diagnose_selected(facts, &hosts))
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
-use super::{outage, rejected_clients, transactions};
-use crate::cluster_snapshot::{Endpoint, Facts, Queue};
+use super::{outage, rejected_clients, tiered_storage, transactions};
+use crate::cluster_snapshot::{Endpoint, Facts, Queue, topic_of};
 use crate::format::{format_duration_ms, format_time_of_day, percent, pluralize, shell_quote};
 use crate::{Cause, CauseImpact, Certainty, Code};
 
@@ -16,8 +16,11 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     let Some(queue) = facts.queues.get(name) else { return RuleFindings::default() };
     let is_lagging = queue.open > 0 && queue.oldest_ms >= lag_threshold_ms;
     let mut findings = partition_findings(facts, queue, lag_threshold_ms, is_lagging);
-    // Workers cannot settle records of a partition without a majority.
-    let is_lagging = is_lagging && !findings.causes.iter().any(|cause| cause.code == Code::NoMajority.name());
+    // Workers cannot settle records of a partition without a majority, nor receive unreadable ones.
+    let blockers =
+        [Code::NoMajority, Code::RemoteObjectUnreadable, Code::RemoteStorageUnavailable].map(Code::name);
+    let is_lagging =
+        is_lagging && !findings.causes.iter().any(|cause| blockers.contains(&cause.code.as_str()));
     let rejections = rejected_clients::for_resources(facts, "group", &BTreeSet::from([name]));
     let has_expired_leases = rejections.iter().any(|cause| cause.code == Code::LeaseTooShort.name());
     findings.causes.extend(rejections);
@@ -100,6 +103,12 @@ fn partition_findings(facts: &Facts, queue: &Queue, lag_threshold_ms: u64, is_la
     // A queue keeps its state in the partitions, so it works without a metadata quorum.
     let outage = outage::consumer_cause(facts, &partitions, queue.error.is_some());
     causes.extend(outage.filter(|cause| queue.error.is_some() || cause.code != Code::NoQuorum.name()));
+    if is_lagging && queue.leased == 0 {
+        // The facts lack the queue's offsets, so the failed read may be another consumer's.
+        let is_read = |partition: &str| queue.topics.iter().any(|topic| topic == topic_of(partition));
+        let failed_reads = tiered_storage::read_causes(facts, &is_read, CauseImpact::Stops);
+        causes.extend(failed_reads.into_iter().map(|cause| cause.with_certainty(Certainty::Likely)));
+    }
     RuleFindings { lines, causes, ..RuleFindings::default() }
 }
 

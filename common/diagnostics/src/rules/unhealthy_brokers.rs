@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
-use super::{outage, slow_requests};
+use super::{outage, slow_requests, tiered_storage};
 use crate::cluster_snapshot::{Broker, BrokerLiveness, Disk, Facts, FsyncStats};
 use crate::format::{
     format_duration_ms, format_size, format_time_of_day, percent, pluralize, shell_quote, time_text as time,
@@ -30,7 +30,9 @@ const CERTIFICATE_WARNING_MS: i64 = 7 * 86_400_000;
 /// Diagnoses one broker. If it is down, this includes the effects of the outage.
 pub(super) fn diagnose(facts: &Facts, id: u32) -> RuleFindings {
     let Some(broker) = facts.brokers.get(&id) else { return RuleFindings::default() };
-    let findings = diagnose_selected(facts, &BTreeSet::from([id]));
+    let ids = BTreeSet::from([id]);
+    let mut findings = diagnose_selected(facts, &ids);
+    findings.causes.extend(tiered_storage::broker_cause(facts, &ids));
     if broker.presence == BrokerLiveness::Down {
         return outage::diagnose_cluster(facts).merge(findings);
     }

@@ -1,0 +1,74 @@
+//! Rules for tiered storage: unavailable remote storage, unreadable objects and stopped uploads.
+
+use std::collections::BTreeSet;
+
+use crate::cluster_snapshot::{ConsumerProgress, Facts, TieringProblem, topic_of};
+use crate::format::{format_list, shell_quote, summarize_names};
+use crate::{Cause, CauseImpact, Code};
+
+const DISK_EFFECT: &str = "records stay on the disks until they are uploaded, beyond the local retention";
+const READ_EFFECT: &str =
+    "consumers of these records wait; producers and consumers of local records continue";
+
+/// Returns one cause for all of the given brokers that cannot use remote storage.
+pub(super) fn broker_cause(facts: &Facts, ids: &BTreeSet<u32>) -> Option<Cause> {
+    let problem_of = |id: &u32| facts.brokers.get(id)?.remote_storage_problem.as_ref();
+    let affected: Vec<u32> = ids.iter().copied().filter(|id| problem_of(id).is_some()).collect();
+    let problem = problem_of(affected.first()?)?;
+    let noun = if affected.len() == 1 { "broker" } else { "brokers" };
+    let text = format!("{noun} {} cannot use remote storage: {problem}", format_list(&affected));
+    let effects = vec!["in tiered topics, remote reads and uploads fail".to_owned(), DISK_EFFECT.to_owned()];
+    Some(Cause::new(Code::RemoteStorageUnavailable, text).effects(effects))
+}
+
+/// Returns the causes of failed uploads and reads in the selected partitions, which keep serving local records.
+pub(super) fn partition_causes(facts: &Facts, is_selected: &dyn Fn(&str) -> bool) -> Vec<Cause> {
+    let uploads = [
+        cause(facts, is_selected, Code::UploadsStalled, "cannot upload", |found| {
+            found.upload_error.as_deref()
+        }),
+        cause(facts, is_selected, Code::RemoteSegmentLimit, "cannot upload", |found| {
+            found.list_full.then_some("the limit on remote segments is reached")
+        }),
+    ];
+    let uploads = uploads.into_iter().flatten().map(|cause| cause.effects(vec![DISK_EFFECT.to_owned()]));
+    uploads.chain(read_causes(facts, is_selected, CauseImpact::Slows)).collect()
+}
+
+/// Returns the causes of failed reads in the selected partitions.
+pub(super) fn read_causes(
+    facts: &Facts,
+    is_selected: &dyn Fn(&str) -> bool,
+    impact: CauseImpact,
+) -> Vec<Cause> {
+    let codes = [(Code::RemoteObjectUnreadable, true), (Code::RemoteStorageUnavailable, false)];
+    let causes = codes.into_iter().filter_map(|(code, is_object)| {
+        cause(facts, is_selected, code, "cannot serve remote records", |found| {
+            found.read_error.as_deref().filter(|_| found.object_unreadable == is_object)
+        })
+    });
+    causes.map(|cause| cause.with_impact(impact).effects(vec![READ_EFFECT.to_owned()])).collect()
+}
+
+/// Returns true if a consumer has yet to read remote records that are unavailable.
+pub(super) fn explains_lag(facts: &Facts, partition: &str, progress: &ConsumerProgress) -> bool {
+    let problem = facts.tiering_problems.get(partition);
+    problem.is_some_and(|found| progress.committed.unwrap_or(0) < found.unaffected_from)
+}
+
+/// Returns one cause for all selected partitions that have a `reason`, and quotes the first reason.
+fn cause(
+    facts: &Facts,
+    is_selected: &dyn Fn(&str) -> bool,
+    code: Code,
+    symptom: &str,
+    reason: impl Fn(&TieringProblem) -> Option<&str>,
+) -> Option<Cause> {
+    let selected = facts.tiering_problems.iter().filter(|(name, _)| is_selected(name));
+    let affected: Vec<(&str, &str)> =
+        selected.filter_map(|(name, found)| Some((name.as_str(), reason(found)?))).collect();
+    let names = summarize_names(affected.iter().map(|(name, _)| *name))?;
+    let (first, first_reason) = affected.first()?;
+    let next = format!("altair-cli partition list {} -o wide", shell_quote(topic_of(first)));
+    Some(Cause::new(code, format!("{names} {symptom}: {first_reason}")).with_next_command(next))
+}
