@@ -467,8 +467,8 @@ impl CompactedSegmentWriter {
         if replaced.is_empty() {
             return 0;
         }
-        let log_start = view.log_start;
-        for output in self.outputs.extract_if(.., |output| output.next_offset() > log_start) {
+        let local_start = view.local_start;
+        for output in self.outputs.extract_if(.., |output| output.next_offset() > local_start) {
             written += output.len();
             view.segments.insert(output.base(), output);
         }

@@ -21,6 +21,8 @@ pub struct LogConfig {
     pub retention_ms: Option<u64>,
     /// The oldest segments may be deleted when the log exceeds this many bytes. Default: no size limit.
     pub retention_bytes: Option<u64>,
+    /// How much of a tiered log stays on the local disk. Default `None`: no segments are uploaded.
+    pub local_retention: Option<RetentionLimits>,
     /// When the log is busy, batches of at least this size that are durable in a WAL file are referenced
     /// there instead of being written again. Default 4 KiB.
     pub write_once_bytes: usize,
@@ -32,6 +34,23 @@ pub struct LogConfig {
     pub cache: OpenSegmentCache,
 }
 
+/// The limits beyond which the oldest segments may be deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RetentionLimits {
+    /// Maximum age of a segment's newest record, or `None` for no limit.
+    pub age_ms: Option<u64>,
+    /// The size to retain, or `None` for no limit.
+    pub size_bytes: Option<u64>,
+}
+
+impl LogConfig {
+    /// Returns the limits for the whole log, including its remote segments.
+    #[must_use]
+    pub fn retention(&self) -> RetentionLimits {
+        RetentionLimits { age_ms: self.retention_ms, size_bytes: self.retention_bytes }
+    }
+}
+
 impl Default for LogConfig {
     fn default() -> Self {
         Self {
@@ -41,6 +60,7 @@ impl Default for LogConfig {
             tail_budget: TailCacheBudget::default(),
             retention_ms: None,
             retention_bytes: None,
+            local_retention: None,
             write_once_bytes: 4 << 10,
             wal_usage: WalBytesReferencedByFile::default(),
             cache: OpenSegmentCache::default(),

@@ -17,6 +17,14 @@ pub enum LogError {
         /// The log end offset.
         end: Offset,
     },
+    /// The offset is in the log, but only remote storage has its record.
+    #[error("offset {requested} is in remote storage: the local start offset is {local_start}")]
+    BelowLocalStart {
+        /// The requested offset.
+        requested: Offset,
+        /// The first offset that is readable from local segments.
+        local_start: Offset,
+    },
     /// Stored bytes differ from what was written. The replica must be repaired from its peers.
     #[error("segment {segment} is corrupt at offset {offset}: {reason}")]
     Corrupt {

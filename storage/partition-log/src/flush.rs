@@ -1,4 +1,4 @@
-//! Flushing: makes appended bytes durable, seals full segments and deletes segments below the log start,
+//! Flushing: makes appended bytes durable, seals full segments and deletes segments below the local start,
 //! concurrently with appends and reads.
 
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use disk::locked;
 
 use crate::LogError;
-use crate::log_start_floor_file::raise_floor;
+use crate::log_start_floor_file::{StartOffsetFloor, raise_floor};
 use crate::segment::Segment;
 use crate::segment_append_times::AppendTimesBySegment;
 use crate::shared_log_state::SharedLog;
@@ -27,7 +27,7 @@ pub struct FlushPlan {
 
 impl FlushPlan {
     /// Syncs the full segments and writes their `.sealed` files, then syncs the active segment and the
-    /// directory. Finally deletes the segments below the log start that are no longer referenced. Returns the
+    /// directory. Finally deletes the segments below the local start that are no longer referenced. Returns the
     /// recovery point as of the creation of the plan.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl FlushPlan {
         shared.track_failure(self.sync())?;
         let recovery_point = self.recovery_point;
         // The plan itself references segments. Drop it first, so that any of them that have since fallen
-        // below the log start can be deleted.
+        // below the local start can be deleted.
         drop(self);
         shared.track_failure(delete_unreferenced(&shared))?;
         Ok(recovery_point)
@@ -66,7 +66,7 @@ impl FlushPlan {
     }
 }
 
-/// Deletes the files of segments below the log start that no reader references.
+/// Deletes the files of segments below the local start that no reader references.
 ///
 /// A state that is restored later may still reference these segments, so the log start floor is persisted
 /// first. A missing segment below the floor was deleted by a committed command; a missing segment above it is
@@ -86,7 +86,8 @@ fn delete_unreferenced(shared: &SharedLog) -> Result<(), LogError> {
 fn delete_segments(shared: &SharedLog, segments: &[Arc<Segment>]) -> Result<(), LogError> {
     let Some(floor) = segments.iter().map(|segment| segment.next_offset()).max() else { return Ok(()) };
     let (disk, dir) = (&*shared.log_dir.disk, &shared.log_dir.dir);
-    raise_floor(disk, dir, floor)?;
+    let log_start = shared.view().log_start.min(floor);
+    raise_floor(disk, dir, StartOffsetFloor { log_start, local_start: floor })?;
     segments.iter().try_for_each(|segment| segment.remove_files())?;
     Ok(disk.sync_dir(dir)?)
 }

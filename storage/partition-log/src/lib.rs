@@ -13,13 +13,16 @@
 //!    .index .timeindex .sealed                             RecoveryPoint
 //! ```
 //!
+//! With tiered storage, the files begin at the local start offset, and a [`RemoteSegmentList`] covers the
+//! offsets below it. This crate never accesses remote storage.
+//!
 //! | file (segment files are named by their base offset, 20 digits) | content |
 //! |---|---|
 //! | `.log` | record batches as consumers receive them, stamped with base offset and leader epoch |
 //! | `.extents/` | the parts of `.log` that are stored in WAL files, see `segment_data_file.rs` |
 //! | `.index`, `.timeindex` | sparse indexes, see `index.rs`; verified by CRC-32C and rebuilt if invalid |
 //! | `.sealed` | 64 bytes with the length and checksums of a sealed segment, see `sealed_segment_footer.rs` |
-//! | `log-start.floor` | framed; the offset below which a committed command deleted segments |
+//! | `log-start.floor` | framed; the offsets below which a committed command deleted segments |
 //! | `segments.taken` | framed; the append times of each segment, see `segment_append_times.rs` |
 //! | `partition.name` | framed; the topic name and partition index, only for offline tools |
 //! | `compacted-<n>/` | a segment written by compaction, with the files above, see `compaction.rs` |
@@ -55,6 +58,7 @@ mod producer_state;
 mod read_buffer;
 mod reader;
 mod recovery;
+mod remote_segment_list;
 mod retention_calculation;
 mod sealed_segment_footer;
 mod segment;
@@ -64,12 +68,14 @@ mod shared_log_state;
 mod state_snapshot;
 mod superseded_records;
 mod tail_cache;
+mod tiering_change;
+mod tiering_schedule;
 mod wal_file_references;
 mod writeback_ranges;
 
 pub use buffer_backed_batches::BufferBackedBatches;
 pub use compaction::{CompactionBounds, CompactionRound, CompactionStepOutcome};
-pub use config::LogConfig;
+pub use config::{LogConfig, RetentionLimits};
 pub use error::LogError;
 pub use flush::FlushPlan;
 pub use install::{IncomingSegmentWriter, PeerSegmentInstaller, discard_incoming, prune_incoming};
@@ -81,11 +87,14 @@ pub use producer_state::{
     MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable, RecentBatches,
     SequenceCheckResult,
 };
-pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN};
+pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN, find_record_by_time, max_timestamp_from};
 pub use recovery::LogRecoveryReport;
+pub use remote_segment_list::{MAX_REMOTE_SEGMENTS, RemoteSegment, RemoteSegmentList};
 pub use segment_append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
 pub use segment_data_file::{WalBatchLocation, open_segment};
 pub use state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};
 pub use tail_cache::TailCacheBudget;
+pub use tiering_change::TieringChange;
+pub use tiering_schedule::UploadRange;
 pub use wal_file_references::WalBytesReferencedByFile;
 pub use writeback_ranges::WritebackRange;

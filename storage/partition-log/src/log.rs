@@ -16,7 +16,8 @@ use crate::leader_epochs::LeaderEpochs;
 use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::producer_state::ProducerStateTable;
 use crate::reader::LogReader;
-use crate::retention_calculation;
+use crate::remote_segment_list::RemoteSegmentList;
+use crate::retention_calculation::{self, RetentionUnit};
 use crate::segment::{BatchToAppend, Segment};
 use crate::segment_append_times::{self, AppendTimeRange, AppendTimesBySegment};
 use crate::segment_data_file::WalBatchLocation;
@@ -171,37 +172,56 @@ impl PartitionLog {
         Offset(self.shared.view().log_start)
     }
 
+    /// Returns the local start offset: the first offset that is readable without remote storage.
+    #[must_use]
+    pub fn local_start(&self) -> Offset {
+        Offset(self.shared.view().local_start)
+    }
+
+    /// Returns the remote segments, without copying them.
+    #[must_use]
+    pub fn remote_segments(&self) -> Arc<RemoteSegmentList> {
+        self.shared.view().remote.clone()
+    }
+
     /// Returns the log end offset: the offset that the next record will get.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         Offset(self.shared.view().next_offset)
     }
 
-    /// Returns the total size of all segments in bytes.
+    /// Returns the total size of the local segments in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.shared.view().segments.values().map(|segment| segment.len()).sum()
     }
 
-    /// Returns the total size of the segments whose base offset is at or after `offset`.
+    /// Returns the total size of the local segments whose base offset is at or after `offset`.
     #[must_use]
     pub fn bytes_from(&self, offset: Offset) -> u64 {
         self.shared.view().segments.range(offset.0..).map(|(_, segment)| segment.len()).sum()
     }
 
     /// Estimates the size of an offset range in bytes. A segment that partly overlaps the range counts in
-    /// proportion to the overlap.
+    /// proportion to the overlap. Offsets below the local start count with their size in remote storage.
     #[must_use]
     pub fn bytes_between(&self, offsets: Range<Offset>) -> u64 {
-        let prorated_bytes = |segment: &Arc<Segment>| {
-            let (base, next) = (segment.base(), segment.next_offset());
-            let overlap = next.min(offsets.end.0).saturating_sub(base.max(offsets.start.0));
-            segment.len().saturating_mul(overlap).div_ceil((next - base).max(1))
+        let prorate = |bytes: u64, base: u64, next: u64, end: u64| {
+            let overlap = next.min(end).saturating_sub(base.max(offsets.start.0));
+            bytes.saturating_mul(overlap).div_ceil((next - base).max(1))
         };
-        self.shared.view().segments.values().map(prorated_bytes).sum()
+        let view = self.shared.view();
+        let local =
+            view.segments.values().map(|s| prorate(s.len(), s.base(), s.next_offset(), offsets.end.0));
+        let local_bytes: u64 = local.sum();
+        let remote_end = offsets.end.0.min(view.segments.keys().next().copied().unwrap_or(u64::MAX));
+        let list = view.remote.clone();
+        drop(view);
+        let remote = list.segments_from(offsets.start).iter().take_while(|s| s.base.0 < remote_end);
+        local_bytes + remote.map(|s| prorate(s.size_bytes, s.base.0, s.next.0, remote_end)).sum::<u64>()
     }
 
-    /// Number of segments.
+    /// Number of local segments.
     #[must_use]
     pub fn segment_count(&self) -> usize {
         self.shared.view().segments.len()
@@ -276,6 +296,26 @@ impl PartitionLog {
             return Ok(());
         }
         view.log_start = start;
+        let mut epochs = view.epochs.as_ref().clone();
+        epochs.truncate_from_start(Offset(start));
+        view.epochs = Arc::new(epochs);
+        if view.remote.segments().first().is_some_and(|first| first.next.0 <= start) {
+            Arc::make_mut(&mut view.remote).remove_below(Offset(start));
+        }
+        // Readers must never see a local start below the log start.
+        view.local_start = view.local_start.max(start);
+        drop(view);
+        self.delete_local_below(Offset(start));
+        Ok(())
+    }
+
+    /// Advances the local start offset to `offset`, at most to the log end offset, whatever this replica knows
+    /// about remote segments. A committed command must have set a start offset that is at least as high. A
+    /// later flush deletes the files.
+    pub fn delete_local_below(&mut self, offset: Offset) {
+        let mut view = self.shared.view();
+        let start = offset.0.min(view.next_offset).max(view.local_start);
+        view.local_start = start;
         let mut obsolete = Vec::new();
         // Keep an empty segment: the next batch is appended to it, and the file is named after that batch's
         // offset.
@@ -290,16 +330,12 @@ impl PartitionLog {
         let first = view.segments.keys().next();
         assert!(first.is_none_or(|first| *first <= start), "every readable offset must be in a segment");
         view.tail.evict_below(start);
-        let mut epochs = view.epochs.as_ref().clone();
-        epochs.truncate_from_start(Offset(start));
-        view.epochs = Arc::new(epochs);
         drop(view);
         self.unsealed.retain(|segment| !is_obsolete(segment));
         if self.active.as_ref().is_some_and(is_obsolete) {
             self.active = None;
         }
         locked(&self.shared.pending_deletion).append(&mut obsolete);
-        Ok(())
     }
 
     /// Estimates append times for segments that have none, or whose times are wrong: too far ahead of
@@ -333,7 +369,18 @@ impl PartitionLog {
     /// through Raft.
     #[must_use]
     pub fn retention_target(&self, now_ms: Option<i64>) -> Option<Offset> {
-        retention_calculation::target_log_start(&self.segments(), &self.config, now_ms)
+        let list = self.remote_segments();
+        let remote_end = list.end().unwrap_or_default();
+        // A partly uploaded segment counts only with its remote part, so that no byte is counted twice.
+        let unit = |segment: &SegmentInfo| RetentionUnit {
+            size_bytes: if segment.base < remote_end { 0 } else { segment.len },
+            ..RetentionUnit::from(segment)
+        };
+        let segments = self.segments();
+        let local = segments.iter().filter(|segment| segment.next > remote_end).map(unit);
+        let total_bytes = list.size_bytes() + local.clone().map(|unit| unit.size_bytes).sum::<u64>();
+        let units = list.segments().iter().map(RetentionUnit::from).chain(local);
+        retention_calculation::target_start(units, total_bytes, self.config.retention(), now_ms)
             .filter(|&target| target > self.log_start())
     }
 
@@ -360,7 +407,7 @@ impl PartitionLog {
         let times = segment_append_times::times_to_persist(
             &self.shared.persisted_times(),
             &self.segment_times(),
-            self.config.retention_ms,
+            self.config.local_retention.and_then(|local| local.age_ms).or(self.config.retention_ms),
         );
         let times = times.map(|times| self.append_time_index.with_segment_times(times));
         // This must match the state snapshot, which omits an empty last segment.
@@ -397,6 +444,8 @@ impl PartitionLog {
         };
         let state = LogStateSnapshot {
             log_start: Offset(view.log_start),
+            local_start: (view.local_start > view.log_start).then_some(Offset(view.local_start)),
+            remote: view.remote.clone(),
             next_offset: Offset(view.next_offset),
             epochs: view.epochs.as_ref().clone(),
             // The last segment is empty if its first batch is waiting for disk space.
@@ -425,10 +474,19 @@ impl PartitionLog {
     /// `None` if the time is unknown.
     #[must_use]
     pub fn append_time_at(&self, offset: Offset) -> Option<AppendTimeRange> {
-        self.append_time_index.lookup(offset.0)
+        let indexed = self.append_time_index.lookup(offset.0);
+        let Some(remote) = self.shared.view().remote.find(offset).map(|segment| segment.append_times) else {
+            return indexed;
+        };
+        // A replica that was built from a snapshot has not indexed the records that it did not copy.
+        let narrowed = indexed.map(|indexed| AppendTimeRange {
+            first_ms: indexed.first_ms.max(remote.first_ms),
+            last_ms: indexed.last_ms.min(remote.last_ms),
+        });
+        narrowed.filter(|times| times.first_ms <= times.last_ms).or(Some(remote))
     }
 
-    fn segments(&self) -> Vec<SegmentInfo> {
+    pub(crate) fn segments(&self) -> Vec<SegmentInfo> {
         self.shared.view().segments.values().map(|segment| segment.info()).collect()
     }
 
@@ -444,7 +502,7 @@ impl PartitionLog {
         if let Some(active) = &self.active {
             let age_ms =
                 active.append_times().map_or(0, |append_times| time_ms.saturating_sub(append_times.first_ms));
-            if !self.is_full(active, next, len, age_ms) {
+            if !self.is_full(active, next, len, age_ms) && !self.is_closed_by_tiering(active, time_ms) {
                 return Ok(active.clone());
             }
         }
@@ -466,6 +524,15 @@ impl PartitionLog {
     /// Longest time that the records of one segment may span; `None` without time retention.
     pub(crate) fn roll_interval_ms(&self) -> Option<u64> {
         self.config.retention_ms.map(|retention| (retention / ROLLS_PER_RETENTION).max(1))
+    }
+
+    /// Returns true if the active segment is due for upload or partly uploaded. Further appends would keep its
+    /// uploaded records on the disk.
+    fn is_closed_by_tiering(&self, active: &Segment, time_ms: i64) -> bool {
+        self.config.local_retention.is_some_and(|local| {
+            self.is_aged(active.append_times(), local, time_ms)
+                || self.shared.view().remote.end().is_some_and(|end| active.base() < end.0)
+        })
     }
 
     fn is_full(&self, active: &Segment, next: u64, len: u64, age_ms: i64) -> bool {

@@ -9,19 +9,34 @@ use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use crate::LogError;
 use crate::paths::floor_file;
 
-/// Magic bytes of the floor file. Its payload is the floor offset as a little-endian `u64`.
+/// Magic bytes of the floor file.
 const FLOOR_MAGIC: [u8; 8] = *b"ALTRFLOR";
 const FLOOR_VERSION: u16 = 1;
 
+/// Lower bounds for the start offsets of a restored state. The file has both as little-endian `u64`, and omits
+/// the second if they are equal.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StartOffsetFloor {
+    pub(crate) log_start: u64,
+    /// Segment files below this offset may be missing. From `log_start` on, remote storage has their records.
+    pub(crate) local_start: u64,
+}
+
 /// Returns the stored floor, or 0 if there is none.
-pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
+pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<StartOffsetFloor, LogError> {
     match read_framed(disk, &floor_file(dir), FLOOR_MAGIC) {
-        Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |floor| u64::from_le_bytes(*floor))),
-        Err(FramedFileError::Missing { .. }) => Ok(0),
+        Ok((_, payload)) => {
+            let offset = |bytes: Option<&[u8; 8]>| bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            Ok(StartOffsetFloor {
+                log_start: offset(payload.first_chunk()),
+                local_start: offset(payload.last_chunk()),
+            })
+        }
+        Err(FramedFileError::Missing { .. }) => Ok(StartOffsetFloor::default()),
         // Without a floor, a missing segment is treated as lost, which is the safe choice.
         Err(FramedFileError::Corrupt { path, reason }) => {
             tracing::warn!(path = %path.display(), reason, "ignoring a corrupt file that stores the partition's minimum log start offset");
-            Ok(0)
+            Ok(StartOffsetFloor::default())
         }
         Err(FramedFileError::Disk(error)) => Err(error.into()),
     }
@@ -29,7 +44,10 @@ pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
 
 /// Stores `floor` unless the stored floor is higher. A reader may have kept an older segment alive while
 /// newer ones were deleted, and the floor must still cover those.
-pub(crate) fn raise_floor(disk: &dyn Disk, dir: &Path, floor: u64) -> Result<(), LogError> {
-    let floor = floor.max(read_floor(disk, dir)?);
-    Ok(write_framed(disk, &floor_file(dir), FLOOR_MAGIC, FLOOR_VERSION, &floor.to_le_bytes())?)
+pub(crate) fn raise_floor(disk: &dyn Disk, dir: &Path, floor: StartOffsetFloor) -> Result<(), LogError> {
+    let stored = read_floor(disk, dir)?;
+    let mut offsets = vec![floor.log_start.max(stored.log_start), floor.local_start.max(stored.local_start)];
+    offsets.dedup();
+    let payload: Vec<u8> = offsets.into_iter().flat_map(u64::to_le_bytes).collect();
+    Ok(write_framed(disk, &floor_file(dir), FLOOR_MAGIC, FLOOR_VERSION, &payload)?)
 }

@@ -15,6 +15,7 @@ use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::buffer_backed_batches::BufferBackedBatches;
 use crate::leader_epochs::LeaderEpochs;
 use crate::offset_assigned_batch::concat_batches;
+use crate::remote_segment_list::RemoteSegmentList;
 use crate::segment::Segment;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
@@ -95,6 +96,18 @@ impl LogReader {
         Offset(self.shared.view().log_start)
     }
 
+    /// Returns the local start offset: the first offset that is readable without remote storage.
+    #[must_use]
+    pub fn local_start(&self) -> Offset {
+        Offset(self.shared.view().local_start)
+    }
+
+    /// Returns the remote segments, without copying them.
+    #[must_use]
+    pub fn remote_segments(&self) -> Arc<RemoteSegmentList> {
+        self.shared.view().remote.clone()
+    }
+
     /// Returns the log end offset: the offset that the next record will get.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
@@ -107,8 +120,8 @@ impl LogReader {
         self.shared.view().epochs.clone()
     }
 
-    /// Returns the size of the log from `offset` to its end, measured from the preceding entry of the offset
-    /// index. With `nowait`, returns `None` if that index is not in memory.
+    /// Returns the size of the local log from `offset` to its end, measured from the preceding entry of the
+    /// offset index. With `nowait`, returns `None` if that index is not in memory.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::Disk`].
@@ -134,7 +147,8 @@ impl LogReader {
     /// Batches read from disk are validated first, which costs about 0.1 s of CPU time per GiB.
     ///
     /// # Errors
-    /// [`LogError::OffsetOutOfRange`], [`LogError::Corrupt`] or [`LogError::Disk`].
+    /// [`LogError::OffsetOutOfRange`], [`LogError::BelowLocalStart`], [`LogError::Corrupt`] or
+    /// [`LogError::Disk`].
     pub fn read(
         &self,
         from: Offset,
@@ -182,6 +196,9 @@ impl LogReader {
             let (start, end) = (Offset(view.log_start), Offset(view.next_offset));
             return Err(LogError::OffsetOutOfRange { requested, start, end });
         }
+        if read.offset < view.local_start {
+            return Err(LogError::BelowLocalStart { requested, local_start: Offset(view.local_start) });
+        }
         let full = read.remaining_bytes == 0 && !read.batches.is_empty();
         if full || read.offset >= read.end_offset.min(view.next_offset) {
             return Ok(ReadStepOutcome::Done);
@@ -211,7 +228,7 @@ impl LogReader {
         step
     }
 
-    /// Returns the offset and timestamp of the first record below `end_offset` whose timestamp is at least
+    /// Returns the offset and timestamp of the first local record below `end_offset` whose timestamp is at least
     /// `timestamp_ms`. Blocks on disk I/O and decompresses the batch that contains the record. Skips
     /// transaction markers and batches for which `is_hidden` returns true.
     ///
@@ -224,7 +241,7 @@ impl LogReader {
         is_hidden: &dyn Fn(&BatchHeader) -> bool,
     ) -> Result<Option<(Offset, i64)>, LogError> {
         let view = self.shared.view();
-        let log_start = Offset(view.log_start);
+        let local_start = Offset(view.local_start);
         let candidates: Vec<Arc<Segment>> = view
             .segments
             .values()
@@ -238,13 +255,14 @@ impl LogReader {
                 if header.base_offset >= end_offset.0 {
                     return Ok(None);
                 }
-                if header.max_timestamp < timestamp_ms || header.next_offset() <= log_start {
+                if header.max_timestamp < timestamp_ms || header.next_offset() <= local_start {
                     continue;
                 }
                 if header.is_control() || is_hidden(&header) {
                     continue;
                 }
-                if let Some((offset, time)) = find_record_by_time(&header, &batch, timestamp_ms, log_start) {
+                if let Some((offset, time)) = find_record_by_time(&header, &batch, timestamp_ms, local_start)
+                {
                     return Ok((offset < end_offset).then_some((offset, time)));
                 }
             }
@@ -252,7 +270,7 @@ impl LogReader {
         Ok(None)
     }
 
-    /// Returns the offset and timestamp of the record below `end_offset` with the largest timestamp (the
+    /// Returns the offset and timestamp of the local record below `end_offset` with the largest timestamp (the
     /// first one, if there is a tie). Blocks on disk I/O. Skips the same batches as
     /// [`LogReader::offset_for_time`].
     ///
@@ -270,7 +288,7 @@ impl LogReader {
         };
         let Some(latest) = latest else { return Ok(None) };
         match self.offset_for_time(latest, end_offset, is_hidden)? {
-            // The record with a segment's maximum timestamp may be below the log start, skipped, or not yet
+            // The record with a segment's maximum timestamp may be below the local start, skipped, or not yet
             // readable.
             None => self.scan_for_max_timestamp(end_offset, is_hidden),
             found => Ok(found),
@@ -282,9 +300,9 @@ impl LogReader {
         end_offset: Offset,
         is_hidden: &dyn Fn(&BatchHeader) -> bool,
     ) -> Result<Option<(Offset, i64)>, LogError> {
-        let (log_start, mut segments) = {
+        let (local_start, mut segments) = {
             let view = self.shared.view();
-            (Offset(view.log_start), view.segments.values().cloned().collect::<Vec<Arc<Segment>>>())
+            (Offset(view.local_start), view.segments.values().cloned().collect::<Vec<Arc<Segment>>>())
         };
         let mut latest: Option<i64> = None;
         // In this order the first segment usually rules out all others.
@@ -298,8 +316,8 @@ impl LogReader {
                 if header.base_offset >= end_offset.0 {
                     break;
                 }
-                if header.next_offset() > log_start && !header.is_control() && !is_hidden(&header) {
-                    latest = latest.max(max_timestamp_from(&header, &batch, log_start));
+                if header.next_offset() > local_start && !header.is_control() && !is_hidden(&header) {
+                    latest = latest.max(max_timestamp_from(&header, &batch, local_start));
                 }
             }
         }
@@ -403,6 +421,12 @@ impl LogReader {
                 .map(|candidate| candidate.info());
             segment.generation = local.find(is_match).map_or(0, |local| local.generation);
         }
+    }
+
+    /// Returns true if segments below the local start are waiting for a flush to delete their files.
+    #[must_use]
+    pub fn has_pending_deletions(&self) -> bool {
+        !locked(&self.shared.pending_deletion).is_empty()
     }
 
     /// Returns true if any segment has bytes in this WAL file. Does not access the disk.
@@ -511,7 +535,8 @@ fn read_segment(
 }
 
 /// Returns the largest timestamp among the batch's records at or after `log_start`.
-fn max_timestamp_from(header: &BatchHeader, batch: &Bytes, log_start: Offset) -> Option<i64> {
+#[must_use]
+pub fn max_timestamp_from(header: &BatchHeader, batch: &Bytes, log_start: Offset) -> Option<i64> {
     let from_header = Some(header.max_timestamp);
     if header.base_offset >= log_start.0 || header.has_append_time() {
         return from_header;
@@ -522,7 +547,8 @@ fn max_timestamp_from(header: &BatchHeader, batch: &Bytes, log_start: Offset) ->
 }
 
 /// Returns the offset and timestamp of the batch's first record whose timestamp is at least `timestamp_ms`.
-fn find_record_by_time(
+#[must_use]
+pub fn find_record_by_time(
     header: &BatchHeader,
     batch: &Bytes,
     timestamp_ms: i64,

@@ -10,7 +10,7 @@ use wire::ids::Offset;
 
 use crate::append_time_index::AppendTimeIndex;
 use crate::log::PartitionLog;
-use crate::log_start_floor_file::read_floor;
+use crate::log_start_floor_file::{StartOffsetFloor, read_floor};
 use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
 use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
 use crate::segment_append_times;
@@ -84,8 +84,10 @@ pub(crate) fn open(
     }
     // Segments below the floor were deleted by a committed command. This state may be older than that
     // command, which is still in the WAL and will be applied again.
-    state.segments.retain(|segment| segment.next.0 > floor);
-    state.log_start = state.log_start.max(Offset(floor)).min(state.next_offset);
+    state.segments.retain(|segment| segment.next.0 > floor.local_start);
+    state.log_start = state.log_start.max(Offset(floor.log_start)).min(state.next_offset);
+    let local_start = state.local_start.unwrap_or_default().max(Offset(floor.local_start));
+    Arc::make_mut(&mut state.remote).remove_below(state.log_start);
 
     let (cache, wal_usage) = (config.cache.clone(), config.wal_usage.clone());
     let log_dir = LogDirContext { disk, dir: dir.to_path_buf(), cache, wal_usage, generation: 0 };
@@ -97,6 +99,8 @@ pub(crate) fn open(
     let view = ReaderVisibleLogState {
         segments,
         log_start: state.log_start.0,
+        local_start: local_start.clamp(state.log_start, state.next_offset).0,
+        remote: state.remote,
         next_offset: state.next_offset.0,
         epochs: Arc::new(state.epochs),
         tail: TailCache::new(config.tail_cache_bytes, config.tail_budget.clone()),
@@ -116,13 +120,13 @@ pub(crate) fn open(
 }
 
 /// Deletes the floor file of a log that restarts empty.
-fn remove_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, DiskError> {
+fn remove_floor(disk: &dyn Disk, dir: &Path) -> Result<StartOffsetFloor, DiskError> {
     match disk.remove(&floor_file(dir)) {
         Ok(()) => disk.sync_dir(dir)?,
         Err(DiskError::NotFound { .. }) => {}
         Err(error) => return Err(error),
     }
-    Ok(0)
+    Ok(StartOffsetFloor::default())
 }
 
 /// Deletes the files of segments that the state does not reference, and the `.sealed` file of its last

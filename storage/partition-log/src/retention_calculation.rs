@@ -1,10 +1,11 @@
-//! Pure functions that compute how far time and size retention should advance the log start offset.
+//! Pure functions that compute how far time and size retention should advance a start offset.
 //!
 //! A segment's age is that of its newest record, measured from its append time.
 
 use wire::ids::Offset;
 
-use crate::LogConfig;
+use crate::config::RetentionLimits;
+use crate::remote_segment_list::RemoteSegment;
 use crate::segment_append_times::AppendTimeRange;
 use crate::state_snapshot::SegmentInfo;
 
@@ -14,23 +15,45 @@ pub(crate) const MAX_FUTURE_SKEW_MS: i64 = 60 * 60 * 1000;
 /// A segment without a recorded append time is kept for at least the retention time divided by this number.
 const GRACE_DIVISOR: i64 = 8;
 
-/// Returns the offset below which segments may be deleted: the end of the leading run of segments that are
-/// too old or exceed the size limit. Time retention may delete the active segment, but size retention may
-/// not. If `now_ms` is `None`, only size retention applies.
-pub(crate) fn target_log_start(
-    segments: &[SegmentInfo],
-    config: &LogConfig,
-    now_ms: Option<i64>,
-) -> Option<Offset> {
-    now_ms.and_then(|now_ms| target_by_time(segments, config, now_ms)).max(target_by_size(segments, config))
+/// A local or remote segment, which retention deletes as a whole.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RetentionUnit {
+    pub(crate) next: Offset,
+    pub(crate) size_bytes: u64,
+    pub(crate) append_times: Option<AppendTimeRange>,
 }
 
-fn target_by_time(segments: &[SegmentInfo], config: &LogConfig, now_ms: i64) -> Option<Offset> {
-    let oldest_kept = now_ms.saturating_sub(as_ms(config.retention_ms?));
-    let is_old = |segment: &&SegmentInfo| {
+impl From<&SegmentInfo> for RetentionUnit {
+    fn from(segment: &SegmentInfo) -> Self {
+        Self { next: segment.next, size_bytes: segment.len, append_times: segment.append_times }
+    }
+}
+
+impl From<&RemoteSegment> for RetentionUnit {
+    fn from(segment: &RemoteSegment) -> Self {
+        Self { next: segment.next, size_bytes: segment.size_bytes, append_times: Some(segment.append_times) }
+    }
+}
+
+/// Returns the offset below which segments may be deleted: the end of the leading run of segments that are
+/// too old or exceed the size limit. Time retention may delete the last segment, but size retention may
+/// not. If `now_ms` is `None`, only size retention applies.
+pub(crate) fn target_start(
+    segments: impl Iterator<Item = RetentionUnit> + Clone,
+    total_bytes: u64,
+    limits: RetentionLimits,
+    now_ms: Option<i64>,
+) -> Option<Offset> {
+    let oldest_kept = now_ms.zip(limits.age_ms).map(|(now_ms, age_ms)| now_ms.saturating_sub(as_ms(age_ms)));
+    let by_time = oldest_kept.and_then(|oldest_kept| target_by_time(segments.clone(), oldest_kept));
+    by_time.max(limits.size_bytes.and_then(|limit| target_by_size(segments, total_bytes, limit)))
+}
+
+fn target_by_time(segments: impl Iterator<Item = RetentionUnit>, oldest_kept: i64) -> Option<Offset> {
+    let is_old = |segment: &RetentionUnit| {
         segment.append_times.is_some_and(|append_times| append_times.last_ms < oldest_kept)
     };
-    segments.iter().take_while(is_old).last().map(|segment| segment.next)
+    segments.take_while(is_old).last().map(|segment| segment.next)
 }
 
 fn as_ms(retention_ms: u64) -> i64 {
@@ -79,15 +102,16 @@ pub(crate) fn estimate_append_times(
     result
 }
 
-/// Deletes a segment only if the remaining segments still total at least `retention_bytes`.
-fn target_by_size(segments: &[SegmentInfo], config: &LogConfig) -> Option<Offset> {
-    let limit = config.retention_bytes?;
-    let (_, sealed) = segments.split_last()?;
-    let mut remaining: u64 = segments.iter().map(|segment| segment.len).sum();
-    let mut result = None;
-    for segment in sealed {
-        remaining -= segment.len;
-        if remaining < limit {
+/// Deletes a segment only if the remaining segments still total at least `limit`.
+fn target_by_size(
+    segments: impl Iterator<Item = RetentionUnit>,
+    total_bytes: u64,
+    limit: u64,
+) -> Option<Offset> {
+    let (mut segments, mut remaining, mut result) = (segments.peekable(), total_bytes, None);
+    while let Some(segment) = segments.next() {
+        remaining = remaining.saturating_sub(segment.size_bytes);
+        if remaining < limit || segments.peek().is_none() {
             break;
         }
         result = Some(segment.next);
@@ -98,6 +122,12 @@ fn target_by_size(segments: &[SegmentInfo], config: &LogConfig) -> Option<Offset
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::LogConfig;
+
+    fn target_log_start(segments: &[SegmentInfo], config: &LogConfig, now_ms: Option<i64>) -> Option<Offset> {
+        let total_bytes = segments.iter().map(|segment| segment.len).sum();
+        target_start(segments.iter().map(RetentionUnit::from), total_bytes, config.retention(), now_ms)
+    }
 
     /// Builds segments of ten records and 100 bytes with the given append times. The producer timestamps are
     /// arbitrary.

@@ -8,6 +8,7 @@ use disk::locked;
 
 use crate::LogError;
 use crate::leader_epochs::LeaderEpochs;
+use crate::remote_segment_list::RemoteSegmentList;
 use crate::segment::{LogDirContext, Segment};
 use crate::segment_append_times::{self, AppendTimesBySegment};
 use crate::tail_cache::TailCache;
@@ -17,7 +18,7 @@ use crate::tail_cache::TailCache;
 pub(crate) struct SharedLog {
     pub(crate) log_dir: LogDirContext,
     view: Mutex<ReaderVisibleLogState>,
-    /// Segments below the log start whose files have not been deleted yet.
+    /// Segments below the local start whose files have not been deleted yet.
     pub(crate) pending_deletion: Mutex<Vec<Arc<Segment>>>,
     /// Segments that compaction has replaced, each with its replacement number. Persisted states may still
     /// reference them.
@@ -37,6 +38,9 @@ pub(crate) struct SharedLog {
 pub(crate) struct ReaderVisibleLogState {
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
     pub(crate) log_start: u64,
+    /// The first offset that is readable from `segments`. It exceeds `log_start` only with tiered storage.
+    pub(crate) local_start: u64,
+    pub(crate) remote: Arc<RemoteSegmentList>,
     pub(crate) next_offset: u64,
     pub(crate) epochs: Arc<LeaderEpochs>,
     pub(crate) tail: TailCache,

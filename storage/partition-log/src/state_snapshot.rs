@@ -1,17 +1,23 @@
 //! `LogStateSnapshot`: the state of a log at one point in time, as stored in state files and snapshots.
 
+use std::sync::Arc;
+
+use mutant::Mutant;
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
 use crate::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::producer_state::{
     MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable,
 };
+use crate::remote_segment_list::{RemoteSegment, RemoteSegmentList};
 use crate::segment_append_times::AppendTimeRange;
 
 /// Format version for logs without compacted segments.
 const VERSION: u8 = 1;
 /// Format version for logs with compacted segments, which adds segment generations.
 const VERSION_COMPACTED: u8 = 2;
+/// Format version for logs that have used tiered storage, which adds the local start and remote segments.
+const VERSION_TIERED: u8 = 3;
 const EPOCH_LEN: usize = 12;
 const SEGMENT_LEN: usize = 48;
 const PRODUCER_LEN_MIN: usize = 19;
@@ -58,7 +64,7 @@ pub struct SegmentInfo {
 ///
 /// | size | field |
 /// |---|---|
-/// | 1 | version = 1, or 2 with generations |
+/// | 1 | version = 1, 2 with generations, or 3 with tiered storage |
 /// | 8 | log start |
 /// | 8 | next offset |
 /// | 4 | count of epochs; then each: |
@@ -67,20 +73,27 @@ pub struct SegmentInfo {
 /// | 8 + 8 + 8 | first offset, offset after its last record, bytes of its log |
 /// | 8 | largest timestamp |
 /// | 4 + 4 + 4 + 4 | CRC-32C of the log, index entries, CRC-32C of the offset index, of the time index |
-/// | 4 | version 2 only: generation |
+/// | 4 | since version 2: generation |
 /// | 4 | count of producers, ascending by id; then each: |
 /// | 8 + 2 + 8 | id, epoch, time of its last entry |
 /// | 1 | count of batches, 1 to [`MAX_TRACKED_BATCHES`]; then each: |
 /// | 4 + 4 + 8 | first sequence, last sequence, base offset |
+/// | 8 | since version 3: local start, or 0 if it is the log start |
+/// | 8 + 8 | since version 3: revision of the remote segment list, local start that commands have set |
+/// | 4 | since version 3: count of remote segments; then each [`RemoteSegment`] |
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogStateSnapshot {
     /// The first readable offset.
     pub log_start: Offset,
+    /// The first offset that is readable from `segments`, if it is above `log_start`.
+    pub local_start: Option<Offset>,
+    /// The segments in remote storage.
+    pub remote: Arc<RemoteSegmentList>,
     /// Offset of the next record.
     pub next_offset: Offset,
     /// Leader epochs.
     pub epochs: LeaderEpochs,
-    /// Segments, oldest first. Each starts where the previous one ends.
+    /// Local segments, oldest first. Each starts where the previous one ends.
     pub segments: Vec<SegmentInfo>,
     /// Idempotent producers.
     pub producers: ProducerStateTable,
@@ -91,8 +104,7 @@ pub struct LogStateSnapshot {
 pub enum StateDecodeError {
     /// The state was written by a newer version.
     #[error(
-        "unsupported partition state version {0}: this build reads versions {VERSION} and \
-         {VERSION_COMPACTED}"
+        "unsupported partition state version {0}: this build reads versions {VERSION} to {VERSION_TIERED}"
     )]
     UnsupportedVersion(u8),
     /// The input ends too early.
@@ -126,7 +138,12 @@ impl LogStateSnapshot {
         let producers = self.producers.len() * PRODUCER_LEN_MIN + batches * BATCH_LEN;
         let is_compacted = self.segments.iter().any(|segment| segment.generation > 0);
         let mut out = Vec::with_capacity(64 + self.segments.len() * (SEGMENT_LEN + 4) + producers);
-        out.push(if is_compacted { VERSION_COMPACTED } else { VERSION });
+        let is_tiered = self.local_start.is_some() || *self.remote != RemoteSegmentList::default();
+        out.push(match (is_tiered, is_compacted) {
+            (true, _) => VERSION_TIERED,
+            (false, true) => VERSION_COMPACTED,
+            (false, false) => VERSION,
+        });
         out.extend_from_slice(&self.log_start.0.to_le_bytes());
         out.extend_from_slice(&self.next_offset.0.to_le_bytes());
         put_count(&mut out, self.epochs.entries().len());
@@ -137,13 +154,17 @@ impl LogStateSnapshot {
         put_count(&mut out, self.segments.len());
         for segment in &self.segments {
             put_segment(&mut out, segment);
-            if is_compacted {
+            if is_compacted || is_tiered {
                 out.extend_from_slice(&segment.generation.to_le_bytes());
             }
         }
         put_count(&mut out, self.producers.len());
         for (id, producer) in self.producers.iter() {
             put_producer(&mut out, id, producer);
+        }
+        if is_tiered {
+            out.extend_from_slice(&self.local_start.unwrap_or_default().0.to_le_bytes());
+            put_remote_segments(&mut out, &self.remote);
         }
         out
     }
@@ -155,7 +176,7 @@ impl LogStateSnapshot {
     pub fn decode(bytes: &[u8]) -> Result<Self, StateDecodeError> {
         let mut input = Decoder(bytes);
         let [version] = input.take()?;
-        if ![VERSION, VERSION_COMPACTED].contains(&version) {
+        if !(VERSION..=VERSION_TIERED).contains(&version) {
             return Err(StateDecodeError::UnsupportedVersion(version));
         }
         let (log_start, next_offset) = (input.offset()?, input.offset()?);
@@ -168,7 +189,7 @@ impl LogStateSnapshot {
         let mut segments = Vec::new();
         for _ in 0..input.count(SEGMENT_LEN)? {
             let segment = input.segment()?;
-            let generation = if version == VERSION_COMPACTED { input.u32()? } else { 0 };
+            let generation = if version >= VERSION_COMPACTED { input.u32()? } else { 0 };
             segments.push(SegmentInfo { generation, ..segment });
         }
         let mut producers = ProducerStateTable::default();
@@ -181,10 +202,16 @@ impl LogStateSnapshot {
             last_id = Some(id);
             producers.push(id, producer);
         }
+        let (local_start, remote) = match version {
+            VERSION_TIERED => {
+                (Some(input.offset()?).filter(|start| start.0 > 0), Arc::new(input.remote_segments()?))
+            }
+            _ => (None, Arc::default()),
+        };
         if !input.0.is_empty() {
             return Err(StateDecodeError::TrailingBytes);
         }
-        let state = Self { log_start, next_offset, epochs, segments, producers };
+        let state = Self { log_start, local_start, remote, next_offset, epochs, segments, producers };
         state.validate()?;
         Ok(state)
     }
@@ -194,15 +221,24 @@ impl LogStateSnapshot {
         if self.log_start > self.next_offset {
             return inconsistent("the log start offset is above the log end offset");
         }
+        let local_start = self.local_start.unwrap_or(self.log_start);
+        if !(self.log_start.max(self.remote.applied_local_start)..=self.next_offset).contains(&local_start) {
+            return inconsistent("the local start offset is out of range");
+        }
+        if !self.remote.is_consistent(self.log_start, self.next_offset)
+            && !mutant::is_active(Mutant::StaleRemoteSegmentAccepted)
+        {
+            return inconsistent("the remote segments are not a contiguous prefix of the log");
+        }
         let Some((first, last)) = self.segments.first().zip(self.segments.last()) else {
-            return if self.log_start == self.next_offset {
+            return if local_start == self.next_offset {
                 Ok(())
             } else {
                 inconsistent("segments are missing")
             };
         };
-        if first.base > self.log_start {
-            return inconsistent("the first segment starts after the log start offset");
+        if first.base > local_start {
+            return inconsistent("the first segment starts after the local start offset");
         }
         if last.next != self.next_offset {
             return inconsistent("the last segment does not end at the log end offset");
@@ -229,6 +265,13 @@ fn put_segment(out: &mut Vec<u8>, segment: &SegmentInfo) {
     for value in [segment.crc, segment.index_entries, segment.index_crc, segment.time_index_crc] {
         out.extend_from_slice(&value.to_le_bytes());
     }
+}
+
+fn put_remote_segments(out: &mut Vec<u8>, list: &RemoteSegmentList) {
+    out.extend_from_slice(&list.revision.to_le_bytes());
+    out.extend_from_slice(&list.applied_local_start.0.to_le_bytes());
+    put_count(out, list.len());
+    list.segments().iter().for_each(|segment| segment.encode(out));
 }
 
 fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &ProducerEntry) {
@@ -287,6 +330,15 @@ impl Decoder<'_> {
         })
     }
 
+    fn remote_segments(&mut self) -> Result<RemoteSegmentList, StateDecodeError> {
+        let mut list = RemoteSegmentList::default();
+        (list.revision, list.applied_local_start) = (self.u64()?, self.offset()?);
+        for _ in 0..self.count(RemoteSegment::ENCODED_LEN)? {
+            list.push(RemoteSegment::decode(&self.take()?));
+        }
+        Ok(list)
+    }
+
     fn producer(&mut self) -> Result<(ProducerId, ProducerEntry), StateDecodeError> {
         let id = ProducerId(self.u64()?);
         let epoch = u16::from_le_bytes(self.take()?);
@@ -338,6 +390,59 @@ mod tests {
                 generation: 0,
             }],
             producers,
+            ..LogStateSnapshot::default()
+        }
+    }
+
+    fn tiered_example() -> LogStateSnapshot {
+        let mut list = RemoteSegmentList::default();
+        list.push(RemoteSegment {
+            base: Offset(1),
+            next: Offset(5),
+            size_bytes: 258,
+            max_timestamp: -1,
+            append_times: AppendTimeRange { first_ms: 10, last_ms: 11 },
+            upload_id: 12,
+            index_crc: 13,
+        });
+        (list.revision, list.applied_local_start) = (9, Offset(2));
+        LogStateSnapshot {
+            log_start: Offset(1),
+            local_start: Some(Offset(4)),
+            remote: Arc::new(list),
+            ..example()
+        }
+    }
+
+    #[test]
+    fn tiered_state_matches_golden_bytes() {
+        let (bytes, untiered_len) = (tiered_example().encode(), example().encode().len() + 4);
+        let golden = [
+            [4, 9, 2].map(i64::to_le_bytes).concat(),
+            vec![1, 0, 0, 0],
+            [1, 5, 258, -1, 10, 11, 12].map(i64::to_le_bytes).concat(),
+            vec![13, 0, 0, 0],
+        ];
+        assert_eq!((bytes[0], bytes[untiered_len..].to_vec()), (3, golden.concat()));
+        assert_eq!(LogStateSnapshot::decode(&bytes), Ok(tiered_example()));
+        assert!((0..bytes.len()).all(|len| LogStateSnapshot::decode(&bytes[..len]).is_err()));
+    }
+
+    #[test]
+    fn inconsistent_tiered_state_is_rejected() {
+        let corruptions: [fn(&mut LogStateSnapshot); 4] = [
+            |state| state.log_start = Offset(0),
+            |state| state.local_start = None,
+            |state| state.local_start = Some(Offset(8)),
+            |state| Arc::make_mut(&mut state.remote).push(tiered_example().remote.segments()[0]),
+        ];
+        for change in corruptions {
+            let mut state = tiered_example();
+            change(&mut state);
+            assert!(matches!(
+                LogStateSnapshot::decode(&state.encode()),
+                Err(StateDecodeError::Inconsistent(_))
+            ));
         }
     }
 
@@ -383,7 +488,7 @@ mod tests {
             LogStateSnapshot::decode(&[&bytes[..], &[0]].concat()),
             Err(StateDecodeError::TrailingBytes)
         );
-        assert_eq!(LogStateSnapshot::decode(&[3]), Err(StateDecodeError::UnsupportedVersion(3)));
+        assert_eq!(LogStateSnapshot::decode(&[4]), Err(StateDecodeError::UnsupportedVersion(4)));
     }
 
     #[test]
@@ -412,10 +517,11 @@ mod tests {
 
         #[test]
         fn flipped_bytes_never_panic(at in any::<prop::sample::Index>(), byte in any::<u8>()) {
-            let mut bytes = example().encode();
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
-            let _ = LogStateSnapshot::decode(&bytes);
+            for mut bytes in [example().encode(), tiered_example().encode()] {
+                let at = at.index(bytes.len());
+                bytes[at] = byte;
+                let _ = LogStateSnapshot::decode(&bytes);
+            }
         }
     }
 }
