@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, ReplicaId};
 
-use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode};
+use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode, open_remote_store};
 use crate::disk_encryption::{self, EncryptedDataDir};
 use crate::frontends::frontends;
 use crate::sso_client::SsoClient;
@@ -33,7 +33,7 @@ use crate::tls_cert_reloading;
 use crate::{jwks_refresh, trace_export};
 use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, RunningFrontend, UnboundFrontend};
 use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, feature_level};
-use engine::partition::{PartitionManager, PartitionManagerArgs};
+use engine::partition::{PartitionManager, PartitionManagerArgs, RemoteStorage};
 use engine::raft::{ClusterTime, LocalIdentity, PeerHeartbeatConfig, RaftGroups, read_last_time};
 use engine::runtime::{
     BrokerEventReporter, BrokerTlsContext, Env, Listener, Net, TaskScope, TlsPeerNetwork, WalDriver,
@@ -225,9 +225,7 @@ impl Node {
         let started_at = Instant::now();
         let settings = Arc::new(config.engine());
         let storage = open_storage(&config, &mut env).await?;
-        let tls_error =
-            BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
-        let tls = tls_cert_reloading::load(&config.tls).map_err(tls_error)?;
+        let tls = load_tls(&config)?;
         let peer_env = peer_env(&env, tls.as_ref());
         let bound = bind_listeners(frontends, &config, &env, &peer_env).await?;
         let OpenedStorage { lock, encryption, identity, wal, thread, recovery, last_time } = storage;
@@ -258,6 +256,7 @@ impl Node {
             metadata: metadata.clone(),
             broker: BrokerId(settings.node.id),
             storage: settings.storage.clone(),
+            remote: RemoteStorage::new(config.remote_storage.clone(), &env, &metadata, encryption.is_some()),
             replica: settings.replica.clone(),
             tail_cache_bytes: settings.limits.tail_cache_bytes,
             root: config.storage.data_dir.clone(),
@@ -417,8 +416,13 @@ impl Node {
     }
 }
 
-/// Opens the data directory. If it is encrypted, replaces the disk of `env` with the encrypting one.
+/// Opens the data directory and remote storage. If the directory is encrypted, replaces the disk of `env` with the
+/// encrypting one.
 async fn open_storage(config: &BrokerConfig, env: &mut Env) -> Result<OpenedStorage, BrokerStartError> {
+    if env.remote_store.is_none() {
+        let invalid = BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot use remote_storage.url");
+        env.remote_store = open_remote_store(&config.remote_storage).map_err(invalid)?;
+    }
     let (root, broker, wal_config) =
         (config.storage.data_dir.clone(), config.node.id, wal_config(config, &env.probe));
     let key_source = config.encryption.sources().next().filter(|_| config.storage.mode == StorageMode::Disk);
@@ -510,6 +514,11 @@ fn lock_data_dir(
     Ok(LockedDataDir { lock, identity: stored, encryption })
 }
 
+fn load_tls(config: &BrokerConfig) -> Result<Option<Arc<BrokerTlsContext>>, BrokerStartError> {
+    tls_cert_reloading::load(&config.tls)
+        .map_err(BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration"))
+}
+
 fn peer_config(config: &BrokerConfig) -> PeerHeartbeatConfig {
     PeerHeartbeatConfig {
         heartbeat_interval: Duration::from_millis(config.peer.beat_ms),
@@ -523,6 +532,7 @@ fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &TaskScope) -
     api.queues.serve_queues(&tasks.child("queues"));
     api.spawn_load_collector(&tasks.child("loads"));
     api.spawn_compaction_driver(&tasks.child("compaction"));
+    api.topics.spawn_remote_url_updater(tasks);
     let security_tasks = tasks.child("security");
     api.records.start_security_tasks(&security_tasks);
     if config.security.enabled {

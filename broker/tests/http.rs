@@ -63,6 +63,8 @@ async fn broker_waiting_for_bootstrap_is_live_but_not_ready() {
         fatal: fatal.clone(),
         wal: engine::runtime::WalDriver::Thread,
         probe: engine::runtime::BrokerEventReporter::default(),
+        remote_store: None,
+        remote_tuning: Default::default(),
     };
     let disk = env.disk.clone();
     let node = broker::node::Node::start(config, env).await.expect("broker should start");

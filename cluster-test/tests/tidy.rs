@@ -64,7 +64,17 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     (
         "engine",
         "broker/engine",
-        &["mutant", "settings", "wire", "disk", "raft-store", "partition-log", "key-index", "object-storage"],
+        &[
+            "mutant",
+            "settings",
+            "wire",
+            "disk",
+            "raft-store",
+            "partition-log",
+            "key-index",
+            "object-storage",
+            "encryption",
+        ],
     ),
     (
         "api",

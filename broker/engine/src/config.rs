@@ -22,6 +22,8 @@ pub struct EngineConfig {
     pub peer: InterBrokerConfig,
     /// Record storage.
     pub storage: StorageConfig,
+    /// Remote storage for tiered topics.
+    pub remote_storage: RemoteStorageConfig,
     /// Topic defaults.
     pub topics: TopicDefaultsConfig,
     /// Replication: ISR thresholds and throttling.
@@ -153,6 +155,25 @@ section! {
         /// Percentage of free disk space below which produce requests are rejected. The smaller of this value
         /// and `storage.reject_free_bytes` applies.
         pub reject_free_percent: u32 as U32Setting [AllowedRange::Between(0, 50)] = 5;
+    }
+}
+
+section! {
+    /// The object store for [tiered storage](tiered-storage.md). Credentials come from the environment, as for
+    /// backups.
+    pub struct RemoteStorageConfig = "remote_storage" {
+        /// `s3://bucket/prefix`, or `file:///directory` for an existing directory that all brokers share. Use the
+        /// same value on all brokers. If empty, topics cannot be tiered.
+        pub url: String as StringSetting [AllowedRange::Any] = String::new();
+        /// URL of an S3-compatible server other than Amazon S3, such as `https://minio.example.com:9000`.
+        pub endpoint: String as StringSetting [AllowedRange::Any] = String::new();
+        /// Memory for data that is downloaded from remote storage, including downloads in progress.
+        pub cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(16 * MIB, 1024 * GIB)] = 256 * MIB;
+        /// Rate limit for uploads, in bytes per second. Shared by all partitions that this broker leads.
+        pub upload_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
+        /// Never upload or delete objects. Set it while you move the objects to another URL, and in a cluster that
+        /// is started from copies of another cluster's data directories.
+        pub read_only: bool as BoolSetting [AllowedRange::Any] = false;
     }
 }
 

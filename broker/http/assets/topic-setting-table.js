@@ -22,5 +22,10 @@ export const TOPIC_SETTING_ROWS = [
   ["auto_partitions_max", "Maximum partitions for automatic growth", "text", "Partition count up to which the topic grows under sustained load, which changes the partition that a key maps to. 0 disables growth. Enter a number from 0 to 10000."],
   ["auto_partitions_bytes_per_second", "Growth threshold per partition", "size", "Bytes written per second and partition above which the topic grows. Enter a size of at least 1, such as 10GiB."],
   ["auto_partitions_window_ms", "Growth window", "duration", "How long the throughput must stay above the growth threshold before the topic grows. Enter a duration of at least 5s, such as 7d or 12h."],
+  ["remote_storage_enable", "Tiered storage", "text", "Whether closed segments are uploaded to remote storage. A compacted topic cannot be tiered. Enter true or false."],
+  ["local_retention_ms", "Local retention time", "duration", "Age at which a tiered topic's uploaded records are deleted from the brokers' disks. Cannot exceed the retention time. -2 means the retention time. Enter a duration such as 7d or 12h, none, or -2."],
+  ["local_retention_bytes", "Local retention size", "size", "Local size of a tiered partition above which uploaded records are deleted from the brokers' disks. Cannot exceed the retention size. -2 means the retention size. Enter a size such as 10GiB, none, or -2."],
+  ["remote_log_copy_disable", "Stop uploads", "text", "Whether a tiered topic stops uploading. Its remote records stay readable. Requires local retention limits that are -2 or equal to the total limits. Enter true or false."],
+  ["remote_log_delete_on_disable", "Delete remote records on disable", "text", "Whether tiered storage can be switched off, which deletes the records that are only in remote storage. Enter true or false."],
   ["description", "Description", "text", "Free text that describes the topic. Enter a single line of at most 1000 bytes."],
 ];

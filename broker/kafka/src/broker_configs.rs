@@ -43,7 +43,6 @@ const TOPIC_DEFAULTS: &[(&str, &str)] = &[
     ("log.message.timestamp.after.max.ms", "message.timestamp.after.max.ms"),
     ("log.message.timestamp.before.max.ms", "message.timestamp.before.max.ms"),
     ("log.message.timestamp.type", "message.timestamp.type"),
-    ("remote.log.storage.system.enable", "remote.storage.enable"),
     ("unclean.leader.election.enable", "unclean.leader.election.enable"),
 ];
 
@@ -87,6 +86,14 @@ pub(crate) fn describe_broker_configs(
     ] {
         add(name, config_type, value, SOURCE_DEFAULT, "cannot be changed");
     }
+    let remote_url = find("remote_storage.url").filter(|url| !url.value.is_empty());
+    add(
+        "remote.log.storage.system.enable",
+        ConfigType::Boolean,
+        &remote_url.is_some().to_string(),
+        remote_url.map_or(SOURCE_DEFAULT, source),
+        "whether the broker setting remote_storage.url is set",
+    );
     if let Some(address) = advertised {
         let has = |key: &str, value: &str| find(key).is_some_and(|setting| setting.value == value);
         let sasl = if has("security.enabled", "true") { "SASL_" } else { "" };

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use api::TopicDescription;
 use engine::metadata::topic::config::kafka_only_settings;
-use engine::metadata::topic::config::kafka_only_settings::LABEL_PREFIX;
-use engine::metadata::topic::setting_table::find_setting;
+use engine::metadata::topic::config::kafka_only_settings::{LABEL_PREFIX, TIERING_ENABLED};
+use engine::metadata::topic::setting_table::{REMOTE_STORAGE_ENABLE, find_setting};
 use wire::api_error::ApiError;
 
 use crate::topic_configs::{kafka_value, translate_config};
@@ -44,7 +44,12 @@ impl TopicConfigChanges {
     /// # Errors
     /// Same as [`translate_config`].
     pub(crate) fn add(&mut self, name: &str, value: Option<&str>) -> Result<(), ApiError> {
-        let label_value = match translate_config(name, value)? {
+        // Mirrors also use `translate_config`, and must not copy this setting from their source.
+        let translated = match name {
+            TIERING_ENABLED => Some((REMOTE_STORAGE_ENABLE.to_owned(), value.map(str::to_owned))),
+            _ => translate_config(name, value)?,
+        };
+        let label_value = match translated {
             None => value,
             Some((key, native_value)) => {
                 match native_value {

@@ -3,9 +3,10 @@
 use std::sync::LazyLock;
 
 use api::TopicDescription;
-use engine::metadata::topic::config::kafka_only_settings::{self, KafkaSettingType};
+use engine::metadata::topic::config::kafka_only_settings::{self, KafkaSettingType, TIERING_ENABLED};
 use engine::metadata::topic::setting_table::{self, MAX_COMPACTION_LAG_MS, TopicSettingDefinition};
 use engine::metadata::topic::setting_type::{NO_LIMIT, SettingType, SettingUnit, join_alternatives};
+use engine::metadata::topic::tiering::TIERING_SETTINGS;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -107,7 +108,10 @@ static TOPIC_CONFIGS: LazyLock<Vec<ConfigDef>> = LazyLock::new(|| {
 fn kafka_type(value_type: SettingType) -> ConfigType {
     match value_type {
         SettingType::Range(unit, _, max) if unit.parse(max) < Some(1 << 31) => ConfigType::Int,
-        SettingType::Range(..) | SettingType::AtLeast(..) | SettingType::Limit(_) => ConfigType::Long,
+        SettingType::Range(..)
+        | SettingType::AtLeast(..)
+        | SettingType::Limit(_)
+        | SettingType::LocalLimit(_) => ConfigType::Long,
         SettingType::Fraction => ConfigType::Double,
         SettingType::Choice([(_, "true" | "false"), ..]) => ConfigType::Boolean,
         SettingType::Choice(_) | SettingType::Text(_) => ConfigType::String,
@@ -118,7 +122,7 @@ fn kafka_type(value_type: SettingType) -> ConfigType {
 /// Converts a canonical value to Kafka's notation.
 pub(crate) fn kafka_value(value_type: SettingType, value: &str) -> &str {
     match value_type {
-        SettingType::Limit(_) if value == NO_LIMIT => UNLIMITED,
+        SettingType::Limit(_) | SettingType::LocalLimit(_) if value == NO_LIMIT => UNLIMITED,
         SettingType::List(_) if value == NO_LIMIT => "",
         SettingType::Choice(names) => names.iter().find(|pair| pair.0 == value).map_or(value, |pair| pair.1),
         _ => value,
@@ -261,6 +265,14 @@ fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigE
         ConfigStorage::Native(setting) if setting.key == MAX_COMPACTION_LAG_MS => {
             (label_value.unwrap_or(UNLIMITED_LAG).to_owned(), false)
         }
+        // A topic that is not tiered keeps these settings in its labels.
+        ConfigStorage::Native(setting)
+            if label_value.is_some()
+                && name != TIERING_ENABLED
+                && TIERING_SETTINGS.contains(&setting.key) =>
+        {
+            (label_value.unwrap_or_default().to_ascii_lowercase(), false)
+        }
         ConfigStorage::Native(&TopicSettingDefinition { key, value_type, default, .. }) => {
             let value = kafka_value(value_type, topic.config.get(key).map_or(default, String::as_str));
             (value.to_owned(), topic.overridden.iter().any(|native| native == key))
@@ -340,10 +352,10 @@ mod tests {
 
     #[test]
     fn unsupported_config_is_rejected_with_a_hint() {
-        let error = translate_config("remote.storage.enable", Some("true")).unwrap_err();
+        let error = translate_config("unclean.leader.election.enable", Some("true")).unwrap_err();
         assert_eq!(error.code, ErrorCode::InvalidConfig);
         assert!(error.hint.contains("false"), "{error}");
-        assert_eq!(translate_config("remote.storage.enable", None), Ok(None));
+        assert_eq!(translate_config("unclean.leader.election.enable", None), Ok(None));
         assert!(translate_config("retention.mss", Some("1")).unwrap_err().hint.starts_with("retention.ms,"));
         let unrelated = translate_config("restoring", Some("true")).unwrap_err();
         assert!(

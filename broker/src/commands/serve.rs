@@ -106,6 +106,8 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         fatal: fatal.clone(),
         wal: WalDriver::Thread,
         probe: BrokerEventReporter::default(),
+        remote_store: None,
+        remote_tuning: Default::default(),
     };
     let node = tokio::select! {
         started = Node::start(config, env) => started?,

@@ -11,6 +11,7 @@ mod layered_builder;
 mod listeners;
 mod load;
 mod reference_generator;
+mod remote_store;
 mod sso_section;
 mod telemetry;
 mod validate;
@@ -19,8 +20,8 @@ pub use advertised::AdvertisedAddresses;
 pub use encryption_section::EncryptionConfig;
 pub use engine::config::{
     ClusterConfig, EngineConfig, GroupsConfig, InitialAdminConfig, InterBrokerConfig, LimitsConfig,
-    NodeConfig, OidcConfig, ReplicationConfig, SecurityConfig, StorageConfig, StorageMode, TlsConfig,
-    TopicDefaultsConfig,
+    NodeConfig, OidcConfig, RemoteStorageConfig, ReplicationConfig, SecurityConfig, StorageConfig,
+    StorageMode, TlsConfig, TopicDefaultsConfig,
 };
 pub use error::{ConfigError, ConfigOrigin, ConfigProblem};
 pub use grpc_server::GrpcConfig;
@@ -30,6 +31,7 @@ pub use listeners::ListenerSettings;
 pub use load::{ConfigLoadInputs, LoadedConfig, SettingWithOrigin, load};
 pub use push::PushConfig;
 pub use reference_generator::render_reference;
+pub use remote_store::open_remote_store;
 use settings::{ConfigKeyInfo, ConfigSection};
 pub use sso_section::SsoConfig;
 pub use telemetry::{LogFormat, TelemetryConfig};
@@ -51,6 +53,8 @@ pub struct BrokerConfig {
     pub peer: InterBrokerConfig,
     /// Where and how records are stored.
     pub storage: StorageConfig,
+    /// Remote storage for tiered topics.
+    pub remote_storage: RemoteStorageConfig,
     /// Encryption at rest.
     pub encryption: EncryptionConfig,
     /// Default settings for topics.
@@ -88,6 +92,7 @@ impl BrokerConfig {
             &mut self.kafka,
             &mut self.peer,
             &mut self.storage,
+            &mut self.remote_storage,
             &mut self.encryption,
             &mut self.topics,
             &mut self.replica,
@@ -111,8 +116,21 @@ impl BrokerConfig {
     /// Returns the sections that the engine uses.
     pub fn engine(&self) -> EngineConfig {
         let Self { node, cluster, peer, storage, topics, replica, groups, limits, .. } = self.clone();
-        let Self { security, admin, oidc, .. } = self.clone();
-        EngineConfig { node, cluster, peer, storage, topics, replica, groups, limits, security, admin, oidc }
+        let Self { security, admin, oidc, remote_storage, .. } = self.clone();
+        EngineConfig {
+            node,
+            cluster,
+            peer,
+            storage,
+            remote_storage,
+            topics,
+            replica,
+            groups,
+            limits,
+            security,
+            admin,
+            oidc,
+        }
     }
 }
 

@@ -2,11 +2,12 @@
 
 use api::HostPattern;
 use engine::runtime::TlsMode;
+use object_storage::StoreLocation;
 use settings::ConfigKeyInfo;
 use settings::address_validation::{validate_advertised, validate_host_port};
 use tracing::level_filters::STATIC_MAX_LEVEL;
 
-use super::BrokerConfig;
+use super::{BrokerConfig, RemoteStorageConfig};
 use crate::http_client::is_http_url;
 use crate::logging;
 use crate::tls_cert_reloading::is_server_only;
@@ -61,6 +62,7 @@ pub(super) fn problems(config: &BrokerConfig) -> Vec<ConfigViolation> {
     check_strings(config, &mut violations);
     check_limits(config, &mut violations);
     check_sso(config, &mut violations);
+    check_remote_storage(&config.remote_storage, &mut violations);
     violations.0
 }
 
@@ -95,6 +97,23 @@ pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
 /// with such certificates cannot connect to each other.
 const SERVER_ONLY_MESSAGE: &str =
     "permits only server authentication, but brokers also connect to each other as TLS clients";
+
+fn check_remote_storage(config: &RemoteStorageConfig, violations: &mut ConfigViolationCollector) {
+    let RemoteStorageConfig { url, endpoint, .. } = config;
+    violations.add_if(
+        !url.is_empty() && (StoreLocation::parse_url(url).is_err() || has_control_char(url)),
+        "remote_storage.url",
+        "must be s3://bucket/prefix or file:///directory",
+        "remote_storage.url: s3://altair-data/prod",
+    );
+    let is_valid_endpoint = is_http_url(endpoint) && !endpoint.contains('@') && url.starts_with("s3://");
+    violations.add_if(
+        !endpoint.is_empty() && !is_valid_endpoint,
+        "remote_storage.endpoint",
+        "must be an HTTP or HTTPS URL without credentials, and requires a bucket in remote_storage.url",
+        "remote_storage.endpoint: https://minio.example.com:9000",
+    );
+}
 
 fn check_sso(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
     let sso = &config.sso;

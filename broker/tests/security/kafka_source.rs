@@ -36,6 +36,8 @@ fn open(addresses: &[SocketAddr], login: Option<(&str, &str)>) -> Arc<dyn Source
         fatal,
         wal: WalDriver::Task,
         probe: BrokerEventReporter::default(),
+        remote_store: None,
+        remote_tuning: Default::default(),
     };
     let credentials = login.map(|(mechanism, password)| SourceCredentials::Password {
         user: "admin".to_owned(),

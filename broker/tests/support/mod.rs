@@ -89,6 +89,8 @@ pub async fn start_node(
         // thread.
         wal: engine::runtime::WalDriver::Task,
         probe: engine::runtime::BrokerEventReporter::default(),
+        remote_store: None,
+        remote_tuning: Default::default(),
     };
     let node = Node::start_with(frontends, config, env).await?;
     tokio::time::timeout(TEST_TIMEOUT, node.ready())

@@ -283,6 +283,8 @@ impl SimBrokerMachine {
             fatal: fatal.clone(),
             wal: WalDriver::Task,
             probe: self.context.monitor.probe(self.id, boot_number, self.disk.clone()),
+            remote_store: None,
+            remote_tuning: Default::default(),
         };
         let [keyring, _] = data_dir_layout::keyring_files(Path::new(DATA_DIR));
         if boot_number % 3 == 2 && self.disk.exists(&keyring) && !self.rejects_wrong_key(&env).await {

@@ -70,6 +70,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "spawn_load_collector",
     "enable_write_coalescing",
     "spawn_compaction_driver",
+    "spawn_remote_url_updater",
     "mark_not_ready",
     "is_open_in_partition",
     "has_other_producer_id",

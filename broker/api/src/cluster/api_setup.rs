@@ -84,6 +84,7 @@ fn register(handlers: &mut PeerHandlers<Api>) {
     metadata_quorum::register(handlers);
     handlers.nest(topics::data_loss_estimate::register, |api| api.topics.clone());
     handlers.nest(topics::key_placement::register, |api| api.topics.clone());
+    handlers.nest(topics::remote_location::register, |api| api.topics.clone());
     handlers.nest(records::key_listing::rpc::register, |api| api.records.clone());
     handlers.nest(records::rpc::register, |api| api.records.clone());
     handlers.nest(groups::offset_range_rpc::register, |api| api.groups.clone());
@@ -127,6 +128,7 @@ mod tests {
             "33 Bulk ScanKeysRequest",
             "40 Control EncryptionStatusRequest",
             "41 Control EncryptionStatusRequest",
+            "42 Control CheckMarkerRequest",
             "50 Bulk Vec<u8>",
             "55 Bulk DescribeQuorumRequest",
             "76 Control ListQueueMembersRequest",

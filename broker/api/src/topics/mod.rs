@@ -8,6 +8,7 @@ pub(crate) mod key_placement;
 mod layer;
 mod plan_copy;
 pub(crate) mod read_only_checks;
+pub(crate) mod remote_location;
 mod resolve_settings;
 pub(crate) mod restore_checks;
 mod settings_stored_in_labels;
@@ -24,6 +25,7 @@ use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::placement::eligible_brokers;
 use engine::metadata::replica_limit::ReplicaCountsByBroker;
+use engine::metadata::state::remote_storage::apply_tiering_settings;
 use engine::metadata::state::topics::{check_cleanup_policy, check_partition_growth, compute_topic_change};
 use engine::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
@@ -195,15 +197,14 @@ impl TopicLayer {
                 let attrs =
                     attributes::for_new_topic(&request.name, request.labels.clone(), request.protected)?;
                 if !attrs.is_empty() {
-                    self.access
-                        .require_feature_level(
-                            feature_level::REPLICA_MOVES,
-                            attributes::UNSUPPORTED_MESSAGE,
-                            deadline,
-                        )
-                        .await?;
+                    self.require_attributes(deadline).await?;
                 }
                 warnings.extend(key_order::topic_warning(&image, &create.name, &create.overridden));
+                let tiering = apply_tiering_settings(&create.config, &create.overridden, attrs.clone())?;
+                // Applications that create their topics at startup must get `TopicExists` during an outage too.
+                if tiering.is_tiered() && image.topic(&create.name).is_none() {
+                    self.prepare_remote_storage(request.dry_run, deadline).await?;
+                }
                 let id = create.id;
                 if request.dry_run {
                     return Ok(dry_run_result(&image, &create, attrs, warnings));
@@ -290,6 +291,13 @@ impl TopicLayer {
             .await?;
         set.retain(|setting| !should_drop || !matches!(setting, TopicSetting::KeyValue(..)));
         Ok(should_drop)
+    }
+
+    /// Fails if some broker does not support labels and protection.
+    async fn require_attributes(&self, deadline: Instant) -> Result<(), ApiError> {
+        self.access
+            .require_feature_level(feature_level::REPLICA_MOVES, attributes::UNSUPPORTED_MESSAGE, deadline)
+            .await
     }
 
     /// Fails if some broker does not know the setting `key`.
@@ -578,24 +586,22 @@ impl TopicLayer {
                 settings_stored_in_labels::check_changed_compaction_lags(&before, &change)?;
                 reject_dlq_compaction(&image, &before, &change)?;
                 if !change.attributes.is_empty() {
-                    self.access
-                        .require_feature_level(
-                            feature_level::REPLICA_MOVES,
-                            attributes::UNSUPPORTED_MESSAGE,
-                            deadline,
-                        )
-                        .await?;
+                    self.require_attributes(deadline).await?;
                 }
-                let (config, overridden, _) = compute_topic_change(&before, &change)?;
+                let (config, overridden, attrs) = compute_topic_change(&before, &change)?;
                 if config.min_insync_replicas != before.config.min_insync_replicas {
                     value_checks::check_min_insync(&image, &config, before.replication_factor, is_lenient)?;
                 }
                 warnings.extend(key_order::topic_warning(&image, &before.name, &overridden));
-                let after = Topic { config, overridden, ..Topic::clone(&before) };
+                let after =
+                    Topic { config, overridden, attributes: Arc::new(attrs), ..Topic::clone(&before) };
                 check_partition_growth(&after, request.partitions).map_err(|error| {
                     ApiError::from(error)
                         .hint("create a topic with more partitions and copy the records to it")
                 })?;
+                if after.is_tiered() && !before.is_tiered() {
+                    self.prepare_remote_storage(request.dry_run, deadline).await?;
+                }
                 warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
                 warnings.extend(self.key_placement_warnings(&before, &after, deadline).await);
                 if !request.dry_run {

@@ -5,6 +5,7 @@ use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::TopicRole;
 use engine::metadata::state::topics::compute_topic_change;
 use engine::metadata::topic::config::TopicSetting;
+use engine::metadata::topic::tiering::{TIERING_SETTINGS, is_tiering_label};
 use wire::api_error::ApiError;
 
 /// Fails unless clients may write to the topic.
@@ -13,7 +14,7 @@ pub(crate) fn reject_if_read_only(image: &MetadataImage, topic: &Topic) -> Resul
 }
 
 /// Fails if an update adds partitions to a read-only topic, or changes what a copy takes from its source: all
-/// settings and labels except `min_insync_replicas`.
+/// settings and labels except `min_insync_replicas` and those of tiered storage.
 pub(crate) fn check_update_allowed(
     image: &MetadataImage,
     topic: &Topic,
@@ -29,6 +30,10 @@ pub(crate) fn check_update_allowed(
     let mut copied = change.clone();
     for settings in [&mut copied.set, &mut copied.reset] {
         settings.retain(|setting| !matches!(setting, TopicSetting::MinInsyncReplicas(_)));
+        settings.retain(|setting| !TIERING_SETTINGS.contains(&setting.key()));
+    }
+    if topic.is_tiered() || change.set.iter().any(|setting| TIERING_SETTINGS.contains(&setting.key())) {
+        copied.attributes.labels.retain(|label, _| !is_tiering_label(label));
     }
     // Kafka's AlterConfigs restates every setting, so only actual changes count.
     let (config, overridden, attributes) = compute_topic_change(topic, &copied)?;

@@ -7,9 +7,14 @@ use engine::metadata::image::Topic;
 use engine::metadata::state::topics::compute_topic_change;
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::kafka_only_settings;
-use engine::metadata::topic::config::kafka_only_settings::{MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
+use engine::metadata::topic::config::kafka_only_settings::{
+    MAX_COMPACTION_LAG, TIERING_ENABLED, UNLIMITED_LAG_MS,
+};
 use engine::metadata::topic::config::parse_setting;
-use engine::metadata::topic::setting_table::{COMPACTION_LAG_MS, MAX_COMPACTION_LAG_MS, override_value};
+use engine::metadata::topic::setting_table::{
+    COMPACTION_LAG_MS, MAX_COMPACTION_LAG_MS, REMOTE_STORAGE_ENABLE, override_value,
+};
+use engine::metadata::topic::tiering::{self, TIERING_SETTINGS};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -20,7 +25,7 @@ pub(super) fn convert_create(
     config: &mut BTreeMap<String, String>,
     labels: &mut BTreeMap<String, String>,
 ) -> Result<Vec<String>, ApiError> {
-    extract_label_settings(config, |label, value| _ = labels.insert(label, value))
+    extract_label_settings(config, false, |label, value| _ = labels.insert(label, value))
 }
 
 /// Turns changes of settings into changes of labels. Returns warnings.
@@ -30,6 +35,10 @@ pub(super) fn convert_update(
     labels: &mut BTreeMap<String, Option<String>>,
     topic: &Topic,
 ) -> Result<Vec<String>, ApiError> {
+    // `true` is stored as an override and `false` in a label, so a new value first resets both.
+    if set.keys().any(|key| kafka_only_settings::canonical_name(key) == Some(TIERING_ENABLED)) {
+        reset.push(REMOTE_STORAGE_ENABLE.to_owned());
+    }
     reset.retain(|key| {
         let Some(name) = kafka_only_settings::canonical_name(key) else { return true };
         if let Some(label) =
@@ -38,24 +47,37 @@ pub(super) fn convert_update(
             // A new value in the same request wins, as with other settings.
             labels.entry(label).or_insert(None);
         }
-        false
+        name == TIERING_ENABLED
     });
-    extract_label_settings(set, |label, value| _ = labels.insert(label, Some(value)))
+    extract_label_settings(set, topic.is_tiered(), |label, value| _ = labels.insert(label, Some(value)))
 }
 
 /// Removes the settings that are stored in labels from `settings`, and passes each label with its value to `store`.
 fn extract_label_settings(
     settings: &mut BTreeMap<String, String>,
+    is_tiered: bool,
     mut store: impl FnMut(String, String),
 ) -> Result<Vec<String>, ApiError> {
-    let mut warnings = Vec::new();
+    let (mut warnings, mut tiering_warnings) = (Vec::new(), Vec::new());
     for (key, value) in std::mem::take(settings) {
         let Some(name) = kafka_only_settings::canonical_name(&key) else {
             settings.insert(key, value);
             continue;
         };
+        if name == TIERING_ENABLED && canonical_value(name, &value)? == "true" {
+            settings.insert(key, value);
+            continue;
+        }
         let value = if name == MAX_COMPACTION_LAG {
             parse_max_lag_ms(&value)?.to_string()
+        } else if name == TIERING_ENABLED {
+            value
+        } else if tiering::find_by_kafka_name(name).is_some() {
+            tiering_warnings.push(format!("{name} has no effect until {REMOTE_STORAGE_ENABLE} is true"));
+            match kafka_only_settings::validate_setting(name, &value) {
+                Ok(()) => value,
+                Err(_) => canonical_value(name, &value)?.replace("none", "-1"),
+            }
         } else {
             if !kafka_only_settings::has_effect(name) {
                 warnings.push(format!("{name} is accepted for compatibility with Kafka and has no effect"));
@@ -72,14 +94,25 @@ fn extract_label_settings(
             store(label, value);
         }
     }
+    if !is_tiered
+        && !settings.keys().any(|key| kafka_only_settings::canonical_name(key) == Some(TIERING_ENABLED))
+    {
+        warnings.append(&mut tiering_warnings);
+    }
     Ok(warnings)
 }
 
+fn canonical_value(name: &str, text: &str) -> Result<String, ApiError> {
+    let (setting, mut parsed) = (parse_setting(name, text)?, BTreeSet::new());
+    setting.add_override(&mut parsed);
+    Ok(override_value(&parsed, setting.key()).unwrap_or_default().to_owned())
+}
+
 fn parse_max_lag_ms(text: &str) -> Result<u64, ApiError> {
-    let mut parsed = BTreeSet::new();
-    parse_setting(MAX_COMPACTION_LAG_MS, text)?.add_override(&mut parsed);
-    let lag_ms = override_value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
-    Ok(lag_ms.unwrap_or(UNLIMITED_LAG_MS).min(UNLIMITED_LAG_MS))
+    Ok(canonical_value(MAX_COMPACTION_LAG_MS, text)?
+        .parse()
+        .unwrap_or(UNLIMITED_LAG_MS)
+        .min(UNLIMITED_LAG_MS))
 }
 
 /// Rejects a minimum compaction lag above the maximum: the deadline could never be met.
@@ -112,12 +145,23 @@ pub(super) fn check_changed_compaction_lags(topic: &Topic, change: &ChangeTopic)
 }
 
 impl TopicDescription {
-    /// Adds the maximum compaction lag from the labels to the settings.
+    /// Adds the maximum compaction lag from the labels to the settings. In a tiered topic, also turns the labels for
+    /// tiered storage into settings.
     pub(super) fn with_label_settings(mut self) -> Self {
         if let Some(lag_ms) = kafka_only_settings::max_compaction_lag_ms(&self.labels) {
             self.config.insert(MAX_COMPACTION_LAG_MS.to_owned(), lag_ms.to_string());
             self.overridden.push(MAX_COMPACTION_LAG_MS.to_owned());
             self.overridden.sort();
+        }
+        if self.config.get(REMOTE_STORAGE_ENABLE).is_some_and(|value| value == "true") {
+            for key in TIERING_SETTINGS.into_iter().filter(|key| *key != REMOTE_STORAGE_ENABLE) {
+                if let Some(value) = tiering::label_value(&self.labels, key) {
+                    self.config.insert(key.to_owned(), value);
+                    self.overridden.push(key.to_owned());
+                }
+            }
+            self.overridden.sort();
+            self.labels.retain(|label, _| !tiering::is_tiering_label(label));
         }
         self
     }

@@ -18,6 +18,7 @@ use super::group_config::GroupConfig;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
 use super::mirror::MirrorCommand;
+use super::remote_storage::RemoteStorageCommand;
 use super::secret_text::SecretText;
 use super::storage::codec;
 use super::storage::codec::MetadataDecodeError;
@@ -394,6 +395,8 @@ pub enum Command {
     ClaimResources(ClaimBatch),
     /// Removes an owner's claims. Requires feature level 13.
     ReleaseResources(ClaimBatch),
+    /// Changes the cluster-wide state of tiered storage. Requires feature level 13.
+    RemoteStorage(RemoteStorageCommand),
 }
 
 /// An atomic, conditional update of a group's settings and its queue.

@@ -122,6 +122,7 @@ features! {
     CONFLUENT_POLICIES = 13, "compatibility policies with the rules of Confluent's schema registry";
     SUBJECT_NAME_STRATEGIES = 13, "schema validation for topics with several record types";
     SCHEMA_CONFIG_FLAGS = 13, "the schema registry stores the options `normalize` and `validateFields`";
+    TIERED_STORAGE = 13, "tiered storage, which keeps old records in an object store";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

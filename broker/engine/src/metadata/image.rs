@@ -18,12 +18,14 @@ use super::claim::{Claim, ClaimedResource};
 use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
 use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
+use super::remote_storage::{RemoteLocation, RemoteStorageState};
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
 use super::topic::attributes::TopicAttributes;
 use super::topic::cleanup_policy::CleanupPolicy;
 use super::topic::config::{RESTORING, TopicConfig};
 use super::topic::setting_table::{CLEANUP_POLICY, KEY_INDEX, TIMESTAMP_TYPE, override_value};
+use super::topic::tiering::TieringPolicy;
 use crate::chunked_map::ChunkedMap;
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::QueueDefinition;
@@ -302,6 +304,16 @@ impl Topic {
         override_value(&self.overridden, CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
     }
 
+    /// Returns the topic's settings for tiered storage.
+    pub fn tiering(&self) -> TieringPolicy {
+        TieringPolicy::new(&self.config, &self.attributes)
+    }
+
+    /// Returns true if tiered storage is enabled for the topic.
+    pub fn is_tiered(&self) -> bool {
+        self.attributes.is_tiered()
+    }
+
     /// The number of in-sync replicas that a write with `acks=all` requires. As in Kafka, it never exceeds the
     /// replication factor.
     pub fn effective_min_insync_replicas(&self) -> u32 {
@@ -320,7 +332,10 @@ impl Topic {
 
     fn collect_changed_groups(&self, old: &Self, changed: &mut BTreeSet<RaftGroupId>) {
         let is_same_state = self.deleted_ms == old.deleted_ms && self.overridden == old.overridden;
-        let is_unchanged = is_same_state && self.config == old.config && self.name == old.name;
+        let is_unchanged = is_same_state
+            && self.config == old.config
+            && self.name == old.name
+            && self.tiering() == old.tiering();
         for (index, partition) in self.partitions.iter().enumerate() {
             let same = old.partitions.get(index).is_some_and(|old| Arc::ptr_eq(old, partition));
             if !is_unchanged || !same {
@@ -409,6 +424,8 @@ pub struct MetadataImage {
     pub mirrors: MirrorRegistry,
     /// The owners of resources.
     pub claims: Arc<ChunkedMap<ClaimedResource, Claim>>,
+    /// The cluster-wide state of tiered storage.
+    pub remote_storage: Arc<RemoteStorageState>,
 }
 
 impl TopicCatalog for MetadataImage {
@@ -607,6 +624,11 @@ impl MetadataImage {
     pub fn partition_count(&self) -> usize {
         let live = self.topics.values().filter(|topic| topic.deleted_ms.is_none());
         live.map(|topic| topic.partitions.len()).sum()
+    }
+
+    /// Returns the location of remote storage if a topic is tiered, even one that is deleted but not purged.
+    pub fn remote_location_in_use(&self) -> Option<&RemoteLocation> {
+        self.remote_storage.location.as_ref().filter(|_| self.topics.values().any(|topic| topic.is_tiered()))
     }
 
     /// Jobs that have not ended.

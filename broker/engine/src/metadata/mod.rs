@@ -23,6 +23,7 @@ pub mod job;
 pub mod mirror;
 pub mod placement;
 mod quorum_reachability;
+pub mod remote_storage;
 pub mod replica_limit;
 pub(crate) mod replication;
 pub mod secret_text;

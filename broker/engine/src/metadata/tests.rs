@@ -96,6 +96,8 @@ async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
         fatal: fatal.clone(),
         wal: crate::runtime::WalDriver::Thread,
         probe: crate::runtime::BrokerEventReporter::default(),
+        remote_store: None,
+        remote_tuning: Default::default(),
     };
     let disk = env.disk.clone();
     let stored_identity = NodeIdentity::load(disk.as_ref(), root).unwrap();

@@ -18,6 +18,8 @@ use super::lifecycle::reconcile;
 use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
+use super::remote::connection::RemoteStorage;
+use super::remote::purged_topics;
 use super::replica::Replica;
 use super::replica_status::ReplicaStatus;
 use super::replication::{group_reconfiguration, isr_report, leader_report, leader_transfer};
@@ -52,7 +54,17 @@ impl PartitionManager {
         tasks.spawn("write-mode-sync", 0, write_mode_sync::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-retention", 0, retention::run(shared.clone(), stop.clone()));
         tasks.spawn("producer-expiry", 0, producer_expiry::run(shared.clone(), stop));
+        if shared.remote.is_configured() {
+            tasks.spawn_until_stopped("remote-probe", shared.remote.clone().run_probes());
+            tasks.spawn_until_stopped("remote-purge", purged_topics::run(shared.remote.clone()));
+        }
         Self(shared)
+    }
+
+    /// This broker's handle to remote storage.
+    #[must_use]
+    pub fn remote_storage(&self) -> &Arc<RemoteStorage> {
+        &self.0.remote
     }
 
     /// This broker's replica of a partition.

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::keys::index_state::BrokerKeyIndex;
+use super::remote::connection::RemoteStorage;
 use super::replica::Replica;
 use super::replica_map::ReplicaMap;
 use super::replication::isr_lag_calculation;
@@ -56,6 +57,8 @@ pub struct PartitionManagerArgs {
     pub broker: BrokerId,
     /// Storage settings.
     pub storage: StorageConfig,
+    /// The handle to remote storage.
+    pub remote: Arc<RemoteStorage>,
     /// Settings for in-sync replicas.
     pub replica: ReplicationConfig,
     /// Memory in bytes for caching the newest records of all partitions. 0 means a tenth of the broker's

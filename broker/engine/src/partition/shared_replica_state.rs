@@ -20,6 +20,7 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, RaftIndex, R
 use super::apply::replica_log::ReplicaLog;
 use super::keys::index_state::IndexedPrefix;
 use super::leader_epoch::leader_epoch;
+use super::remote::connection::RemoteStorage;
 use super::replication_health::{HealthMeasurement, PartitionHealth};
 use super::storage::disk_guard::DiskGuard;
 use super::storage::wait_for_disk_space::DiskResourceWaiter;
@@ -42,6 +43,7 @@ pub(crate) struct SharedReplicaState {
     pub groups: RaftGroups,
     pub metadata: Metadata,
     pub log: Arc<ReplicaLog>,
+    pub remote: Arc<RemoteStorage>,
     pub io: BlockingIoRunner,
     pub disk_guard: DiskGuard,
     pub disk_wait: DiskResourceWaiter,

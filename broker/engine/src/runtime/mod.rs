@@ -19,6 +19,7 @@ mod openraft_async_runtime;
 mod openraft_watch_channel;
 mod process_memory_limit;
 mod random;
+mod remote_storage_tuning;
 mod simulation_event_reporter;
 mod task_scope;
 mod tls;
@@ -35,6 +36,7 @@ pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
 pub use openraft_async_runtime::{RaftRuntime, RaftTaskError, RaftTaskHandle, set_raft_seed};
 pub use process_memory_limit::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
 pub use random::Random;
+pub use remote_storage_tuning::RemoteStorageTuning;
 pub(crate) use simulation_event_reporter::ReplicaEventReporter;
 pub use simulation_event_reporter::{BrokerEventReporter, InternalBrokerEvent};
 pub use task_scope::TaskScope;
@@ -65,6 +67,10 @@ pub struct Env {
     pub wal: WalDriver,
     /// Observer of internal events; none in production.
     pub probe: BrokerEventReporter,
+    /// The store at `remote_storage.url`. If it is `None`, the broker opens that URL when it starts.
+    pub remote_store: Option<Arc<dyn object_storage::ObjectStore>>,
+    /// The sizes and intervals of tiered storage.
+    pub remote_tuning: RemoteStorageTuning,
 }
 
 /// Selects whether the single writer of the write-ahead log runs on a thread or as a task.

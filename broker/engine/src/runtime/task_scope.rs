@@ -134,6 +134,12 @@ impl TaskScope {
         drop(self.spawn_owned(name, task));
     }
 
+    /// Spawns a cancel-safe task, which is dropped when the scope is asked to stop.
+    pub fn spawn_until_stopped(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        let stop = self.token();
+        self.spawn(name, 0, async move { _ = stop.run_until_cancelled(task).await });
+    }
+
     /// Like [`TaskScope::spawn`], for a task with a result; `Err` holds the panic's message.
     pub(super) fn spawn_owned<T: Send + 'static>(
         &self,

@@ -1,7 +1,7 @@
 //! Encryption at rest: reports and rotates the keys of each broker.
 //!
-//! Keys belong to a broker and are never replicated, so these requests need no feature level and no metadata
-//! quorum. The broker that receives a request calls all others concurrently.
+//! The keys of a data directory are never replicated, so they need no feature level and no metadata quorum, unlike
+//! the keys of remote storage. The broker that receives a request calls all others concurrently.
 
 pub(super) mod rpc;
 mod types;
@@ -42,7 +42,7 @@ impl Api {
     }
 
     /// Rotates the keys of one broker or of all, and returns the outcome for each. Unencrypted brokers are
-    /// unaffected.
+    /// unaffected. Rotating all brokers also rotates the key of remote storage.
     ///
     /// # Errors
     /// `UnknownBroker`, or `EncryptionKey` if none of the brokers is encrypted.
@@ -56,6 +56,9 @@ impl Api {
         self.access.run_admitted(admitted, async move {
             let brokers = self.run_on_brokers(KeyAction::Rotate, broker, deadline).await?;
             if brokers.iter().any(|broker| broker.state != Ok(None)) {
+                if broker.is_none() {
+                    self.rotate_remote_storage_key().await?;
+                }
                 return Ok(brokers);
             }
             let subject = broker.map_or("the cluster".to_owned(), |id| format!("broker {id}"));
@@ -64,6 +67,17 @@ impl Api {
                 format!("{subject} has no keys to rotate: encryption at rest is not enabled"),
             )
             .hint("enable encryption first; see docs/encryption.md"))
+        })
+    }
+
+    async fn rotate_remote_storage_key(&self) -> Result<(), ApiError> {
+        self.access.deps().partitions.remote_storage().rotate_key().await.map_err(|error| {
+            // Not retriable, because every attempt adds a data key on each broker.
+            ApiError::new(ErrorCode::EncryptionKey, "cannot rotate the key of remote storage")
+                .reason(error.message)
+                .hint(
+                    "check the encryption status of the brokers, and rotate again later",
+                )
         })
     }
 

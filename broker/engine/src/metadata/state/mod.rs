@@ -12,6 +12,7 @@ mod jobs;
 mod mirrors;
 mod queues;
 mod reassignments;
+pub mod remote_storage;
 mod replica_state;
 mod security;
 mod topic_roles;
@@ -187,6 +188,7 @@ impl MetadataState {
             Command::PutGroupConfig(change) => self.put_group_config(change),
             Command::ClaimResources(batch) => self.claim_resources(batch),
             Command::ReleaseResources(batch) => Ok(self.release_resources(batch)),
+            Command::RemoteStorage(command) => self.apply_remote_storage_command(command),
             Command::DropQueue { name, id } => Ok(self.drop_queue(name, *id)),
             Command::UpdateSecurity(changes) => self.update_security_entries(changes),
             Command::RecoverReplica { group, survivor, known } => {

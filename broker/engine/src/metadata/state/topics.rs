@@ -7,6 +7,7 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
+use super::remote_storage::apply_tiering_settings;
 use crate::metadata::claim::ClaimKind;
 use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
 use crate::metadata::command_error::MetadataCommandError;
@@ -63,6 +64,8 @@ impl MetadataState {
         self.check_baseline_limits(&topic.name, &topic.config, topic.replication_factor, &attributes)?;
         check_cleanup_policy(&topic.overridden)?;
         check_labels(&topic.name, &attributes)?;
+        let attributes = apply_tiering_settings(&topic.config, &topic.overridden, attributes)?;
+        self.check_remote_location(&attributes)?;
         let candidates = self.placement_candidates(&topic.name, topic.replication_factor)?;
         let mut entry = Topic {
             id: topic.id,
@@ -185,6 +188,9 @@ impl MetadataState {
                 Arc::make_mut(&mut self.image.fenced_replicas).remove(&partition.group);
             }
         }
+        if topic.attributes.tiering_epoch > 0 {
+            Arc::make_mut(&mut self.image.remote_storage).purged_topics.insert(id);
+        }
         Arc::make_mut(&mut self.image.topics).remove(&id);
         let purged = Arc::make_mut(&mut self.image.purged);
         purged.insert(id, index);
@@ -222,6 +228,7 @@ impl MetadataState {
         let before = self.live_topic(change.id)?.clone();
         let (config, overridden, attributes) = compute_topic_change(&before, change)?;
         self.check_baseline_limits(&before.name, &config, before.replication_factor, &attributes)?;
+        self.check_remote_location(&attributes)?;
         if config != before.config || overridden != before.overridden {
             let topic = self.topic_mut(change.id)?;
             (topic.config, topic.overridden) = (config, overridden);
@@ -420,11 +427,13 @@ pub fn compute_topic_change(
         setting.add_override(&mut overridden);
     }
     check_cleanup_policy(&overridden)?;
-    let attributes = topic.attributes.with_change(&change.attributes);
+    let attributes =
+        apply_tiering_settings(&config, &overridden, topic.attributes.with_change(&change.attributes))?;
     check_labels(&topic.name, &attributes)?;
     // Records removed by retention cannot be restored, whereas a deleted topic can be for a while. Lowering
     // the retention is therefore only allowed if the same command removes the protection.
     let lowers_retention = config.has_lower_retention_than(&topic.config)
+        || topic.is_tiered() && !attributes.is_tiered()
         || CleanupPolicy::from_overrides(&overridden).removes_more_than(&topic.cleanup_policy());
     if topic.attributes.protected && attributes.protected && lowers_retention {
         return Err(MetadataCommandError::TopicProtected {

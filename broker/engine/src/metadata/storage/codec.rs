@@ -50,6 +50,8 @@ pub(crate) const GROUP_CONFIG: u8 = 19;
 pub(crate) const MIXED_GROUP: u8 = 20;
 /// Envelope kind of a snapshot section with the owners of resources.
 pub(crate) const CLAIMS: u8 = 21;
+/// Envelope kind of the snapshot section with the state of tiered storage.
+pub(crate) const REMOTE_STORAGE: u8 = 22;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -151,6 +151,9 @@ impl AppliedMetadataState {
         for chunk in image.claims.values().collect::<Vec<_>>().chunks(CLAIMS_PER_PART) {
             bytes.extend(codec::encode(codec::CLAIMS, &chunk)?);
         }
+        if image.remote_storage != Arc::default() {
+            bytes.extend(codec::encode(codec::REMOTE_STORAGE, &*image.remote_storage)?);
+        }
         Ok(bytes)
     }
 
@@ -306,6 +309,9 @@ impl SnapshotDecoder {
                 let claims: Vec<Claim> = codec::decode(codec::CLAIMS, part)?;
                 Arc::make_mut(&mut image.claims)
                     .extend(claims.into_iter().map(|claim| (claim.resource.clone(), claim)));
+            }
+            codec::REMOTE_STORAGE => {
+                image.remote_storage = Arc::new(codec::decode(codec::REMOTE_STORAGE, part)?)
             }
             codec::MIXED_GROUP => self.consumer_groups.decode_mixed_part(part)?,
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,

@@ -1,4 +1,4 @@
-//! Topic attributes that operators set: labels and deletion protection.
+//! Topic attributes besides the settings: labels, deletion protection and the tiering epoch.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,8 @@ use crate::metadata::storage::tagged_fields::TaggedFields;
 const LABELS_TAG: u32 = 1;
 /// Tag of the topic field with the protection flag, a `bool`. If it is absent, the topic is not protected.
 const PROTECTED_TAG: u32 = 2;
+/// Tag of the topic field with the tiering epoch, a `u32`. If it is absent, the topic was never tiered.
+const TIERING_EPOCH_TAG: u32 = 3;
 
 /// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
 /// topic format was released.
@@ -20,6 +22,8 @@ pub struct TopicAttributes {
     pub labels: BTreeMap<String, String>,
     /// If true, the topic cannot be deleted and its retention cannot be reduced.
     pub protected: bool,
+    /// How often tiered storage was switched on or off. The state machine maintains it.
+    pub(crate) tiering_epoch: u32,
     /// Fields written by a later version, preserved unchanged.
     unknown_fields: TaggedFields,
 }
@@ -43,14 +47,20 @@ impl TopicAttributesChange {
 impl TopicAttributes {
     /// Creates the attributes of a new topic.
     pub fn new(labels: BTreeMap<String, String>, protected: bool) -> Self {
-        Self { labels, protected, unknown_fields: TaggedFields::default() }
+        Self { labels, protected, ..Self::default() }
+    }
+
+    /// Returns true if tiered storage is enabled for the topic.
+    pub fn is_tiered(&self) -> bool {
+        self.tiering_epoch % 2 == 1
     }
 
     /// Decodes the attributes from their tagged fields.
     pub(crate) fn from_fields(mut fields: TaggedFields) -> Self {
         let labels = fields.take(LABELS_TAG).unwrap_or_default();
         let protected = fields.take(PROTECTED_TAG).unwrap_or_default();
-        Self { labels, protected, unknown_fields: fields }
+        let tiering_epoch = fields.take(TIERING_EPOCH_TAG).unwrap_or_default();
+        Self { labels, protected, tiering_epoch, unknown_fields: fields }
     }
 
     /// Encodes the attributes as tagged fields. Attributes with default values are omitted.
@@ -65,12 +75,15 @@ impl TopicAttributes {
         if self.protected {
             fields = fields.with(PROTECTED_TAG, &true)?;
         }
+        if self.tiering_epoch > 0 {
+            fields = fields.with(TIERING_EPOCH_TAG, &self.tiering_epoch)?;
+        }
         Ok(fields)
     }
 
     /// True if there is nothing to store.
     pub fn is_empty(&self) -> bool {
-        self.labels.is_empty() && !self.protected && self.unknown_fields.is_empty()
+        self.labels.is_empty() && !self.protected && self.tiering_epoch == 0 && self.unknown_fields.is_empty()
     }
 
     /// Returns the attributes with `change` applied.

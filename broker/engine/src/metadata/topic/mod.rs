@@ -8,3 +8,4 @@ pub(crate) mod create_topic;
 pub mod schema_validation;
 pub mod setting_table;
 pub mod setting_type;
+pub mod tiering;

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use super::setting_type::SettingType::{self, AtLeast, Choice, Fraction, Limit, List, Range, Text};
+use super::setting_type::SettingType::{
+    self, AtLeast, Choice, Fraction, Limit, List, LocalLimit, Range, Text,
+};
 use super::setting_type::SettingUnit::{Bytes, Count, Millis};
 
 /// The declaration of a topic setting.
@@ -126,6 +128,24 @@ topic_settings! {
     AUTO_PARTITIONS_WINDOW_MS = "auto_partitions_window_ms", "Growth window", AtLeast(Millis, "5s"), "300000",
         "How long the throughput must stay above the growth threshold before the topic grows.",
         level: 12;
+    REMOTE_STORAGE_ENABLE = "remote_storage_enable", "Tiered storage", BOOLEAN, "false",
+        "Whether closed segments are uploaded to remote storage. A compacted topic cannot be tiered.",
+        kafka_name: "remote.storage.enable", level: 13, link: "tiered-storage.md";
+    LOCAL_RETENTION_MS = "local_retention_ms", "Local retention time", LocalLimit(Millis), "-2",
+        "Age at which a tiered topic's uploaded records are deleted from the brokers' disks. Cannot exceed the \
+         retention time. `-2` means the retention time.",
+        kafka_name: "local.retention.ms", level: 13;
+    LOCAL_RETENTION_BYTES = "local_retention_bytes", "Local retention size", LocalLimit(Bytes), "-2",
+        "Local size of a tiered partition above which uploaded records are deleted from the brokers' disks. Cannot \
+         exceed the retention size. `-2` means the retention size.",
+        kafka_name: "local.retention.bytes", level: 13;
+    REMOTE_LOG_COPY_DISABLE = "remote_log_copy_disable", "Stop uploads", BOOLEAN, "false",
+        "Whether a tiered topic stops uploading. Its remote records stay readable. Requires local retention limits \
+         that are `-2` or equal to the total limits.",
+        kafka_name: "remote.log.copy.disable", level: 13;
+    REMOTE_LOG_DELETE_ON_DISABLE = "remote_log_delete_on_disable", "Delete remote records on disable", BOOLEAN, "false",
+        "Whether tiered storage can be switched off, which deletes the records that are only in remote storage.",
+        kafka_name: "remote.log.delete.on.disable", level: 13;
     DESCRIPTION = "description", "Description", Text(1000), "",
         "Free text that describes the topic.",
         kafka_name: "", aliases: &["desc", "comment"];
@@ -147,7 +167,7 @@ pub fn override_value<'a>(overridden: &'a BTreeSet<String>, key: &str) -> Option
 }
 
 /// Like [`override_value`], but falls back to the default. Not for the fields of `TopicConfig`, [`TIMESTAMP_TYPE`] or
-/// [`MAX_COMPACTION_LAG_MS`], which have no such entry.
+/// settings that are stored in labels, which have no such entry.
 pub fn effective_value<'a>(overridden: &'a BTreeSet<String>, key: &str) -> &'a str {
     override_value(overridden, key).or_else(|| Some(find_setting(key)?.default)).unwrap_or_default()
 }

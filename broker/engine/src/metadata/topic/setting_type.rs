@@ -2,6 +2,8 @@
 
 /// The canonical value of a [`SettingType::Limit`] that sets no limit, and of an empty [`SettingType::List`].
 pub const NO_LIMIT: &str = "none";
+/// The value of a [`SettingType::LocalLimit`] that stands for the limit of the whole log, as in Kafka.
+pub const SAME_AS_TOTAL: &str = "-2";
 
 /// The unit of a numeric setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub enum SettingType {
     AtLeast(SettingUnit, &'static str),
     /// A positive number, or [`NO_LIMIT`].
     Limit(SettingUnit),
+    /// A number, [`NO_LIMIT`] or [`SAME_AS_TOTAL`].
+    LocalLimit(SettingUnit),
     /// A decimal number from 0 to 1.
     Fraction,
     /// One of these values, each with its name in Kafka, which is also accepted.
@@ -64,10 +68,14 @@ impl SettingType {
         match self {
             Self::Range(unit, min, max) => in_range(unit, unit.parse(min)?, unit.parse(max)?),
             Self::AtLeast(unit, min) => in_range(unit, unit.parse(min)?, u64::MAX),
-            Self::Limit(_) if matches!(text, NO_LIMIT | "-1" | "unlimited" | "infinite") => {
+            Self::Limit(_) | Self::LocalLimit(_)
+                if matches!(text, NO_LIMIT | "-1" | "unlimited" | "infinite") =>
+            {
                 Some(NO_LIMIT.into())
             }
             Self::Limit(unit) => in_range(unit, 1, u64::MAX),
+            Self::LocalLimit(_) if text == SAME_AS_TOTAL => Some(text.into()),
+            Self::LocalLimit(unit) => in_range(unit, 0, i64::MAX.unsigned_abs()),
             Self::Fraction => {
                 (0.0..=1.0).contains(&text.parse::<f64>().ok()?).then(|| text.to_ascii_lowercase())
             }
@@ -101,6 +109,9 @@ impl SettingType {
             }
             Self::Limit(unit) => {
                 format!("a positive {} such as {}, or none", unit.wording().0, unit.wording().1)
+            }
+            Self::LocalLimit(unit) => {
+                format!("a {} such as {}, none, or -2", unit.wording().0, unit.wording().1)
             }
             Self::Fraction => "a number from 0 to 1".to_owned(),
             Self::Choice(choices) => join_alternatives(choices.iter().map(|(name, _)| *name).collect()),

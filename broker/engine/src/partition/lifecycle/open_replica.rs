@@ -133,6 +133,7 @@ pub(crate) async fn open(
         groups: shared.groups.clone(),
         metadata: shared.metadata.clone(),
         log,
+        remote: shared.remote.clone(),
         io: shared.env.io.clone(),
         disk_guard,
         disk_wait,

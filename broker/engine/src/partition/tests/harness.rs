@@ -119,6 +119,8 @@ pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
         fatal: fatal.clone(),
         wal: crate::runtime::WalDriver::Thread,
         probe: crate::runtime::BrokerEventReporter::default(),
+        remote_store: None,
+        remote_tuning: Default::default(),
     };
     let node = load_node_identity(&env, &spec.root, spec.id);
     let random = env.random.clone();
@@ -161,6 +163,7 @@ pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
         ..StorageConfig::default()
     };
     let partitions = PartitionManager::start(PartitionManagerArgs {
+        remote: crate::partition::RemoteStorage::new(Default::default(), &env, &metadata, false),
         env,
         wal,
         recovered: recovery.groups,

@@ -74,6 +74,8 @@ pub(in crate::raft) fn test_env(net: Arc<dyn Net>, clock: Clock) -> Env {
         fatal,
         wal: crate::runtime::WalDriver::Thread,
         probe: crate::runtime::BrokerEventReporter::default(),
+        remote_store: None,
+        remote_tuning: Default::default(),
     }
 }
 

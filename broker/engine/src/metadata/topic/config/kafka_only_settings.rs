@@ -23,6 +23,8 @@ pub const TIMESTAMP_BEFORE_MAX: &str = "message.timestamp.before.max.ms";
 pub const DECOMPRESSED_RECORD_BYTES_MAX: &str = "max.decompressed.message.bytes";
 /// Whether a share group can select the topic as its dead-letter topic.
 pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
+/// Whether the topic is tiered. Only an explicit `false` is stored in a label.
+pub const TIERING_ENABLED: &str = "remote.storage.enable";
 const LONG_MAX: &str = "9223372036854775807";
 
 /// Settings that are accepted but not stored. Tools set these lists, which can have any length, during a
@@ -83,7 +85,7 @@ pub const SETTINGS: [(&str, KafkaSettingType, Option<&str>); 30] = [
     ("remote.copy.lag.ms", KafkaSettingType::Long(-1), Some("0")),
     ("remote.log.copy.disable", KafkaSettingType::Boolean, Some("false")),
     ("remote.log.delete.on.disable", KafkaSettingType::Boolean, Some("false")),
-    ("remote.storage.enable", KafkaSettingType::False("tiered storage is not supported"), Some("false")),
+    (TIERING_ENABLED, KafkaSettingType::False("a label cannot enable tiered storage"), Some("false")),
     ("segment.index.bytes", KafkaSettingType::Int(4, i32::MAX), Some("10485760")),
     ("segment.jitter.ms", KafkaSettingType::Long(0), Some("0")),
     ("segment.ms", KafkaSettingType::Long(1), Some("604800000")),

@@ -115,8 +115,8 @@ fn check_rows(file: &str, header: &str, end: &str, rows: impl Iterator<Item = St
 /// The console's name for the format of a setting's values.
 fn format_name(setting: &TopicSettingDefinition) -> &'static str {
     match setting.value_type {
-        Range(Millis, ..) | AtLeast(Millis, _) | Limit(Millis) => "duration",
-        Range(Bytes, ..) | AtLeast(Bytes, _) | Limit(Bytes) => "size",
+        Range(Millis, ..) | AtLeast(Millis, _) | Limit(Millis) | LocalLimit(Millis) => "duration",
+        Range(Bytes, ..) | AtLeast(Bytes, _) | Limit(Bytes) | LocalLimit(Bytes) => "size",
         _ => "text",
     }
 }

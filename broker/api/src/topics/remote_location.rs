@@ -1,0 +1,151 @@
+//! Verifies that all brokers share one remote storage: before a topic becomes tiered, and before the cluster moves to
+//! another URL.
+
+use std::sync::Arc;
+
+use engine::metadata::remote_storage::RemoteLocation;
+use engine::runtime::TaskScope;
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, timeout_at};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::BrokerId;
+
+use crate::routing::peer_rpc::{PeerHandlers, PeerMethod, map_read_error};
+use crate::topics::TopicLayer;
+
+const CHECK_MARKER: PeerMethod<CheckMarkerRequest, ()> = PeerMethod::control(42);
+
+/// Asks a broker whether it has this URL and can read the marker object there.
+#[derive(Clone, PartialEq, prost::Message)]
+struct CheckMarkerRequest {
+    #[prost(string, tag = "1")]
+    url: String,
+    #[prost(string, tag = "2")]
+    name: String,
+}
+
+pub(crate) fn register(handlers: &mut PeerHandlers<Arc<TopicLayer>>) {
+    handlers.add(CHECK_MARKER, |api, request| async move {
+        Ok(api.access.deps().partitions.remote_storage().check_marker(&request.url, request.name).await?)
+    });
+}
+
+impl TopicLayer {
+    /// Fails unless every live broker reads the marker object. While no topic is tiered, this broker's URL replaces
+    /// a stored location that it cannot use. A dry run does not contact the store.
+    pub(super) fn prepare_remote_storage(
+        &self,
+        dry_run: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            let (remote, local) = (self.access.deps().partitions.remote_storage(), self.access.broker_id);
+            if !remote.is_configured() {
+                let message =
+                    format!("tiered storage needs remote_storage.url, which is not set on broker {local}");
+                return Err(ApiError::new(ErrorCode::InvalidConfig, message)
+                    .hint("set remote_storage.url on every broker; see docs/tiered-storage.md"));
+            }
+            if dry_run {
+                return Ok(());
+            }
+            // Half of the remaining time is left for the change itself.
+            let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+            let image = self.access.deps().metadata.image();
+            let live: Vec<_> =
+                image.brokers.values().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
+            if let Some(stored) = &image.remote_storage.location {
+                match self.check_marker_on(live.clone(), stored, until).await {
+                    Err(error)
+                        if error.code == ErrorCode::InvalidConfig
+                            && image.remote_location_in_use().is_none() => {}
+                    result => return result,
+                }
+            }
+            let location = attribute_to(local, until, remote.write_marker()).await?;
+            if let Err(error) = self.check_marker_on(live, &location, until).await {
+                // The marker was never registered, so nothing refers to it.
+                let store = remote.for_reading()?.store;
+                drop(timeout_at(until, store.remove(location.marker_name(image.cluster_id))).await);
+                return Err(error);
+            }
+            remote.register_location(location).await
+        })
+    }
+
+    async fn check_marker_on(
+        &self,
+        brokers: Vec<BrokerId>,
+        location: &RemoteLocation,
+        until: Instant,
+    ) -> Result<(), ApiError> {
+        let deps = self.access.deps();
+        let name = location.marker_name(deps.metadata.image().cluster_id);
+        let request = &CheckMarkerRequest { url: location.url.clone(), name };
+        let check = |broker: BrokerId| {
+            attribute_to(broker, until, async move {
+                if broker == self.access.broker_id {
+                    return deps
+                        .partitions
+                        .remote_storage()
+                        .check_marker(&request.url, request.name.clone())
+                        .await;
+                }
+                let timeout = deps.env.remote_tuning.request_timeout;
+                self.routing
+                    .call_peer_with_timeout(broker, CHECK_MARKER, request, timeout)
+                    .await
+                    .map_err(map_read_error)
+            })
+        };
+        join_all(brokers.into_iter().map(check)).await.into_iter().collect()
+    }
+
+    /// Starts the task that stores a new `remote_storage.url` in the metadata once the objects were moved there.
+    pub fn spawn_remote_url_updater(self: &Arc<Self>, tasks: &TaskScope) {
+        if !self.access.deps().partitions.remote_storage().is_configured() {
+            return;
+        }
+        let (layer, interval) = (self.clone(), self.access.deps().env.remote_tuning.probe_interval);
+        tasks.spawn_until_stopped("remote-url", async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                if let Err(error) = layer.update_remote_url(Instant::now() + interval).await {
+                    tracing::warn!(%error, "cannot switch to the new remote_storage.url");
+                }
+            }
+        });
+    }
+
+    async fn update_remote_url(&self, until: Instant) -> Result<(), ApiError> {
+        let deps = self.access.deps();
+        let (image, remote) = (deps.metadata.image(), deps.partitions.remote_storage());
+        let Some(stored) = image.remote_location_in_use() else { return Ok(()) };
+        if stored.url == remote.url() || !deps.metadata.is_leader() {
+            return Ok(());
+        }
+        let moved = RemoteLocation { url: remote.url().to_owned(), marker: stored.marker };
+        // Fenced brokers must respond too, because they could still be uploading to the old URL.
+        let brokers = image.brokers.keys().copied().collect();
+        self.check_marker_on(brokers, &moved, until).await?;
+        remote.register_location(moved).await?;
+        tracing::info!(url = remote.url(), "switched to the new remote_storage.url");
+        Ok(())
+    }
+}
+
+/// Waits for a broker's request to the store, and names the broker in an error.
+async fn attribute_to<T>(
+    broker: BrokerId,
+    until: Instant,
+    request: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let timed_out = |_| Err(ApiError::new(ErrorCode::RemoteStorageUnavailable, "the request timed out"));
+    timeout_at(until, request).await.unwrap_or_else(timed_out).map_err(|error| {
+        let message = format!("broker {broker} cannot use remote storage: {}", error.message);
+        ApiError { message, ..error }.hint(
+            "give every broker the same remote_storage.url, and access to that bucket or shared directory",
+        )
+    })
+}

@@ -1,0 +1,102 @@
+//! Deletes the objects of purged topics. Runs on the metadata leader.
+//!
+//! **Why this is safe (I11):** only a committed purge puts a topic on the list, a purge cannot be undone, and topic
+//! IDs are never reused. Even a deposed leader with a stale image therefore deletes nothing that is needed.
+//!
+//! A PUT can take effect after its timeout, and a fenced broker may not know of the purge. A topic stays on the list
+//! until its prefix has been empty, and no broker has been fenced, for several request timeouts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_storage::{ObjectStore, StoreError};
+use tokio::time::Instant;
+use wire::ids::TopicId;
+
+use super::connection::{RemoteAccess, RemoteStorage, with_timeout};
+use crate::metadata::remote_storage::RemoteStorageCommand;
+
+/// How long a prefix must stay empty, in request timeouts.
+const GRACE_PERIOD_TIMEOUTS: u32 = 5;
+const MAX_CONCURRENT_DELETES: usize = 16;
+
+/// Empties the prefixes of purged topics periodically. Never returns.
+pub(crate) async fn run(remote: Arc<RemoteStorage>) {
+    let tuning = remote.env.remote_tuning;
+    let mut empty_since: BTreeMap<TopicId, Instant> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(tuning.probe_interval).await;
+        let started = Instant::now();
+        let empty = sweep(&remote).await.unwrap_or_else(|error| {
+            remote.record_error(&error);
+            Vec::new()
+        });
+        let with_time =
+            |topic: TopicId| (topic, empty_since.get(&topic).copied().unwrap_or_else(Instant::now));
+        empty_since = empty.into_iter().map(with_time).collect();
+        if remote.metadata.image().brokers.values().any(|broker| broker.fenced) {
+            empty_since.clear();
+        }
+        let grace_period = tuning.request_timeout * GRACE_PERIOD_TIMEOUTS;
+        let done: Vec<TopicId> = empty_since
+            .iter()
+            .filter(|(_, since)| **since + grace_period <= started)
+            .map(|(id, _)| *id)
+            .collect();
+        if !done.is_empty() {
+            // If this fails, the next pass proposes it again.
+            drop(remote.propose(RemoteStorageCommand::CompletePurge(done)).await);
+        }
+    }
+}
+
+/// Deletes the objects of all purged topics. Returns the topics that had none.
+async fn sweep(remote: &RemoteStorage) -> Result<Vec<TopicId>, StoreError> {
+    let (state, mut empty) = (remote.metadata.image().remote_storage.clone(), Vec::new());
+    if state.purged_topics.is_empty() || !remote.metadata.is_leader() {
+        return Ok(empty);
+    }
+    let Ok(RemoteAccess { store, cluster, .. }) = remote.for_writing().await else { return Ok(empty) };
+    let timeout = remote.env.remote_tuning.request_timeout;
+    let existing = with_timeout(timeout, store.list_dirs(cluster.to_string())).await?;
+    for &topic in &state.purged_topics {
+        if !existing.contains(&topic.to_string()) {
+            empty.push(topic);
+            continue;
+        }
+        match delete_topic_objects(&*store, &format!("{cluster}/{topic}"), timeout).await {
+            Ok(0) => empty.push(topic),
+            Ok(objects) => tracing::info!(%topic, objects, "deleted the remote objects of a deleted topic"),
+            Err(error) => {
+                tracing::warn!(%topic, %error, "failed to delete the remote objects of a deleted topic");
+                remote.record_error(&error);
+            }
+        }
+    }
+    Ok(empty)
+}
+
+/// Returns the number of deleted objects. Lists one segment at a time, because a topic can have millions of objects.
+async fn delete_topic_objects(
+    store: &dyn ObjectStore,
+    topic_dir: &str,
+    timeout: Duration,
+) -> Result<usize, StoreError> {
+    let mut deleted = 0;
+    for partition in with_timeout(timeout, store.list_dirs(topic_dir.to_owned())).await? {
+        for segment in with_timeout(timeout, store.list_dirs(format!("{topic_dir}/{partition}"))).await? {
+            let dir = format!("{topic_dir}/{partition}/{segment}");
+            let files = with_timeout(timeout, store.list_files(dir.clone())).await?;
+            deleted += files.len();
+            futures::stream::iter(files)
+                .map(Ok)
+                .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |file| {
+                    with_timeout(timeout, store.remove(format!("{dir}/{}", file.name)))
+                })
+                .await?;
+        }
+    }
+    Ok(deleted)
+}
