@@ -23,7 +23,7 @@ static RECENT_EVENTS: Mutex<RecentLogBuffer> =
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const KNOWN_CRATES: [&str; 34] = [
+const KNOWN_CRATES: [&str; 35] = [
     "altair",
     "api",
     "broker",
@@ -47,6 +47,7 @@ const KNOWN_CRATES: [&str; 34] = [
     "partition_log",
     "push",
     "raft_store",
+    "remote_log",
     "rustls",
     "schema_formats",
     "settings",

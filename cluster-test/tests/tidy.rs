@@ -32,6 +32,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("encryption", "storage/encryption", &["mutant", "disk", "raft-store", "text-encoding"]),
     ("raft-store", "raft-store", &["mutant", "disk"]),
     ("partition-log", "storage/partition-log", &["mutant", "disk", "wire"]),
+    ("remote-log", "storage/remote-log", &["disk", "encryption", "object-storage", "partition-log", "wire"]),
     ("text-encoding", "common/text-encoding", &[]),
     ("diagnostics", "common/diagnostics", &[]),
     ("key-index", "storage/key-index", &["disk"]),

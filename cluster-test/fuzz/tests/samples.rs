@@ -9,6 +9,7 @@ fn every_fuzz_target_executes_an_input() {
         env!("CARGO_BIN_EXE_fuzz-kafka"),
         env!("CARGO_BIN_EXE_fuzz-keys"),
         env!("CARGO_BIN_EXE_fuzz-payload"),
+        env!("CARGO_BIN_EXE_fuzz-remote"),
         env!("CARGO_BIN_EXE_fuzz-resources"),
         env!("CARGO_BIN_EXE_fuzz-schema"),
     ] {

@@ -1,0 +1,24 @@
+//! The objects in which tiered storage keeps a partition's records.
+//!
+//! ```text
+//! <cluster id>/<topic id>/<partition>/<base offset>-<next offset>-<upload id>/000000
+//!                                                                            /000001
+//!                                                                            /index
+//! ```
+//!
+//! A remote segment consists of chunks, which hold whole batches as consumers receive them, and a
+//! [`SegmentIndex`]. The partition's replicated state has the checksum of the index, and the index has the
+//! checksum of each chunk. The version of the index is the version of the whole segment.
+//!
+//! **Invariant:** the content of an object never changes. Every upload has its own ID, and a repeated request
+//! writes the same bytes.
+
+mod object_encoding;
+mod object_names;
+mod segment_index;
+mod segment_writer;
+
+pub use object_encoding::{EncodedObject, ObjectError, SealingKey, decode_object};
+pub use object_names::{SegmentName, is_segment_object, partition_dir, topic_dir};
+pub use segment_index::{ChunkInfo, SegmentIndex};
+pub use segment_writer::{CHUNK_BYTES, SegmentWriter};

@@ -1,0 +1,95 @@
+//! Checksums and encryption of objects.
+//!
+//! An object is stored as it is, or sealed together with its name. That name is relative to the URL, so the
+//! objects can move to another bucket or prefix. Checksums cover the plaintext. A partition can have objects of
+//! both kinds, because a cluster can be converted to encryption after its first uploads.
+
+use bytes::Bytes;
+use encryption::{RandomBytes, RootKey, RootKeys, sealed};
+
+/// The reason why a downloaded object is unusable.
+pub type ObjectError = sealed::UnsealError;
+
+/// The key that encrypts new objects.
+pub struct SealingKey {
+    /// The cluster's current key.
+    pub key: RootKey,
+    /// The source of each object's salt.
+    pub random: RandomBytes,
+}
+
+/// An object that is ready to be uploaded.
+#[derive(Debug, Clone)]
+pub struct EncodedObject {
+    /// The name, relative to the URL.
+    pub name: String,
+    /// The bytes to store.
+    pub content: Bytes,
+}
+
+/// Returns the object to store, and the checksum that [`decode_object`] needs.
+pub(crate) fn encode_object(name: String, plaintext: Bytes, key: Option<&SealingKey>) -> (EncodedObject, u32) {
+    let crc = crc32c::crc32c(&plaintext);
+    let content = match key {
+        Some(SealingKey { key, random }) => sealed::seal(key, &name, &plaintext, random).into(),
+        None => plaintext,
+    };
+    (EncodedObject { name, content }, crc)
+}
+
+/// Decrypts an object if it is sealed, and verifies that the plaintext has the CRC-32C `crc`.
+///
+/// # Errors
+/// [`ObjectError`].
+pub fn decode_object(name: &str, stored: Bytes, crc: u32, keys: Option<&RootKeys>) -> Result<Bytes, ObjectError> {
+    let plaintext = match sealed::key_id(&stored) {
+        Ok(id) => sealed::unseal(keys.ok_or(ObjectError::MissingKey(id))?, name, stored.into())?.into(),
+        // A sealed object with a corrupt header fails the check below.
+        Err(ObjectError::Corrupt(_)) => stored,
+        Err(error) => return Err(error),
+    };
+    if crc32c::crc32c(&plaintext) == crc { Ok(plaintext) } else { Err(ObjectError::Corrupt("checksum mismatch")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use encryption::{generate_key_line, system_random};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn new_keys() -> (RootKeys, SealingKey) {
+        let keys = RootKeys::parse(generate_key_line(&system_random()).as_bytes()).unwrap();
+        let sealing = SealingKey { key: keys.first().clone(), random: system_random() };
+        (keys, sealing)
+    }
+
+    #[test]
+    fn sealed_object_needs_its_key_and_its_name() {
+        let (keys, sealing) = new_keys();
+        let (object, crc) = encode_object("a/0".into(), Bytes::from("secret"), Some(&sealing));
+        assert!(!object.content.windows(6).any(|bytes| bytes == b"secret"));
+        let decode = |name: &str, keys: Option<&RootKeys>| decode_object(name, object.content.clone(), crc, keys);
+        assert!(matches!(decode("b/0", Some(&keys)), Err(ObjectError::Corrupt(_))));
+        for other in [None, Some(&new_keys().0)] {
+            assert_eq!(decode("a/0", other), Err(ObjectError::MissingKey(keys.first().id())));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn only_an_unmodified_object_decodes(tail: Vec<u8>, is_sealed: bool, at: prop::sample::Index) {
+            let (keys, sealing) = new_keys();
+            // A chunk begins with an offset, which can equal the magic of a sealed object.
+            let plaintext = Bytes::from([&b"ALTRSEAL"[..], &tail].concat());
+            let (object, crc) = encode_object("a".into(), plaintext.clone(), is_sealed.then_some(&sealing));
+            let decode = |stored: Bytes| decode_object("a", stored, crc, Some(&keys));
+            prop_assert_eq!(decode(object.content.clone()), Ok(plaintext));
+            let (mut flipped, bit) = (object.content.to_vec(), at.index(object.content.len() * 8));
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            for stored in [Bytes::from(flipped), object.content.slice(..bit / 8)] {
+                prop_assert!(matches!(decode(stored), Err(ObjectError::Corrupt(_))));
+            }
+        }
+    }
+}
