@@ -122,6 +122,13 @@ impl BatchScanner {
         self.position
     }
 
+    /// Evicts the bytes from `start` to the current position from the page cache.
+    pub(crate) fn release_cache_from(&self, start: u64) {
+        if let Err(error) = self.file.release_cache(start, self.position - start) {
+            tracing::debug!(%error, "failed to evict segment pages from the page cache");
+        }
+    }
+
     /// Skips the batches that end at or below `offset`. Their offsets must be contiguous, but their checksums
     /// are not verified: a corrupt header would cause a later offset check or the checksum of the first
     /// returned batch to fail.

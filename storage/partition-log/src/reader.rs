@@ -53,9 +53,23 @@ struct ReadCursor {
     end_offset: u64,
     remaining_bytes: usize,
     blocking: BlockingIoMode,
+    /// Whether data that had to be read from disk is evicted from the page cache again.
+    releases_cold_pages: bool,
 }
 
 impl ReadCursor {
+    fn new(from: Offset, end_offset: Offset, max_bytes: usize) -> Self {
+        Self {
+            batches: Vec::new(),
+            buffer: Bytes::new(),
+            offset: from.0,
+            end_offset: end_offset.0,
+            remaining_bytes: max_bytes,
+            blocking: BlockingIoMode::Allowed,
+            releases_cold_pages: false,
+        }
+    }
+
     fn push(&mut self, batch: Bytes, next: u64) {
         assert!(next > self.offset, "a read must only move forward");
         assert!(next <= self.end_offset, "a read must not pass its end offset (I5)");
@@ -157,15 +171,29 @@ impl LogReader {
         nowait: bool,
     ) -> Result<ReadOutcome, LogError> {
         let blocking = if nowait { BlockingIoMode::Never } else { BlockingIoMode::Allowed };
-        let (batches, buffer) = (Vec::new(), Bytes::new());
-        let mut read = ReadCursor {
-            batches,
-            buffer,
-            offset: from.0,
-            end_offset: end_offset.0,
-            remaining_bytes: max_bytes,
-            blocking,
-        };
+        self.run(ReadCursor { blocking, ..ReadCursor::new(from, end_offset, max_bytes) })
+    }
+
+    /// Like a blocking [`LogReader::read`], for a single pass over the log. What was in the page cache stays
+    /// there, and what was not is evicted again, so that the pass does not displace recent records.
+    ///
+    /// # Errors
+    /// As [`LogReader::read`].
+    pub fn read_once(
+        &self,
+        from: Offset,
+        end_offset: Offset,
+        max_bytes: usize,
+    ) -> Result<BufferBackedBatches, LogError> {
+        match self
+            .run(ReadCursor { releases_cold_pages: true, ..ReadCursor::new(from, end_offset, max_bytes) })?
+        {
+            ReadOutcome::Data(batches) => Ok(batches),
+            ReadOutcome::WouldBlock => unreachable!("a blocking read waits for the disk"),
+        }
+    }
+
+    fn run(&self, mut read: ReadCursor) -> Result<ReadOutcome, LogError> {
         loop {
             match self.step(&mut read) {
                 Ok(ReadStepOutcome::More) => {}
@@ -223,7 +251,16 @@ impl LogReader {
         else {
             return Ok(ReadStepOutcome::WouldBlock);
         };
-        let step = read_segment(&mut scan, &epochs, read);
+        if read.releases_cold_pages {
+            scan = scan.blocking(BlockingIoMode::Never);
+        }
+        let mut step = read_segment(&mut scan, &epochs, read);
+        if read.releases_cold_pages && matches!(step, Ok(ReadStepOutcome::WouldBlock)) {
+            let cold_start = scan.position();
+            scan = scan.blocking(BlockingIoMode::Allowed);
+            step = read_segment(&mut scan, &epochs, read);
+            scan.release_cache_from(cold_start);
+        }
         read.buffer = scan.into_buffer();
         step
     }
@@ -565,5 +602,46 @@ pub fn find_record_by_time(
             .map(|record| (record.offset, record.timestamp_ms)),
         // If the producer sent a batch that cannot be decompressed, fall back to its header.
         Err(_) => from_header,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use disk::faulty::{FaultAction, FaultyDisk, OpKind};
+    use wire::ids::LeaderEpoch;
+    use wire::record::{Compression, RecordBatchBuilder};
+
+    use super::*;
+    use crate::{LogConfig, PartitionLog};
+
+    #[test]
+    fn single_pass_evicts_only_what_was_not_cached() {
+        let (disk, config) =
+            (Arc::new(FaultyDisk::new(1)), LogConfig { tail_cache_bytes: 0, ..LogConfig::default() });
+        let (mut log, _) = PartitionLog::open(disk.clone(), Path::new("/log"), config, None, None).unwrap();
+        for _ in 0..3 {
+            let mut builder = RecordBatchBuilder::new(Compression::None);
+            builder.push(1, None, Some(b"value"), &[]);
+            log.append(builder.build().unwrap(), LeaderEpoch(1), 1).unwrap();
+        }
+        let evictions = Arc::new(AtomicUsize::new(0));
+        let counter = evictions.clone();
+        // This disk reports an eviction as `Open`.
+        disk.set_hook(move |operation| {
+            counter.fetch_add(usize::from(operation.kind == OpKind::Open), Ordering::Relaxed);
+            FaultAction::Proceed
+        });
+        for is_cold in [false, true] {
+            disk.set_cold_cache(is_cold);
+            let expected = log.reader().read(Offset(1), Offset(3), 1000, false).unwrap();
+            assert_eq!(
+                ReadOutcome::Data(log.reader().read_once(Offset(1), Offset(3), 1000).unwrap()),
+                expected
+            );
+            assert_eq!(evictions.load(Ordering::Relaxed), usize::from(is_cold));
+        }
     }
 }

@@ -28,7 +28,11 @@ pub struct EncodedObject {
 }
 
 /// Returns the object to store, and the checksum that [`decode_object`] needs.
-pub(crate) fn encode_object(name: String, plaintext: Bytes, key: Option<&SealingKey>) -> (EncodedObject, u32) {
+pub(crate) fn encode_object(
+    name: String,
+    plaintext: Bytes,
+    key: Option<&SealingKey>,
+) -> (EncodedObject, u32) {
     let crc = crc32c::crc32c(&plaintext);
     let content = match key {
         Some(SealingKey { key, random }) => sealed::seal(key, &name, &plaintext, random).into(),
@@ -41,14 +45,23 @@ pub(crate) fn encode_object(name: String, plaintext: Bytes, key: Option<&Sealing
 ///
 /// # Errors
 /// [`ObjectError`].
-pub fn decode_object(name: &str, stored: Bytes, crc: u32, keys: Option<&RootKeys>) -> Result<Bytes, ObjectError> {
+pub fn decode_object(
+    name: &str,
+    stored: Bytes,
+    crc: u32,
+    keys: Option<&RootKeys>,
+) -> Result<Bytes, ObjectError> {
     let plaintext = match sealed::key_id(&stored) {
         Ok(id) => sealed::unseal(keys.ok_or(ObjectError::MissingKey(id))?, name, stored.into())?.into(),
         // A sealed object with a corrupt header fails the check below.
         Err(ObjectError::Corrupt(_)) => stored,
         Err(error) => return Err(error),
     };
-    if crc32c::crc32c(&plaintext) == crc { Ok(plaintext) } else { Err(ObjectError::Corrupt("checksum mismatch")) }
+    if crc32c::crc32c(&plaintext) == crc {
+        Ok(plaintext)
+    } else {
+        Err(ObjectError::Corrupt("checksum mismatch"))
+    }
 }
 
 #[cfg(test)]
@@ -69,7 +82,8 @@ mod tests {
         let (keys, sealing) = new_keys();
         let (object, crc) = encode_object("a/0".into(), Bytes::from("secret"), Some(&sealing));
         assert!(!object.content.windows(6).any(|bytes| bytes == b"secret"));
-        let decode = |name: &str, keys: Option<&RootKeys>| decode_object(name, object.content.clone(), crc, keys);
+        let decode =
+            |name: &str, keys: Option<&RootKeys>| decode_object(name, object.content.clone(), crc, keys);
         assert!(matches!(decode("b/0", Some(&keys)), Err(ObjectError::Corrupt(_))));
         for other in [None, Some(&new_keys().0)] {
             assert_eq!(decode("a/0", other), Err(ObjectError::MissingKey(keys.first().id())));

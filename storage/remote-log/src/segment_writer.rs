@@ -40,7 +40,8 @@ impl SegmentWriter {
     pub fn add_chunk(&mut self, batches: &BufferBackedBatches) -> Result<EncodedObject, ObjectError> {
         let (mut base, mut next, mut max_timestamp) = (None, self.next_offset(), i64::MIN);
         for batch in batches {
-            let header = BatchHeader::parse(batch).map_err(|_| ObjectError::Corrupt("invalid batch header"))?;
+            let header =
+                BatchHeader::parse(batch).map_err(|_| ObjectError::Corrupt("invalid batch header"))?;
             if header.next_offset() <= next || header.next_offset() > self.name.next {
                 return Err(ObjectError::Corrupt("a batch is out of order or outside its segment"));
             }
@@ -106,7 +107,8 @@ mod tests {
         assert_eq!(segment.size_bytes, chunks.concat().concat().len() as u64);
         let index = decode_object(&index.name, index.content, segment.index_crc, None).unwrap();
         let infos = SegmentIndex::decode(&index).unwrap().chunks;
-        let described: Vec<_> = infos.iter().map(|info| (info.base.0, info.next.0, info.max_timestamp)).collect();
+        let described: Vec<_> =
+            infos.iter().map(|info| (info.base.0, info.next.0, info.max_timestamp)).collect();
         assert_eq!(described, [(10, 17, 70), (20, 21, i64::MIN)]);
         for (number, object) in objects.into_iter().enumerate() {
             assert_eq!(object.name, NAME.chunk_object("p", number));
