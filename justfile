@@ -150,6 +150,11 @@ sim-many:
 sim-mirror *ARGS="--seeds 0..80":
     {{simulator}} --mirror --secs 10 {{ARGS}}
 
+# Simulate tiered storage with a faulty object store: `just sim-tiered`, `just sim-tiered --replay 17`.
+[group('full')]
+sim-tiered *ARGS="--seeds 0..100":
+    {{simulator}} --tiered --secs 15 {{ARGS}}
+
 # Run random mirror commands, including wrong ones, on two clusters: `just mirror-operator 17..18`.
 [group('full')]
 mirror-operator SEEDS="1..31":

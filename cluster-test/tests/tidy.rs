@@ -131,6 +131,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "disk",
             "encryption",
             "object-storage",
+            "remote-log",
             "settings",
             "wire",
         ],

@@ -192,6 +192,8 @@ pub(super) struct ClusterRaftLogModel {
     pub(super) replicas: BTreeMap<GroupReplicaId, ReplicaLogModel>,
     pub(super) brokers: BTreeMap<u32, BrokerWalModel>,
     pub(super) groups: BTreeMap<u64, RaftGroupCommittedLog>,
+    /// The groups of deleted topics.
+    pub(super) deleted_groups: BTreeSet<u64>,
 }
 
 impl ClusterRaftLogModel {

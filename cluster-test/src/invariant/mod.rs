@@ -86,6 +86,11 @@ impl InvariantChecker {
         if violations.is_empty() { Ok(()) } else { Err(violations.join("; ")) }
     }
 
+    /// Records that a client deleted the topic of a Raft group, so that its voters may be deleted.
+    pub fn on_topic_deleted(&mut self, group: u64) {
+        self.logs.deleted_groups.insert(group);
+    }
+
     /// Records that a broker's disk was wiped.
     pub fn on_disk_wiped(&mut self, broker: u32) {
         self.logs.on_disk_wiped(broker);

@@ -24,15 +24,15 @@ pub(super) fn check(logs: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) ->
     }
 }
 
-/// Returns true if the replica is a voter in the group's last committed membership and its log is not
-/// corrupted.
+/// Returns true if the replica is a voter in the group's last committed membership, its log is not
+/// corrupted, and its topic exists.
 fn is_voter(logs: &ClusterRaftLogModel, replica: GroupReplicaId) -> bool {
     let (Some(log), Some(group)) = (logs.log(replica), logs.groups.get(&replica.group)) else { return false };
     let is_committed =
         |(index, term): &(u64, u64)| group.committed.get(index).is_some_and(|entry| entry.term == *term);
     let last = group.memberships.iter().rev().find(|(position, _)| is_committed(position));
     let is_member = last.is_some_and(|(_, voters)| voters.iter().any(|set| set.contains(&replica.replica)));
-    is_member && !log.damaged
+    is_member && !log.damaged && !logs.deleted_groups.contains(&replica.group)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use broker::node::Node;
 use disk::Disk as _;
 use disk::faulty::FaultyDisk;
 use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, WalDriver};
+use object_storage::ObjectStore;
 use raft_store::data_dir_layout;
 use settings::SecretText;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::network_adapters::SimNet;
 use super::plan::SimPlan;
 use super::probe_event_monitor::ProbeEventMonitor;
+use super::remote_storage::{RemoteStoragePlan, SimStoreClient};
 use super::sim_cluster::{GRPC_PORT, SimCluster};
 use super::trace::{SimClock, Trace};
 use super::{disk_latency, encrypted_brokers};
@@ -217,7 +219,24 @@ impl SimBrokerMachine {
             config.encryption.keys = SecretText::new(encrypted_brokers::key_source(self.state().boot_number));
         }
         self.context.plan.settings.apply(&mut config);
+        if let Some(remote_storage) = &self.context.plan.remote_storage {
+            remote_storage.apply(&mut config);
+        }
         config
+    }
+
+    fn connect_store(&self, seed: u64) -> Option<Arc<dyn ObjectStore>> {
+        let (monitor, broker, disk) = (self.context.monitor.clone(), self.id, self.disk.clone());
+        Some(Arc::new(SimStoreClient {
+            bucket: monitor.bucket().clone(),
+            broker,
+            is_encrypted: self.is_encrypted(),
+            max_latency_ms: self.context.plan.remote_storage.as_ref()?.max_latency_ms,
+            random: Random::from_seed(seed),
+            on_trigger_point: Box::new(move |point, name| {
+                monitor.on_trigger_point(broker, &disk, point, name)
+            }),
+        }))
     }
 
     /// The main function of the simulated host: runs the broker from startup until it exits.
@@ -283,8 +302,14 @@ impl SimBrokerMachine {
             fatal: fatal.clone(),
             wal: WalDriver::Task,
             probe: self.context.monitor.probe(self.id, boot_number, self.disk.clone()),
-            remote_store: None,
-            remote_tuning: Default::default(),
+            remote_store: self.connect_store(seed ^ 0x53),
+            remote_tuning: self
+                .context
+                .plan
+                .remote_storage
+                .as_ref()
+                .map(RemoteStoragePlan::tuning)
+                .unwrap_or_default(),
         };
         let [keyring, _] = data_dir_layout::keyring_files(Path::new(DATA_DIR));
         if boot_number % 3 == 2 && self.disk.exists(&keyring) && !self.rejects_wrong_key(&env).await {

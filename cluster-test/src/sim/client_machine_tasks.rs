@@ -21,6 +21,7 @@ use super::network_adapters::SimConnector;
 use super::optional_workloads::WorkloadContext;
 use super::plan::{InitialPartitionState, SimPlan};
 use super::reassignments::{stabilize_cluster, wait_for_brokers};
+use super::remote_storage::SimBucket;
 use super::run_phase_signals::RunPhaseSignals;
 use super::sim_cluster::SimCluster;
 use super::simulated_operator::SimulatedOperator;
@@ -57,6 +58,7 @@ pub(super) struct ClientContext {
     pub(super) signals: Arc<RunPhaseSignals>,
     pub(super) operator: Arc<SimulatedOperator>,
     pub(super) recorder: HistoryRecorder,
+    pub(super) bucket: SimBucket,
 }
 
 /// Returns the configuration with which a worker connects to a cluster.
@@ -87,6 +89,7 @@ impl ClientContext {
             selected: &self.plan.optional_workloads,
             signals: &self.signals,
             trace: &self.trace,
+            bucket: &self.bucket,
             client_config: Box::new(|worker| self.client_config(worker)),
         }
     }
@@ -239,9 +242,14 @@ impl ClientContext {
         let topics = self.plan.workload.topics();
         let operator =
             Client::start(self.client_config(OPERATOR_WORKER + 4)).map_err(|error| error.to_string())?;
-        let mut stabilized = stabilize_cluster(&operator, &self.plan).await;
-        self.operator.optional.finish(&self.workload_context()).await;
-        if stabilized.is_ok() && self.plan.optional_workloads.contains(&WorkloadKind::PartitionGrowth) {
+        let context = self.workload_context();
+        // The tiered storage workload deletes a topic, after which the cluster can rebalance its replicas.
+        let is_tiered = self.plan.remote_storage.is_some();
+        let mut stabilized = if is_tiered { Ok(()) } else { stabilize_cluster(&operator, &self.plan).await };
+        self.operator.optional.finish(&context).await;
+        if stabilized.is_ok()
+            && (is_tiered || self.plan.optional_workloads.contains(&WorkloadKind::PartitionGrowth))
+        {
             // New partitions can make the cluster rebalance the replicas that the final read visits.
             stabilized = stabilize_cluster(&operator, &self.plan).await;
         }

@@ -98,4 +98,28 @@ kinds! {
     /// A broker and all clients are partitioned from the other brokers. The broker later fails while it
     /// truncates the uncommitted entries that it wrote during the partition.
     AtTruncate = "at_truncate",
+    /// Remote storage is so slow that some requests time out.
+    StoreSlow = "store_slow",
+    /// Remote storage never responds. A write is lost, applied, or applied late.
+    StoreHang = "store_hang",
+    /// Remote storage rejects all requests.
+    StoreOutage = "store_outage",
+    /// A third of the requests to remote storage fail. A failed write is lost, applied, or applied late.
+    StoreErrors = "store_errors",
+    /// Objects that are read from remote storage appear to be corrupt, truncated or missing.
+    StoreCorruption = "store_corruption",
+    /// A broker fails at a step of an upload, a local deletion or a cleanup.
+    AtUpload = "at_upload",
+}
+
+impl FaultKind {
+    /// The kinds that need tiered storage.
+    pub(super) const TIERED: [Self; 6] = [
+        Self::StoreSlow,
+        Self::StoreHang,
+        Self::StoreOutage,
+        Self::StoreErrors,
+        Self::StoreCorruption,
+        Self::AtUpload,
+    ];
 }

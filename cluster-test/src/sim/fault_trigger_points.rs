@@ -38,9 +38,37 @@ pub(super) enum FaultTriggerPoint {
     TransferStarted,
     /// The broker completed a leadership transfer.
     TransferCompleted,
+    /// The broker is sending a chunk to remote storage.
+    UploadingChunk,
+    /// Remote storage confirmed a chunk.
+    ChunkUploaded,
+    /// The broker is sending the index of a remote segment.
+    UploadingIndex,
+    /// Remote storage confirmed an index, and the broker is about to propose the segment.
+    IndexUploaded,
+    /// The broker is the first to add a remote segment to its list.
+    RemoteSegmentAdded,
+    /// The broker is the first to advance a start offset of a tiered partition.
+    StartOffsetMoved,
+    /// The broker received the listing for a cleanup.
+    ObjectsListed,
+    /// The broker is sending the removal of an object.
+    RemovingObject,
 }
 
 impl FaultTriggerPoint {
+    /// The trigger points of tiered storage.
+    pub(super) const TIERED: [Self; 8] = [
+        Self::UploadingChunk,
+        Self::ChunkUploaded,
+        Self::UploadingIndex,
+        Self::IndexUploaded,
+        Self::RemoteSegmentAdded,
+        Self::StartOffsetMoved,
+        Self::ObjectsListed,
+        Self::RemovingObject,
+    ];
+
     /// Returns the trigger point that corresponds to an event, if any.
     pub(super) fn from_event(event: &InternalBrokerEvent) -> Option<Self> {
         Some(match event {

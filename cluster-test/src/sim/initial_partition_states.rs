@@ -61,7 +61,7 @@ pub(super) async fn start_mid_batch(
             let leader =
                 fetch_leaders(client).await.ok().and_then(|leaders| leaders.get(&partition).copied());
             if let Some((leader, _)) = leader
-                && delete_records(leader, partition, start_offset).await.unwrap_or(false)
+                && delete_records(leader, TOPIC, partition, start_offset).await.unwrap_or(false)
             {
                 break;
             }

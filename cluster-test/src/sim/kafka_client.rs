@@ -41,11 +41,12 @@ const START_DELAY: Duration = Duration::from_secs(1);
 async fn send_request(
     broker: u32,
     api: (i16, i16),
+    topic: &str,
     partition: u32,
     [prefix, partition_fields, suffix]: [&[u8]; 3],
 ) -> io::Result<Bytes> {
-    let name_len = i16::try_from(TOPIC.len()).map_err(io::Error::other)?.to_be_bytes();
-    let topics = [&1_i32.to_be_bytes()[..], &name_len, TOPIC.as_bytes(), &1_i32.to_be_bytes()].concat();
+    let name_len = i16::try_from(topic.len()).map_err(io::Error::other)?.to_be_bytes();
+    let topics = [&1_i32.to_be_bytes()[..], &name_len, topic.as_bytes(), &1_i32.to_be_bytes()].concat();
     let body = [prefix, &topics, &partition.to_be_bytes(), partition_fields, suffix].concat();
     let response = exchange(&SimCluster::Original.host_name(broker), api, &body).await?;
     // Skip the throttle time, topic count, topic name and partition count.
@@ -94,11 +95,21 @@ impl KafkaConnection {
 }
 
 /// Deletes the records of a partition below an offset. Returns false if the broker responds with an error.
-pub(super) async fn delete_records(leader: u32, partition: u32, before_offset: u64) -> io::Result<bool> {
+pub(super) async fn delete_records(
+    leader: u32,
+    topic: &str,
+    partition: u32,
+    before_offset: u64,
+) -> io::Result<bool> {
     let timeout_ms = 1_000_i32.to_be_bytes();
-    let mut response =
-        send_request(leader, DELETE_RECORDS, partition, [&[], &before_offset.to_be_bytes(), &timeout_ms])
-            .await?;
+    let mut response = send_request(
+        leader,
+        DELETE_RECORDS,
+        topic,
+        partition,
+        [&[], &before_offset.to_be_bytes(), &timeout_ms],
+    )
+    .await?;
     response.advance(4 + 8);
     Ok(response.get_i16() == 0)
 }
@@ -108,7 +119,8 @@ pub(super) async fn delete_records(leader: u32, partition: u32, before_offset: u
 async fn fetch_epoch_end_offset(leader: u32, partition: u32, epoch: u32) -> io::Result<Option<i64>> {
     let partition_fields = [(-1_i32).to_be_bytes(), epoch.to_be_bytes()].concat();
     let mut response =
-        send_request(leader, OFFSET_FOR_LEADER_EPOCH, partition, [&[], &partition_fields, &[]]).await?;
+        send_request(leader, OFFSET_FOR_LEADER_EPOCH, TOPIC, partition, [&[], &partition_fields, &[]])
+            .await?;
     let error_code = response.get_i16();
     response.advance(4 + 4);
     Ok((error_code == 0).then(|| response.get_i64()))
@@ -119,9 +131,14 @@ async fn fetch(leader: u32, partition: u32, offset: u64) -> io::Result<(i16, Byt
     // The fields are `replica_id` (none), `max_wait_ms` (0), `min_bytes` (0) and `max_bytes`.
     let prefix = [(-1_i32).to_be_bytes(), [0; 4], [0; 4], FETCH_MAX_BYTES.to_be_bytes()].concat();
     let partition_fields = [&offset.to_be_bytes()[..], &FETCH_MAX_BYTES.to_be_bytes()].concat();
-    let mut response =
-        send_request(leader, FETCH, partition, [&[&prefix[..], &[0]].concat(), &partition_fields, &[]])
-            .await?;
+    let mut response = send_request(
+        leader,
+        FETCH,
+        TOPIC,
+        partition,
+        [&[&prefix[..], &[0]].concat(), &partition_fields, &[]],
+    )
+    .await?;
     response.advance(4);
     let error_code = response.get_i16();
     // Skip the high watermark, the last stable offset, the empty list of aborted transactions and the length

@@ -18,7 +18,7 @@
 //! the first broker that reaches it. That broker is killed, loses power, or is partitioned from the other
 //! brokers while clients can still reach it. `fault_trigger_points.rs` lists the trigger points.
 //!
-//! **To add a fault**, add a kind in `fault.rs` and a function in `nemesis` that injects it, describes what
+//! **To add a fault**, add a kind in `fault_kinds.rs` and a function in `nemesis` that injects it, describes what
 //! it did, and schedules its end with `schedule_undo`. `heal` must also revert it. Only the plan's victim
 //! broker may lose durable data.
 //!
@@ -51,6 +51,7 @@ mod random;
 mod reassignments;
 mod register_checker;
 mod register_workload;
+mod remote_storage;
 mod run_one_seed;
 mod run_phase_signals;
 mod run_types;

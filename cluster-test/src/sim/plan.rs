@@ -13,6 +13,7 @@ use engine::runtime::Random;
 use super::encrypted_brokers;
 use super::fault_kinds::FaultKind;
 use super::random::pick;
+use super::remote_storage::RemoteStoragePlan;
 use super::run_types::SimConfig;
 use super::workload_kind::WorkloadKind;
 use super::workload_plan::WorkloadPlan;
@@ -73,6 +74,8 @@ pub(super) struct SimPlan {
     pub(super) optional_workloads: Vec<WorkloadKind>,
     /// The brokers that encrypt their data directories.
     pub(super) encrypted_brokers: BTreeSet<u32>,
+    /// The settings of remote storage, if the run has tiered topics.
+    pub(super) remote_storage: Option<RemoteStoragePlan>,
     /// The faults to inject.
     pub(super) faults: FaultPlan,
 }
@@ -107,6 +110,8 @@ pub(super) struct BootstrapPlan {
 pub(super) struct FaultPlan {
     /// The enabled fault kinds with their weights. If empty, no faults are injected.
     pub(super) kinds: BTreeMap<FaultKind, u64>,
+    /// The enabled faults of remote storage. A kind that is listed twice is twice as likely.
+    pub(super) store_kinds: Vec<FaultKind>,
     /// Mean interval between two faults.
     pub(super) mean_interval: Duration,
     /// The only broker whose durable data may be corrupted or wiped.
@@ -196,6 +201,7 @@ impl FaultPlan {
         let mut kinds = BTreeMap::new();
         let is_selected_separately = |kind: &FaultKind| {
             [FaultKind::OldCopy, FaultKind::CopyBeside].contains(kind)
+                || FaultKind::TIERED.contains(kind)
                 || INDEPENDENT_KINDS.iter().any(|independent| independent.0 == *kind)
         };
         let base_kinds = FaultKind::ALL.iter().filter(|kind| !is_selected_separately(kind));
@@ -211,6 +217,7 @@ impl FaultPlan {
         }
         Self {
             kinds,
+            store_kinds: Vec::new(),
             mean_interval: Duration::from_millis(pick(random, &[400, 1_000, 2_000, 4_000])),
             victim: u32::try_from(random.range(1..u64::from(nodes) + 1)).unwrap_or(1),
         }
@@ -238,9 +245,9 @@ impl FaultPlan {
         }
     }
 
-    /// Returns true if reassignments are the only enabled fault kind.
+    /// Returns true if reassignments are the only enabled fault kind that can delay writes.
     pub(super) fn is_reassignments_only(&self) -> bool {
-        self.kinds.keys().eq([&FaultKind::Orders])
+        self.kinds.keys().eq([&FaultKind::Orders]) && !self.store_kinds.contains(&FaultKind::AtUpload)
     }
 }
 
@@ -282,12 +289,33 @@ impl SimPlan {
             exactly_once: Random::from_seed(seed ^ 0x7AF).range(0..2) == 0,
             optional_workloads: WorkloadKind::select(seed, &config.forced_workloads),
             encrypted_brokers,
+            remote_storage: None,
             faults,
         };
         if plan.is_large_cluster() {
             plan.adapt_to_large_cluster();
         }
+        if config.tiered || config.forced_faults.iter().any(|kind| FaultKind::TIERED.contains(kind)) {
+            plan.add_tiered_storage(config);
+        }
         plan
+    }
+
+    /// Adds remote storage with its workload and faults. To pay for them, uses the longer tick and drops the
+    /// workloads that never read old records.
+    fn add_tiered_storage(&mut self, config: &SimConfig) {
+        self.remote_storage = Some(RemoteStoragePlan::generate(self.seed, self.workload.max_value_bytes()));
+        self.tick = Duration::from_millis(5);
+        self.optional_workloads
+            .retain(|kind| *kind == WorkloadKind::ShareGroups || config.forced_workloads.contains(kind));
+        self.optional_workloads.push(WorkloadKind::TieredStorage);
+        let random = Random::from_seed(self.seed ^ 0x0005_702E);
+        let selected = FaultKind::TIERED
+            .iter()
+            .chain([&FaultKind::AtUpload])
+            .filter(|_| config.random_faults && random.range(0..3) > 0);
+        let forced = config.forced_faults.iter().filter(|kind| FaultKind::TIERED.contains(kind));
+        self.faults.store_kinds = selected.chain(forced).copied().collect();
     }
 
     /// Returns true if most brokers are neither metadata voters nor replicas of any given partition.
@@ -322,7 +350,7 @@ fn pick_replace_after(seed: u64) -> Duration {
 mod tests {
     use super::*;
 
-    fn plans(forced_workloads: &[WorkloadKind]) -> Vec<SimPlan> {
+    fn plans(forced_workloads: &[WorkloadKind], tiered: bool) -> Vec<SimPlan> {
         let config = SimConfig {
             duration: Duration::from_secs(30),
             cluster_sizes: vec![3, 5],
@@ -330,6 +358,7 @@ mod tests {
             forced_workloads: forced_workloads.to_vec(),
             force_queue: false,
             force_encryption: false,
+            tiered,
             random_faults: true,
             keep_trace: false,
             log_filter: None,
@@ -339,7 +368,7 @@ mod tests {
 
     #[test]
     fn forty_seeds_run_with_and_without_every_feature() {
-        let plans = plans(&[]);
+        let plans = plans(&[], false);
         let assert_varies = |name: &str, has_feature: &dyn Fn(&SimPlan) -> bool| {
             assert!(plans.iter().any(has_feature) && !plans.iter().all(has_feature), "{name}");
         };
@@ -351,13 +380,30 @@ mod tests {
             assert_varies(kind.name(), &|plan| plan.optional_workloads.contains(&kind));
         }
         // `Compact` also enables the key lookups.
-        for kind in FaultKind::ALL.iter().filter(|kind| **kind != FaultKind::CopyBeside) {
+        for kind in FaultKind::ALL
+            .iter()
+            .filter(|kind| **kind != FaultKind::CopyBeside && !FaultKind::TIERED.contains(kind))
+        {
             assert_varies(kind.name(), &|plan| plan.faults.kinds.contains_key(kind));
         }
     }
 
     #[test]
+    fn tiered_seeds_add_store_faults_to_their_other_faults() {
+        let tiered = plans(&[], true);
+        for (plain, tiered) in plans(&[], false).iter().zip(&tiered) {
+            assert!(plain.remote_storage.is_none() && plain.faults.store_kinds.is_empty());
+            assert_eq!(plain.faults.kinds, tiered.faults.kinds);
+        }
+        for kind in FaultKind::TIERED {
+            assert!(tiered.iter().any(|plan| plan.faults.store_kinds.contains(&kind)), "{kind:?}");
+        }
+    }
+
+    #[test]
     fn every_seed_runs_a_forced_workload() {
-        assert!(plans(&WorkloadKind::ALL).iter().all(|plan| plan.optional_workloads == WorkloadKind::ALL));
+        assert!(
+            plans(&WorkloadKind::ALL, false).iter().all(|plan| plan.optional_workloads == WorkloadKind::ALL)
+        );
     }
 }

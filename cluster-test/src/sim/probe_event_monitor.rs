@@ -2,6 +2,7 @@
 //! fires the traps of targeted faults.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use raft_store::WalEvent;
 use super::fault_kinds::FaultKind;
 use super::fault_trigger_points::FaultTriggerPoint;
 use super::raft_log_end_tracker::LogEndTracker;
+use super::remote_storage::{RemoteLogState, SimBucket};
 use super::sim_cluster::SimCluster;
 use super::trace::{SimClock, Trace};
 use crate::invariant::{InvariantChecker, ObservedEvent};
@@ -57,6 +59,7 @@ struct MonitorInner {
     cluster: SimCluster,
     clock: SimClock,
     trace: Trace,
+    bucket: SimBucket,
     state: Mutex<MonitorState>,
 }
 
@@ -81,7 +84,13 @@ struct MonitorState {
 
 impl ProbeEventMonitor {
     pub(super) fn new(cluster: SimCluster, clock: SimClock, trace: Trace) -> Self {
-        Self(Arc::new(MonitorInner { cluster, clock, trace, state: Mutex::default() }))
+        let bucket = SimBucket::new(clock.clone(), trace.clone());
+        Self(Arc::new(MonitorInner { cluster, clock, trace, bucket, state: Mutex::default() }))
+    }
+
+    /// Returns the cluster's bucket, which stays empty without tiered storage.
+    pub(super) fn bucket(&self) -> &SimBucket {
+        &self.0.bucket
     }
 
     fn state(&self) -> MutexGuard<'_, MonitorState> {
@@ -95,8 +104,27 @@ impl ProbeEventMonitor {
     }
 
     fn on_event(&self, broker: u32, boot_number: u64, disk: &FaultyDisk, event: &InternalBrokerEvent) {
+        if let InternalBrokerEvent::RemoteLogApplied { replica, index, log_start, local_start, remote } =
+            event
+        {
+            let state = RemoteLogState::new(*log_start, *local_start, remote.segments());
+            let Some(point) = self.bucket().state().checker.on_applied(replica.group, *index, &state) else {
+                return;
+            };
+            let change = format!(
+                "{replica}: log start {log_start}, local start {local_start}, remote end {:?}",
+                state.remote_end()
+            );
+            self.0.trace.record(format_args!("{} {change}", self.0.cluster.host_name(broker)));
+            return self.on_trigger_point(broker, disk, point, &change);
+        }
         let time = Duration::from_nanos(self.0.clock.now_ns());
         let mut state = self.state();
+        if let InternalBrokerEvent::Wal(WalEvent::Deleted { owner }) = event
+            && self.bucket().state().checker.is_group_deleted(owner.group)
+        {
+            state.invariants.on_topic_deleted(owner.group);
+        }
         let disk_intact = !state.corrupted_brokers.contains(&broker);
         let result =
             state.invariants.observe(&ObservedEvent { broker, boot_number, time, disk_intact, event });
@@ -120,12 +148,19 @@ impl ProbeEventMonitor {
         if is_traced(event) {
             self.0.trace.record(format_args!("{} {event:?}", self.0.cluster.host_name(broker)));
         }
-        let Some(triggered) = state.fire_trap(broker, event) else { return };
-        if matches!(triggered.trap.action, TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) {
-            // Power off the disk immediately, so that none of the broker's later writes take effect.
-            disk.power_off();
-        }
-        state.triggered.push(triggered);
+        let trigger_points = state.trigger_points(event);
+        state.fire_trap(broker, disk, &trigger_points, format_args!("{event:?}"));
+    }
+
+    /// Fires a trap that waits for a trigger point of tiered storage.
+    pub(super) fn on_trigger_point(
+        &self,
+        broker: u32,
+        disk: &FaultyDisk,
+        point: FaultTriggerPoint,
+        detail: &str,
+    ) {
+        self.state().fire_trap(broker, disk, &[Some(point)], format_args!("{point:?} {detail}"));
     }
 
     /// Returns the number of Raft groups that have had a leader.
@@ -140,7 +175,7 @@ impl ProbeEventMonitor {
 
     /// Returns the first invariant violation, if any.
     pub(super) fn violation(&self) -> Option<String> {
-        self.state().violation.clone()
+        self.state().violation.clone().or_else(|| self.bucket().state().checker.violation.clone())
     }
 
     /// Arms a trap.
@@ -188,16 +223,25 @@ impl ProbeEventMonitor {
 }
 
 impl MonitorState {
-    fn fire_trap(&mut self, broker: u32, event: &InternalBrokerEvent) -> Option<TriggeredTargetedFault> {
+    fn trigger_points(&mut self, event: &InternalBrokerEvent) -> [Option<FaultTriggerPoint>; 3] {
         let log_end_point = self.log_ends.observe(event);
         let overwritten = log_end_point
             .filter(|trigger_point| *trigger_point == FaultTriggerPoint::Shortened)
             .map(|_| FaultTriggerPoint::Overwritten);
-        let trigger_points = [FaultTriggerPoint::from_event(event), log_end_point, overwritten];
+        [FaultTriggerPoint::from_event(event), log_end_point, overwritten]
+    }
+
+    fn fire_trap(
+        &mut self,
+        broker: u32,
+        disk: &FaultyDisk,
+        trigger_points: &[Option<FaultTriggerPoint>],
+        event: fmt::Arguments<'_>,
+    ) {
         // Fire only one trap at a time, because the next trigger point may be a consequence of the first
         // fault.
         if !self.triggered.is_empty() {
-            return None;
+            return;
         }
         let mut due_index = None;
         for (index, trap) in self.traps.iter_mut().enumerate() {
@@ -209,8 +253,12 @@ impl MonitorState {
                 None => due_index = due_index.or(Some(index)),
             }
         }
-        let trap = self.traps.remove(due_index?);
-        Some(TriggeredTargetedFault { broker, trap, event: format!("{event:?}") })
+        let Some(trap) = due_index.map(|index| self.traps.remove(index)) else { return };
+        if matches!(trap.action, TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) {
+            // Power off the disk immediately, so that none of the broker's later writes take effect.
+            disk.power_off();
+        }
+        self.triggered.push(TriggeredTargetedFault { broker, trap, event: event.to_string() });
     }
 }
 

@@ -34,6 +34,8 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(15);
 const CLIENT_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the final read, in simulated time. It is longer than each timeout used within the final read.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(400);
+/// The bucket must hold only listed objects within this simulated time after the final read.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Without other faults, reassignments must never stall a partition for this long, in simulated time.
 const MAX_REASSIGNMENT_STALL: Duration = Duration::from_secs(10);
 
@@ -88,6 +90,7 @@ impl SimRun {
             signals: signals.clone(),
             operator,
             recorder: recorder.clone(),
+            bucket: world.monitor.bucket().clone(),
         };
         for machine in 0..CLIENT_MACHINES {
             let clients = clients.clone();
@@ -146,6 +149,23 @@ impl SimRun {
         signals.start_final_read.cancel();
         if !self.run_until(FINAL_READ_TIMEOUT, || signals.final_reads().is_some())? {
             self.fail_liveness("the final read did not finish in time".to_owned());
+        }
+        if self.world.plan.remote_storage.is_some() {
+            self.check_bucket()?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the removal of all unlisted objects, and checks that the run has exercised tiered storage.
+    fn check_bucket(&mut self) -> Result<()> {
+        let bucket = self.world.monitor.bucket().clone();
+        if !self.run_until(CLEANUP_TIMEOUT, || bucket.find_unlisted_object().is_none())? {
+            let name = bucket.find_unlisted_object().unwrap_or_default();
+            self.signals.report_violation(format!("only-listed-objects: the bucket still holds {name}"));
+        }
+        let missing = bucket.state().checker.find_missing_count();
+        if let Some(name) = missing.filter(|_| !self.has_violation()) {
+            self.fail_liveness(format!("the tiered run had no {name}"));
         }
         Ok(())
     }
@@ -260,6 +280,7 @@ impl SimRun {
             report.violations.extend(find_false_out_of_range(&history).filter(|_| !retention));
         }
         report.acked = signals.progress().acked();
+        report.tiered.clone_from(&world.monitor.bucket().state().checker.counts);
         report.faults = nemesis.injected_count();
         complete_report(&world, &mut report)?;
         Ok(SeedReportWithTrace { report, trace: world.trace, history })

@@ -1,5 +1,6 @@
 //! The configuration and the report of a simulation run.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,8 @@ pub struct SimConfig {
     pub force_queue: bool,
     /// If true, all brokers encrypt their data directories. Otherwise the seed selects none, some or all.
     pub force_encryption: bool,
+    /// If true, the cluster has remote storage and its topics are tiered. A forced fault of remote storage implies it.
+    pub tiered: bool,
     /// If false, only the faults in `forced_faults` are injected.
     pub random_faults: bool,
     /// Whether to keep the trace lines for printing.
@@ -50,6 +53,9 @@ pub struct SeedReport {
     pub acked: u64,
     /// Number of injected faults.
     pub faults: u64,
+    /// Counts of uploads, remote reads and other events of tiered storage.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tiered: BTreeMap<String, u64>,
     /// Violated invariants and failed checks.
     pub violations: Vec<String>,
     /// Liveness failures, such as partitions or clients that made no progress after the faults were healed.

@@ -61,7 +61,7 @@ pub(super) struct SimulatedOperator {
     pub(super) registers: RegisterWorkload,
     /// The exactly-once transfer workload.
     pub(super) exactly_once: ExactlyOnceWorkload,
-    /// The schema, share group and partition growth workloads.
+    /// The schema, share group, partition growth and tiered storage workloads.
     pub(super) optional: OptionalWorkloads,
     /// Number of tasks that succeeded.
     pub(super) succeeded: AtomicU64,

@@ -14,10 +14,12 @@ pub enum WorkloadKind {
     ShareGroups,
     /// A topic gains partitions while a consumer group reads it.
     PartitionGrowth,
+    /// Clients read and delete remote records. Only tiered runs have this workload.
+    TieredStorage,
 }
 
 impl WorkloadKind {
-    /// All optional workloads.
+    /// The workloads that a seed can select.
     pub const ALL: [Self; 3] = [Self::Schemas, Self::ShareGroups, Self::PartitionGrowth];
 
     /// Returns the name used in reports and on the command line.
@@ -27,6 +29,7 @@ impl WorkloadKind {
             Self::Schemas => "schemas",
             Self::ShareGroups => "share_groups",
             Self::PartitionGrowth => "partition_growth",
+            Self::TieredStorage => "tiered_storage",
         }
     }
 

@@ -135,6 +135,16 @@ impl WorkloadPlan {
         }
     }
 
+    /// Returns the largest value size of any writer.
+    pub(super) fn max_value_bytes(&self) -> u32 {
+        self.machines
+            .iter()
+            .flat_map(|workers| &workers.writers)
+            .map(|writer| writer.value_bytes)
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Returns the workload topic with its partition count.
     pub(super) fn topics(&self) -> Vec<WorkloadTopic> {
         vec![WorkloadTopic::new(TOPIC, self.partitions)]

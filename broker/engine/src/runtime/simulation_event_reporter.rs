@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use partition_log::RemoteSegmentList;
 use raft_store::{GroupReplicaId, LogPosition, Vote, WalEvent, WalEventObserver};
 use wire::ids::MemberId;
 
@@ -67,6 +68,19 @@ pub enum InternalBrokerEvent {
         position: LogPosition,
         /// The end offset of the partition log after the entry, or 0 for the metadata group.
         end: u64,
+    },
+    /// The state of a partition that has used tiered storage, after each applied entry.
+    RemoteLogApplied {
+        /// The replica.
+        replica: GroupReplicaId,
+        /// The Raft index of the entry.
+        index: u64,
+        /// The log start offset.
+        log_start: u64,
+        /// The local start offset.
+        local_start: u64,
+        /// The remote segments.
+        remote: Arc<RemoteSegmentList>,
     },
     /// A replica's high watermark changed.
     Watermark {

@@ -23,7 +23,7 @@ pub(crate) const MUTANTS_DISABLED_MESSAGE: &str = "this build contains no mutant
     args_override_self = true,
     after_help = "Examples:\n  sim --seeds 0..100 --secs 30 --jobs 2\n  sim --replay 17 --secs 30 --keep \
          target/sim\n  sim --determinism 0..10 --secs 10\n  sim --seeds 0..40 --secs 60 --nodes 5 \
-         --no-faults --with orders\n  sim --seeds 0..40 --with copy_beside\n  sim --seeds 0..80 --secs 10 --mirror\n\nSet RUST_LOG (for example, \
+         --no-faults --with orders\n  sim --seeds 0..40 --with copy_beside\n  sim --seeds 0..80 --secs 10 --mirror\n  sim --seeds 0..40 --secs 15 --tiered\n\nSet RUST_LOG (for example, \
          RUST_LOG=info) to include the broker logs in a replay."
 )]
 pub(crate) struct Args {
@@ -59,9 +59,12 @@ pub(crate) struct Args {
     /// Makes all brokers encrypt their data directories. By default, the seed selects none, some or all.
     #[arg(long)]
     pub(crate) encryption: bool,
+    /// Gives the cluster remote storage with its own faults, and enables tiered storage on its topics.
+    #[arg(long)]
+    pub(crate) tiered: bool,
     /// Runs two clusters of three brokers with a mirror between them, and switches over and back. `--secs` is the
     /// time in which the mirror runs under random faults. Below 10, the clients send a fifth of the load.
-    #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "nodes"])]
+    #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "nodes", "tiered"])]
     pub(crate) mirror: bool,
     /// Runs one seed in this process and prints its report; used for child processes.
     #[arg(long, value_name = "SEED", hide = true, value_parser = parse_seed)]

@@ -70,6 +70,12 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         Mutant::AbortedSeen | Mutant::UncommittedSeen => {
             vec![FaultKind::Isolate, FaultKind::Kill, FaultKind::Transfer]
         }
+        // A fault of remote storage implies `--tiered`.
+        Mutant::LocalDeleteBeforeUpload => vec![FaultKind::StoreOutage],
+        Mutant::CleanupDeletesActiveUpload | Mutant::StaleRemoteSegmentAccepted => {
+            vec![FaultKind::StoreSlow, FaultKind::AtUpload]
+        }
+        Mutant::AbandonedUploadKept => vec![FaultKind::StoreErrors, FaultKind::AtUpload],
         _ => vec![FaultKind::Kill, FaultKind::PowerOne],
     }
 }
@@ -116,7 +122,7 @@ const fn first_seed(mutant: Mutant) -> u64 {
         Mutant::UnconfirmedLookup => 12,
         Mutant::SharedFileRecycled => 11,
         Mutant::TombstoneEarly => 9,
-        Mutant::BadCrcAccepted => 6,
+        Mutant::BadCrcAccepted | Mutant::StaleRemoteSegmentAccepted => 6,
         Mutant::LostRecordsUncounted => 3,
         _ => 0,
     }
@@ -161,15 +167,15 @@ fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
         seeds_tried += 1;
         let Some(failure) = first_failure(seed, &mutant_args) else { continue };
         // The seed must pass without the mutant. Otherwise its failure proves nothing.
-        if first_failure(seed, &baseline_args).is_none() {
+        let Some((_, baseline_finding)) = first_failure(seed, &baseline_args) else {
             return MutantResult {
                 mutant,
                 killed_by: Some(failure),
                 seeds_tried,
                 elapsed: started_at.elapsed(),
             };
-        }
-        print_err(&format!("{}: seed {seed} also fails without the mutant: {}", mutant.name, failure.1));
+        };
+        print_err(&format!("{}: seed {seed} also fails without the mutant: {baseline_finding}", mutant.name));
     }
     MutantResult { mutant, killed_by: None, seeds_tried, elapsed: started_at.elapsed() }
 }

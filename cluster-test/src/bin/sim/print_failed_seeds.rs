@@ -17,6 +17,9 @@ pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
     if args.queues {
         extra_args.push_str(" --queues");
     }
+    if args.tiered {
+        extra_args.push_str(" --tiered");
+    }
     if args.encryption {
         extra_args.push_str(" --encryption");
     }

@@ -32,6 +32,7 @@ pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
         cluster_sizes: args.nodes.clone(),
         force_queue: args.queues,
         force_encryption: args.encryption,
+        tiered: args.tiered,
         random_faults: !args.no_faults,
         keep_trace: replay,
         log_filter: std::env::var("RUST_LOG").ok().filter(|_| replay),

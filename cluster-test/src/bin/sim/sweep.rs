@@ -1,5 +1,6 @@
 //! The seed sweep: runs a range of seeds and summarizes the results.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -42,12 +43,17 @@ impl SweepSummary {
     fn to_json(&self) -> String {
         let rounded = |value: f64| (value * 10.0).round() / 10.0;
         let [sim, cpu] = self.sim_and_cpu_secs();
+        let mut tiered = BTreeMap::<&str, u64>::new();
+        for (name, count) in self.0.iter().flat_map(|report| &report.tiered) {
+            *tiered.entry(name.as_str()).or_default() += count;
+        }
         serde_json::json!({
             "seeds": self.0.len(),
             "violations": self.total(|report| report.violations.len() as u64),
             "liveness_failures": self.total(|report| report.liveness_failures.len() as u64),
             "acked": self.total(|report| report.acked),
             "faults": self.total(|report| report.faults),
+            "tiered": tiered,
             "sim_secs": rounded(sim),
             "cpu_secs": rounded(cpu),
             // Simulated seconds per second of CPU time.

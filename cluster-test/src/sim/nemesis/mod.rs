@@ -10,6 +10,7 @@ mod disk_faults;
 mod disk_helpers;
 mod machine_faults;
 mod network;
+mod store_faults;
 mod trigger_point_faults;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,6 +96,7 @@ pub(super) struct Nemesis {
     recorder: HistoryRecorder,
     operator: Arc<SimulatedOperator>,
     next_fault_at: Duration,
+    next_store_fault_at: Duration,
     scheduled: BTreeMap<(Duration, u64), FaultFollowUpAction>,
     undo_sequence: u64,
     /// True while links are cut or held. Only one such fault is active at a time.
@@ -125,6 +127,7 @@ impl Nemesis {
             recorder,
             operator,
             next_fault_at: Duration::ZERO,
+            next_store_fault_at: Duration::ZERO,
             scheduled: BTreeMap::new(),
             undo_sequence: 0,
             network_fault_active: false,
@@ -149,6 +152,7 @@ impl Nemesis {
     pub(super) fn poll(&mut self, world: &mut World) {
         let mean_interval = self.plan.mean_interval;
         self.poll_with(world, mean_interval, Self::choose_fault);
+        self.poll_store_faults(world);
     }
 
     /// Like [`Nemesis::poll`], but for the bootstrap phase. Injects only faults that bootstrap must survive.
@@ -197,6 +201,7 @@ impl Nemesis {
     /// Reverts all faults and starts every broker.
     pub(super) fn heal(&mut self, world: &mut World) {
         world.monitor.disarm();
+        world.monitor.bucket().state().faults.clear();
         if matches!(self.victim_copy, DiskCopyState::Saved(_)) {
             self.victim_copy = DiskCopyState::Absent;
         }
@@ -280,7 +285,13 @@ impl Nemesis {
             | FaultKind::AtRelease
             | FaultKind::AtInstall
             | FaultKind::AtTransfer
+            | FaultKind::AtUpload
             | FaultKind::AtCreate => self.arm_trap(world, kind),
+            FaultKind::StoreSlow
+            | FaultKind::StoreHang
+            | FaultKind::StoreOutage
+            | FaultKind::StoreErrors
+            | FaultKind::StoreCorruption => self.degrade_store(world, kind),
             FaultKind::AtTruncate => self.isolate_until_truncation(world),
         }
         .unwrap_or_else(FaultInjectionOutcome::skipped)

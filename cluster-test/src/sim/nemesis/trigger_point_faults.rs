@@ -51,6 +51,7 @@ impl Nemesis {
                 ],
                 MAX_SKIPS,
             ),
+            FaultKind::AtUpload => (&FaultTriggerPoint::TIERED, MAX_SKIPS),
             FaultKind::AtCreate => (&[FaultTriggerPoint::ReplicaCreated], MAX_SKIPS),
             FaultKind::AtInstall => {
                 (&[FaultTriggerPoint::InstallingSnapshot, FaultTriggerPoint::SnapshotInstalled], 1)

@@ -5,6 +5,8 @@ mod partition_growth;
 mod schemas;
 mod share_groups;
 mod share_session;
+mod tiered_storage;
+mod tiered_topic;
 mod workload_client;
 
 use std::time::Duration;
@@ -18,7 +20,9 @@ use tokio::time::timeout;
 use self::partition_growth::PartitionGrowthWorkload;
 use self::schemas::SchemaWorkload;
 use self::share_groups::ShareGroupWorkload;
+use self::tiered_storage::TieredStorageWorkload;
 use self::workload_client::WorkloadClient;
+use super::remote_storage::SimBucket;
 use super::run_phase_signals::RunPhaseSignals;
 use super::trace::Trace;
 use super::workload_kind::WorkloadKind;
@@ -37,6 +41,7 @@ pub(super) struct WorkloadContext<'a> {
     pub(super) selected: &'a [WorkloadKind],
     pub(super) signals: &'a RunPhaseSignals,
     pub(super) trace: &'a Trace,
+    pub(super) bucket: &'a SimBucket,
     /// Returns the client configuration for a worker ID.
     pub(super) client_config: Box<dyn Fn(u32) -> ClientConfig + 'a>,
 }
@@ -47,6 +52,7 @@ pub(super) struct OptionalWorkloads {
     schemas: SchemaWorkload,
     share_groups: ShareGroupWorkload,
     partition_growth: PartitionGrowthWorkload,
+    tiered_storage: TieredStorageWorkload,
 }
 
 impl OptionalWorkloads {
@@ -56,6 +62,7 @@ impl OptionalWorkloads {
             WorkloadKind::Schemas => SchemaWorkload::set_up(client).await,
             WorkloadKind::ShareGroups => ShareGroupWorkload::set_up(client).await,
             WorkloadKind::PartitionGrowth => self.partition_growth.set_up(client).await,
+            WorkloadKind::TieredStorage => Box::pin(self.tiered_storage.set_up(client, context.bucket)).await,
         })
         .await;
     }
@@ -66,6 +73,8 @@ impl OptionalWorkloads {
             WorkloadKind::Schemas => self.schemas.run(client).await,
             WorkloadKind::ShareGroups => self.share_groups.run(client).await,
             WorkloadKind::PartitionGrowth => self.partition_growth.run(client).await,
+            WorkloadKind::TieredStorage if machine > 0 => Ok(()),
+            WorkloadKind::TieredStorage => self.tiered_storage.run(client).boxed_local().await,
         });
         context.signals.stop.run_until_cancelled(workloads).await;
     }
@@ -77,6 +86,7 @@ impl OptionalWorkloads {
                 WorkloadKind::Schemas => self.schemas.finish(client).boxed_local(),
                 WorkloadKind::ShareGroups => self.share_groups.finish(client).boxed_local(),
                 WorkloadKind::PartitionGrowth => self.partition_growth.finish(client).boxed_local(),
+                WorkloadKind::TieredStorage => self.tiered_storage.finish(client).boxed_local(),
             };
             let summary = timeout(FINISH_TIMEOUT, checks)
                 .await

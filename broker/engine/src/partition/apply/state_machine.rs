@@ -187,6 +187,21 @@ impl PartitionStateMachine {
             position,
             end: inner.log.next_offset().0,
         });
+        if !probe.is_enabled() {
+            return;
+        }
+        let (log, index) = (&inner.log, position.index);
+        let (log_start, local_start, remote) =
+            (log.log_start().0, log.local_start().0, log.remote_segments());
+        if remote.revision() > 0 || !remote.is_empty() || local_start > log_start {
+            probe.emit(|replica| InternalBrokerEvent::RemoteLogApplied {
+                replica,
+                index,
+                log_start,
+                local_start,
+                remote,
+            });
+        }
     }
 
     /// Makes the applied records readable before responding to their producers, so that a producer can read
