@@ -5,7 +5,7 @@
 //! `apply` assigns them.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use partition_log::CompactionBounds;
+use partition_log::{CompactionBounds, TieringChange};
 use raft_store::EntryData;
 use wire::ids::{Offset, ProducerId};
 use wire::record::append_checksum;
@@ -34,6 +34,7 @@ const KIND_EXPIRE_INTERNAL_KEYS: u8 = 9;
 const KIND_APPEND_AT: u8 = 10;
 const KIND_SET_WRITE_MODE: u8 = 11;
 const KIND_COPY: u8 = 12;
+const KIND_TIERING: u8 = 13;
 /// Length of the first item of a `Copy`: generation, offset and log start offset.
 const COPY_ITEM_LEN: usize = 3 * 8;
 /// Position of the first batch item of a `Copy`.
@@ -53,7 +54,7 @@ const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 /// | offset | size | field, little endian |
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
-/// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys, 10 append at, 11 set write mode, 12 copy |
+/// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys, 10 append at, 11 set write mode, 12 copy, 13 tiering |
 /// | 2 | 2 | flags: 1 = [`IdleProducerAction::Keep`], appends only |
 /// | 4 | 8 | time_ms i64: cluster time of the proposal |
 /// | 12 | 4 | item count |
@@ -70,6 +71,7 @@ const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 /// - expire producers, expire internal keys: the cutoff in Unix milliseconds (i64)
 /// - queues: the ack state changes, in an envelope defined in [`crate::queue`]
 /// - transactions: an envelope of [`TransactionChange`](crate::partition::TransactionChange)s
+/// - tiering: a [`TieringChange`]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Appends record batches to the log, in order.
@@ -181,6 +183,13 @@ pub enum Command {
         /// One RecordBatch v2 each, validated before the proposal.
         batches: Vec<Bytes>,
     },
+    /// Changes the remote segments or the local start offset. Requires feature level 13.
+    Tiering {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The change.
+        change: TieringChange,
+    },
 }
 
 /// Whether an append expires idle producers, based on the time in its entry. Only some appends run the check.
@@ -241,6 +250,7 @@ impl Command {
                 let items = [&[Bytes::from(first)], batches.as_slice()].concat();
                 encode_batch_items(KIND_COPY, 0, *time_ms, &items).body
             }
+            Self::Tiering { time_ms, change } => encode_item(KIND_TIERING, *time_ms, &change.encode()),
             Self::SetLogStart { time_ms, log_start } => {
                 encode_number(KIND_SET_LOG_START, *time_ms, log_start.0.to_le_bytes())
             }
@@ -273,11 +283,7 @@ impl Command {
             }
             Self::Queues { time_ms, changes } | Self::Transactions { time_ms, changes } => {
                 let kind = if matches!(self, Self::Queues { .. }) { KIND_QUEUES } else { KIND_TRANSACTIONS };
-                let mut body = encode_header(kind, 0, *time_ms, 1, ITEM_HEADER_LEN + changes.len());
-                // An envelope has at most 16 MiB.
-                body.put_u32_le(u32::try_from(changes.len()).unwrap_or(u32::MAX));
-                body.put_slice(changes);
-                body.freeze()
+                encode_item(kind, *time_ms, changes)
             }
         }
     }
@@ -355,6 +361,7 @@ impl Command {
                 Ok(Self::SetWriteMode { time_ms, mode, generation: u64::from_le_bytes(generation) })
             }
             KIND_COPY => decode_copy(time_ms, &batches),
+            KIND_TIERING => decode_tiering(time_ms, &batches),
             other => Err(CommandDecodeError::Kind(other)),
         }
     }
@@ -366,6 +373,20 @@ fn decode_copy(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeEr
     let number = |at: usize| u64::from_le_bytes(first[at..].first_chunk().copied().unwrap_or_default());
     let (generation, offset, log_start) = (number(0), Offset(number(8)), Offset(number(16)));
     Ok(Command::Copy { time_ms, generation, offset, log_start, batches: batches.to_vec() })
+}
+
+fn decode_tiering(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
+    let [item] = items else { return Err(CommandDecodeError::Malformed) };
+    let change = TieringChange::decode(item).ok_or(CommandDecodeError::Malformed)?;
+    Ok(Command::Tiering { time_ms, change })
+}
+
+fn encode_item(kind: u8, time_ms: i64, item: &[u8]) -> Bytes {
+    let mut body = encode_header(kind, 0, time_ms, 1, ITEM_HEADER_LEN + item.len());
+    // The largest item is an envelope, which has at most 16 MiB.
+    body.put_u32_le(u32::try_from(item.len()).unwrap_or(u32::MAX));
+    body.put_slice(item);
+    body.freeze()
 }
 
 fn encode_number(kind: u8, time_ms: i64, number: [u8; 8]) -> Bytes {
@@ -458,6 +479,7 @@ fn split_items(body: &Bytes, count: u32) -> Result<Vec<Bytes>, CommandDecodeErro
 
 #[cfg(test)]
 mod tests {
+    use partition_log::{AppendTimeRange, RemoteSegment};
     use proptest::prelude::*;
     use wire::record::{Compression, RecordBatchBuilder};
 
@@ -506,6 +528,40 @@ mod tests {
         golden.extend([2, 0, 0, 0, b'a', b'b']);
         assert_eq!(command.encode().as_ref(), golden);
         assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+    }
+
+    #[test]
+    fn tiering_commands_match_golden_bytes_and_reject_other_lengths() {
+        let segment = RemoteSegment {
+            base: Offset(2),
+            next: Offset(3),
+            size_bytes: 4,
+            max_timestamp: -5,
+            append_times: AppendTimeRange { first_ms: 6, last_ms: 7 },
+            upload_id: 8,
+            index_crc: 9,
+        };
+        let add = [vec![1], [258, 2, 3, 4, -5, 6, 7, 8].map(i64::to_le_bytes).concat(), vec![9, 0, 0, 0]];
+        let discard = TieringChange::DiscardRemoteSegments { revision: 258, log_start: Offset(3) };
+        for (change, item) in [
+            (TieringChange::AddRemoteSegment { revision: 258, segment }, add.concat()),
+            (TieringChange::SetLocalStart(Offset(258)), vec![2, 2, 1, 0, 0, 0, 0, 0, 0]),
+            (TieringChange::FenceUploads, vec![3]),
+            (discard, vec![4, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0]),
+        ] {
+            let mut golden: Vec<u8> = vec![1, 13, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0];
+            golden.extend([u8::try_from(item.len()).unwrap(), 0, 0, 0]);
+            golden.extend_from_slice(&item);
+            let command = Command::Tiering { time_ms: 1, change };
+            assert_eq!(command.encode().as_ref(), golden);
+            assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+            for len in (0..80).filter(|len| *len != item.len()) {
+                let mut resized = item.clone();
+                resized.resize(len, 0);
+                let body = encode_item(KIND_TIERING, 1, &resized);
+                assert_eq!(Command::decode(&body), Err(CommandDecodeError::Malformed));
+            }
+        }
     }
 
     #[test]

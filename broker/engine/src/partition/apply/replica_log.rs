@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use disk::{Disk, locked};
 use mutant::Mutant;
-use partition_log::{CompactionBounds, LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheckResult};
+use partition_log::{CompactionBounds, LogError, LogReader, LogStateSnapshot, PartitionLog, ReadOutcome, SequenceCheckResult};
 use raft_store::{LogId, LogPosition, StoredMembership};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -25,6 +25,9 @@ use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::transaction::state::{AbortedRanges, PartitionTransactions};
 use crate::queue::QueueAckStates;
 use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
+
+/// An unflushed byte count large enough to force the replica into the next flush.
+const FORCE_FLUSH_BYTES: usize = 1 << 40;
 
 /// The applied state, protected by the lock.
 #[derive(Debug)]
@@ -78,6 +81,11 @@ impl AppliedReplicaState {
         unflushed.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
     }
 
+    /// Makes the replica due for the next flush.
+    pub(crate) fn request_flush(&mut self) {
+        self.record_unflushed(FORCE_FLUSH_BYTES);
+    }
+
     /// Checks a producer's batch. Returns the outcome if the batch must not be appended, or `None` if it
     /// should be.
     pub(crate) fn check_producer(
@@ -99,10 +107,10 @@ impl AppliedReplicaState {
         }
     }
 
-    /// Returns the offset from which batches are unchanged since they were appended. Compaction may have
-    /// rewritten earlier batches.
+    /// Returns the offset from which batches are local and unchanged since they were appended. Compaction may
+    /// have rewritten earlier batches.
     pub(crate) fn uncompacted_start(&self) -> Offset {
-        self.log.log_start().max(self.compaction.target.end)
+        self.log.local_start().max(self.compaction.target.end)
     }
 
     /// Returns the log start offset and the compaction target, which together limit the records that retention
@@ -408,11 +416,16 @@ impl ReplicaLog {
         !Arc::ptr_eq(reader, &self.reader())
     }
 
-    /// Advances the log start offset to the leader's before this replica has applied the corresponding entry.
-    /// That entry then has no effect, because the log start offset never decreases. The next flush deletes
-    /// the files.
-    pub(crate) fn advance_log_start_early(&self, log_start: Offset) -> io::Result<()> {
-        let mut inner = self.lock();
+    /// Advances the start offsets to the leader's before this replica has applied the corresponding entries.
+    /// Those entries then have no effect, because the offsets never decrease. The next flush deletes the files.
+    pub(crate) fn advance_start_offsets_early(&self, leader: &LogStateSnapshot) -> io::Result<()> {
+        let (mut inner, log_start) = (self.lock(), leader.log_start);
+        if let Some(local_start) = leader.local_start
+            && inner.partial.is_none()
+        {
+            inner.log.delete_local_below(local_start);
+            inner.request_flush();
+        }
         if inner.partial.is_none() && log_start > inner.log.log_start() {
             inner.log.set_log_start(log_start).map_err(io::Error::other)?;
             inner.record_unflushed(0);

@@ -15,7 +15,7 @@ use futures::{Stream, StreamExt};
 use mutant::Mutant;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
-use partition_log::{LogError, WalBatchLocation};
+use partition_log::{LogError, TieringChange, WalBatchLocation};
 use raft_store::envelope_codec::CodecError;
 use raft_store::{
     CommittedLeaderId, EntryLocation, LogId, LogPosition, ReplicaHostBroker, StoredMembership, Wal,
@@ -292,6 +292,7 @@ fn apply_command(
             Ok(EntryApplyReply::default())
         }
         Command::SetLogStart { log_start, .. } => apply_log_start(inner, log_start),
+        Command::Tiering { change, .. } => apply_tiering_change(inner, change),
         Command::ExpireProducers { before_ms, .. } => {
             inner.log.producers_mut().expire(before_ms);
             Ok(EntryApplyReply::default())
@@ -337,6 +338,19 @@ fn apply_log_start(
     inner.ack_states.truncate_before(log_start.0);
     inner.transactions.prune_aborted(log_start);
     Ok(EntryApplyReply::default())
+}
+
+fn apply_tiering_change(
+    inner: &mut AppliedReplicaState,
+    change: TieringChange,
+) -> Result<EntryApplyReply, ApplyError> {
+    let segments_before = inner.log.segment_count();
+    let log_start = inner.log.apply_tiering_change(change)?;
+    if inner.log.segment_count() < segments_before {
+        // The flush frees the disk, and replaces a snapshot whose segments can no longer be pulled.
+        inner.request_flush();
+    }
+    log_start.map_or(Ok(EntryApplyReply::default()), |log_start| apply_log_start(inner, log_start))
 }
 
 /// Returns the result that rejects a `Copy` command, or `None` if the command may be applied.

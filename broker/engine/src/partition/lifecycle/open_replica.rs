@@ -21,7 +21,7 @@ use wire::ids::{Offset, ReplicaId, TopicId};
 
 use super::corrupt_replica_replacement;
 use super::retired_replica_cleanup::retire;
-use crate::metadata::image::{DesiredLocalReplica, Partition, Topic};
+use crate::metadata::image::{DesiredLocalReplica, Partition};
 use crate::partition::apply::replica_log::{AppliedReplicaState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
 use crate::partition::apply::state_machine::PartitionStateMachine;
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
@@ -33,6 +33,7 @@ use crate::partition::replication::snapshot_transfer::ReplicaSnapshotTransfer;
 use crate::partition::replication_health::HealthMeasurement;
 use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::partition::storage::compaction_state::CompactionStats;
+use crate::partition::storage::log_config::log_config;
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::state_file;
 use crate::partition::storage::state_file::StateFileError;
@@ -56,20 +57,6 @@ pub(crate) enum ReplicaOpenError {
     /// A transient failure. A later attempt may succeed.
     #[error("{0}")]
     Failed(String),
-}
-
-/// Builds the log configuration from a topic's settings and the broker-wide `base`.
-pub(crate) fn log_config(topic: &Topic, base: LogConfig) -> LogConfig {
-    let deletes = topic.cleanup_policy().deletes;
-    // Size retention spares the active segment, but a size of 0 must empty the partition, as in Kafka.
-    let retention_ms =
-        if topic.config.retention_bytes == Some(0) { Some(0) } else { topic.config.retention_ms };
-    LogConfig {
-        segment_bytes: topic.config.segment_bytes,
-        retention_ms: retention_ms.filter(|_| deletes),
-        retention_bytes: topic.config.retention_bytes.filter(|_| deletes),
-        ..base
-    }
 }
 
 /// Opens a replica and starts its tasks.

@@ -31,6 +31,7 @@ use super::{corrupt_replica_replacement, open_replica, retired_replica_cleanup, 
 use crate::metadata::image::{DesiredLocalReplica, MetadataImage};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
+use crate::partition::storage::log_config::{local_retention, log_config};
 
 /// Maximum number of replicas opened and initialized concurrently. They mostly wait for disk I/O.
 const MAX_CONCURRENT_OPENS: usize = 32;
@@ -254,8 +255,9 @@ fn apply_topic_config(replica: &Replica, local: &DesiredLocalReplica) {
         core.topic_name.store(Arc::new(local.topic.name.clone()));
     }
     let (config, cleanup) = (local.topic.replica_config(), local.topic.cleanup_policy());
-    if was_undeleted || **core.config.load() != config || **core.cleanup.load() != cleanup {
-        core.log.lock().log.configure(open_replica::log_config(&local.topic, core.base_log_config.clone()));
+    let is_tiering_changed = core.log.lock().log.config().local_retention != local_retention(&local.topic);
+    if was_undeleted || is_tiering_changed || **core.config.load() != config || **core.cleanup.load() != cleanup {
+        core.log.lock().log.configure(log_config(&local.topic, core.base_log_config.clone()));
         core.config.store(Arc::new(config));
         core.cleanup.store(Arc::new(cleanup));
         tracing::info!(partition = %replica.name(), "applied new topic configuration");

@@ -3,7 +3,7 @@
 //! The leader offers a manifest with the same content as a state file. The replica pulls the missing segments
 //! into its `incoming/` directory, in ranges over the bulk connection, and verifies the length and CRC-32C of
 //! each. An interrupted transfer resumes where it stopped, because complete segments and written ranges are
-//! kept. Only a complete set is installed.
+//! kept. Only a complete set is installed. Remote segments are only listed in the manifest, and are not copied.
 //!
 //! A segment that fails its check on the leader too cannot be copied. The leader rejects requests for it, so
 //! that retries transfer nothing while no replica with an intact copy leads.
@@ -229,7 +229,7 @@ async fn reserve_space(
     let bytes: u64 = missing.map(|segment| segment.len).sum();
     let reservation = disk_wait.reserve_for_copy(bytes.saturating_sub(pulled_bytes), is_new_replica).await;
     if reservation.is_err() {
-        log.advance_log_start_early(manifest.state.log_start)?;
+        log.advance_start_offsets_early(&manifest.state)?;
     }
     reservation
 }

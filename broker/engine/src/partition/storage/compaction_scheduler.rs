@@ -15,6 +15,7 @@ use partition_log::{CompactionBounds, CompactionStepOutcome, LogError};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
 use super::compaction_state::{CompactionState, CompactionStats};
@@ -36,8 +37,6 @@ const MIN_EFFECTIVE_BYTES: u64 = 16 << 20;
 const SMALL_LOG_DELAY_MS: u64 = 15_000;
 /// Minimum interval between such rounds on a small partition.
 const SMALL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// An unflushed byte count large enough to force the replica into the next flush.
-const FORCE_FLUSH_BYTES: usize = 1 << 40;
 /// Timeout for one proposal.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -103,8 +102,14 @@ impl Replica {
     /// `force`, if a running round already covers the whole log.
     ///
     /// # Errors
-    /// `NotLeader` is definite. After `OutcomeUnknown` the request may still take effect.
+    /// `NotLeader` and `NotReady` are definite. After `OutcomeUnknown` the request may still take effect.
     pub async fn request_compaction(&self, force: bool, max_lag_ms: Option<u64>) -> Result<bool, ApiError> {
+        // A round reads only local segments. It would remove tombstones whose keys still have remote records.
+        if self.has_remote_records() {
+            let message = format!("partition {} still has records in remote storage", self.name());
+            return Err(ApiError::new(ErrorCode::NotReady, message)
+                .hint("retry in a few seconds, when turning off tiered storage has deleted them"));
+        }
         let (core, cleanup) = (self.core(), self.cleanup_policy());
         // While cluster time is uncertain, nothing is removed based on age.
         let now_ms = core.groups.peers().time().for_removal().unwrap_or(i64::MIN);
@@ -273,7 +278,7 @@ async fn run_round(
                     freed_bytes,
                 };
                 // The leader waits until this progress is durable, so force a flush.
-                inner.record_unflushed(FORCE_FLUSH_BYTES);
+                inner.request_flush();
                 shared.groups.activate(replica.group());
                 log.update_needs_compaction(&inner);
                 drop(inner);

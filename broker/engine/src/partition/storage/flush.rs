@@ -17,7 +17,7 @@ use disk::locked;
 use futures::{StreamExt, stream};
 use mutant::Mutant;
 use openraft::async_runtime::WatchReceiver;
-use partition_log::WRITEBACK_BYTES_MIN;
+use partition_log::{RemoteSegment, WRITEBACK_BYTES_MIN};
 use raft_store::{ReplicaFlushPosition, Wal};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -249,7 +249,8 @@ fn select_replicas(
         let group = replica.group();
         let (unflushed, state_bytes) = {
             let inner = replica.core().log.lock();
-            (inner.unflushed, inner.log.producers().encoded_bytes() + inner.transactions.estimated_bytes())
+            let list_bytes = (inner.log.remote_segments().len() * RemoteSegment::ENCODED_LEN) as u64;
+            (inner.unflushed, inner.log.producers().encoded_bytes() + inner.transactions.estimated_bytes() + list_bytes)
         };
         let is_due =
             |unflushed| schedule.is_due(group, unflushed, state_bytes, now) || pinning_wal.contains(&group.0);
@@ -404,6 +405,10 @@ fn sync_and_write_state(
     // captured under the same lock.
     if !mutant::is_active(Mutant::CheckpointBeforeSegmentSync) {
         plan.run().map_err(state_file::StateFileError::Segments)?;
+    }
+    if log.reader().has_pending_deletions() {
+        // A reader still uses a deleted segment, and an idle replica would not be flushed again.
+        log.lock().record_unflushed(0);
     }
     state_file::write(log.env.disk.as_ref(), &log.env.identity.dir, &manifest)
         .map_err(state_file::StateFileError::Write)?;
