@@ -9,12 +9,15 @@ use disk::Disk;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use partition_log::{
     IncomingSegmentWriter, LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog,
-    PeerSegmentInstaller, ReadOutcome, SegmentInfo, SequenceCheckResult, discard_incoming, prune_incoming,
+    PeerSegmentInstaller, ReadOutcome, SegmentInfo, SequenceCheckResult, TieringChange, discard_incoming,
+    prune_incoming,
 };
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::ProducerStamp;
 
-use crate::common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
+use crate::common::{
+    BatchSpec, LogTestHarness, ReferenceLogModel, add_remote, append, read_all, small_config,
+};
 
 fn host(seed: u64) -> LogTestHarness {
     let config = LogConfig { index_interval_bytes: 4096, ..small_config(0) };
@@ -80,6 +83,36 @@ fn install(
     let installed = installer(to, state).run()?;
     discard_incoming(&to.disk, &to.dir)?;
     Ok(installed)
+}
+
+#[test]
+fn lagging_replica_of_a_tiered_log_copies_only_the_local_tail() {
+    for (local_start, local_segments) in [(37, 1), (40, 0)] {
+        let (_, mut leader, _) = leader();
+        leader.apply_tiering_change(add_remote(0, 7..40, 1)).unwrap();
+        leader.apply_tiering_change(TieringChange::SetLocalStart(Offset(local_start))).unwrap();
+        let (state, follower) = (leader.state(), host(2));
+        assert_eq!(state.segments.len(), local_segments);
+        let (mut lagging, _) = follower.open().unwrap();
+        write(&mut lagging, 0..15);
+        // Its disk is full, so it deletes what the leader has deleted before it learns of any upload.
+        lagging.delete_local_below(Offset(local_start));
+        follower.flush(&mut lagging).unwrap();
+        assert_eq!((lagging.size_bytes(), lagging.log_start()), (0, Offset(0)));
+        for info in &state.segments {
+            download(&leader, &follower, info, info.len).finish(info).unwrap();
+        }
+        installer(&follower, &state).with_journal(state.encode()).run().unwrap();
+        follower.disk.crash();
+        let snapshot =
+            PeerSegmentInstaller::pending_snapshot(&follower.disk, &follower.dir).unwrap().unwrap();
+        let (mut log, _) =
+            installer(&follower, &LogStateSnapshot::decode(&snapshot).unwrap()).resume().unwrap();
+        assert_eq!(log.state(), state);
+        assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap());
+        assert!(log.append_time_at(Offset(20)).is_some_and(|times| times.first_ms == 7));
+        write(&mut log, 40..41);
+    }
 }
 
 #[test]

@@ -2,10 +2,13 @@
 //! references must survive, and the rest must be replayable from the WAL.
 
 use disk::faulty::FaultyDisk;
-use partition_log::{LogConfig, LogError, PartitionLog};
+use partition_log::{LogConfig, LogError, PartitionLog, TieringChange};
 use wire::ids::{LeaderEpoch, Offset};
 
-use crate::common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
+use crate::common::{
+    BatchSpec, LogTestHarness, ReferenceLogModel, add_remote, append, read_all, remote_ranges, replay,
+    small_config,
+};
 
 const APPENDS: u64 = 40;
 
@@ -155,6 +158,49 @@ fn check_previous_state_restore(factory: LogHarnessFactory) {
         host.revert_to_previous_state().unwrap();
         recover_and_finish(&host)
             .unwrap_or_else(|error| panic!("power failure at operation {fail_at}: {error:?}"));
+    }
+}
+
+/// Appends one record per batch from the log end on. Every eighth offset, uploads the log and deletes it locally
+/// in the same flush, so that the restored state may know neither change.
+fn run_tiered_workload(host: &LogTestHarness) -> Result<PartitionLog, LogError> {
+    let (mut log, _) = host.open()?;
+    read_all(&log)?;
+    for n in log.next_offset().0..20 {
+        if n > 0 && n % 8 == 0 {
+            log.apply_tiering_change(add_remote(n / 8 - 1, n - 8..n, 1))?;
+            log.apply_tiering_change(TieringChange::SetLocalStart(Offset(n)))?;
+            log.set_log_start(Offset(3))?;
+        }
+        host.append(&mut log, &input(3 * n))?;
+        if n % 4 == 3 {
+            host.flush(&mut log)?;
+        }
+    }
+    Ok(log)
+}
+
+#[test]
+fn power_failure_during_local_deletion_never_moves_the_log_start() {
+    for (factory, use_previous_state) in HOST_FACTORIES.into_iter().flat_map(|f| [(f, false), (f, true)]) {
+        let expected = read_all(&run_tiered_workload(&start_with(factory, 0)).unwrap()).unwrap();
+        for fail_at in 1.. {
+            let host = start_with(factory, fail_at);
+            host.disk.power_off_at(fail_at);
+            if run_tiered_workload(&host).is_ok() {
+                assert!(fail_at > 50, "the workload has too few operations: {fail_at}");
+                break;
+            }
+            host.disk.crash();
+            if use_previous_state {
+                host.revert_to_previous_state().unwrap();
+            }
+            let log = run_tiered_workload(&host).unwrap_or_else(|error| panic!("{fail_at}: {error:?}"));
+            assert_eq!((log.log_start(), log.local_start()), (Offset(3), Offset(16)), "{fail_at}");
+            assert_eq!(remote_ranges(&log), [(0, 8), (8, 16)]);
+            assert_eq!(log.epochs().epoch_at(Offset(3)), Some(LeaderEpoch(1)));
+            assert_eq!(read_all(&log).unwrap(), expected);
+        }
     }
 }
 

@@ -11,3 +11,4 @@ mod model;
 mod producers;
 mod real_files;
 mod resource_exhaustion;
+mod tiering;

@@ -1,12 +1,15 @@
-//! Model-based test: after any sequence of appends, flushes, log start changes, crashes and reopens, the log
-//! must have the same content as a vector of batches.
+//! Model-based test: after any sequence of appends, flushes, log start changes, tiering changes, crashes and
+//! reopens, the log must have the same content as a vector of batches.
 
 use disk::faulty::FaultyDisk;
-use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome};
+use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome, TieringChange};
 use proptest::prelude::*;
 use wire::ids::{LeaderEpoch, Offset};
 
-use crate::common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
+use crate::common::{
+    BatchSpec, LogTestHarness, ReferenceLogModel, add_remote, append, read_all, remote_ranges, replay,
+    small_config,
+};
 
 #[derive(Debug, Clone)]
 enum Op {
@@ -24,6 +27,12 @@ enum Op {
     /// The process dies, but the page cache survives.
     Kill,
     SetLogStart(prop::sample::Index),
+    /// A stale change names the previous revision.
+    Tiering {
+        kind: TieringOp,
+        at: prop::sample::Index,
+        is_stale: bool,
+    },
     Read {
         from: prop::sample::Index,
         end_offset: prop::sample::Index,
@@ -37,9 +46,31 @@ enum Op {
     },
 }
 
+#[derive(Debug, Clone, Copy)]
+enum TieringOp {
+    Add,
+    SetLocalStart,
+    Fence,
+    Discard,
+}
+
+#[derive(Debug, Default)]
+struct TieringModel {
+    ranges: Vec<(u64, u64)>,
+    revision: u64,
+    local_start: u64,
+    changes: Vec<TieringChange>,
+    /// How many of the changes the newest state and the previous state include.
+    flushed: (usize, usize),
+}
+
 fn op() -> impl Strategy<Value = Op> {
     let index = any::<prop::sample::Index>;
+    let tiering_op = prop_oneof![
+        5 => Just(TieringOp::Add), 5 => Just(TieringOp::SetLocalStart), 1 => Just(TieringOp::Fence), 1 => Just(TieringOp::Discard),
+    ];
     prop_oneof![
+        4 => (tiering_op, index(), prop::bool::weighted(0.2)).prop_map(|(kind, at, is_stale)| Op::Tiering { kind, at, is_stale }),
         8 => (1..5_usize, 0..200_usize, -20..60_i64, prop::bool::weighted(0.1))
             .prop_map(|(records, value_len, time_step, new_epoch)| Op::Append { records, value_len, time_step, new_epoch }),
         3 => Just(Op::Flush),
@@ -57,6 +88,7 @@ struct ModelTestRunner {
     log: PartitionLog,
     model: ReferenceLogModel,
     inputs: Vec<BatchSpec>,
+    tiering: TieringModel,
     epoch: u32,
     time: i64,
 }
@@ -66,7 +98,15 @@ impl ModelTestRunner {
         let host = LogTestHarness::new(FaultyDisk::new(seed), small_config(tail_cache_bytes));
         host.prepare().unwrap();
         let (log, _) = host.open().unwrap();
-        Self { host, log, model: ReferenceLogModel::default(), inputs: Vec::new(), epoch: 1, time: 0 }
+        Self {
+            host,
+            log,
+            model: ReferenceLogModel::default(),
+            inputs: Vec::new(),
+            tiering: TieringModel::default(),
+            epoch: 1,
+            time: 0,
+        }
     }
 
     fn step(&mut self, op: &Op) {
@@ -80,11 +120,16 @@ impl ModelTestRunner {
                 self.model.push(&input);
                 self.inputs.push(input);
             }
-            Op::Flush => self.host.flush(&mut self.log).unwrap(),
+            Op::Flush => {
+                self.host.flush(&mut self.log).unwrap();
+                self.tiering.flushed = (self.tiering.changes.len(), self.tiering.flushed.0);
+            }
+            Op::Tiering { kind, at, is_stale } => self.change_tiering(*kind, *at, *is_stale),
             Op::Crash { use_previous_state } => {
                 self.host.disk.crash();
                 if *use_previous_state {
                     self.host.revert_to_previous_state().unwrap();
+                    self.tiering.flushed = (self.tiering.flushed.1, 0);
                 }
                 self.recover();
             }
@@ -96,6 +141,8 @@ impl ModelTestRunner {
                 let to = at.index(usize::try_from(self.model.next_offset()).unwrap() + 1) as u64;
                 self.log.set_log_start(Offset(to)).unwrap();
                 self.model.log_start = self.model.log_start.max(to);
+                self.tiering.local_start = self.tiering.local_start.max(to);
+                self.tiering.ranges.retain(|(_, next)| *next > to);
             }
             Op::Read { from, end_offset, max_bytes, nowait, cold } => {
                 let end = usize::try_from(self.model.next_offset()).unwrap() + 2;
@@ -108,10 +155,44 @@ impl ModelTestRunner {
                     self.log.reader().offset_for_time(*timestamp, Offset(end_offset), &|_| false).unwrap();
                 assert_eq!(
                     found.map(|(at, time)| (at.0, time)),
-                    self.model.offset_for_time(*timestamp, end_offset)
+                    ReferenceLogModel { log_start: self.tiering.local_start, ..self.model.clone() }
+                        .offset_for_time(*timestamp, end_offset)
                 );
             }
         }
+    }
+
+    fn change_tiering(&mut self, kind: TieringOp, at: prop::sample::Index, is_stale: bool) {
+        let (model, tiering) = (&mut self.model, &mut self.tiering);
+        if model.batches.is_empty() {
+            return;
+        }
+        let offset = at.get(&model.batches).next;
+        let remote_end = tiering.ranges.last().map_or(model.log_start, |(_, next)| *next);
+        let revision = tiering.revision.wrapping_sub(u64::from(is_stale));
+        let change = match kind {
+            TieringOp::Add => add_remote(revision, remote_end..offset, 100),
+            TieringOp::SetLocalStart => TieringChange::SetLocalStart(Offset(offset)),
+            TieringOp::Fence => TieringChange::FenceUploads,
+            // The proposer has not seen the latest local start.
+            TieringOp::Discard => TieringChange::DiscardRemoteSegments { revision, log_start: Offset(0) },
+        };
+        match kind {
+            TieringOp::Add | TieringOp::Discard if is_stale => {}
+            TieringOp::Add => {
+                tiering.revision += 1;
+                tiering.ranges.extend((offset > remote_end).then_some((remote_end, offset)));
+            }
+            TieringOp::SetLocalStart => tiering.local_start = tiering.local_start.max(offset.min(remote_end)),
+            TieringOp::Fence => tiering.revision += 1,
+            TieringOp::Discard => {
+                tiering.revision += 1;
+                tiering.ranges.clear();
+                model.log_start = tiering.local_start;
+            }
+        }
+        tiering.changes.push(change);
+        self.log.apply_tiering_change(change).unwrap();
     }
 
     fn recover(&mut self) {
@@ -120,18 +201,26 @@ impl ModelTestRunner {
         let (log, _) = self.host.open().unwrap();
         self.log = log;
         assert_eq!(self.log.next_offset().0, expected);
-        let restored = ReferenceLogModel { log_start: self.log.log_start().0, ..self.model.clone() };
+        let restored = ReferenceLogModel { log_start: self.log.local_start().0, ..self.model.clone() };
         assert_eq!(
             read_all(&self.log).unwrap(),
             restored.read(restored.log_start, expected, usize::MAX).unwrap()
         );
         replay(&mut self.log, &self.model, &self.inputs).unwrap();
+        // The log start is ahead of these changes, as it can be on a real replica. The result must not differ.
+        for change in &self.tiering.changes[self.tiering.flushed.0..] {
+            self.log.apply_tiering_change(*change).unwrap();
+        }
     }
 
     fn read(&self, (from, end_offset): (u64, u64), max_bytes: usize, nowait: bool, cold: bool) {
         self.host.disk.set_cold_cache(cold);
         let found = self.log.reader().read(Offset(from), Offset(end_offset), max_bytes, nowait);
         self.host.disk.set_cold_cache(false);
+        if (self.model.log_start..self.tiering.local_start).contains(&from) {
+            assert!(matches!(found, Err(LogError::BelowLocalStart { .. })), "{found:?}");
+            return;
+        }
         match (found, self.model.read(from, end_offset, max_bytes)) {
             (Ok(ReadOutcome::Data(found)), Some(expected)) if nowait => {
                 // A partial result is fine, but it must not be empty if there is data to read.
@@ -152,7 +241,11 @@ impl ModelTestRunner {
         let model = &self.model;
         assert_eq!(self.log.next_offset().0, model.next_offset());
         assert_eq!(self.log.log_start().0, model.log_start);
-        let all = model.read(model.log_start, model.next_offset(), usize::MAX).unwrap();
+        assert_eq!(self.log.local_start().0, self.tiering.local_start);
+        assert_eq!(remote_ranges(&self.log), self.tiering.ranges);
+        let list = self.log.remote_segments();
+        assert_eq!((list.revision(), list.size_bytes()), (self.tiering.revision, 100 * list.len() as u64));
+        let all = model.read(self.tiering.local_start, model.next_offset(), usize::MAX).unwrap();
         assert_eq!(read_all(&self.log).unwrap(), all);
     }
 }
@@ -163,11 +256,12 @@ proptest! {
     #[test]
     fn log_matches_the_vector_model(
         seed in any::<u64>(),
+        is_tiered in any::<bool>(),
         tail_cache_bytes in prop_oneof![Just(0), Just(700), Just(1 << 20)],
         ops in prop::collection::vec(op(), 1..80),
     ) {
         let mut run = ModelTestRunner::new(seed, tail_cache_bytes);
-        for op in &ops {
+        for op in ops.iter().filter(|op| is_tiered || !matches!(op, Op::Tiering { .. })) {
             run.step(op);
             run.check();
         }

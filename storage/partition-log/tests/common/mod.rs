@@ -9,7 +9,8 @@ use disk::faulty::FaultyDisk;
 use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError, OpenOptions};
 use partition_log::{
-    LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog, ReadOutcome, WalBatchLocation,
+    AppendTimeRange, LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog, ReadOutcome,
+    RemoteSegment, TieringChange, WalBatchLocation,
 };
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder, stamp};
@@ -242,9 +243,9 @@ pub(crate) fn small_config(tail_cache_bytes: usize) -> LogConfig {
     LogConfig { segment_bytes: 1500, index_interval_bytes: 300, tail_cache_bytes, ..LogConfig::default() }
 }
 
-/// Reads everything from the log start.
+/// Reads everything from the local start.
 pub(crate) fn read_all(log: &PartitionLog) -> Result<Vec<Bytes>, LogError> {
-    let (mut all, mut from) = (Vec::new(), log.log_start());
+    let (mut all, mut from) = (Vec::new(), log.local_start());
     while from < log.next_offset() {
         match log.reader().read(from, log.next_offset(), usize::MAX, false)? {
             ReadOutcome::Data(batches) => all.extend(batches),
@@ -253,6 +254,26 @@ pub(crate) fn read_all(log: &PartitionLog) -> Result<Vec<Bytes>, LogError> {
         from = BatchHeader::parse(all.last().unwrap()).unwrap().next_offset();
     }
     Ok(all)
+}
+
+/// Returns the command that commits an upload of `offsets`, whose append times equal their offsets.
+pub(crate) fn add_remote(revision: u64, offsets: std::ops::Range<u64>, size_bytes: u64) -> TieringChange {
+    let (first_ms, last_ms) = (offsets.start.cast_signed(), offsets.end.cast_signed() - 1);
+    let segment = RemoteSegment {
+        base: Offset(offsets.start),
+        next: Offset(offsets.end),
+        size_bytes,
+        max_timestamp: last_ms,
+        append_times: AppendTimeRange { first_ms, last_ms },
+        upload_id: revision,
+        index_crc: 0,
+    };
+    TieringChange::AddRemoteSegment { revision, segment }
+}
+
+/// Returns the first and next offset of each remote segment.
+pub(crate) fn remote_ranges(log: &PartitionLog) -> Vec<(u64, u64)> {
+    log.remote_segments().segments().iter().map(|segment| (segment.base.0, segment.next.0)).collect()
 }
 
 pub(crate) fn append(log: &mut PartitionLog, input: &BatchSpec) -> Result<(), LogError> {

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use disk::{Disk, locked};
 use mutant::Mutant;
-use partition_log::{CompactionBounds, LogError, LogReader, LogStateSnapshot, PartitionLog, ReadOutcome, SequenceCheckResult};
+use partition_log::{
+    CompactionBounds, LogError, LogReader, LogStateSnapshot, PartitionLog, ReadOutcome, SequenceCheckResult,
+};
 use raft_store::{LogId, LogPosition, StoredMembership};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -256,7 +256,11 @@ fn apply_topic_config(replica: &Replica, local: &DesiredLocalReplica) {
     }
     let (config, cleanup) = (local.topic.replica_config(), local.topic.cleanup_policy());
     let is_tiering_changed = core.log.lock().log.config().local_retention != local_retention(&local.topic);
-    if was_undeleted || is_tiering_changed || **core.config.load() != config || **core.cleanup.load() != cleanup {
+    if was_undeleted
+        || is_tiering_changed
+        || **core.config.load() != config
+        || **core.cleanup.load() != cleanup
+    {
         core.log.lock().log.configure(log_config(&local.topic, core.base_log_config.clone()));
         core.config.store(Arc::new(config));
         core.cleanup.store(Arc::new(cleanup));

@@ -250,7 +250,10 @@ fn select_replicas(
         let (unflushed, state_bytes) = {
             let inner = replica.core().log.lock();
             let list_bytes = (inner.log.remote_segments().len() * RemoteSegment::ENCODED_LEN) as u64;
-            (inner.unflushed, inner.log.producers().encoded_bytes() + inner.transactions.estimated_bytes() + list_bytes)
+            (
+                inner.unflushed,
+                inner.log.producers().encoded_bytes() + inner.transactions.estimated_bytes() + list_bytes,
+            )
         };
         let is_due =
             |unflushed| schedule.is_due(group, unflushed, state_bytes, now) || pinning_wal.contains(&group.0);

@@ -38,7 +38,8 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     let mut last_full_check = Instant::now();
     loop {
         let is_low = shared.disk_guard.space_state() != DiskSpaceState::Ample;
-        let interval = if is_low || shared.remote.is_configured() { SHORT_CHECK_INTERVAL } else { CHECK_INTERVAL };
+        let interval =
+            if is_low || shared.remote.is_configured() { SHORT_CHECK_INTERVAL } else { CHECK_INTERVAL };
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
@@ -118,12 +119,16 @@ fn is_tiering_turned_off(core: &SharedReplicaState) -> bool {
 /// Brings the metadata up to date. Returns true if that succeeded, and the log uses the topic's retention.
 async fn confirm_settings(core: &SharedReplicaState) -> bool {
     let metadata = &core.metadata;
-    if metadata.quorum().lost_for.is_some() || metadata.refresh(Instant::now() + PROPOSE_TIMEOUT).await.is_err() {
+    if metadata.quorum().lost_for.is_some()
+        || metadata.refresh(Instant::now() + PROPOSE_TIMEOUT).await.is_err()
+    {
         return false;
     }
     let in_use = core.log.lock().log.config().retention();
     let image = metadata.image();
-    image.topic_by_id(core.topic).is_some_and(|topic| log_config(topic, core.base_log_config.clone()).retention() == in_use)
+    image
+        .topic_by_id(core.topic)
+        .is_some_and(|topic| log_config(topic, core.base_log_config.clone()).retention() == in_use)
 }
 
 async fn discard_remote_segments(replica: &Replica, revision: u64) {
