@@ -73,6 +73,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "raft-store",
             "partition-log",
             "key-index",
+            "remote-log",
             "object-storage",
             "encryption",
         ],

@@ -55,6 +55,7 @@ pub use partition_log::{BufferBackedBatches, CompactionBounds};
 pub use produce::batch_result::{BatchOutcome, EntryApplyReply};
 pub use produce::produce_types::{Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt};
 pub use remote::connection::{RemoteAccess, RemoteStorage, RemoteStorageStatus};
+pub use remote::upload_status::UploadStatus;
 pub use replica::{Replica, WriteLatencyTotals};
 pub use replica_status::ReplicaStatus;
 pub use replication_health::PartitionHealth;

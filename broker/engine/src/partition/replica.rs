@@ -18,6 +18,7 @@ use super::produce::produce_types::{Acks, PartitionProduceRequest, ProduceReceip
 use super::produce::request_queue::{
     KeyGuard, ProduceChunkHandle, ProduceQueue, WrittenBatchPosition, outcome_unknown, timeout_error,
 };
+use super::remote::upload_status::UploadStallTracker;
 use super::replication_health::PartitionHealth;
 use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
 use crate::metadata::mirror::TopicRole;
@@ -47,6 +48,7 @@ pub struct Replica {
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
     pub(crate) read_index_rounds: ReadIndexRounds,
+    pub(crate) upload_stall: UploadStallTracker,
 }
 
 impl Replica {
@@ -57,6 +59,7 @@ impl Replica {
             last_lease: AtomicU64::new(0),
             readers: FetchClientTracker::default(),
             read_index_rounds: ReadIndexRounds::default(),
+            upload_stall: UploadStallTracker::default(),
         }
     }
 

@@ -13,15 +13,18 @@ pub struct RemoteStorageTuning {
     pub probe_interval: Duration,
     /// Interval at which a leader looks for abandoned uploads.
     pub cleanup_interval: Duration,
+    /// Interval at which an idle leader looks for segments to upload or delete.
+    pub upload_check_interval: Duration,
 }
 
 impl Default for RemoteStorageTuning {
     fn default() -> Self {
         Self {
-            chunk_bytes: 4 << 20,
+            chunk_bytes: remote_log::CHUNK_BYTES,
             request_timeout: Duration::from_secs(60),
             probe_interval: Duration::from_secs(10),
             cleanup_interval: Duration::from_secs(24 * 3600),
+            upload_check_interval: Duration::from_secs(1),
         }
     }
 }

@@ -48,6 +48,7 @@ impl RemoteStoragePlan {
             request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
             probe_interval: Duration::from_millis(REQUEST_TIMEOUT_MS),
             cleanup_interval: Duration::from_secs(3),
+            upload_check_interval: Duration::from_millis(250),
         }
     }
 }

@@ -288,6 +288,6 @@ pub(crate) async fn with_timeout<T>(
     })
 }
 
-fn unavailable(cause: impl Display) -> ApiError {
+pub(super) fn unavailable(cause: impl Display) -> ApiError {
     ApiError::new(ErrorCode::RemoteStorageUnavailable, cause.to_string())
 }

@@ -1,4 +1,9 @@
 //! Tiered storage: keeps the closed segments of partitions in remote storage.
 
+mod cleanup;
 pub(crate) mod connection;
+mod leader_context;
+pub(crate) mod leader_tasks;
 pub(crate) mod purged_topics;
+mod upload;
+pub(crate) mod upload_status;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::{Disk, FreeSpaceReserve};
+use object_storage::ObjectStore;
 use raft_store::{DirectIoMode, NodeIdentity, Wal, WalConfig, WalThread, drive_in_thread};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex, ProducerId, ReplicaId, TopicId};
 use wire::record::{BatchHeader, Compression, OwnedRecord, RecordBatchBuilder, decode_records};
 
-use crate::config::{ReplicationConfig, StorageConfig};
+use crate::config::{RemoteStorageConfig, ReplicationConfig, StorageConfig};
 use crate::metadata::command::{Command, CreateTopic};
 use crate::metadata::topic::config::TopicConfig;
 use crate::metadata::{Metadata, MetadataConfig, MetadataDeps};
@@ -24,7 +25,7 @@ use crate::partition::{
     Acks, PartitionManager, PartitionManagerArgs, PartitionProduceRequest, ProduceReceipt, Replica,
 };
 use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerHeartbeatConfig, RaftGroups};
-use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
+use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, RemoteStorageTuning, TaskScope, TcpNet};
 
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
@@ -105,6 +106,16 @@ fn local_identity(node: &NodeIdentity, addr: String) -> LocalIdentity {
 }
 
 pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
+    start_with_store(spec, None, RemoteStorageTuning::default()).await
+}
+
+pub(super) async fn start_with_store(
+    spec: &TestBrokerSpec,
+    remote_store: Option<Arc<dyn ObjectStore>>,
+    remote_tuning: RemoteStorageTuning,
+) -> TestBroker {
+    let url = if remote_store.is_some() { "file:///injected" } else { "" };
+    let remote_config = RemoteStorageConfig { url: url.into(), ..RemoteStorageConfig::default() };
     let listener = TcpNet.listen(spec.addr.parse().unwrap()).await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let fatal = FatalShutdown::new();
@@ -119,8 +130,8 @@ pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
         fatal: fatal.clone(),
         wal: crate::runtime::WalDriver::Thread,
         probe: crate::runtime::BrokerEventReporter::default(),
-        remote_store: None,
-        remote_tuning: Default::default(),
+        remote_store,
+        remote_tuning,
     };
     let node = load_node_identity(&env, &spec.root, spec.id);
     let random = env.random.clone();
@@ -163,7 +174,7 @@ pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
         ..StorageConfig::default()
     };
     let partitions = PartitionManager::start(PartitionManagerArgs {
-        remote: crate::partition::RemoteStorage::new(Default::default(), &env, &metadata, false),
+        remote: crate::partition::RemoteStorage::new(remote_config, &env, &metadata, false),
         env,
         wal,
         recovered: recovery.groups,

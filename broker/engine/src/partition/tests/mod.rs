@@ -9,10 +9,12 @@ mod key_index_lag;
 mod lost_disk;
 mod lost_majority;
 mod resource_exhaustion;
+mod scripted_store;
 mod snapshot_faults;
 mod stale_data_dir;
 mod stale_read_index_responses;
 mod transaction_model_check;
+mod uploads;
 mod write_mode;
 
 use std::path::PathBuf;

@@ -1,0 +1,102 @@
+//! What the upload task and the cleanup task of a partition's leader share, with each other and with the other
+//! partitions of the broker.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use disk::locked;
+use object_storage::StoreError;
+use remote_log::{CHUNK_BYTES, SegmentName};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+
+use super::connection::{RemoteAccess, RemoteStorage, unavailable, with_timeout};
+use crate::partition::replica::Replica;
+use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
+use crate::queue::Backoff;
+
+/// Timeout for committing or fencing an upload.
+pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// With more concurrent segments, each would take longer to complete and to free its disk space.
+const MAX_CONCURRENT_SEGMENTS: usize = 16;
+const MAX_CONCURRENT_CLEANUP_REQUESTS: usize = 32;
+/// Minimum interval between a broker's warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The limits that all partitions of a broker share. The semaphores are fair, and are never closed.
+pub(super) struct BrokerWriteLimits {
+    /// A partition queues again after each segment, so that its backlog cannot starve the others.
+    pub segments: Semaphore,
+    /// A permit is held from before a chunk is read until it is stored, which bounds memory.
+    pub chunks: Arc<Semaphore>,
+    pub cleanup_requests: Semaphore,
+    pub throttle: SegmentCopyThrottle,
+    /// Wakes all idle tasks together, which is cheaper than a timer for each.
+    pub tick: Notify,
+    next_warning: Mutex<Instant>,
+}
+
+impl BrokerWriteLimits {
+    pub(super) fn new(bytes_per_second: u64) -> Self {
+        // Enough to reach the rate limit if a request takes half a second.
+        let chunks = (bytes_per_second / 2 / CHUNK_BYTES as u64).clamp(4, 64);
+        Self {
+            segments: Semaphore::new(MAX_CONCURRENT_SEGMENTS),
+            chunks: Arc::new(Semaphore::new(disk::memory_len(chunks))),
+            cleanup_requests: Semaphore::new(MAX_CONCURRENT_CLEANUP_REQUESTS),
+            throttle: SegmentCopyThrottle::new(bytes_per_second),
+            tick: Notify::new(),
+            next_warning: Mutex::new(Instant::now()),
+        }
+    }
+}
+
+/// The leader of a tiered partition, for one term.
+pub(super) struct TieredLeaderContext {
+    pub replica: Arc<Replica>,
+    pub remote: Arc<RemoteStorage>,
+    pub limits: Arc<BrokerWriteLimits>,
+    /// The uploads since the last cleanup pass. Locked during an upload, because a fence would invalidate it.
+    pub recent_uploads: tokio::sync::Mutex<Vec<SegmentName>>,
+}
+
+impl TieredLeaderContext {
+    pub(super) fn partition_dir(&self, access: &RemoteAccess) -> String {
+        let core = self.replica.core();
+        remote_log::partition_dir(access.cluster, core.topic, core.partition.0)
+    }
+
+    pub(super) fn request_timeout(&self) -> Duration {
+        self.remote.env.remote_tuning.request_timeout
+    }
+
+    /// Runs a request to the store with a deadline, and counts its failure.
+    pub(super) async fn request<T>(
+        &self,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, ApiError> {
+        let result = with_timeout(self.request_timeout(), request).await;
+        result.inspect_err(|error| self.remote.record_error(error)).map_err(unavailable)
+    }
+
+    /// Waits after `failures` consecutive failures: 200 ms after the first by default, and never more than `max`.
+    pub(super) async fn back_off(&self, failures: u32, max: Duration) {
+        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1);
+        let backoff = Backoff { first_ms: millis(self.request_timeout() / 300), max_ms: millis(max) };
+        let delay_ms = backoff.delay_ms(failures, self.remote.env.random.u64());
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+    }
+
+    /// Logs a failure, mostly at debug level, because in an outage every partition fails repeatedly.
+    pub(super) fn log_failure(&self, operation: &str, error: &ApiError) {
+        let error = &error.message;
+        let (partition, mut next_warning) = (self.replica.name(), locked(&self.limits.next_warning));
+        if Instant::now() < *next_warning {
+            tracing::debug!(%partition, operation, %error, "remote storage operation failed, will retry");
+        } else {
+            *next_warning = Instant::now() + WARNING_INTERVAL;
+            tracing::warn!(%partition, operation, %error, "remote storage operation failed, will retry");
+        }
+    }
+}

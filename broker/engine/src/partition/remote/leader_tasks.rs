@@ -1,0 +1,63 @@
+//! Runs the upload task and the cleanup task of every partition that this broker leads and that is or was tiered.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use openraft::async_runtime::WatchReceiver as _;
+use wire::ids::RaftGroupId;
+
+use super::leader_context::{BrokerWriteLimits, TieredLeaderContext};
+use super::upload_status::UploadScope;
+use super::{cleanup, upload};
+use crate::partition::manager_context::PartitionManagerContext;
+use crate::partition::replica::Replica;
+
+/// Starts the tasks of new leaders periodically. Returns only if the broker must not write to remote storage.
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
+    if shared.remote.config.read_only {
+        return;
+    }
+    shared.metadata.wait_until_joined().await;
+    let limits = Arc::new(BrokerWriteLimits::new(shared.remote.config.upload_bytes_per_second));
+    let mut running: BTreeMap<RaftGroupId, Weak<TieredLeaderContext>> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(shared.env.remote_tuning.upload_check_interval).await;
+        running.retain(|_, leader| leader.strong_count() > 0);
+        let image = shared.metadata.image();
+        for replica in shared.replicas.all_by_group() {
+            if running.contains_key(&replica.group())
+                || !replica.is_leader()
+                || image.topic_by_id(replica.core().topic).is_none_or(|topic| topic.tiering().epoch == 0)
+            {
+                continue;
+            }
+            let (remote, limits) = (shared.remote.clone(), limits.clone());
+            let recent_uploads = tokio::sync::Mutex::default();
+            let leader = Arc::new(TieredLeaderContext { replica, remote, limits, recent_uploads });
+            running.insert(leader.replica.group(), Arc::downgrade(&leader));
+            shared.tasks.spawn_until_stopped("remote-leader", run_for_term(leader));
+        }
+        limits.tick.notify_waiters();
+    }
+}
+
+async fn run_for_term(leader: Arc<TieredLeaderContext>) {
+    tokio::select! {
+        biased;
+        () = leader.replica.core().stop.cancelled() => {}
+        () = wait_for_end_of_term(&leader.replica) => {}
+        () = upload::run(&leader) => {}
+        () = cleanup::run(&leader) => {}
+    }
+    leader.replica.upload_stall.clear(UploadScope::Segment);
+}
+
+async fn wait_for_end_of_term(replica: &Replica) {
+    let (epoch, mut metrics) = (replica.leader_epoch(), replica.core().group.server_metrics());
+    loop {
+        let is_leader = metrics.borrow_and_update().state.is_leader();
+        if !is_leader || replica.leader_epoch() != epoch || metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
