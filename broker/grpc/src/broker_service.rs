@@ -196,7 +196,15 @@ impl FetchSession {
             };
             let (next_offsets, mut response) = response;
             let handles_gaps = self.supports_gaps && !self.plain_records;
-            if handles_gaps || Instant::now() >= wait_until || !response.partitions.iter().all(is_empty) {
+            // A read of remote records can stop after aborted ones. The client would take that for the end of the log.
+            let positions = || items.iter().zip(&next_offsets);
+            let has_stopped_early = self.filter.is_none()
+                && positions().any(|(item, next)| *next > item.offset)
+                && positions()
+                    .zip(&response.partitions)
+                    .any(|((item, next), partition)| next.0.max(item.offset.0) < partition.high_watermark);
+            let until = if has_stopped_early { context.deadline } else { wait_until };
+            if handles_gaps || Instant::now() >= until || !response.partitions.iter().all(is_empty) {
                 response.partitions.rotate_right(self.first_index);
                 return Ok(response);
             }

@@ -30,6 +30,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "new_member_id",
     "watch_topics",
     "topic_created_ms",
+    "is_tiered",
     "wait_for_partition_leaders",
     "live_topic_name",
     "local_log_start",

@@ -2,9 +2,10 @@
 //! for a timestamp.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
-use engine::partition::{Isolation, OffsetSpec, Replica};
+use engine::partition::{Isolation, OffsetSpec, REMOTE_READ_WAIT, Replica};
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -43,6 +44,9 @@ const MAX_PARTITIONS_PER_RPC: usize = 2_000;
 /// Limits of the scan for the first unread record: the number of reads, and the size of each.
 const SKIP_READS_MAX: usize = 18;
 const SKIP_READ_BYTES: usize = 512 << 10;
+/// The scan reads remote records only this close to the log end, where a consumer that has read everything stops
+/// before the last transaction markers.
+const REMOTE_SCAN_OFFSETS: u64 = 16;
 
 impl ConsumerGroupLayer {
     /// Sends each query to its partition's leader. Returns one result per query, in the same order.
@@ -121,7 +125,13 @@ async fn partition_offset_range(
     };
     let age_ms = match query.age_at_offset {
         Some(offset) => {
-            oldest_unread_age_ms(api, &replica, offset.max(replica.log_start()), high_watermark).await?
+            let offset = offset.max(replica.log_start());
+            if offset < replica.local_start() && may_be_markers(&replica, offset, high_watermark) {
+                // Without these batches in the cache, a consumer that has read everything would appear to lag.
+                let wait = (deadline.saturating_duration_since(Instant::now()) / 2).min(REMOTE_READ_WAIT);
+                let _ = Box::pin(replica.fetch_within(offset, 1, Isolation::Uncommitted, wait)).await;
+            }
+            oldest_unread_age_ms(api, &replica, offset, high_watermark).await?
         }
         None => None,
     };
@@ -132,6 +142,10 @@ async fn partition_offset_range(
     Ok(PartitionOffsetRange { log_start: replica.log_start(), high_watermark, age_ms, offset_at_time })
 }
 
+fn may_be_markers(replica: &Replica, offset: Offset, end: Offset) -> bool {
+    end.0.saturating_sub(offset.0) <= REMOTE_SCAN_OFFSETS && replica.has_transactions()
+}
+
 /// Age of the first batch at or after `offset` that holds records for a consumer; `None` if there is none below `high_watermark`.
 pub(crate) async fn oldest_unread_age_ms(
     api: &ConsumerGroupLayer,
@@ -139,31 +153,38 @@ pub(crate) async fn oldest_unread_age_ms(
     offset: Offset,
     high_watermark: Offset,
 ) -> Result<Option<u64>, ApiError> {
-    let Some((offset, header)) = first_unread_batch(replica, offset, high_watermark).await? else {
+    let Some((offset, timestamp_ms)) = first_unread_batch(replica, offset, high_watermark).await? else {
         return Ok(None);
     };
-    let age_ms = api.access.now_ms().saturating_sub(replica.append_time_ms(offset, header.base_timestamp));
+    let age_ms = api.access.now_ms().saturating_sub(replica.append_time_ms(offset, timestamp_ms));
     // The recorded append time is an upper bound and can be in the future.
     Ok(Some(u64::try_from(age_ms).unwrap_or(0)))
 }
 
 /// Skips transaction markers, aborted batches and the gaps left by compaction. Records of an open transaction count as unread. After
-/// `SKIP_READS_MAX` reads the scan stops and returns the batch that it has reached.
+/// `SKIP_READS_MAX` reads the scan stops and returns the batch that it has reached. Returns the offset and the
+/// timestamp, which is `i64::MAX` for a remote batch that was not read: the scan never waits for remote storage.
 async fn first_unread_batch(
     replica: &Replica,
     mut offset: Offset,
     end: Offset,
-) -> Result<Option<(Offset, BatchHeader)>, ApiError> {
+) -> Result<Option<(Offset, i64)>, ApiError> {
     for attempt in 0..=SKIP_READS_MAX {
         if offset >= end {
             break;
+        }
+        if offset < replica.local_start() && !may_be_markers(replica, offset, end) {
+            return Ok(Some((offset, i64::MAX)));
         }
         // Only a read below the last stable offset reports aborted transactions.
         let is_stable = offset < replica.readable_end(Isolation::Stable);
         let isolation = if is_stable { Isolation::Stable } else { Isolation::Uncommitted };
         // The first batch usually holds a record, or else is a single marker.
         let max_bytes = if attempt < 2 { 1 } else { SKIP_READ_BYTES };
-        let fetched = replica.fetch_isolated(offset, max_bytes, isolation).await?;
+        let fetched = match replica.fetch_within(offset, max_bytes, isolation, Duration::ZERO).await {
+    Err(error) if error.code == ErrorCode::RemoteStorageUnavailable => return Ok(Some((offset, i64::MAX))),
+    fetched => fetched?,
+};
         if fetched.batches.is_empty() {
             break;
         }
@@ -171,7 +192,7 @@ async fn first_unread_batch(
             let header = BatchHeader::parse(batch)?;
             let has_records = !header.is_control() && !fetched.is_aborted(&header) && header.record_count > 0;
             if has_records || attempt == SKIP_READS_MAX {
-                return Ok((offset < end).then_some((offset, header)));
+                return Ok((offset < end).then_some((offset, header.base_timestamp)));
             }
             offset = header.next_offset();
         }

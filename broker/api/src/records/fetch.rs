@@ -1,14 +1,19 @@
 //! Fetch: reads several partitions in one request, long-polling until enough bytes are available or a
 //! deadline passes.
+//!
+//! Remote storage never delays records that are ready. A partition whose records are being downloaded is returned
+//! empty, like one that does not fit into the response. Only a response without any records waits beyond the requested
+//! time, because many callers take an empty response for the end of the log.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use engine::group::CatalogTopic;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::partition::{CompletedFetchSample, Isolation, Replica};
+use engine::partition::{CompletedFetchSample, Isolation, REMOTE_READ_WAIT, Replica, slow_download_error};
 use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
@@ -21,6 +26,12 @@ use crate::records::fetch_types::{FetchRequest, PartitionFetchRequest, Partition
 use crate::records::polled_partition::{PolledPartition, fetched_bytes};
 use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, PartitionRoutingScope, RequestContext};
+
+/// How long [`RecordsLayer::poll_partitions`] waits for a download. Kafka's `remote.fetch.max.wait.ms` has this default.
+const POLL_DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
+/// An error of remote storage shortens the wait to this time. If it ended the wait, consumers would retry in a tight
+/// loop for the whole outage.
+const REMOTE_ERROR_WAIT: Duration = Duration::from_millis(500);
 
 impl RecordsLayer {
     /// Reads committed records. Returns one result per item, in request order. An error in any partition ends
@@ -51,7 +62,11 @@ impl RecordsLayer {
             let until = deadline.min(Instant::now() + request.wait);
             let mut fetched = match reach {
                 _ if request.items.is_empty() && !denied.is_empty() => Vec::new(),
-                PartitionRoutingScope::Broker => self.fetch_until(request, until, Some(&context)).await,
+                PartitionRoutingScope::Broker => {
+    let mut partitions = self.fetch_until(request, until, REMOTE_READ_WAIT, Some(&context)).await;
+    fail_slow_downloads(&mut partitions);
+    partitions.into_iter().map(PolledPartition::into_result).collect()
+}
                 PartitionRoutingScope::Cluster => {
                     if request.filter.is_some() {
                         // Older leaders would ignore the filter and return every record.
@@ -84,7 +99,8 @@ impl RecordsLayer {
 
     /// Like [`RecordsLayer::fetch`] on this broker, for a caller that keeps its partitions between fetches. Reads
     /// `partitions` instead of the items of `request`, and returns them with their results. A partition must always
-    /// be passed with the same `task`.
+    /// be passed with the same `task`. A slow download is not an error here: the caller must detect the end of the log
+    /// from the offsets.
     ///
     /// # Errors
     /// Only the errors common to all requests.
@@ -103,7 +119,7 @@ impl RecordsLayer {
             let started = Instant::now();
             let until = context.deadline.min(started + request.wait);
             let restricted = (!self.access.is_unrestricted()).then_some(&context);
-            self.long_poll(&request, &mut partitions, &task, until, restricted).await;
+            self.long_poll(&request, &mut partitions, &task, until, started + POLL_DOWNLOAD_WAIT, restricted).await;
             self.record_fetch(&partitions, started, Some(&context));
             for partition in
                 partitions.iter().filter(|partition| restricted.is_some() && partition.bytes() > 0)
@@ -129,13 +145,15 @@ impl RecordsLayer {
         self.access.admit(context, Operation::BeginReading, &[topic]).map(drop)
     }
 
-    /// Like [`RecordsLayer::fetch`], but reads only from local replicas that are leaders.
+    /// Like [`RecordsLayer::fetch`], but reads only from local replicas that are leaders, and returns a partition
+    /// empty if its download has not finished by `until`.
     pub(crate) async fn fetch_local_leaders(
         &self,
         request: &FetchRequest,
         until: Instant,
     ) -> Vec<PartitionFetchResult> {
-        let mut fetched = self.fetch_until(request.clone(), until, None).await;
+        let partitions = self.fetch_until(request.clone(), until, Duration::ZERO, None).await;
+        let mut fetched: Vec<_> = partitions.into_iter().map(PolledPartition::into_result).collect();
         let image = self.access.deps().metadata.image();
         for (item, response) in request.items.iter().zip(&mut fetched) {
             if let Some(topic) = image.topic(&item.topic)
@@ -155,26 +173,34 @@ impl RecordsLayer {
         &self,
         mut request: FetchRequest,
         until: Instant,
+        download_wait: Duration,
         caller: Option<&RequestContext>,
-    ) -> Vec<PartitionFetchResult> {
+    ) -> Vec<PolledPartition> {
         let started = Instant::now();
         let mut partitions: Vec<_> = request.items.drain(..).map(PolledPartition::new).collect();
-        self.long_poll(&request, &mut partitions, &Arc::default(), until, None).await;
+        self.long_poll(&request, &mut partitions, &Arc::default(), until, started + download_wait, None).await;
         self.record_fetch(&partitions, started, caller);
-        partitions.into_iter().map(PolledPartition::into_result).collect()
+ partitions
     }
 
     /// Reads until the request is satisfied. `restricted` is the caller, if its reads must still be authorized.
+    /// A response without records waits for its downloads at least until `download_until`.
     async fn long_poll(
         &self,
         request: &FetchRequest,
         partitions: &mut [PolledPartition],
         task: &Arc<AtomicWaker>,
-        until: Instant,
+        mut until: Instant,
+        download_until: Instant,
         restricted: Option<&RequestContext>,
     ) {
         loop {
             let bytes = self.read_changed(request, partitions, restricted).await;
+            if partitions.iter().any(PolledPartition::has_remote_error) {
+                until = until.min(Instant::now() + REMOTE_ERROR_WAIT);
+            }
+            let needs_download = bytes == 0 && partitions.iter().any(PolledPartition::is_downloading);
+            let until = if needs_download { until.max(download_until) } else { until };
             if can_respond(request, partitions, bytes) || Instant::now() >= until || self.access.is_stopping()
             {
                 break;
@@ -290,8 +316,18 @@ fn can_respond(request: &FetchRequest, partitions: &[PolledPartition], bytes: us
             || allowed().any(PolledPartition::is_truncated)
             || allowed().all(|partition| partition.bytes() >= partition.item.max_bytes));
     has_enough
-        || allowed().any(|partition| partition.fetched().is_none())
+        || allowed().any(|partition| partition.fetched().is_none() && !partition.has_remote_error())
         || (!partitions.is_empty() && allowed().next().is_none())
+}
+
+/// If the response has no records, fails the partitions whose downloads have not finished.
+fn fail_slow_downloads(partitions: &mut [PolledPartition]) {
+    if partitions.iter().all(|partition| partition.bytes() == 0) {
+        for partition in partitions.iter_mut().filter(|partition| partition.is_downloading()) {
+            let name = format!("{}/{}", partition.item.topic, partition.item.partition);
+            partition.set_result(Err(slow_download_error(&name)));
+        }
+    }
 }
 
 /// Removes the denied items from the request and returns them as errors, each with its index in the request.

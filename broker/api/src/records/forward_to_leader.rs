@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use engine::group::TopicCatalog as _;
 use engine::metadata::image::MetadataImage;
-use engine::partition::PartitionProduceRequest;
+use engine::partition::{PartitionProduceRequest, REMOTE_READ_WAIT, slow_download_error};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -146,10 +146,28 @@ impl RecordsLayer {
         (by_leader, unroutable)
     }
 
-    /// Fetches partitions from their leaders. A single leader long-polls directly. With several leaders, all
+    /// Fetches partitions from their leaders. If the response would be empty only because records are being downloaded
+    /// from remote storage, waits for them beyond `until`, and then fails those partitions.
+    pub(crate) async fn fetch_at_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<PartitionFetchResult> {
+        let mut responses = self.poll_leaders(request, until).await;
+        if !self.access.deps().partitions.remote_storage().is_configured() {
+            return responses;
+        }
+        if !pending_downloads(request, &responses).is_empty() {
+            let request = FetchRequest { min_bytes: 1, ..request.clone() };
+            responses = Box::pin(self.poll_leaders(&request, Instant::now() + REMOTE_READ_WAIT)).await;
+        }
+        for index in pending_downloads(request, &responses) {
+            let PartitionFetchResult { topic, partition, result, .. } = &mut responses[index];
+            *result = Err(slow_download_error(&format!("{topic}/{partition}")));
+        }
+        responses
+    }
+
+    /// Sends a fetch to the partition leaders. A single leader long-polls directly. With several leaders, all
     /// are first read without waiting; if none has records, all are long-polled and the first response is
     /// used.
-    pub(crate) async fn fetch_at_leaders(
+    async fn poll_leaders(
         &self,
         request: &FetchRequest,
         until: Instant,
@@ -268,6 +286,20 @@ impl RecordsLayer {
         }
         responses
     }
+}
+
+/// Returns the indexes of the partitions that have unread records although the whole response has none. A size limit
+/// cannot cause that, so their leaders are downloading the records.
+fn pending_downloads(request: &FetchRequest, responses: &[PartitionFetchResult]) -> Vec<usize> {
+    let mut pending = Vec::new();
+    for (index, (item, response)) in request.items.iter().zip(responses).enumerate() {
+        match &response.result {
+            Ok(fetched) if !fetched.batches.is_empty() => return Vec::new(),
+            Ok(fetched) if item.offset < fetched.readable_end => pending.push(index),
+            _ => {}
+        }
+    }
+    pending
 }
 
 /// Returns true if the error indicates a leader change, so that a retry may succeed on the new leader.

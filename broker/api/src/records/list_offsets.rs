@@ -127,7 +127,7 @@ impl RecordsLayer {
             // No read index is needed here: either the query is not linearizable, or `list_offset` obtains
             // one itself.
             (OffsetSpec::Latest | OffsetSpec::End, true) | (_, false) => {}
-            (OffsetSpec::Earliest | OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_), true) => {
+            (_, true) => {
                 replica.read_index(deadline).await?;
             }
         }

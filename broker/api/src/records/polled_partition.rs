@@ -4,7 +4,8 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use engine::group::CatalogTopic;
-use engine::partition::{BufferBackedBatches, FetchResult, Isolation, Replica};
+use engine::partition::{BufferBackedBatches, FetchResult, Isolation, PendingDownload, Replica};
+use futures::FutureExt as _;
 use futures::task::AtomicWaker;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -31,8 +32,10 @@ pub struct PolledPartition {
     /// The offset at which the next read starts. It advances past filtered-out records as long as no record
     /// has matched.
     scan_offset: Offset,
-    /// Completes when records beyond `result` are readable.
+    /// Completes when records beyond `result` are readable, or when `download` finishes.
     watch: Option<WakeTrackedFuture<()>>,
+    /// Set if `result` is empty because its records are being downloaded from remote storage.
+    download: Option<PendingDownload>,
 }
 
 impl PolledPartition {
@@ -49,6 +52,7 @@ impl PolledPartition {
             result: None,
             isolation: Isolation::default(),
             watch: None,
+download: None,
         }
     }
 
@@ -73,7 +77,7 @@ impl PolledPartition {
         if let Some(idle) = self.fetched().filter(|fetched| fetched.readable_end <= self.item.offset) {
             return Ok(idle.clone());
         }
-        (self.watch, self.is_denied) = (None, false);
+        (self.watch, self.download, self.is_denied) = (None, None, false);
         self.result
             .take()
             .unwrap_or_else(|| Err(ApiError::new(ErrorCode::Internal, "the partition was not read")))
@@ -96,6 +100,14 @@ impl PolledPartition {
 
     pub(super) fn bytes(&self) -> usize {
         self.fetched().map_or(0, fetched_bytes)
+    }
+
+    pub(super) fn is_downloading(&self) -> bool {
+        self.download.is_some() && self.fetched().is_some()
+    }
+
+    pub(super) fn has_remote_error(&self) -> bool {
+        matches!(&self.result, Some(Err(error)) if error.code == ErrorCode::RemoteStorageUnavailable)
     }
 
     /// The offset after the last record that was read, if there is any.
@@ -122,6 +134,7 @@ impl PolledPartition {
     /// Returns true if the filter dropped every record so far and the log has more to scan.
     pub(super) fn has_more_to_scan(&self) -> bool {
         self.is_all_filtered()
+            && !self.is_downloading()
             && self.fetched().is_some_and(|fetched| self.scan_offset < fetched.readable_end)
     }
 
@@ -145,6 +158,7 @@ impl PolledPartition {
             && fetched.log_start == replica.log_start()
             && fetched.leader_epoch == replica.leader_epoch()
             && !self.has_more_to_scan()
+ && !self.is_downloading()
     }
 
     pub(super) fn set_result(&mut self, result: Result<FetchResult, ApiError>) {
@@ -165,17 +179,19 @@ impl PolledPartition {
         // records are read.
         let max_bytes =
             if remaining == 0 && used_bytes > 0 { 0 } else { item.max_bytes.min(remaining).max(1) };
-        let result = replica.fetch_isolated(from, max_bytes, request.isolation).await;
+        (self.watch, self.download) = (None, None);
+        let result = replica.fetch_or_download(from, max_bytes, request.isolation).await;
         let check_epoch = |epoch| {
             check_leader_epoch(|| format!("{}/{}", item.topic, item.partition), item.leader_epoch, epoch)
         };
         match &result {
-            Ok(fetched) => check_epoch(fetched.leader_epoch)?,
+            Ok((fetched, _)) => check_epoch(fetched.leader_epoch)?,
             // A consumer with stale metadata must refresh it before it resets its position.
             Err(error) if error.code == ErrorCode::OffsetOutOfRange => check_epoch(replica.leader_epoch())?,
             Err(_) => {}
         }
-        let mut fetched = result?;
+        let (mut fetched, download) = result?;
+self.download = download;
         if let Some(filter) = &request.filter {
             let mut batches = std::mem::take(&mut fetched.batches).into();
             self.scan_offset =
@@ -189,14 +205,18 @@ impl PolledPartition {
         Ok(fetched)
     }
 
-    /// Returns true if the log has grown since the latest read. Otherwise, `task` is woken when it does.
+    /// Returns true if the log has grown or the download has finished since the latest read. Otherwise, `task`
+    /// is woken when that happens.
     pub(super) fn poll_growth(&mut self, task: &Arc<AtomicWaker>) -> bool {
         if self.watch.is_none()
             && let Some(end) = self.fetched().map(|fetched| fetched.readable_end)
             && let Some(replica) = self.replica.upgrade()
         {
-            self.watch =
-                Some(WakeTrackedFuture::new(replica.watch_readable(end, self.isolation), task.clone()));
+let readable = match self.download.clone() {
+    Some(download) => download.finished().boxed(),
+    None => replica.watch_readable(end, self.isolation),
+};
+self.watch = Some(WakeTrackedFuture::new(readable, task.clone()));
         }
         self.watch.take_if(|watch| watch.poll_if_woken().is_ready()).is_some()
     }

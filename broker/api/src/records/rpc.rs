@@ -446,8 +446,9 @@ fn list_offsets_to_proto(request: &ListOffsetsRequest) -> pb::ListOffsetsRequest
         topic: query.topic.clone(),
         partition: query.partition.0,
         at: Some(match query.spec {
-            OffsetSpec::Earliest => At::Earliest(true),
-            // `End` is only requested by frontends that query their own broker, so it is never forwarded.
+            // `LocalStart`, `RemoteEnd` and `End` are only requested by frontends that query their own broker, so
+            // they are never forwarded.
+            OffsetSpec::Earliest | OffsetSpec::LocalStart | OffsetSpec::RemoteEnd => At::Earliest(true),
             OffsetSpec::Latest | OffsetSpec::End => At::Latest(true),
             OffsetSpec::Timestamp(ms) | OffsetSpec::UncommittedTimestamp(ms) => At::TimestampMs(ms),
         }),

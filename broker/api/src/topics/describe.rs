@@ -147,6 +147,12 @@ impl TopicLayer {
         self.access.deps().metadata.image().topic(name).map(|topic| topic.created_ms)
     }
 
+    /// Returns true if the topic exists and uses tiered storage. No permission is checked.
+    #[must_use]
+    pub fn is_tiered(&self, name: &str) -> bool {
+        self.access.deps().metadata.image().topic(name).is_some_and(|topic| topic.is_tiered())
+    }
+
     /// The name of the topic with this ID, unless it is deleted. No permission is checked, so the caller must not
     /// disclose the name.
     #[must_use]

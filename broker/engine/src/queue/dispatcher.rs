@@ -618,6 +618,16 @@ impl QueueDispatcher {
         self.cached_bytes = 0;
     }
 
+    /// Delays the ready records below `end` until `due_ms`, if later records are ready. This counts as no attempt.
+    pub fn postpone_before(&mut self, end: u64, due_ms: i64, now_ms: i64) {
+        if self.ready.last().is_some_and(|last| *last >= end) {
+            let later = self.ready.split_off(&end);
+            for offset in std::mem::replace(&mut self.ready, later) {
+                self.schedule(offset, due_ms, now_ms);
+            }
+        }
+    }
+
     /// Makes all records that await a retry due immediately.
     pub fn retry_now(&mut self, now_ms: i64) {
         let delayed: Vec<(i64, u64)> = self.delayed.range((now_ms, 0)..).copied().collect();

@@ -2,7 +2,7 @@
 
 use api::{FoundOffset, Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
-use wire::ids::TopicPartition;
+use wire::ids::{Offset, TopicPartition};
 
 use crate::error_code_mapping::{self, UNSUPPORTED_VERSION};
 use crate::leader_epoch_mapping;
@@ -41,11 +41,11 @@ messages! {
 pub const LATEST: i64 = -1;
 pub const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
-/// The first offset on local disk. There is no tiered storage, so this equals `EARLIEST`.
+/// The first offset on local disk.
 const EARLIEST_LOCAL: i64 = -4;
-/// The last offset in tiered storage, which never exists.
+/// The last offset in remote storage.
 const LATEST_TIERED: i64 = -5;
-/// The first offset that waits for its upload to tiered storage, which never exists.
+/// The first offset of a tiered topic that has not been uploaded yet.
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 const UNKNOWN_LEADER_EPOCH: i16 = 75;
 
@@ -73,10 +73,10 @@ async fn list_partition_offset(
     };
     let spec = match timestamp {
         LATEST => latest,
-        // For the last three, this lookup only checks the partition and returns its leader epoch.
-        EARLIEST | EARLIEST_LOCAL | MAX_TIMESTAMP | LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
-            OffsetSpec::Earliest
-        }
+        // For `MAX_TIMESTAMP`, this lookup only checks the partition and returns its leader epoch.
+        EARLIEST | MAX_TIMESTAMP => OffsetSpec::Earliest,
+        EARLIEST_LOCAL => OffsetSpec::LocalStart,
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => OffsetSpec::RemoteEnd,
         0.. => at_time,
         _ => return PartitionResponse { error_code: UNSUPPORTED_VERSION, ..response },
     };
@@ -92,7 +92,11 @@ async fn list_partition_offset(
     }
     let leader_epoch = i32::try_from(found.leader_epoch.0).unwrap_or(i32::MAX);
     let record = match timestamp {
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => None,
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD if !call.api.topics.is_tiered(&topic_partition.topic) => None,
+        LATEST_TIERED => match find_offset(call, topic_partition, OffsetSpec::Earliest).await {
+            Ok(start) => start.filter(|start| start.offset < found.offset).map(|_| (Offset(found.offset.0 - 1), -1, leader_epoch)),
+            Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
+        },
         MAX_TIMESTAMP => {
             match call.api.records.newest_record(&call.context, topic_partition, isolation).await {
                 Ok(newest) => newest.map(|(offset, timestamp_ms)| (offset, timestamp_ms, -1)),

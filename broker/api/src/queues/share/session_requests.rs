@@ -24,7 +24,7 @@ use crate::queues::lease_token::LeaseToken;
 use crate::queues::receive_settle::{MAX_BYTES, MAX_RECORDS, MAX_WAIT, NO_WAIT_TIMEOUT, record_size};
 use crate::queues::request_response_types::RequestedSettlement;
 use crate::queues::runtime::actor::command::{PendingReceive, QueueCommand};
-use crate::queues::runtime::actor::deliver::{DeliveredRecord, PartitionDelivery};
+use crate::queues::runtime::actor::partition_delivery::{DeliveredRecord, PartitionDelivery};
 use crate::queues::runtime::actor::settle::cannot_reject_error;
 use crate::queues::share::held_leases::HeldLeases;
 use crate::routing::replica_lookup;
@@ -258,9 +258,11 @@ impl QueueLayer {
         };
         let until = Instant::now() + if waiter.no_wait { NO_WAIT_TIMEOUT } else { request.wait };
         task.send(QueueCommand::Receive(waiter)).await;
+        // A share consumer keeps polling, so it needs no error while remote storage is unavailable.
+        let records = |reply: Option<Result<Vec<PartitionDelivery>, ApiError>>| reply.and_then(Result::ok).unwrap_or_default();
         tokio::select! {
             biased;
-            delivered = &mut response => return delivered.unwrap_or_default(),
+            delivered = &mut response => return records(delivered.ok()),
             () = tokio::time::sleep_until(until) => {}
             () = self.access.stopping() => {}
         }
@@ -269,11 +271,11 @@ impl QueueLayer {
         if is_served.load(Ordering::Relaxed)
             && let Ok(delivered) = timeout(DELIVERY_TIMEOUT, &mut response).await
         {
-            return delivered.unwrap_or_default();
+            return records(delivered.ok());
         }
         // Records that were sent in the meantime are leased already, so the consumer must get them.
         response.close();
-        response.try_recv().unwrap_or_default()
+        records(response.try_recv().ok())
     }
 
     /// Stores the leases of a delivery in the session, and encodes its records.

@@ -9,6 +9,7 @@ use mutant::Mutant;
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 use partition_log::{BufferBackedBatches, LogError, LogReader, ReadOutcome};
+use remote_log::{PendingDownload, TimeLookup};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -17,6 +18,7 @@ use wire::record::{BatchHeader, filler_for_skipped, is_outside_transactions, set
 
 use super::high_watermark::OffsetWatermark;
 use super::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
+use crate::partition::remote::reads::{RemoteReadOutcome, slow_download_error};
 use crate::partition::replica::Replica;
 use crate::partition::transaction::state::{AbortedRanges, aborted_between};
 use crate::raft::RaftGroupError;
@@ -26,6 +28,12 @@ use crate::runtime::format_error_chain;
 const RETRY_AFTER_MS: u32 = 100;
 /// Timeout for confirming with a quorum that an offset is out of range.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a read waits for remote storage before it fails with a retriable error. The download continues. The
+/// SDKs abandon a fetch 2 s after its wait time.
+pub const REMOTE_READ_WAIT: Duration = Duration::from_millis(1_500);
+
+/// The batches of a read or, if there are none, possibly the download that has them.
+type BatchesOrDownload = (BufferBackedBatches, Option<PendingDownload>);
 
 impl Replica {
     /// Reads whole batches, starting with the one that contains `offset`: up to `max_bytes`, but at least one
@@ -33,7 +41,8 @@ impl Replica {
     ///
     /// # Errors
     /// [`ErrorCode::OffsetOutOfRange`], [`ErrorCode::NotReady`], [`ErrorCode::NotLeader`],
-    /// [`ErrorCode::StorageFault`].
+    /// [`ErrorCode::StorageFault`]; [`ErrorCode::RemoteStorageUnavailable`] if a download fails or takes longer
+    /// than [`REMOTE_READ_WAIT`].
     ///
     /// # Cancel safety
     /// Changes nothing; can be dropped at any time.
@@ -54,6 +63,42 @@ impl Replica {
         max_bytes: usize,
         isolation: Isolation,
     ) -> Result<FetchResult, ApiError> {
+        self.fetch_within(offset, max_bytes, isolation, REMOTE_READ_WAIT).await
+    }
+
+    /// Like [`Replica::fetch_isolated`], but waits at most `remote_wait` for remote storage. Cancel safe.
+    ///
+    /// # Errors
+    /// As [`Replica::fetch`].
+    pub async fn fetch_within(
+        &self,
+        offset: Offset,
+        max_bytes: usize,
+        isolation: Isolation,
+        remote_wait: Duration,
+    ) -> Result<FetchResult, ApiError> {
+        let mut deadline = None;
+        loop {
+            let (fetched, download) = self.fetch_or_download(offset, max_bytes, isolation).await?;
+            let Some(download) = download else { return Ok(fetched) };
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + remote_wait);
+            if Instant::now() >= deadline || timeout_at(deadline, download.finished()).await.is_err() {
+                return Err(slow_download_error(&self.name()));
+            }
+        }
+    }
+
+    /// Like [`Replica::fetch_isolated`], but never waits for remote storage. If the records must be downloaded first,
+    /// returns no batches and the download. Cancel safe.
+    ///
+    /// # Errors
+    /// As [`Replica::fetch`].
+    pub async fn fetch_or_download(
+        &self,
+        offset: Offset,
+        max_bytes: usize,
+        isolation: Isolation,
+    ) -> Result<(FetchResult, Option<PendingDownload>), ApiError> {
         let log = &self.core().log;
         let mut readable_end = self.readable_end(isolation);
         if offset > readable_end {
@@ -64,7 +109,7 @@ impl Replica {
                 // end.
                 let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
                 let (batches, aborted) = (BufferBackedBatches::default(), Vec::new());
-                return Ok(FetchResult {
+                let fetched = FetchResult {
                     batches,
                     aborted,
                     readable_end,
@@ -73,7 +118,8 @@ impl Replica {
                     tombstone_end: log.tombstone_end(),
                     log_start,
                     leader_epoch,
-                });
+                };
+                return Ok((fetched, None));
             }
         }
         assert!(offset <= readable_end, "offsets beyond the readable end were handled above");
@@ -92,8 +138,8 @@ impl Replica {
             )
             .retry_after_ms(RETRY_AFTER_MS));
         }
-        let batches = match max_bytes {
-            0 => BufferBackedBatches::default(),
+        let (batches, download) = match max_bytes {
+            0 => BatchesOrDownload::default(),
             _ if isolation == Isolation::Committed => {
                 self.read_committed(&aborted, offset, readable_end, max_bytes).await?
             }
@@ -106,7 +152,7 @@ impl Replica {
             _ => Vec::new(),
         };
         let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
-        Ok(FetchResult {
+let fetched = FetchResult {
             batches,
             aborted,
             readable_end,
@@ -115,7 +161,8 @@ impl Replica {
             log_start,
             tombstone_end: log.tombstone_end(),
             leader_epoch,
-        })
+        };
+        Ok((fetched, download))
     }
 
     /// Returns the first offset that is not yet readable at this isolation level.
@@ -139,16 +186,21 @@ impl Replica {
         from: Offset,
         upto: Offset,
         max_bytes: usize,
-    ) -> Result<BufferBackedBatches, ApiError> {
-        let mut position = from;
+    ) -> Result<BatchesOrDownload, ApiError> {
+        let (mut position, mut epoch) = (from, LeaderEpoch(0));
         loop {
-            let batches = self.read(position, upto, max_bytes).await?;
+            let (batches, download) = self.read(position, upto, max_bytes).await?;
+            if download.is_some() && position > from {
+                // Without this progress, no consumer could pass an aborted transaction that exceeds the cache.
+                return Ok((vec![filler_for_skipped(from.0..position.0, epoch)].into(), None));
+            }
             if batches.iter().all(|batch| is_outside_transactions(batch)) {
-                return Ok(batches);
+                return Ok((batches, download));
             }
             let headers =
                 batches.iter().map(|batch| BatchHeader::parse(batch)).collect::<Result<Vec<_>, _>>()?;
-            let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return Ok(batches) };
+            let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return Ok((batches, None)) };
+ epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
             let next = last.next_offset();
             let aborted = aborted_between(all_aborted, Offset(first.base_offset), next);
             let is_aborted = |header: &BatchHeader| {
@@ -175,10 +227,9 @@ impl Replica {
                 continue;
             }
             if visible_end < next {
-                let epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
                 committed.push(filler_for_skipped(visible_end.0..next.0, epoch));
             }
-            return Ok(committed.into());
+            return Ok((committed.into(), None));
         }
     }
 
@@ -186,7 +237,7 @@ impl Replica {
     ///
     /// # Errors
     /// As `Replica::read_index` for `Latest` and `End`. A lookup by timestamp fails if the log cannot be
-    /// read, typically with `ErrorCode::StorageFault`.
+    /// read, typically with `ErrorCode::StorageFault` or `ErrorCode::RemoteStorageUnavailable`.
     pub async fn list_offset(&self, spec: OffsetSpec, deadline: Instant) -> Result<ListedOffset, ApiError> {
         let core = self.core();
         let listed = |offset, timestamp_ms| ListedOffset { offset, timestamp_ms, leader_epoch: core.epoch() };
@@ -200,6 +251,10 @@ impl Replica {
                 }
                 Ok(listed(Some(core.log.log_start()), None))
             }
+            OffsetSpec::LocalStart => Ok(listed(Some(self.local_start()), None)),
+            OffsetSpec::RemoteEnd => {
+                Ok(listed(Some(self.remote_segments().end().unwrap_or_else(|| core.log.log_start())), None))
+            }
             OffsetSpec::Latest => Ok(listed(Some(self.read_index(deadline).await?), None)),
             OffsetSpec::End => {
                 self.read_index(deadline).await?;
@@ -208,7 +263,7 @@ impl Replica {
             OffsetSpec::Timestamp(at_ms) | OffsetSpec::UncommittedTimestamp(at_ms) => {
                 let is_committed = matches!(spec, OffsetSpec::Timestamp(_));
                 let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
-                let hit = self.find_by_time(Some(at_ms), isolation).await?;
+                let hit = self.find_by_time(Some(at_ms), isolation, deadline).await?;
                 Ok(listed(hit.map(|(offset, _)| offset), hit.map(|(_, time_ms)| time_ms)))
             }
         }
@@ -220,29 +275,36 @@ impl Replica {
         &self,
         at_ms: Option<i64>,
         isolation: Isolation,
+        deadline: Instant,
     ) -> Result<Option<(Offset, i64)>, ApiError> {
         let core = self.core();
         // Read in this order, so that the list of aborted transactions is complete up to `upto`.
         let (upto, aborted) = (self.readable_end(isolation), core.log.aborted());
         let reader = core.log.reader();
-        let task_reader = reader.clone();
-        let search = move || {
-            let is_hidden = |header: &BatchHeader| {
+let is_hidden = move |header: &BatchHeader| {
                 isolation != Isolation::Uncommitted
                     && header.is_transactional()
                     && aborted_between(&aborted, Offset(header.base_offset), header.next_offset())
                         .iter()
                         .any(|txn| header.producer().is_some_and(|stamp| stamp.id == txn.producer))
             };
-            match at_ms {
-                Some(at_ms) => task_reader.offset_for_time(at_ms, upto, &is_hidden),
-                None => task_reader.offset_of_max_timestamp(upto, &is_hidden),
-            }
+let (task_reader, task_is_hidden) = (reader.clone(), is_hidden.clone());
+        let search = move || match at_ms {
+                Some(at_ms) => task_reader.offset_for_time(at_ms, upto, &task_is_hidden),
+                None => task_reader.offset_of_max_timestamp(upto, &task_is_hidden),
         };
-        match core.io.run(search).await {
-            Ok(found) => Ok(found),
-            Err(error) => Err(self.storage_fault(&reader, &error).await),
+        let best = match core.io.run(search).await {
+            Ok(found) => found,
+            Err(error) => return Err(self.storage_fault(&reader, &error).await),
+        };
+        // The local start is read after the local search, so records that were deleted locally during that search
+        // are searched remotely.
+        let remote_end = reader.local_start().min(upto);
+        let offsets = reader.log_start()..remote_end;
+        if offsets.is_empty() {
+            return Ok(best);
         }
+        self.find_remote_by_time(TimeLookup { at_ms, offsets, is_hidden: &is_hidden, best }, deadline).await
     }
 
     /// Returns the high watermark after a quorum has confirmed that it is at least as recent as this call
@@ -385,33 +447,36 @@ impl Replica {
             .reason(format!("{} {contents}", self.name()))
     }
 
-    async fn read(
-        &self,
-        from: Offset,
-        upto: Offset,
-        max_bytes: usize,
-    ) -> Result<BufferBackedBatches, ApiError> {
+    async fn read(&self, from: Offset, upto: Offset, max_bytes: usize) -> Result<BatchesOrDownload, ApiError> {
         if from >= upto {
-            return Ok(BufferBackedBatches::default());
+            return Ok(BatchesOrDownload::default());
         }
-        let reader = self.core().log.reader();
-        let read = match reader.read(from, upto, max_bytes, true) {
-            Ok(ReadOutcome::Data(batches)) => Ok(batches),
-            Ok(ReadOutcome::WouldBlock) => {
-                self.core().cold_reads.add([1], 0);
-                let task_reader = reader.clone();
-                self.core().io.run(move || read_blocking(&task_reader, from, upto, max_bytes)).await
-            }
-            Err(error) => Err(error),
-        };
-        match read {
-            // The log skips fillers. A restored partition can end with one, and consumers must still reach its end.
-            Ok(batches) if batches.is_empty() && upto <= reader.next_offset() => {
-                Ok(vec![filler_for_skipped(from.0..upto.0, self.core().epoch())].into())
-            }
-            Ok(batches) => Ok(batches),
-            Err(error) => Err(self.read_error(&reader, &error).await),
+        let (reader, mut position) = (self.core().log.reader(), from);
+        while position < upto {
+            let read = match reader.read(position, upto, max_bytes, true) {
+                Ok(ReadOutcome::Data(batches)) => Ok(batches),
+                Ok(ReadOutcome::WouldBlock) => {
+                    self.core().cold_reads.add([1], 0);
+                    let task_reader = reader.clone();
+                    self.core().io.run(move || read_blocking(&task_reader, position, upto, max_bytes)).await
+                }
+                Err(error) => Err(error),
+            };
+            position = match read {
+                Ok(batches) if batches.is_empty() && upto <= reader.next_offset() => upto,
+                Ok(batches) => return Ok((batches, None)),
+                Err(LogError::BelowLocalStart { .. }) => match self.read_remote(position..upto, max_bytes) {
+                    Ok(RemoteReadOutcome::Data(batches)) => return Ok((batches, None)),
+                    Ok(RemoteReadOutcome::Pending(download)) => return Ok((BufferBackedBatches::default(), Some(download))),
+                    Ok(RemoteReadOutcome::GapUntil(next)) => next,
+                    // Retention may have removed the segment since the log was checked.
+                    Err(error) => return self.check_log_start(from, upto).and(Err(error)),
+                },
+                Err(error) => return Err(self.read_error(&reader, &error).await),
+            };
         }
+        // The log skips fillers. A restored partition can end with one, and consumers must still reach its end.
+        Ok((vec![filler_for_skipped(from.0..upto.0, self.core().epoch())].into(), None))
     }
 
     async fn read_error(&self, reader: &Arc<LogReader>, error: &LogError) -> ApiError {
@@ -432,6 +497,11 @@ impl Replica {
             )
             .reason("a snapshot was installed on this replica")
             .retry_after_ms(RETRY_AFTER_MS);
+        }
+        if matches!(error, LogError::BelowLocalStart { .. }) {
+            // Only key lookups get here, until the remote segments of a formerly tiered topic are discarded.
+            let message = format!("{} still has records in remote storage", self.name());
+            return ApiError::new(ErrorCode::NotReady, message).retry_after_ms(RETRY_AFTER_MS);
         }
         if error.is_resource_exhausted() {
             return ApiError::new(

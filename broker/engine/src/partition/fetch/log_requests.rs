@@ -38,7 +38,7 @@ impl Replica {
         deadline: Instant,
     ) -> Result<Option<(Offset, i64)>, ApiError> {
         self.read_index(deadline).await?;
-        self.find_by_time(None, isolation).await
+        self.find_by_time(None, isolation, deadline).await
     }
 
     /// Returns the largest known epoch not above `epoch`, and that epoch's end offset. Uses a read index,

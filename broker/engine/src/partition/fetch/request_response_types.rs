@@ -59,6 +59,10 @@ impl FetchResult {
 pub enum OffsetSpec {
     /// The first offset that is still stored.
     Earliest,
+    /// The first offset on the replica's disk. Earlier records are only in remote storage.
+    LocalStart,
+    /// The offset after the last record in remote storage, or the log start offset if there is none.
+    RemoteEnd,
     /// The high watermark, confirmed as current by a quorum (read index).
     Latest,
     /// The offset after the last record, including records of open transactions. Confirmed by a quorum.

@@ -263,6 +263,9 @@ fn unindexed_start(replica: &Replica) -> Offset {
 async fn index_step(replica: &Replica) -> Result<(), String> {
     let (core, from) = (replica.core(), unindexed_start(replica));
     let prefix = core.indexed.borrow().clone().ok_or("the replica has no table")?;
+    if from < replica.local_start() {
+        return Err("the remote segments have not been discarded yet".to_owned());
+    }
     let fetched = replica.fetch(from, STEP_BYTES).await.map_err(|error| error.message)?;
     let (partition, had_misplaced) = (core.partition, prefix.misplaced.count_from(0) > 0);
     let advanced = core.io.run(move || index_batches(prefix, partition, from, &fetched)).await;

@@ -33,7 +33,8 @@ impl Replica {
         deadline: Instant,
     ) -> Result<(u64, bool), ApiError> {
         let (partition, end) = (self.core().partition, self.confirm_log_end(deadline).await?);
-        let (mut hashes, mut from) = (BTreeSet::<u64>::new(), self.log_start());
+        // A key index requires tiering to be switched off, which discards the records below the local start.
+        let (mut hashes, mut from) = (BTreeSet::<u64>::new(), self.local_start());
         while from < end && hashes.len() < MAX_COUNTED_KEYS && Instant::now() < deadline {
             let fetched = self.fetch(from, READ_BYTES).await?;
             if fetched.batches.is_empty() {

@@ -5,13 +5,15 @@
 //! Reads verify checksums instead, so they continue while the cluster moves to another URL.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use disk::locked;
 use encryption::{RandomBytes, RootKeys, generate_key_line};
+use futures::future::BoxFuture;
 use object_storage::{ObjectStore, StoreError};
+use remote_log::RemoteLogReader;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -35,6 +37,7 @@ pub struct RemoteStorage {
     pub(crate) env: Env,
     pub(crate) metadata: Metadata,
     is_disk_encrypted: bool,
+reader: OnceLock<RemoteLogReader>,
     /// The number of keys in the metadata when they were last parsed, and the result.
     parsed_keys: Mutex<(usize, Option<RootKeys>)>,
     status: Mutex<RemoteStorageStatus>,
@@ -78,6 +81,7 @@ impl RemoteStorage {
             env: env.clone(),
             metadata: metadata.clone(),
             is_disk_encrypted,
+reader: OnceLock::new(),
             parsed_keys: Mutex::default(),
             status: Mutex::default(),
             config,
@@ -109,6 +113,23 @@ impl RemoteStorage {
             cluster: image.cluster_id,
             keys: self.parse_keys(&image.remote_storage.keys),
         })
+    }
+
+    /// Returns the broker's reader, which the first remote read creates.
+    pub(crate) fn reader(&self) -> &RemoteLogReader {
+        self.reader.get_or_init(|| {
+            let tasks = self.env.tasks.clone();
+            let spawn = move |download: BoxFuture<'static, ()>| {
+                let stop = tasks.token();
+                tasks.spawn("remote-download", 0, async move { _ = stop.run_until_cancelled(download).await });
+            };
+            RemoteLogReader::new(self.config.cache_bytes, Arc::new(spawn))
+        })
+    }
+
+    /// Returns the bytes that count against `remote_storage.cache_bytes`.
+    pub fn cached_bytes(&self) -> u64 {
+        self.reader.get().map_or(0, RemoteLogReader::cached_bytes)
     }
 
     /// Returns access for one upload or one cleanup pass.

@@ -7,3 +7,5 @@ pub(crate) mod leader_tasks;
 pub(crate) mod purged_topics;
 mod upload;
 pub(crate) mod upload_status;
+pub(crate) mod read_failure;
+pub(crate) mod reads;

@@ -7,11 +7,12 @@ use std::sync::atomic::AtomicBool;
 use engine::partition::Replica;
 use engine::queue::{OffsetRanges, QueueDefinition, RecordRetryState};
 use tokio::sync::{mpsc, oneshot};
+use wire::api_error::ApiError;
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
-use crate::queues::runtime::actor::deliver::PartitionDelivery;
+use crate::queues::runtime::actor::partition_delivery::PartitionDelivery;
 use crate::queues::runtime::actor::partition_leader_state::ItemResultsSender;
 
 /// A partition that this broker leads.
@@ -75,7 +76,8 @@ pub(crate) struct PendingReceive {
     pub(crate) share_partitions: Option<BTreeSet<TopicIdPartition>>,
     /// Set once records are leased for this request. The reply follows when they are loaded.
     pub(crate) is_served: Arc<AtomicBool>,
-    pub(crate) reply: oneshot::Sender<Vec<PartitionDelivery>>,
+    /// Fails only with `no_wait`, if remote storage does not return the remaining records.
+    pub(crate) reply: oneshot::Sender<Result<Vec<PartitionDelivery>, ApiError>>,
 }
 
 impl PendingReceive {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use engine::queue::{DeliveryPolicy, PendingDeadLetter, QueueDefinition, QueueDispatcher};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::TopicIdPartition;
 
 use super::command_handling::{next_jitter, settle_in_partition};
@@ -21,6 +22,8 @@ use crate::queues::runtime::actor::partition_leader_state::{
 const PARTITION_BACKOFF: Duration = Duration::from_millis(100);
 /// Backoff after a dead letter could not be written.
 const DEAD_LETTER_BACKOFF: Duration = Duration::from_secs(5);
+/// Delay of records that remote storage does not return, so that they do not block local records.
+const REMOTE_RECORD_DELAY_MS: i64 = 10_000;
 
 impl QueueTask {
     pub(super) fn handle_event(&mut self, event: QueueIoCompletion) {
@@ -63,16 +66,42 @@ impl QueueTask {
             QueueIoCompletion::AcksWritten(id, generation, written, result) => {
                 self.on_acks_written(id, generation, written, &result)
             }
-            QueueIoCompletion::Delivered(undelivered) => {
+QueueIoCompletion::Downloaded(id, generation, result) => {
+let now_ms = self.update_time();
+    let Some(partition) = self.current_partition(id, generation) else { return };
+    partition.in_flight.downloading = false;
+if let (Err(_), Some(dispatcher)) = (&result, &mut partition.dispatcher) {
+    dispatcher.postpone_before(partition.replica.local_start().0, now_ms + REMOTE_RECORD_DELAY_MS, now_ms);
+}
+    record_read_result(partition, result);
+}
+QueueIoCompletion::Delivered(undelivered, unserved) => {
+    self.on_undelivered(undelivered);
+    if let Some(waiter) = unserved {
+        waiter.is_served.store(false, Ordering::Relaxed);
+        self.waiters.push_front(waiter);
+    }
+}
+            QueueIoCompletion::DeadLettersWritten(id, generation, results) => {
+                self.on_dead_letters_written(id, generation, results)
+            }
+        }
+    }
+
+fn on_undelivered(&mut self, undelivered: Vec<UndeliveredRecords>) {
                 let now_ms = self.update_time();
                 for UndeliveredRecords { partition_id: id, generation, records, reason } in undelivered {
-                    let Some(partition) = self.current_partition(id, generation) else { continue };
+                    let current = self.partitions.get_mut(&id).filter(|partition| partition.generation == generation);
+let Some(partition) = current else { continue };
+if let UndeliveredReason::NotDownloaded(offset) = reason {
+    partition_io::start_download(partition, offset, &self.ops);
+}
                     match (reason, &mut partition.dispatcher) {
                         (UndeliveredReason::Failed(error), _) => {
                             partition.reset_dispatcher(&error);
                             back_off(partition, &error);
                         }
-                        (UndeliveredReason::NotSent, Some(dispatcher)) => {
+                        (UndeliveredReason::NotSent | UndeliveredReason::NotDownloaded(_), Some(dispatcher)) => {
                             // Undo in reverse order, because requeuing a record also revokes the leases of
                             // later records with the same key.
                             let reversed = records.iter().rev();
@@ -90,11 +119,6 @@ impl QueueTask {
                     }
                 }
             }
-            QueueIoCompletion::DeadLettersWritten(id, generation, results) => {
-                self.on_dead_letters_written(id, generation, results)
-            }
-        }
-    }
 
     fn on_dead_letters_written(
         &mut self,
@@ -170,12 +194,8 @@ impl QueueTask {
         let filter = self.filter.take();
         if let Some(partition) = self.current_partition(id, generation) {
             partition.in_flight.reading = false;
-            match chunk {
-                Ok(chunk) => {
-                    partition_io::add_chunk(partition, chunk, &queue, filter.as_ref(), now_ms, &read_ahead)
-                }
-                Err(error) => back_off(partition, &error),
-            }
+let result = chunk.map(|chunk| partition_io::add_chunk(partition, chunk, &queue, filter.as_ref(), now_ms, &read_ahead));
+record_read_result(partition, result);
             partition.update_budget(&read_ahead);
         }
         self.filter = filter;
@@ -187,6 +207,16 @@ fn delivery_policy(queue: &QueueDefinition) -> DeliveryPolicy {
     DeliveryPolicy {
         keyed: settings.mode == engine::queue::QueueMode::KeyedQueue,
         max_attempts: settings.max_attempts,
+    }
+}
+
+fn record_read_result(partition: &mut QueuePartitionLeaderState, result: Result<(), ApiError>) {
+    match result {
+        Ok(()) => partition.remote_error = None,
+        Err(error) if error.code == ErrorCode::RemoteStorageUnavailable => {
+            partition.remote_error = Some((error, Instant::now()));
+        }
+        Err(error) => back_off(partition, &error),
     }
 }
 

@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::metadata::feature_level;
 use engine::partition::Replica;
-use engine::queue::{DispatchedRecord, DispatcherInputRecord, OffsetRanges, QueueId};
+use engine::queue::{DispatchedRecord, DispatcherInputRecord, QueueId};
 use futures::future::join_all;
-use tokio::sync::oneshot;
 use wire::api_error::ApiError;
-use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
+use wire::error_code::ErrorCode;
+use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition};
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::OwnedRecord;
 
-use crate::queues::lease_token::{LeaseToken, OffsetRun};
-use crate::queues::request_response_types::LeasedRecord;
+use crate::queues::runtime::actor::partition_delivery::{DeliveredRecord, PartitionDelivery};
+use crate::queues::runtime::actor::command::PendingReceive;
 use crate::queues::runtime::actor::io_completion::{
     QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
@@ -36,59 +37,6 @@ pub(crate) struct PendingLeasedDelivery {
     replica: Arc<Replica>,
     leader_check: Arc<SharedLeadershipCheck>,
     records: Vec<DispatchedRecord>,
-}
-
-/// The records that a worker receives from one partition. The receiver builds their leases, which keeps that
-/// work out of the queue task.
-pub(crate) struct PartitionDelivery {
-    pub(crate) partition_id: TopicIdPartition,
-    pub(crate) topic: Arc<str>,
-    pub(crate) epoch: LeaderEpoch,
-    pub(crate) records: Vec<DeliveredRecord>,
-    queue: QueueId,
-    checksum_topic: Option<TopicId>,
-    includes_offsets: bool,
-}
-
-/// A loaded record. See [`DispatchedRecord`] for the other fields.
-pub(crate) struct DeliveredRecord {
-    pub(crate) record: Arc<OwnedRecord>,
-    pub(crate) attempt: u32,
-    pub(crate) until_ms: i64,
-    failures: u32,
-    lease: u64,
-}
-
-impl PartitionDelivery {
-    /// The lease of one record, which is part of this run of delivered offsets.
-    pub(crate) fn lease_token(&self, delivered: &DeliveredRecord, run: OffsetRun) -> LeaseToken {
-        let tp = TopicPartition { topic: self.topic.to_string(), partition: self.partition_id.partition };
-        let run = self.includes_offsets.then_some(run);
-        LeaseToken::new(self.queue, self.checksum_topic, tp, delivered.record.offset.0, delivered.lease, run)
-    }
-
-    /// The records with their leases in text form.
-    pub(crate) fn leased_records(&self) -> impl Iterator<Item = LeasedRecord> {
-        let mut offsets = OffsetRanges::default();
-        for DeliveredRecord { record, .. } in &self.records {
-            offsets.add(record.offset.0, record.offset.0 + 1);
-        }
-        let runs: BTreeMap<u64, u64> = offsets.iter().collect();
-        self.records.iter().map(move |delivered| {
-            let offset = delivered.record.offset.0;
-            let run =
-                runs.range(..=offset).next_back().map_or((offset, 1), |(first, end)| (*first, end - first));
-            LeasedRecord {
-                topic: self.topic.to_string(),
-                partition: self.partition_id.partition,
-                record: delivered.record.clone(),
-                lease: self.lease_token(delivered, run).to_string(),
-                attempt: delivered.attempt,
-                failures: delivered.failures,
-                lease_until_ms: delivered.until_ms,
-            }
-        })
-    }
 }
 
 /// The records that can be sent to the worker, and the offsets of those that cannot.
@@ -144,7 +92,7 @@ impl PendingLeasedDelivery {
             .map(|leased| leased.bytes)
             .sum::<usize>();
         let (loaded, scanned) =
-            read_offsets(&self.replica, &missing, budget.saturating_sub(cached_bytes)).await?;
+            read_offsets(&self.replica, &missing, budget.saturating_sub(cached_bytes), Duration::ZERO).await?;
         let read_bytes = loaded.iter().map(|record| DispatcherInputRecord::size(record)).sum::<usize>();
         let loaded: BTreeMap<u64, Arc<OwnedRecord>> =
             loaded.into_iter().map(|record| (record.offset.0, record)).collect();
@@ -223,9 +171,9 @@ fn first_overflowing_offset(
 /// response reaches `max_bytes`.
 pub(crate) async fn deliver(
     deliveries: Vec<PendingLeasedDelivery>,
-    max_bytes: usize,
-    reply: oneshot::Sender<Vec<PartitionDelivery>>,
+    request: PendingReceive,
 ) -> QueueIoCompletion {
+    let (max_bytes, mut needs_download) = (request.max_bytes, false);
     let confirmed = join_all(deliveries.into_iter().map(|delivery| async {
         let confirmed = delivery.confirm_leadership().await;
         (delivery, confirmed)
@@ -254,13 +202,22 @@ pub(crate) async fn deliver(
                     delivery.undelivered(|offset| deferred.contains(&offset), UndeliveredReason::NotSent),
                 );
             }
+            Err(error) if error.code == ErrorCode::RemoteStorageUnavailable => {
+                let missing = delivery.records.iter().filter(|leased| leased.record.is_none());
+                let first = missing.map(|leased| leased.offset).min().unwrap_or_default();
+                undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::NotDownloaded(first)));
+                needs_download = true;
+            }
             Err(error) => undelivered.push(delivery.undelivered(|_| true, UndeliveredReason::Failed(error))),
         }
     }
-    if reply.send(records).is_err() {
+    if needs_download && records.is_empty() {
+        return QueueIoCompletion::Delivered(undelivered, Some(request));
+    }
+    if request.reply.send(Ok(records)).is_err() {
         undelivered.extend(sent);
     }
-    QueueIoCompletion::Delivered(undelivered)
+    QueueIoCompletion::Delivered(undelivered, None)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use futures::stream::FuturesUnordered;
 use wire::api_error::ApiError;
 use wire::ids::TopicIdPartition;
 
+use crate::queues::runtime::actor::command::PendingReceive;
 use crate::queues::runtime::actor::partition_leader_state::{
     LoadedAckState, PendingItemResult, RecordsReadFromLog,
 };
@@ -19,9 +20,12 @@ pub(crate) enum QueueIoCompletion {
     Initialized(TopicIdPartition, u64, Result<LoadedAckState, ApiError>),
     Read(TopicIdPartition, u64, Result<RecordsReadFromLog, ApiError>),
     Readable(TopicIdPartition),
+    /// The wait for the download of a ready record ended.
+    Downloaded(TopicIdPartition, u64, Result<(), ApiError>),
     AcksWritten(TopicIdPartition, u64, InFlightAckStateWrite, Result<(), ApiError>),
-    /// A delivery finished. Lists the records that did not reach the worker.
-    Delivered(Vec<UndeliveredRecords>),
+    /// A delivery finished. Lists the records that did not reach the worker, and returns the request if it
+    /// has to wait for a download.
+    Delivered(Vec<UndeliveredRecords>, Option<PendingReceive>),
     /// Dead letters were written, with the result for each record.
     DeadLettersWritten(TopicIdPartition, u64, Vec<(PendingDeadLetter, Result<(), ApiError>)>),
 }
@@ -45,6 +49,8 @@ pub(crate) struct UndeliveredRecords {
 pub(crate) enum UndeliveredReason {
     /// The worker disconnected, or the response was full.
     NotSent,
+    /// The record at this offset must be downloaded from remote storage first.
+    NotDownloaded(u64),
     /// Retention removed the records.
     Removed,
     /// The leadership check or the read from the partition failed.

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use engine::metadata::group_config::SHARE_MAX_RECORD_LOCKS;
-use engine::queue::{LeaseRequestOptions, QueueDispatcher};
+use engine::queue::LeaseRequestOptions;
 use wire::ids::TopicIdPartition;
 
 use super::QueueTask;
@@ -24,10 +24,7 @@ impl QueueTask {
 
     /// Delivers ready records to the waiting workers in FIFO order.
     pub(super) fn serve_waiters(&mut self, now_ms: i64) {
-        let is_ready = |partition: &QueuePartitionLeaderState| {
-            !partition.replica.is_restoring()
-                && partition.dispatcher.as_ref().is_some_and(QueueDispatcher::is_ready)
-        };
+        let is_ready = QueuePartitionLeaderState::can_lease;
         // Share consumers that do not read the ready partitions keep their place in the order.
         let mut skipped = Vec::new();
         while self.partitions.values().any(is_ready)
@@ -41,7 +38,7 @@ impl QueueTask {
                 skipped.push(waiter);
             } else {
                 waiter.is_served.store(true, Ordering::Relaxed);
-                self.ops.push(Box::pin(deliver(deliveries, waiter.max_bytes, waiter.reply)));
+                self.ops.push(Box::pin(deliver(deliveries, waiter)));
             }
         }
         skipped.into_iter().rev().for_each(|waiter| self.waiters.push_front(waiter));
@@ -75,11 +72,11 @@ impl QueueTask {
                 break;
             }
             let Some(partition) =
-                self.partitions.get_mut(&id).filter(|partition| !partition.replica.is_restoring())
+                self.partitions.get_mut(&id).filter(|partition| partition.can_lease())
             else {
                 continue;
             };
-            let Some(dispatcher) = partition.dispatcher.as_mut().filter(|dispatcher| dispatcher.is_ready())
+            let Some(dispatcher) = partition.dispatcher.as_mut()
             else {
                 continue;
             };

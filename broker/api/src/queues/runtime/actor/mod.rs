@@ -11,6 +11,7 @@ mod completion_handling;
 pub(crate) mod deliver;
 pub(crate) mod io_completion;
 mod leasing;
+pub(crate) mod partition_delivery;
 pub(crate) mod partition_io;
 pub(crate) mod partition_leader_state;
 pub(crate) mod settle;
@@ -160,16 +161,7 @@ impl QueueTask {
             self.serve_waiters(now_ms);
         }
         if self.waiters.iter().any(|waiter| waiter.no_wait) {
-            let busy: Vec<_> =
-                self.partitions.values().filter(|partition| !is_exhausted(partition)).collect();
-            let is_finished = |waiter: &PendingReceive| {
-                waiter.no_wait && (is_paused || !busy.iter().any(|partition| waiter.reads(&partition.id)))
-            };
-            let (finished, waiters) = self.waiters.drain(..).partition(is_finished);
-            self.waiters = waiters;
-            Vec::from(finished)
-                .into_iter()
-                .for_each(|waiter: PendingReceive| drop(waiter.reply.send(Vec::new())));
+self.finish_no_wait_requests(is_paused);
         }
         if !self.delayed_queries.is_empty() && self.partitions.values().all(is_caught_up) {
             for ListDelayedCommand { from, limit, reply } in std::mem::take(&mut self.delayed_queries) {
@@ -212,6 +204,20 @@ impl QueueTask {
             partition_io::flush_outbox(partition, id, self.last_time.0, &mut self.writing, ops);
             if !is_idle && self.queue.settings.paused.is_none() && !partition.replica.is_restoring() {
                 partition_io::start_read(partition, ops);
+            }
+        }
+    }
+
+    /// Responds to the requests that do not wait, unless a partition is about to have records for them. Records that
+    /// remote storage withholds are reported as an error, because an empty response means that the queue is drained.
+    fn finish_no_wait_requests(&mut self, is_paused: bool) {
+        let busy: Vec<_> = self.partitions.values().filter(|partition| !is_paused && !is_exhausted(partition)).collect();
+        for waiter in std::mem::take(&mut self.waiters) {
+            let awaited = busy.iter().filter(|partition| waiter.reads(&partition.id));
+            let errors: Option<Vec<_>> = awaited.map(|partition| partition.recent_remote_error()).collect();
+            match errors.filter(|_| waiter.no_wait) {
+                Some(mut errors) => drop(waiter.reply.send(errors.pop().cloned().map_or(Ok(Vec::new()), Err))),
+                None => self.waiters.push_back(waiter),
             }
         }
     }

@@ -5,17 +5,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::partition::Replica;
+use engine::partition::{Isolation, REMOTE_READ_WAIT, Replica, slow_download_error};
 use engine::queue::{
     AckChange, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
     QueueDispatcher, QueueId, QueueStartPosition, key_hash,
 };
 use engine::raft::ClusterTimeSample;
+use futures::future::OptionFuture;
 use mutant::Mutant;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{TopicIdPartition, TopicPartition};
+use wire::ids::{Offset, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
 use crate::queues::runtime::actor::io_completion::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
@@ -29,6 +30,8 @@ use crate::records::produce_types::EXPIRES_AT_HEADER;
 
 /// Timeout for reading or writing the ack state.
 const ACK_STATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Backoff after remote storage has failed a read.
+const REMOTE_BACKOFF: Duration = Duration::from_millis(500);
 /// Maximum number of dead letters per write operation and partition. Their source batches are read once for
 /// all of them.
 const DEAD_LETTER_BATCH_SIZE: usize = 1_000;
@@ -174,20 +177,48 @@ pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlig
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
     if from < replica.last_stable_offset().0 {
         partition.in_flight.reading = true;
+        let backoff = remote_backoff(partition);
         ops.push(Box::pin(async move {
-            QueueIoCompletion::Read(id, generation, read_chunk(&replica, from).await)
+            backoff.await;
+            QueueIoCompletion::Read(id, generation, read_chunk(&replica, from, REMOTE_READ_WAIT).await)
         }));
     } else if !partition.in_flight.watching_log {
         partition.in_flight.watching_log = true;
         let dropped = partition.dropped.clone();
         ops.push(Box::pin(async move {
             tokio::select! {
-                () = replica.wait_readable(wire::ids::Offset(from)) => {}
+                () = replica.wait_readable(Offset(from)) => {}
                 () = dropped.cancelled() => {}
             }
             QueueIoCompletion::Readable(id)
         }));
     }
+}
+
+/// Suspends leasing until the remote record at `offset` is downloaded. A lease that waited for the download could
+/// expire, which counts as a delivery attempt.
+pub(crate) fn start_download(partition: &mut QueuePartitionLeaderState, offset: u64, ops: &InFlightOps) {
+    if std::mem::replace(&mut partition.in_flight.downloading, true) {
+        return;
+    }
+    let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
+    let backoff = remote_backoff(partition);
+    ops.push(Box::pin(async move {
+        backoff.await;
+        let offset = Offset(offset).max(replica.log_start());
+        // The record is not read afterwards, so that the cache holds it for the delivery.
+        let result = match replica.fetch_or_download(offset, 1, Isolation::Committed).await {
+            Ok((_, Some(download))) => {
+                timeout(REMOTE_READ_WAIT, download.finished()).await.map_err(|_| slow_download_error(&replica.name()))
+            }
+            result => result.map(drop),
+        };
+        QueueIoCompletion::Downloaded(id, generation, result)
+    }));
+}
+
+fn remote_backoff(partition: &QueuePartitionLeaderState) -> OptionFuture<Sleep> {
+    partition.remote_error.as_ref().map(|(_, at)| sleep_until(*at + REMOTE_BACKOFF)).into()
 }
 
 /// Starts writing the outbox, unless `writing` shows that a write for this partition is already in flight.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use engine::partition::Replica;
+use engine::partition::{Isolation, Replica};
 use engine::queue::{
     AckChange, AckState, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueDispatcher, QueueId,
     RecordRetryState,
@@ -25,6 +25,8 @@ use crate::queues::request_response_types::RequestedSettlement;
 
 /// Timeout for a quorum to confirm that this replica is still the leader.
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an error of remote storage is reported to workers. A retry ends within this time.
+const REMOTE_ERROR_LIFETIME: Duration = Duration::from_secs(3);
 /// Maximum number of bytes per read from the log.
 const MAX_READ_BYTES: usize = 512 << 10;
 /// Maximum decompressed size of one batch. Equal to the limit for producers.
@@ -59,6 +61,8 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) backoff_until: Option<Instant>,
     /// After a failed dead-letter write, none is retried before this time.
     pub(crate) dlq_backoff_until: Option<Instant>,
+    /// The error of the latest read and its time, if remote storage caused it. Unlike a backoff, it delays only reads.
+    pub(crate) remote_error: Option<(ApiError, Instant)>,
     pub(crate) outbox: BufferedAckChanges,
     pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
     /// Settlements that arrived while there was no dispatcher.
@@ -72,6 +76,17 @@ pub(crate) struct QueuePartitionLeaderState {
 }
 
 impl QueuePartitionLeaderState {
+    /// True if records are ready and can be loaded.
+    pub(crate) fn can_lease(&self) -> bool {
+        !self.replica.is_restoring()
+            && !self.in_flight.downloading
+            && self.dispatcher.as_ref().is_some_and(QueueDispatcher::is_ready)
+    }
+
+    pub(crate) fn recent_remote_error(&self) -> Option<&ApiError> {
+        self.remote_error.as_ref().filter(|(_, at)| at.elapsed() < REMOTE_ERROR_LIFETIME).map(|(error, _)| error)
+    }
+
     /// True if the offset is in the log and is not acknowledged.
     pub(crate) fn is_unacked(&self, queue: QueueId, offset: u64) -> bool {
         let is_acked =
@@ -112,6 +127,8 @@ pub(crate) struct LoadedAckState {
 pub(crate) struct PartitionOpsInFlight {
     pub(crate) initializing: bool,
     pub(crate) reading: bool,
+    /// A ready record is being downloaded from remote storage.
+    pub(crate) downloading: bool,
     pub(crate) watching_log: bool,
     pub(crate) dead_lettering: bool,
 }
@@ -264,6 +281,7 @@ impl QueuePartitionLeaderState {
             init_failed: false,
             backoff_until: None,
             dlq_backoff_until: None,
+remote_error: None,
             outbox: BufferedAckChanges::default(),
             dead_letters: VecDeque::new(),
             deferred: Vec::new(),
@@ -317,9 +335,9 @@ pub(crate) struct RecordsReadFromLog {
 }
 
 /// Reads committed records starting at `from`, or at the log start offset if retention has removed `from`.
-pub(crate) async fn read_chunk(replica: &Replica, from: u64) -> Result<RecordsReadFromLog, ApiError> {
+pub(crate) async fn read_chunk(replica: &Replica, from: u64, remote_wait: Duration) -> Result<RecordsReadFromLog, ApiError> {
     let from = from.max(replica.log_start().0);
-    let fetched = replica.fetch(Offset(from), MAX_READ_BYTES).await?;
+    let fetched = replica.fetch_within(Offset(from), MAX_READ_BYTES, Isolation::Committed, remote_wait).await?;
     let (mut records, mut decompressed, mut next_offset) = (Vec::new(), 0, from);
     for batch in &fetched.batches {
         if decompressed >= MAX_DECOMPRESSED_READ_BYTES {
@@ -337,15 +355,20 @@ pub(crate) async fn read_chunk(replica: &Replica, from: u64) -> Result<RecordsRe
 }
 
 /// Reads the records at the given ascending offsets, skipping those that no longer exist. Stops once it has
-/// read `max_bytes`. Also returns the number of offsets that it processed.
+/// read `max_bytes`, or at a later record that remote storage does not return within `remote_wait`.
+/// Also returns the number of offsets that it processed.
 pub(crate) async fn read_offsets(
     replica: &Replica,
     offsets: &[u64],
     max_bytes: usize,
+ remote_wait: Duration,
 ) -> Result<(Vec<Arc<OwnedRecord>>, usize), ApiError> {
     let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
     while let Some(first) = offsets.get(scanned).filter(|_| found.is_empty() || bytes < max_bytes) {
-        let chunk = read_chunk(replica, *first).await?;
+        let chunk = match read_chunk(replica, *first, remote_wait).await {
+    Err(error) if scanned > 0 && error.code == ErrorCode::RemoteStorageUnavailable => break,
+    chunk => chunk?,
+};
         // A chunk of only markers, aborted or compacted batches has no records, but later offsets may still exist.
         if chunk.next_offset <= *first {
             scanned = offsets.len();

@@ -1,0 +1,133 @@
+//! Reads the records of a replica that are only in remote storage.
+//!
+//! A failure here is always retriable, and never marks the replica as damaged: all replicas share the objects, so
+//! rebuilding one would repair nothing.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::locked;
+use partition_log::{BufferBackedBatches, RemoteSegment, RemoteSegmentList};
+use remote_log::{PendingDownload, RemotePartition, RemoteReadError, TimeLookup, partition_dir};
+use tokio::time::{Instant, timeout};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::Offset;
+
+use super::connection::RemoteAccess;
+use super::read_failure::RemoteReadFailure;
+use crate::partition::replica::Replica;
+use crate::partition::shared_replica_state::RETRY_AFTER_MS;
+
+/// How long a lookup by timestamp waits for its downloads. They continue, so a retry gets further.
+const TIME_LOOKUP_WAIT: Duration = Duration::from_secs(5);
+/// Retry delay suggested after a failed download.
+const FAILURE_RETRY_AFTER_MS: u32 = 500;
+
+pub(crate) enum RemoteReadOutcome {
+    Data(BufferBackedBatches),
+    Pending(PendingDownload),
+    /// The requested range has no batch below this offset.
+    GapUntil(Offset),
+}
+
+/// Returns the error for a read of the named partition that stopped waiting for its download.
+#[must_use]
+pub fn slow_download_error(partition: &str) -> ApiError {
+    let message = format!("remote storage has not returned the records of {partition} yet");
+    ApiError::new(ErrorCode::RemoteStorageUnavailable, message)
+        .reason("the store is slow or does not respond, or other downloads fill remote_storage.cache_bytes")
+        .retry_after_ms(RETRY_AFTER_MS)
+}
+
+impl Replica {
+    /// Returns the latest failed remote read, unless its offset has been read or deleted since.
+    #[must_use]
+    pub fn remote_read_failure(&self) -> Option<RemoteReadFailure> {
+        let failure = locked(&self.read_failure).clone();
+        failure.filter(|failure| failure.offset >= self.log_start())
+    }
+
+    /// Reads from the cache, or starts the download.
+    pub(crate) fn read_remote(&self, offsets: Range<Offset>, max_bytes: usize) -> Result<RemoteReadOutcome, ApiError> {
+        let (list, from) = (self.remote_segments(), offsets.start);
+        let segments = self.remote_only_segments(&list, from)?;
+        match self.core().remote.reader().read(&self.remote_partition()?, segments, offsets, max_bytes) {
+            Ok((batches, next)) => {
+                locked(&self.read_failure).take_if(|failure| (from..next).contains(&failure.offset));
+                Ok(if batches.is_empty() { RemoteReadOutcome::GapUntil(next) } else { RemoteReadOutcome::Data(batches) })
+            }
+            Err(RemoteReadError::Pending(download)) => Ok(RemoteReadOutcome::Pending(download)),
+            Err(error) => {
+                self.record_read_failure(from, &error);
+                Err(self.remote_error(&error))
+            }
+        }
+    }
+
+    pub(crate) async fn find_remote_by_time(
+        &self,
+        lookup: TimeLookup<'_>,
+        deadline: Instant,
+    ) -> Result<Option<(Offset, i64)>, ApiError> {
+        let (list, partition) = (self.remote_segments(), self.remote_partition()?);
+        if list.end() < Some(lookup.offsets.end) {
+            return Err(self.unlisted_error());
+        }
+        // The error must reach the client before the client's own deadline.
+        let wait = (deadline.saturating_duration_since(Instant::now()) / 4 * 3).min(TIME_LOOKUP_WAIT);
+        let search = Box::pin(self.core().remote.reader().find_by_time(&partition, list.segments(), lookup));
+        let found = timeout(wait, search).await.map_err(|_| slow_download_error(&self.name()))?;
+        found.map_err(|error| self.remote_error(&error))
+    }
+
+    /// The segment that contains `from`, and the later ones that begin below the local start.
+    fn remote_only_segments<'a>(&self, list: &'a RemoteSegmentList, from: Offset) -> Result<&'a [RemoteSegment], ApiError> {
+        list.find(from).ok_or_else(|| self.unlisted_error())?;
+        let (segments, local_start) = (list.segments(), self.local_start());
+        let first = segments.partition_point(|segment| segment.next <= from);
+        let end = segments.partition_point(|segment| segment.base < local_start);
+        Ok(&segments[first..end.max(first + 1)])
+    }
+
+    /// A replica that replays its WAL or awaits a snapshot can lack the entries for records that it has deleted.
+    fn unlisted_error(&self) -> ApiError {
+        let message = format!("this replica of {} does not know its remote segments yet", self.name());
+        ApiError::new(ErrorCode::NotReady, message).retry_after_ms(RETRY_AFTER_MS)
+    }
+
+    fn remote_partition(&self) -> Result<RemotePartition, ApiError> {
+        let (core, remote) = (self.core(), self.core().remote.clone());
+        let RemoteAccess { store, cluster, keys } = remote.for_reading()?;
+        let timeout = remote.env.remote_tuning.request_timeout;
+        let observer = Arc::new(move |result: Result<u64, &RemoteReadError>| match result {
+            Ok(bytes) => remote.record_read(bytes),
+            Err(error) => remote.record_error(error),
+        });
+        Ok(RemotePartition { store, dir: partition_dir(cluster, core.topic, core.partition.0), keys, timeout, observer })
+    }
+
+    fn record_read_failure(&self, offset: Offset, error: &RemoteReadError) {
+        let is_damaged = matches!(error, RemoteReadError::Unreadable { .. });
+        let was_damaged = self.remote_read_failure().is_some_and(|failure| failure.is_damaged);
+        if is_damaged && !was_damaged {
+            tracing::error!(partition = %self.name(), %error, "failed to read remote records");
+        }
+        // An outage must not hide the damage.
+        if is_damaged || !was_damaged {
+            *locked(&self.read_failure) = Some(RemoteReadFailure { offset, message: error.to_string(), is_damaged });
+        }
+    }
+
+    fn remote_error(&self, error: &RemoteReadError) -> ApiError {
+        let (code, name) = (ErrorCode::RemoteStorageUnavailable, self.name());
+        let error = match error {
+            RemoteReadError::Unreadable { offsets, .. } => ApiError::new(code, error.to_string())
+                .reason(format!("offsets {} to {} of {name} cannot be read without it", offsets.start, offsets.end.0 - 1))
+                .hint(format!("restore the object, or continue reading at offset {}", offsets.end)),
+            _ => ApiError::new(code, format!("failed to read {name} from remote storage")).reason(error.to_string()),
+        };
+        error.retry_after_ms(FAILURE_RETRY_AFTER_MS)
+    }
+}
