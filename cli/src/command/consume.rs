@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod group;
+pub(crate) mod notices;
 mod offset_ranges;
 mod printer;
 
@@ -16,6 +17,7 @@ use wire::error_code::ErrorCode;
 use wire::place::{LogPosition, Range};
 
 use self::args::ConsumeArgs;
+use self::notices::NoticeReporter;
 use self::offset_ranges::{POLL_TIMEOUT, RemainingOffsetRange, ResolvedOffsetRanges};
 use self::printer::RecordPrinter;
 use crate::context::CommandContext;
@@ -66,9 +68,11 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
     let mut consumer = fetch_client.consumer(ConsumerConfig { filter, ..ConsumerConfig::default() })?;
     let is_recreated = Arc::new(AtomicBool::new(false));
     let recreated = Arc::clone(&is_recreated);
+let notices = NoticeReporter::default();
+let report = notices.listener();
     consumer.on_notice(move |notice| {
         recreated.fetch_or(matches!(notice, Notice::Recreated { .. }), Ordering::Relaxed);
-        stderr_messages::note(&notice.to_string());
+        report(notice);
     });
     let mut reader = TopicReader {
         context,
@@ -76,6 +80,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
         consumer,
         printer: RecordPrinter::new(context, args, fetch_client),
         is_recreated,
+notices,
     };
     let work = async {
         if args.follow {
@@ -112,6 +117,7 @@ struct TopicReader<'a> {
     printer: RecordPrinter,
     /// Set when the topic has been deleted and recreated since the command started.
     is_recreated: Arc<AtomicBool>,
+notices: NoticeReporter,
 }
 
 impl TopicReader<'_> {
@@ -205,10 +211,9 @@ impl TopicReader<'_> {
                 return Ok(partitions.filter_map(start_position).collect());
             }
             if !std::mem::replace(&mut notified, true) {
-                stderr_messages::note(&format!(
-                    "waiting for partitions without a leader: {}",
-                    offset_ranges::format_unavailable(&plan.missing)
-                ));
+let is_remote = plan.missing.values().all(|error| error.code == ErrorCode::RemoteStorageUnavailable);
+let cause = if is_remote { "remote storage" } else { "partitions without a leader" };
+stderr_messages::note(&format!("waiting for {cause}: {}", offset_ranges::format_unavailable(&plan.missing)));
             }
             tokio::time::sleep(POLL_TIMEOUT).await;
         }
@@ -234,7 +239,7 @@ impl TopicReader<'_> {
             if !ranges.values().all(RemainingOffsetRange::is_exhausted)
                 && last_progress.elapsed() > self.context.timeout()
             {
-                return Err(self.timeout_error(&ranges));
+                return Err(self.notices.remote_error().map_or_else(|| self.timeout_error(&ranges), CommandFailure::Api));
             }
         }
         if self.reached_count() { Ok(()) } else { offset_ranges::check_all_read(&missing) }
@@ -246,6 +251,7 @@ impl TopicReader<'_> {
         ranges: &mut BTreeMap<u32, RemainingOffsetRange>,
     ) -> Result<bool, CommandFailure> {
         let records = self.consumer.poll(self.context.timeout().min(POLL_TIMEOUT)).await?;
+self.notices.record_progress(&records);
         if self.is_recreated.load(Ordering::Relaxed) {
             let message =
                 format!("topic {:?} was deleted and recreated while it was being read", self.args.topic);

@@ -16,6 +16,7 @@ use wire::topic_name::AUDIT;
 
 use self::args::{AuditCommand, AuditFilter};
 use super::format_helpers::non_empty;
+use crate::command::consume::notices::NoticeReporter;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{
@@ -86,6 +87,7 @@ struct AuditLogReader<'a> {
 impl<'a> AuditLogReader<'a> {
     async fn open(context: &'a CommandContext, client: &Client) -> Result<Self, CommandFailure> {
         let mut consumer = client.consumer(ConsumerConfig::default())?;
+consumer.on_notice(NoticeReporter::default().listener());
         let assigned = consumer.assign([(AUDIT, 0)]).await;
         assigned.map_err(|error| match error.code() {
             ErrorCode::UnknownTopic => {

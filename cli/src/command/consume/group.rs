@@ -15,6 +15,7 @@ use wire::place::{LogPosition, Range};
 use wire::{pb, topic_name};
 
 use super::args::ConsumeArgs;
+use super::notices::NoticeReporter;
 use super::offset_ranges::{self, POLL_TIMEOUT, UnavailablePartitions};
 use super::printer::RecordPrinter;
 use crate::context::CommandContext;
@@ -53,7 +54,6 @@ pub(super) async fn run(
     // From here on the member may have joined the group, so it must leave cleanly on an interrupt.
     let mut interrupts = TerminationSignals::listen()?;
     member.subscribe([&args.topic])?;
-    member.on_notice(|notice| stderr_messages::note(&notice.to_string()));
     let stop = CancellationToken::new();
     let work = async {
         let mut printer = RecordPrinter::new(context, args, client);
@@ -138,8 +138,11 @@ impl<'a> GroupReader<'a> {
         member: &mut GroupConsumer,
         printer: &mut RecordPrinter,
     ) -> Result<(), CommandFailure> {
+let notices = NoticeReporter::default();
+member.on_notice(notices.listener());
         while args.count != Some(printer.printed) {
             let records = poll_records(args, member).await?;
+notices.record_progress(&records);
             printer.prepare(&records).await?;
             records.iter().for_each(|record| printer.print(record));
             printer.flush().await?;
@@ -166,7 +169,8 @@ impl<'a> GroupReader<'a> {
             }
             if self.last_progress.elapsed() > self.idle_timeout && !self.may_receive_partitions(member).await
             {
-                return Err(timeout_error(self.idle_timeout, member, self.group));
+                let timeout = || timeout_error(self.idle_timeout, member, self.group);
+return Err(notices.remote_error().map_or_else(timeout, CommandFailure::Api));
             }
         }
         Ok(())

@@ -12,6 +12,7 @@ use wire::ids::PartitionIndex;
 use wire::place::{LogPosition, Range};
 
 use super::args::ConsumeArgs;
+use super::notices::NoticeReporter;
 use crate::exit_codes::{CommandFailure, UNAVAILABLE, exit_code};
 use crate::output::join_truncated;
 use crate::relative_time_resolution;
@@ -230,6 +231,8 @@ async fn find_last_records(
     count: u64,
 ) -> Result<u64, ApiError> {
     let mut consumer = client.consumer(ConsumerConfig::default()).map_err(ClientError::into_api)?;
+let notices = NoticeReporter::default();
+consumer.on_notice(notices.listener());
     let (mut missing, mut window) = (count, count);
     while missing > 0 {
         if unread.end.saturating_sub(unread.start) <= missing {
@@ -246,15 +249,14 @@ async fn find_last_records(
         let (mut found, mut next, mut last_progress) = (VecDeque::new(), start, Instant::now());
         while next < unread.end {
             let records = consumer.poll(SEARCH_POLL_TIMEOUT).await.map_err(ClientError::into_api)?;
+notices.record_progress(&records);
             found.extend(records.iter().map(|record| record.offset).filter(|offset| *offset < unread.end));
             found.drain(..found.len().saturating_sub(usize::try_from(missing).unwrap_or(usize::MAX)));
             match consumer.positions().remove(topic_partition).flatten().filter(|position| *position > next) {
                 Some(position) => (next, last_progress) = (position, Instant::now()),
                 None if last_progress.elapsed() > timeout => {
-                    return Err(ApiError::new(
-                        ErrorCode::Timeout,
-                        format!("timed out reading records from {topic_partition}"),
-                    ));
+                    let message = format!("timed out reading records from {topic_partition}");
+return Err(notices.remote_error().unwrap_or_else(|| ApiError::new(ErrorCode::Timeout, message)));
                 }
                 None => {}
             }
