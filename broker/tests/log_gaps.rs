@@ -18,11 +18,11 @@ const LIST_OFFSETS: i16 = 2;
 const DELETE_RECORDS: i16 = 21;
 const ALTER_CONFIGS: i16 = 33;
 
-fn context() -> RequestContext {
+pub fn context() -> RequestContext {
     RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
 }
 
-async fn run_cli(broker: &TestBroker, line: &str) -> Output {
+pub async fn run_cli(broker: &TestBroker, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
     command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(line.split(' '));
     command.env_remove("ALTAIR_OUTPUT");
@@ -38,7 +38,7 @@ async fn cli(broker: &TestBroker, line: &str) -> (String, String) {
 }
 
 /// Values of the messages of topic `t` that REST returns for a query, separated by spaces.
-async fn rest_values(broker: &TestBroker, query: &str) -> String {
+pub async fn rest_values(broker: &TestBroker, query: &str) -> String {
     let (status, page) = get(http(broker), &format!("/api/v1/topics/t/messages?{query}")).await;
     assert_eq!(status, 200, "{page}");
     let values =
@@ -48,7 +48,7 @@ async fn rest_values(broker: &TestBroker, query: &str) -> String {
 
 /// Writes a transaction with one record per timestamp to a partition of topic `t`. The transaction stays open
 /// if `outcome` is `None`.
-async fn write_transaction(
+pub async fn write_transaction(
     broker: &TestBroker,
     partition: u16,
     timestamps: &[i64],
@@ -105,7 +105,7 @@ fn put_partition(body: &mut Vec<u8>, partition: u16) {
     body.put_i32(partition.into());
 }
 
-async fn list_offset(broker: &TestBroker, partition: u16, read_committed: bool, timestamp: i64) -> i64 {
+pub async fn list_offset(broker: &TestBroker, partition: u16, read_committed: bool, timestamp: i64) -> i64 {
     let mut body = Vec::new();
     body.put_i32(-1);
     body.put_u8(read_committed.into());

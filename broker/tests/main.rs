@@ -19,6 +19,7 @@ mod http;
 mod kafka;
 mod log_gaps;
 mod queues;
+mod remote_reads;
 mod rest;
 mod retention_clock;
 mod sdk;

@@ -76,22 +76,44 @@ pub async fn start_node(
     clock: Clock,
     net: Arc<dyn engine::runtime::Net>,
 ) -> Result<TestBroker, BrokerStartError> {
+    start_in(frontends, config, environment(disk, clock, net)).await
+}
+
+/// Starts an in-memory broker that uses `store` as its remote storage.
+pub async fn start_with_store(
+    config: BrokerConfig,
+    store: Arc<dyn object_storage::ObjectStore>,
+) -> TestBroker {
+    let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
+    let env = Env { remote_store: Some(store), ..environment(disk, Clock::system(), Arc::new(TcpNet)) };
+    start_in(frontends(&config), config, env).await.expect("failed to start the broker")
+}
+
+fn environment(disk: Arc<dyn disk::Disk>, clock: Clock, net: Arc<dyn engine::runtime::Net>) -> Env {
     let fatal = FatalShutdown::new();
-    let env = Env {
-        disk: disk.clone(),
+    Env {
+        disk,
         io: disk_io(),
         net,
         clock,
         random: Random::from_os().unwrap(),
         tasks: TaskScope::root(fatal.clone()),
-        fatal: fatal.clone(),
+        fatal,
         // Runs the WAL as a task, as the simulator does. The tests of the binary cover the dedicated WAL
         // thread.
         wal: engine::runtime::WalDriver::Task,
         probe: engine::runtime::BrokerEventReporter::default(),
         remote_store: None,
         remote_tuning: Default::default(),
-    };
+    }
+}
+
+async fn start_in(
+    frontends: Vec<UnboundFrontend>,
+    config: BrokerConfig,
+    env: Env,
+) -> Result<TestBroker, BrokerStartError> {
+    let (disk, fatal) = (env.disk.clone(), env.fatal.clone());
     let node = Node::start_with(frontends, config, env).await?;
     tokio::time::timeout(TEST_TIMEOUT, node.ready())
         .await

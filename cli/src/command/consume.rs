@@ -68,8 +68,8 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
     let mut consumer = fetch_client.consumer(ConsumerConfig { filter, ..ConsumerConfig::default() })?;
     let is_recreated = Arc::new(AtomicBool::new(false));
     let recreated = Arc::clone(&is_recreated);
-let notices = NoticeReporter::default();
-let report = notices.listener();
+    let notices = NoticeReporter::default();
+    let report = notices.listener();
     consumer.on_notice(move |notice| {
         recreated.fetch_or(matches!(notice, Notice::Recreated { .. }), Ordering::Relaxed);
         report(notice);
@@ -80,7 +80,7 @@ let report = notices.listener();
         consumer,
         printer: RecordPrinter::new(context, args, fetch_client),
         is_recreated,
-notices,
+        notices,
     };
     let work = async {
         if args.follow {
@@ -117,7 +117,7 @@ struct TopicReader<'a> {
     printer: RecordPrinter,
     /// Set when the topic has been deleted and recreated since the command started.
     is_recreated: Arc<AtomicBool>,
-notices: NoticeReporter,
+    notices: NoticeReporter,
 }
 
 impl TopicReader<'_> {
@@ -211,9 +211,13 @@ impl TopicReader<'_> {
                 return Ok(partitions.filter_map(start_position).collect());
             }
             if !std::mem::replace(&mut notified, true) {
-let is_remote = plan.missing.values().all(|error| error.code == ErrorCode::RemoteStorageUnavailable);
-let cause = if is_remote { "remote storage" } else { "partitions without a leader" };
-stderr_messages::note(&format!("waiting for {cause}: {}", offset_ranges::format_unavailable(&plan.missing)));
+                let is_remote =
+                    plan.missing.values().all(|error| error.code == ErrorCode::RemoteStorageUnavailable);
+                let cause = if is_remote { "remote storage" } else { "partitions without a leader" };
+                stderr_messages::note(&format!(
+                    "waiting for {cause}: {}",
+                    offset_ranges::format_unavailable(&plan.missing)
+                ));
             }
             tokio::time::sleep(POLL_TIMEOUT).await;
         }
@@ -239,7 +243,10 @@ stderr_messages::note(&format!("waiting for {cause}: {}", offset_ranges::format_
             if !ranges.values().all(RemainingOffsetRange::is_exhausted)
                 && last_progress.elapsed() > self.context.timeout()
             {
-                return Err(self.notices.remote_error().map_or_else(|| self.timeout_error(&ranges), CommandFailure::Api));
+                return Err(self
+                    .notices
+                    .remote_error()
+                    .map_or_else(|| self.timeout_error(&ranges), CommandFailure::Api));
             }
         }
         if self.reached_count() { Ok(()) } else { offset_ranges::check_all_read(&missing) }
@@ -251,7 +258,7 @@ stderr_messages::note(&format!("waiting for {cause}: {}", offset_ranges::format_
         ranges: &mut BTreeMap<u32, RemainingOffsetRange>,
     ) -> Result<bool, CommandFailure> {
         let records = self.consumer.poll(self.context.timeout().min(POLL_TIMEOUT)).await?;
-self.notices.record_progress(&records);
+        self.notices.record_progress(&records);
         if self.is_recreated.load(Ordering::Relaxed) {
             let message =
                 format!("topic {:?} was deleted and recreated while it was being read", self.args.topic);

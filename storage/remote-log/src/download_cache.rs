@@ -73,7 +73,11 @@ enum EntryState<V> {
 
 impl<V> CacheEntry<V> {
     fn used_bytes(&self) -> u64 {
-        if matches!(self.state, EntryState::Downloading | EntryState::Finished(Ok(_), _)) { self.bytes } else { 0 }
+        if matches!(self.state, EntryState::Downloading | EntryState::Finished(Ok(_), _)) {
+            self.bytes
+        } else {
+            0
+        }
     }
 
     fn is_expired(&self, now: Instant) -> bool {
@@ -114,7 +118,8 @@ impl<V: Clone + Send + 'static> DownloadCache<V> {
         let held_until = if is_demand { now + RETRY_WINDOW } else { now };
         let mut entries = locked(&self.entries);
         if let Some(entry) = entries.get_mut(name).filter(|entry| !entry.is_expired(now)) {
-            (entry.last_used, entry.held_until, entry.is_consumed) = (now, entry.held_until.max(held_until), false);
+            (entry.last_used, entry.held_until, entry.is_consumed) =
+                (now, entry.held_until.max(held_until), false);
             return match &entry.state {
                 EntryState::Finished(result, _) => result.clone(),
                 _ => Err(RemoteReadError::Pending(entry.download.clone())),
@@ -127,8 +132,14 @@ impl<V: Clone + Send + 'static> DownloadCache<V> {
         }
         let state = if is_demand { EntryState::Queued } else { EntryState::Downloading };
         let pending = PendingDownload::default();
-        let entry =
-            CacheEntry { state, bytes, download: pending.clone(), last_used: now, held_until, is_consumed: false };
+        let entry = CacheEntry {
+            state,
+            bytes,
+            download: pending.clone(),
+            last_used: now,
+            held_until,
+            is_consumed: false,
+        };
         entries.insert(name.to_owned(), entry);
         drop(entries);
         let (cache, name, download) = (self.clone(), name.to_owned(), download());
@@ -144,7 +155,8 @@ impl<V: Clone + Send + 'static> DownloadCache<V> {
     /// Returns any cached object whose name starts with `prefix`. This does not count as a use.
     pub(crate) fn peek(&self, prefix: &str) -> Option<V> {
         let entries = locked(&self.entries);
-        let mut matching = entries.range(prefix.to_owned()..).take_while(|(name, _)| name.starts_with(prefix));
+        let mut matching =
+            entries.range(prefix.to_owned()..).take_while(|(name, _)| name.starts_with(prefix));
         matching.find_map(|(_, entry)| match &entry.state {
             EntryState::Finished(Ok(value), _) => Some(value.clone()),
             _ => None,
@@ -168,7 +180,8 @@ impl<V: Clone + Send + 'static> DownloadCache<V> {
         loop {
             {
                 let mut entries = locked(&self.entries);
-                let is_wanted = |entry: &CacheEntry<V>| entry.download.has_waiters() || entry.is_needed(Instant::now());
+                let is_wanted =
+                    |entry: &CacheEntry<V>| entry.download.has_waiters() || entry.is_needed(Instant::now());
                 if !entries.get(name).is_some_and(is_wanted) {
                     entries.remove(name);
                     return false;
@@ -185,9 +198,15 @@ impl<V: Clone + Send + 'static> DownloadCache<V> {
     }
 
     /// Evicts objects until `bytes` fit. Returns false, and evicts nothing, if the download cannot start yet.
-    fn make_room(&self, entries: &mut BTreeMap<String, CacheEntry<V>>, bytes: u64, priority: DownloadPriority) -> bool {
+    fn make_room(
+        &self,
+        entries: &mut BTreeMap<String, CacheEntry<V>>,
+        bytes: u64,
+        priority: DownloadPriority,
+    ) -> bool {
         let now = Instant::now();
-        let downloads = entries.values().filter(|entry| matches!(entry.state, EntryState::Downloading)).count();
+        let downloads =
+            entries.values().filter(|entry| matches!(entry.state, EntryState::Downloading)).count();
         let kept = entries.values().filter(|entry| !entry.is_evictable(priority, now));
         let kept_bytes: u64 = kept.map(CacheEntry::used_bytes).sum();
         let can_start = match priority {

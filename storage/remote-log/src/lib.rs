@@ -14,18 +14,18 @@
 //! writes the same bytes.
 
 mod download_cache;
-mod read_error;
-mod reader;
 mod object_encoding;
 mod object_names;
+mod read_error;
+mod reader;
 mod segment_index;
 mod segment_writer;
 
 pub use download_cache::TaskSpawner;
+pub use object_encoding::{EncodedObject, ObjectError, SealingKey, decode_object};
+pub use object_names::{SegmentName, is_segment_object, partition_dir, topic_dir};
 pub use read_error::{PendingDownload, RemoteReadError};
 pub use reader::time_lookup::TimeLookup;
 pub use reader::{DownloadObserver, RemoteLogReader, RemotePartition};
-pub use object_encoding::{EncodedObject, ObjectError, SealingKey, decode_object};
-pub use object_names::{SegmentName, is_segment_object, partition_dir, topic_dir};
 pub use segment_index::{ChunkInfo, SegmentIndex};
 pub use segment_writer::{CHUNK_BYTES, SegmentWriter};

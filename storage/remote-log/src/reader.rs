@@ -91,9 +91,13 @@ impl RemoteLogReader {
         offsets: Range<Offset>,
         max_bytes: usize,
     ) -> Result<(BufferBackedBatches, Offset), RemoteReadError> {
-        let Some(segment) = segments.first() else { return Ok((BufferBackedBatches::default(), offsets.end)) };
+        let Some(segment) = segments.first() else {
+            return Ok((BufferBackedBatches::default(), offsets.end));
+        };
         let index = self.index(partition, segment, DownloadPriority::Demand)?;
-        let Some(number) = index.chunk_for(offsets.start) else { return Ok((BufferBackedBatches::default(), segment.next)) };
+        let Some(number) = index.chunk_for(offsets.start) else {
+            return Ok((BufferBackedBatches::default(), segment.next));
+        };
         let (name, chunk) = self.chunk(partition, segment, &index, number, DownloadPriority::Demand)?;
         let (batches, next) = copy_batches(&chunk, &offsets, max_bytes);
         drop(chunk);
@@ -172,7 +176,8 @@ impl RemoteLogReader {
             _ => Err(ObjectError::Corrupt("the batches do not match the index")),
         };
         let download = || partition.download(&name, info.crc, info.base..info.next, parse);
-        let (chunk, _) = self.chunks.get(&name, u64::from(info.len) + index_bytes(segment), priority, download)?;
+        let (chunk, _) =
+            self.chunks.get(&name, u64::from(info.len) + index_bytes(segment), priority, download)?;
         Ok((name, chunk))
     }
 }

@@ -182,9 +182,11 @@ async fn first_unread_batch(
         // The first batch usually holds a record, or else is a single marker.
         let max_bytes = if attempt < 2 { 1 } else { SKIP_READ_BYTES };
         let fetched = match replica.fetch_within(offset, max_bytes, isolation, Duration::ZERO).await {
-    Err(error) if error.code == ErrorCode::RemoteStorageUnavailable => return Ok(Some((offset, i64::MAX))),
-    fetched => fetched?,
-};
+            Err(error) if error.code == ErrorCode::RemoteStorageUnavailable => {
+                return Ok(Some((offset, i64::MAX)));
+            }
+            fetched => fetched?,
+        };
         if fetched.batches.is_empty() {
             break;
         }

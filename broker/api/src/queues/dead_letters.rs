@@ -194,13 +194,14 @@ pub(crate) async fn write_dead_letters(
     let offsets: Vec<u64> = dead.iter().map(|dead| dead.offset).collect();
     let (mut dead, mut results) = (dead.into_iter(), Vec::with_capacity(offsets.len()));
     while let Some(remaining) = offsets.get(results.len()..).filter(|remaining| !remaining.is_empty()) {
-        let (records, scanned) = match read_offsets(source.1, remaining, SOURCE_READ_BYTES, REMOTE_READ_WAIT).await {
-            Ok(loaded) => loaded,
-            Err(error) => {
-                results.extend(dead.by_ref().map(|dead| (dead, Err(error.clone()))));
-                break;
-            }
-        };
+        let (records, scanned) =
+            match read_offsets(source.1, remaining, SOURCE_READ_BYTES, REMOTE_READ_WAIT).await {
+                Ok(loaded) => loaded,
+                Err(error) => {
+                    results.extend(dead.by_ref().map(|dead| (dead, Err(error.clone()))));
+                    break;
+                }
+            };
         let chunk_end = results.len() + scanned;
         while results.len() < chunk_end {
             let count = (chunk_end - results.len()).min(WRITE_CONCURRENCY);

@@ -63,10 +63,11 @@ impl RecordsLayer {
             let mut fetched = match reach {
                 _ if request.items.is_empty() && !denied.is_empty() => Vec::new(),
                 PartitionRoutingScope::Broker => {
-    let mut partitions = self.fetch_until(request, until, REMOTE_READ_WAIT, Some(&context)).await;
-    fail_slow_downloads(&mut partitions);
-    partitions.into_iter().map(PolledPartition::into_result).collect()
-}
+                    let mut partitions =
+                        self.fetch_until(request, until, REMOTE_READ_WAIT, Some(&context)).await;
+                    fail_slow_downloads(&mut partitions);
+                    partitions.into_iter().map(PolledPartition::into_result).collect()
+                }
                 PartitionRoutingScope::Cluster => {
                     if request.filter.is_some() {
                         // Older leaders would ignore the filter and return every record.
@@ -119,7 +120,8 @@ impl RecordsLayer {
             let started = Instant::now();
             let until = context.deadline.min(started + request.wait);
             let restricted = (!self.access.is_unrestricted()).then_some(&context);
-            self.long_poll(&request, &mut partitions, &task, until, started + POLL_DOWNLOAD_WAIT, restricted).await;
+            self.long_poll(&request, &mut partitions, &task, until, started + POLL_DOWNLOAD_WAIT, restricted)
+                .await;
             self.record_fetch(&partitions, started, Some(&context));
             for partition in
                 partitions.iter().filter(|partition| restricted.is_some() && partition.bytes() > 0)
@@ -178,9 +180,10 @@ impl RecordsLayer {
     ) -> Vec<PolledPartition> {
         let started = Instant::now();
         let mut partitions: Vec<_> = request.items.drain(..).map(PolledPartition::new).collect();
-        self.long_poll(&request, &mut partitions, &Arc::default(), until, started + download_wait, None).await;
+        self.long_poll(&request, &mut partitions, &Arc::default(), until, started + download_wait, None)
+            .await;
         self.record_fetch(&partitions, started, caller);
- partitions
+        partitions
     }
 
     /// Reads until the request is satisfied. `restricted` is the caller, if its reads must still be authorized.

@@ -148,7 +148,11 @@ impl RecordsLayer {
 
     /// Fetches partitions from their leaders. If the response would be empty only because records are being downloaded
     /// from remote storage, waits for them beyond `until`, and then fails those partitions.
-    pub(crate) async fn fetch_at_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<PartitionFetchResult> {
+    pub(crate) async fn fetch_at_leaders(
+        &self,
+        request: &FetchRequest,
+        until: Instant,
+    ) -> Vec<PartitionFetchResult> {
         let mut responses = self.poll_leaders(request, until).await;
         if !self.access.deps().partitions.remote_storage().is_configured() {
             return responses;
@@ -167,11 +171,7 @@ impl RecordsLayer {
     /// Sends a fetch to the partition leaders. A single leader long-polls directly. With several leaders, all
     /// are first read without waiting; if none has records, all are long-polled and the first response is
     /// used.
-    async fn poll_leaders(
-        &self,
-        request: &FetchRequest,
-        until: Instant,
-    ) -> Vec<PartitionFetchResult> {
+    async fn poll_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<PartitionFetchResult> {
         let image = self.access.deps().metadata.image();
         let partitions = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
         let (by_leader, unroutable) = self.group_by_leader(&image, partitions);

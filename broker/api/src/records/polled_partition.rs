@@ -52,7 +52,7 @@ impl PolledPartition {
             result: None,
             isolation: Isolation::default(),
             watch: None,
-download: None,
+            download: None,
         }
     }
 
@@ -158,7 +158,7 @@ download: None,
             && fetched.log_start == replica.log_start()
             && fetched.leader_epoch == replica.leader_epoch()
             && !self.has_more_to_scan()
- && !self.is_downloading()
+            && !self.is_downloading()
     }
 
     pub(super) fn set_result(&mut self, result: Result<FetchResult, ApiError>) {
@@ -191,7 +191,7 @@ download: None,
             Err(_) => {}
         }
         let (mut fetched, download) = result?;
-self.download = download;
+        self.download = download;
         if let Some(filter) = &request.filter {
             let mut batches = std::mem::take(&mut fetched.batches).into();
             self.scan_offset =
@@ -212,11 +212,11 @@ self.download = download;
             && let Some(end) = self.fetched().map(|fetched| fetched.readable_end)
             && let Some(replica) = self.replica.upgrade()
         {
-let readable = match self.download.clone() {
-    Some(download) => download.finished().boxed(),
-    None => replica.watch_readable(end, self.isolation),
-};
-self.watch = Some(WakeTrackedFuture::new(readable, task.clone()));
+            let readable = match self.download.clone() {
+                Some(download) => download.finished().boxed(),
+                None => replica.watch_readable(end, self.isolation),
+            };
+            self.watch = Some(WakeTrackedFuture::new(readable, task.clone()));
         }
         self.watch.take_if(|watch| watch.poll_if_woken().is_ready()).is_some()
     }

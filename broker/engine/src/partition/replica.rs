@@ -1,7 +1,7 @@
 //! The handle of one replica, used by the API.
 
-use std::sync::{Arc, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,8 +18,8 @@ use super::produce::produce_types::{Acks, PartitionProduceRequest, ProduceReceip
 use super::produce::request_queue::{
     KeyGuard, ProduceChunkHandle, ProduceQueue, WrittenBatchPosition, outcome_unknown, timeout_error,
 };
-use super::remote::upload_status::UploadStallTracker;
 use super::remote::read_failure::RemoteReadFailure;
+use super::remote::upload_status::UploadStallTracker;
 use super::replication_health::PartitionHealth;
 use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
 use crate::metadata::mirror::TopicRole;
@@ -48,7 +48,7 @@ pub struct Replica {
     pub last_lease: AtomicU64,
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
-pub(crate) read_failure: Mutex<Option<RemoteReadFailure>>,
+    pub(crate) read_failure: Mutex<Option<RemoteReadFailure>>,
     pub(crate) read_index_rounds: ReadIndexRounds,
     pub(crate) upload_stall: UploadStallTracker,
 }
@@ -60,7 +60,7 @@ impl Replica {
             queue,
             last_lease: AtomicU64::new(0),
             readers: FetchClientTracker::default(),
-read_failure: Mutex::default(),
+            read_failure: Mutex::default(),
             read_index_rounds: ReadIndexRounds::default(),
             upload_stall: UploadStallTracker::default(),
         }

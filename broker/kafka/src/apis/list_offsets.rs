@@ -94,7 +94,9 @@ async fn list_partition_offset(
     let record = match timestamp {
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD if !call.api.topics.is_tiered(&topic_partition.topic) => None,
         LATEST_TIERED => match find_offset(call, topic_partition, OffsetSpec::Earliest).await {
-            Ok(start) => start.filter(|start| start.offset < found.offset).map(|_| (Offset(found.offset.0 - 1), -1, leader_epoch)),
+            Ok(start) => start
+                .filter(|start| start.offset < found.offset)
+                .map(|_| (Offset(found.offset.0 - 1), -1, leader_epoch)),
             Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
         },
         MAX_TIMESTAMP => {

@@ -87,7 +87,7 @@ struct AuditLogReader<'a> {
 impl<'a> AuditLogReader<'a> {
     async fn open(context: &'a CommandContext, client: &Client) -> Result<Self, CommandFailure> {
         let mut consumer = client.consumer(ConsumerConfig::default())?;
-consumer.on_notice(NoticeReporter::default().listener());
+        consumer.on_notice(NoticeReporter::default().listener());
         let assigned = consumer.assign([(AUDIT, 0)]).await;
         assigned.map_err(|error| match error.code() {
             ErrorCode::UnknownTopic => {

@@ -138,11 +138,11 @@ impl<'a> GroupReader<'a> {
         member: &mut GroupConsumer,
         printer: &mut RecordPrinter,
     ) -> Result<(), CommandFailure> {
-let notices = NoticeReporter::default();
-member.on_notice(notices.listener());
+        let notices = NoticeReporter::default();
+        member.on_notice(notices.listener());
         while args.count != Some(printer.printed) {
             let records = poll_records(args, member).await?;
-notices.record_progress(&records);
+            notices.record_progress(&records);
             printer.prepare(&records).await?;
             records.iter().for_each(|record| printer.print(record));
             printer.flush().await?;
@@ -170,7 +170,7 @@ notices.record_progress(&records);
             if self.last_progress.elapsed() > self.idle_timeout && !self.may_receive_partitions(member).await
             {
                 let timeout = || timeout_error(self.idle_timeout, member, self.group);
-return Err(notices.remote_error().map_or_else(timeout, CommandFailure::Api));
+                return Err(notices.remote_error().map_or_else(timeout, CommandFailure::Api));
             }
         }
         Ok(())

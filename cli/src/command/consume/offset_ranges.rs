@@ -231,8 +231,8 @@ async fn find_last_records(
     count: u64,
 ) -> Result<u64, ApiError> {
     let mut consumer = client.consumer(ConsumerConfig::default()).map_err(ClientError::into_api)?;
-let notices = NoticeReporter::default();
-consumer.on_notice(notices.listener());
+    let notices = NoticeReporter::default();
+    consumer.on_notice(notices.listener());
     let (mut missing, mut window) = (count, count);
     while missing > 0 {
         if unread.end.saturating_sub(unread.start) <= missing {
@@ -249,14 +249,16 @@ consumer.on_notice(notices.listener());
         let (mut found, mut next, mut last_progress) = (VecDeque::new(), start, Instant::now());
         while next < unread.end {
             let records = consumer.poll(SEARCH_POLL_TIMEOUT).await.map_err(ClientError::into_api)?;
-notices.record_progress(&records);
+            notices.record_progress(&records);
             found.extend(records.iter().map(|record| record.offset).filter(|offset| *offset < unread.end));
             found.drain(..found.len().saturating_sub(usize::try_from(missing).unwrap_or(usize::MAX)));
             match consumer.positions().remove(topic_partition).flatten().filter(|position| *position > next) {
                 Some(position) => (next, last_progress) = (position, Instant::now()),
                 None if last_progress.elapsed() > timeout => {
                     let message = format!("timed out reading records from {topic_partition}");
-return Err(notices.remote_error().unwrap_or_else(|| ApiError::new(ErrorCode::Timeout, message)));
+                    return Err(notices
+                        .remote_error()
+                        .unwrap_or_else(|| ApiError::new(ErrorCode::Timeout, message)));
                 }
                 None => {}
             }

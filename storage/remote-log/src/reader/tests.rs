@@ -29,7 +29,8 @@ impl ObjectStore for SlowStore {
     fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
         Box::pin(async move {
             let chunks = u64::from(!name.ends_with("index"));
-            self.max_downloads.fetch_max(self.downloads.fetch_add(chunks, Ordering::Relaxed) + chunks, Ordering::Relaxed);
+            self.max_downloads
+                .fetch_max(self.downloads.fetch_add(chunks, Ordering::Relaxed) + chunks, Ordering::Relaxed);
             sleep(LATENCY).await;
             self.downloads.fetch_sub(chunks, Ordering::Relaxed);
             self.objects.get(name).await
@@ -67,7 +68,13 @@ impl TestLog {
     async fn new(segments: u64, chunk_bytes: usize, cache_bytes: u64) -> Self {
         let (store, tasks) = (Arc::new(SlowStore::default()), std::sync::Mutex::new(JoinSet::new()));
         let spawn = move |task: BoxFuture<'static, ()>| drop(disk::locked(&tasks).spawn(task));
-        let partition = RemotePartition { store: store.clone(), dir: "p".to_owned(), keys: None, timeout: LATENCY * 2, observer: Arc::new(|_| {}) };
+        let partition = RemotePartition {
+            store: store.clone(),
+            dir: "p".to_owned(),
+            keys: None,
+            timeout: LATENCY * 2,
+            observer: Arc::new(|_| {}),
+        };
         let reader = RemoteLogReader::new(cache_bytes, Arc::new(spawn));
         let mut log = Self { reader, store, partition, segments: Vec::new(), value_len: chunk_bytes / 4 };
         for base in (0..segments * 16).step_by(16) {
@@ -90,13 +97,19 @@ impl TestLog {
 
     fn batch(&self, base: u64) -> Bytes {
         let mut builder = RecordBatchBuilder::new(Compression::None);
-        (base..base + 2).for_each(|offset| builder.push(timestamp(offset), None, Some(&vec![0; self.value_len]), &[]));
+        (base..base + 2)
+            .for_each(|offset| builder.push(timestamp(offset), None, Some(&vec![0; self.value_len]), &[]));
         let mut batch = Vec::from(builder.build().unwrap());
         stamp(&mut batch, Offset(base), LeaderEpoch(1));
         batch.into()
     }
 
-    fn try_read(&self, from: u64, end: Offset, max_bytes: usize) -> Result<(Vec<Bytes>, u64), RemoteReadError> {
+    fn try_read(
+        &self,
+        from: u64,
+        end: Offset,
+        max_bytes: usize,
+    ) -> Result<(Vec<Bytes>, u64), RemoteReadError> {
         let segments = &self.segments[memory_len(from / 16)..];
         let (batches, next) = self.reader.read(&self.partition, segments, Offset(from)..end, max_bytes)?;
         Ok((batches.into(), next.0))
@@ -128,7 +141,10 @@ async fn read_respects_limits_and_crosses_gaps() {
         (16, 32, 1, vec![], 32),
     ] {
         let expected: Vec<_> = bases.into_iter().map(|base| log.batch(base)).collect();
-        assert_eq!(downloaded(|| log.try_read(from, Offset(end), max_bytes)).await.unwrap(), (expected, next));
+        assert_eq!(
+            downloaded(|| log.try_read(from, Offset(end), max_bytes)).await.unwrap(),
+            (expected, next)
+        );
     }
 }
 
@@ -158,7 +174,8 @@ async fn thousand_readers_progress_within_the_memory_limit() {
     });
     timeout(Duration::from_secs(60), join_all(readers)).await.unwrap();
     assert!(log.store.max_downloads.load(Ordering::Relaxed) <= cache_bytes / 2_000);
-    let chunk_requests = |segment| log.store.objects.count(&format!("get {}/0", SegmentName::from(segment).dir("p")));
+    let chunk_requests =
+        |segment| log.store.objects.count(&format!("get {}/0", SegmentName::from(segment).dir("p")));
     assert!(log.segments.iter().step_by(25).all(|segment| chunk_requests(segment) == 4));
 }
 
@@ -229,7 +246,12 @@ async fn time_lookup_equals_a_scan_of_all_records() {
     let log = TestLog::new(4, 4, 1 << 20).await;
     let find = async |at_ms, offsets: Range<u64>, hidden: u64, best| {
         let is_hidden = |header: &BatchHeader| header.base_offset % 6 == hidden;
-        let lookup = TimeLookup { at_ms, offsets: Offset(offsets.start)..Offset(offsets.end), is_hidden: &is_hidden, best };
+        let lookup = TimeLookup {
+            at_ms,
+            offsets: Offset(offsets.start)..Offset(offsets.end),
+            is_hidden: &is_hidden,
+            best,
+        };
         log.reader.find_by_time(&log.partition, &log.segments, lookup).await.unwrap()
     };
     assert_eq!(find(Some(99), 0..64, 1, None).await, None);
@@ -243,7 +265,11 @@ async fn time_lookup_equals_a_scan_of_all_records() {
         for at_ms in (0..27).map(Some).chain([None]) {
             let wanted = at_ms.or(records.iter().map(|(_, time)| *time).max());
             let expected = records.iter().copied().find(|(_, time)| Some(*time) >= wanted);
-            assert_eq!(find(at_ms, offsets.clone(), hidden, None).await, expected, "{at_ms:?} in {offsets:?}");
+            assert_eq!(
+                find(at_ms, offsets.clone(), hidden, None).await,
+                expected,
+                "{at_ms:?} in {offsets:?}"
+            );
         }
     }
 }

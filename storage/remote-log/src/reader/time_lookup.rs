@@ -76,7 +76,8 @@ impl RemoteLogReader {
             chunks.sort_by_key(|(_, info)| lookup.rank(info.base, info.max_timestamp));
             for (number, info) in chunks {
                 if lookup.may_improve(info.base, info.next, info.max_timestamp) {
-                    let (name, chunk) = downloaded(|| self.chunk(partition, segment, &index, number, Demand)).await?;
+                    let (name, chunk) =
+                        downloaded(|| self.chunk(partition, segment, &index, number, Demand)).await?;
                     lookup.search_chunk(chunk);
                     self.chunks.release(&name, true);
                 }
@@ -94,11 +95,15 @@ fn next_candidate<'a>(
 ) -> Option<&'a RemoteSegment> {
     let rank = |segment: &&RemoteSegment| Some(lookup.rank(segment.base, segment.max_timestamp));
     let unsearched = segments.iter().filter(|segment| rank(segment) > last_rank);
-    unsearched.filter(|segment| lookup.may_improve(segment.base, segment.next, segment.max_timestamp)).min_by_key(rank)
+    unsearched
+        .filter(|segment| lookup.may_improve(segment.base, segment.next, segment.max_timestamp))
+        .min_by_key(rank)
 }
 
 /// Repeats a read until it needs no further download.
-pub(super) async fn downloaded<T>(read: impl Fn() -> Result<T, RemoteReadError>) -> Result<T, RemoteReadError> {
+pub(super) async fn downloaded<T>(
+    read: impl Fn() -> Result<T, RemoteReadError>,
+) -> Result<T, RemoteReadError> {
     loop {
         match read() {
             Err(RemoteReadError::Pending(download)) => download.finished().await,

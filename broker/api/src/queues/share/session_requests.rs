@@ -259,7 +259,9 @@ impl QueueLayer {
         let until = Instant::now() + if waiter.no_wait { NO_WAIT_TIMEOUT } else { request.wait };
         task.send(QueueCommand::Receive(waiter)).await;
         // A share consumer keeps polling, so it needs no error while remote storage is unavailable.
-        let records = |reply: Option<Result<Vec<PartitionDelivery>, ApiError>>| reply.and_then(Result::ok).unwrap_or_default();
+        let records = |reply: Option<Result<Vec<PartitionDelivery>, ApiError>>| {
+            reply.and_then(Result::ok).unwrap_or_default()
+        };
         tokio::select! {
             biased;
             delivered = &mut response => return records(delivered.ok()),

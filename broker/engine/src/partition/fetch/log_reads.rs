@@ -152,7 +152,7 @@ impl Replica {
             _ => Vec::new(),
         };
         let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
-let fetched = FetchResult {
+        let fetched = FetchResult {
             batches,
             aborted,
             readable_end,
@@ -199,8 +199,10 @@ let fetched = FetchResult {
             }
             let headers =
                 batches.iter().map(|batch| BatchHeader::parse(batch)).collect::<Result<Vec<_>, _>>()?;
-            let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return Ok((batches, None)) };
- epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
+            let (Some(first), Some(last)) = (headers.first(), headers.last()) else {
+                return Ok((batches, None));
+            };
+            epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
             let next = last.next_offset();
             let aborted = aborted_between(all_aborted, Offset(first.base_offset), next);
             let is_aborted = |header: &BatchHeader| {
@@ -281,17 +283,17 @@ let fetched = FetchResult {
         // Read in this order, so that the list of aborted transactions is complete up to `upto`.
         let (upto, aborted) = (self.readable_end(isolation), core.log.aborted());
         let reader = core.log.reader();
-let is_hidden = move |header: &BatchHeader| {
-                isolation != Isolation::Uncommitted
-                    && header.is_transactional()
-                    && aborted_between(&aborted, Offset(header.base_offset), header.next_offset())
-                        .iter()
-                        .any(|txn| header.producer().is_some_and(|stamp| stamp.id == txn.producer))
-            };
-let (task_reader, task_is_hidden) = (reader.clone(), is_hidden.clone());
+        let is_hidden = move |header: &BatchHeader| {
+            isolation != Isolation::Uncommitted
+                && header.is_transactional()
+                && aborted_between(&aborted, Offset(header.base_offset), header.next_offset())
+                    .iter()
+                    .any(|txn| header.producer().is_some_and(|stamp| stamp.id == txn.producer))
+        };
+        let (task_reader, task_is_hidden) = (reader.clone(), is_hidden.clone());
         let search = move || match at_ms {
-                Some(at_ms) => task_reader.offset_for_time(at_ms, upto, &task_is_hidden),
-                None => task_reader.offset_of_max_timestamp(upto, &task_is_hidden),
+            Some(at_ms) => task_reader.offset_for_time(at_ms, upto, &task_is_hidden),
+            None => task_reader.offset_of_max_timestamp(upto, &task_is_hidden),
         };
         let best = match core.io.run(search).await {
             Ok(found) => found,
@@ -447,7 +449,12 @@ let (task_reader, task_is_hidden) = (reader.clone(), is_hidden.clone());
             .reason(format!("{} {contents}", self.name()))
     }
 
-    async fn read(&self, from: Offset, upto: Offset, max_bytes: usize) -> Result<BatchesOrDownload, ApiError> {
+    async fn read(
+        &self,
+        from: Offset,
+        upto: Offset,
+        max_bytes: usize,
+    ) -> Result<BatchesOrDownload, ApiError> {
         if from >= upto {
             return Ok(BatchesOrDownload::default());
         }
@@ -467,7 +474,9 @@ let (task_reader, task_is_hidden) = (reader.clone(), is_hidden.clone());
                 Ok(batches) => return Ok((batches, None)),
                 Err(LogError::BelowLocalStart { .. }) => match self.read_remote(position..upto, max_bytes) {
                     Ok(RemoteReadOutcome::Data(batches)) => return Ok((batches, None)),
-                    Ok(RemoteReadOutcome::Pending(download)) => return Ok((BufferBackedBatches::default(), Some(download))),
+                    Ok(RemoteReadOutcome::Pending(download)) => {
+                        return Ok((BufferBackedBatches::default(), Some(download)));
+                    }
                     Ok(RemoteReadOutcome::GapUntil(next)) => next,
                     // Retention may have removed the segment since the log was checked.
                     Err(error) => return self.check_log_start(from, upto).and(Err(error)),

@@ -37,7 +37,7 @@ pub struct RemoteStorage {
     pub(crate) env: Env,
     pub(crate) metadata: Metadata,
     is_disk_encrypted: bool,
-reader: OnceLock<RemoteLogReader>,
+    reader: OnceLock<RemoteLogReader>,
     /// The number of keys in the metadata when they were last parsed, and the result.
     parsed_keys: Mutex<(usize, Option<RootKeys>)>,
     status: Mutex<RemoteStorageStatus>,
@@ -81,7 +81,7 @@ impl RemoteStorage {
             env: env.clone(),
             metadata: metadata.clone(),
             is_disk_encrypted,
-reader: OnceLock::new(),
+            reader: OnceLock::new(),
             parsed_keys: Mutex::default(),
             status: Mutex::default(),
             config,
@@ -121,7 +121,11 @@ reader: OnceLock::new(),
             let tasks = self.env.tasks.clone();
             let spawn = move |download: BoxFuture<'static, ()>| {
                 let stop = tasks.token();
-                tasks.spawn("remote-download", 0, async move { _ = stop.run_until_cancelled(download).await });
+                tasks.spawn(
+                    "remote-download",
+                    0,
+                    async move { _ = stop.run_until_cancelled(download).await },
+                );
             };
             RemoteLogReader::new(self.config.cache_bytes, Arc::new(spawn))
         })

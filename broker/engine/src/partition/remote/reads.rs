@@ -50,13 +50,21 @@ impl Replica {
     }
 
     /// Reads from the cache, or starts the download.
-    pub(crate) fn read_remote(&self, offsets: Range<Offset>, max_bytes: usize) -> Result<RemoteReadOutcome, ApiError> {
+    pub(crate) fn read_remote(
+        &self,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+    ) -> Result<RemoteReadOutcome, ApiError> {
         let (list, from) = (self.remote_segments(), offsets.start);
         let segments = self.remote_only_segments(&list, from)?;
         match self.core().remote.reader().read(&self.remote_partition()?, segments, offsets, max_bytes) {
             Ok((batches, next)) => {
                 locked(&self.read_failure).take_if(|failure| (from..next).contains(&failure.offset));
-                Ok(if batches.is_empty() { RemoteReadOutcome::GapUntil(next) } else { RemoteReadOutcome::Data(batches) })
+                Ok(if batches.is_empty() {
+                    RemoteReadOutcome::GapUntil(next)
+                } else {
+                    RemoteReadOutcome::Data(batches)
+                })
             }
             Err(RemoteReadError::Pending(download)) => Ok(RemoteReadOutcome::Pending(download)),
             Err(error) => {
@@ -83,7 +91,11 @@ impl Replica {
     }
 
     /// The segment that contains `from`, and the later ones that begin below the local start.
-    fn remote_only_segments<'a>(&self, list: &'a RemoteSegmentList, from: Offset) -> Result<&'a [RemoteSegment], ApiError> {
+    fn remote_only_segments<'a>(
+        &self,
+        list: &'a RemoteSegmentList,
+        from: Offset,
+    ) -> Result<&'a [RemoteSegment], ApiError> {
         list.find(from).ok_or_else(|| self.unlisted_error())?;
         let (segments, local_start) = (list.segments(), self.local_start());
         let first = segments.partition_point(|segment| segment.next <= from);
@@ -105,7 +117,13 @@ impl Replica {
             Ok(bytes) => remote.record_read(bytes),
             Err(error) => remote.record_error(error),
         });
-        Ok(RemotePartition { store, dir: partition_dir(cluster, core.topic, core.partition.0), keys, timeout, observer })
+        Ok(RemotePartition {
+            store,
+            dir: partition_dir(cluster, core.topic, core.partition.0),
+            keys,
+            timeout,
+            observer,
+        })
     }
 
     fn record_read_failure(&self, offset: Offset, error: &RemoteReadError) {
@@ -116,7 +134,8 @@ impl Replica {
         }
         // An outage must not hide the damage.
         if is_damaged || !was_damaged {
-            *locked(&self.read_failure) = Some(RemoteReadFailure { offset, message: error.to_string(), is_damaged });
+            *locked(&self.read_failure) =
+                Some(RemoteReadFailure { offset, message: error.to_string(), is_damaged });
         }
     }
 
@@ -124,9 +143,14 @@ impl Replica {
         let (code, name) = (ErrorCode::RemoteStorageUnavailable, self.name());
         let error = match error {
             RemoteReadError::Unreadable { offsets, .. } => ApiError::new(code, error.to_string())
-                .reason(format!("offsets {} to {} of {name} cannot be read without it", offsets.start, offsets.end.0 - 1))
+                .reason(format!(
+                    "offsets {} to {} of {name} cannot be read without it",
+                    offsets.start,
+                    offsets.end.0 - 1
+                ))
                 .hint(format!("restore the object, or continue reading at offset {}", offsets.end)),
-            _ => ApiError::new(code, format!("failed to read {name} from remote storage")).reason(error.to_string()),
+            _ => ApiError::new(code, format!("failed to read {name} from remote storage"))
+                .reason(error.to_string()),
         };
         error.retry_after_ms(FAILURE_RETRY_AFTER_MS)
     }

@@ -66,59 +66,61 @@ impl QueueTask {
             QueueIoCompletion::AcksWritten(id, generation, written, result) => {
                 self.on_acks_written(id, generation, written, &result)
             }
-QueueIoCompletion::Downloaded(id, generation, result) => {
-let now_ms = self.update_time();
-    let Some(partition) = self.current_partition(id, generation) else { return };
-    partition.in_flight.downloading = false;
-if let (Err(_), Some(dispatcher)) = (&result, &mut partition.dispatcher) {
-    dispatcher.postpone_before(partition.replica.local_start().0, now_ms + REMOTE_RECORD_DELAY_MS, now_ms);
-}
-    record_read_result(partition, result);
-}
-QueueIoCompletion::Delivered(undelivered, unserved) => {
-    self.on_undelivered(undelivered);
-    if let Some(waiter) = unserved {
-        waiter.is_served.store(false, Ordering::Relaxed);
-        self.waiters.push_front(waiter);
-    }
-}
+            QueueIoCompletion::Downloaded(id, generation, result) => {
+                let now_ms = self.update_time();
+                let Some(partition) = self.current_partition(id, generation) else { return };
+                partition.in_flight.downloading = false;
+                if let (Err(_), Some(dispatcher)) = (&result, &mut partition.dispatcher) {
+                    dispatcher.postpone_before(
+                        partition.replica.local_start().0,
+                        now_ms + REMOTE_RECORD_DELAY_MS,
+                        now_ms,
+                    );
+                }
+                record_read_result(partition, result);
+            }
+            QueueIoCompletion::Delivered(undelivered, unserved) => {
+                self.on_undelivered(undelivered);
+                if let Some(waiter) = unserved {
+                    waiter.is_served.store(false, Ordering::Relaxed);
+                    self.waiters.push_front(waiter);
+                }
+            }
             QueueIoCompletion::DeadLettersWritten(id, generation, results) => {
                 self.on_dead_letters_written(id, generation, results)
             }
         }
     }
 
-fn on_undelivered(&mut self, undelivered: Vec<UndeliveredRecords>) {
-                let now_ms = self.update_time();
-                for UndeliveredRecords { partition_id: id, generation, records, reason } in undelivered {
-                    let current = self.partitions.get_mut(&id).filter(|partition| partition.generation == generation);
-let Some(partition) = current else { continue };
-if let UndeliveredReason::NotDownloaded(offset) = reason {
-    partition_io::start_download(partition, offset, &self.ops);
-}
-                    match (reason, &mut partition.dispatcher) {
-                        (UndeliveredReason::Failed(error), _) => {
-                            partition.reset_dispatcher(&error);
-                            back_off(partition, &error);
-                        }
-                        (UndeliveredReason::NotSent | UndeliveredReason::NotDownloaded(_), Some(dispatcher)) => {
-                            // Undo in reverse order, because requeuing a record also revokes the leases of
-                            // later records with the same key.
-                            let reversed = records.iter().rev();
-                            reversed.for_each(|(offset, lease)| {
-                                dispatcher.undo_delivery(*offset, *lease, now_ms)
-                            });
-                        }
-                        (UndeliveredReason::Removed, Some(dispatcher)) => {
-                            for (offset, _) in records {
-                                dispatcher.cancel(offset);
-                                partition.outbox.acked.add(offset, offset + 1);
-                            }
-                        }
-                        (_, None) => {}
+    fn on_undelivered(&mut self, undelivered: Vec<UndeliveredRecords>) {
+        let now_ms = self.update_time();
+        for UndeliveredRecords { partition_id: id, generation, records, reason } in undelivered {
+            let current = self.partitions.get_mut(&id).filter(|partition| partition.generation == generation);
+            let Some(partition) = current else { continue };
+            if let UndeliveredReason::NotDownloaded(offset) = reason {
+                partition_io::start_download(partition, offset, &self.ops);
+            }
+            match (reason, &mut partition.dispatcher) {
+                (UndeliveredReason::Failed(error), _) => {
+                    partition.reset_dispatcher(&error);
+                    back_off(partition, &error);
+                }
+                (UndeliveredReason::NotSent | UndeliveredReason::NotDownloaded(_), Some(dispatcher)) => {
+                    // Undo in reverse order, because requeuing a record also revokes the leases of
+                    // later records with the same key.
+                    let reversed = records.iter().rev();
+                    reversed.for_each(|(offset, lease)| dispatcher.undo_delivery(*offset, *lease, now_ms));
+                }
+                (UndeliveredReason::Removed, Some(dispatcher)) => {
+                    for (offset, _) in records {
+                        dispatcher.cancel(offset);
+                        partition.outbox.acked.add(offset, offset + 1);
                     }
                 }
+                (_, None) => {}
             }
+        }
+    }
 
     fn on_dead_letters_written(
         &mut self,
@@ -194,8 +196,10 @@ if let UndeliveredReason::NotDownloaded(offset) = reason {
         let filter = self.filter.take();
         if let Some(partition) = self.current_partition(id, generation) {
             partition.in_flight.reading = false;
-let result = chunk.map(|chunk| partition_io::add_chunk(partition, chunk, &queue, filter.as_ref(), now_ms, &read_ahead));
-record_read_result(partition, result);
+            let result = chunk.map(|chunk| {
+                partition_io::add_chunk(partition, chunk, &queue, filter.as_ref(), now_ms, &read_ahead)
+            });
+            record_read_result(partition, result);
             partition.update_budget(&read_ahead);
         }
         self.filter = filter;

@@ -14,11 +14,11 @@ use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition};
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::OwnedRecord;
 
-use crate::queues::runtime::actor::partition_delivery::{DeliveredRecord, PartitionDelivery};
 use crate::queues::runtime::actor::command::PendingReceive;
 use crate::queues::runtime::actor::io_completion::{
     QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
+use crate::queues::runtime::actor::partition_delivery::{DeliveredRecord, PartitionDelivery};
 use crate::queues::runtime::actor::partition_leader_state::{
     QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
 };
@@ -92,7 +92,8 @@ impl PendingLeasedDelivery {
             .map(|leased| leased.bytes)
             .sum::<usize>();
         let (loaded, scanned) =
-            read_offsets(&self.replica, &missing, budget.saturating_sub(cached_bytes), Duration::ZERO).await?;
+            read_offsets(&self.replica, &missing, budget.saturating_sub(cached_bytes), Duration::ZERO)
+                .await?;
         let read_bytes = loaded.iter().map(|record| DispatcherInputRecord::size(record)).sum::<usize>();
         let loaded: BTreeMap<u64, Arc<OwnedRecord>> =
             loaded.into_iter().map(|record| (record.offset.0, record)).collect();

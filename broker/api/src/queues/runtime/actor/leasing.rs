@@ -71,13 +71,11 @@ impl QueueTask {
             if records >= max_records || total_bytes >= max_bytes {
                 break;
             }
-            let Some(partition) =
-                self.partitions.get_mut(&id).filter(|partition| partition.can_lease())
+            let Some(partition) = self.partitions.get_mut(&id).filter(|partition| partition.can_lease())
             else {
                 continue;
             };
-            let Some(dispatcher) = partition.dispatcher.as_mut()
-            else {
+            let Some(dispatcher) = partition.dispatcher.as_mut() else {
                 continue;
             };
             let mut limit = max_records - records;

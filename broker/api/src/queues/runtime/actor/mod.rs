@@ -161,7 +161,7 @@ impl QueueTask {
             self.serve_waiters(now_ms);
         }
         if self.waiters.iter().any(|waiter| waiter.no_wait) {
-self.finish_no_wait_requests(is_paused);
+            self.finish_no_wait_requests(is_paused);
         }
         if !self.delayed_queries.is_empty() && self.partitions.values().all(is_caught_up) {
             for ListDelayedCommand { from, limit, reply } in std::mem::take(&mut self.delayed_queries) {
@@ -211,12 +211,15 @@ self.finish_no_wait_requests(is_paused);
     /// Responds to the requests that do not wait, unless a partition is about to have records for them. Records that
     /// remote storage withholds are reported as an error, because an empty response means that the queue is drained.
     fn finish_no_wait_requests(&mut self, is_paused: bool) {
-        let busy: Vec<_> = self.partitions.values().filter(|partition| !is_paused && !is_exhausted(partition)).collect();
+        let busy: Vec<_> =
+            self.partitions.values().filter(|partition| !is_paused && !is_exhausted(partition)).collect();
         for waiter in std::mem::take(&mut self.waiters) {
             let awaited = busy.iter().filter(|partition| waiter.reads(&partition.id));
             let errors: Option<Vec<_>> = awaited.map(|partition| partition.recent_remote_error()).collect();
             match errors.filter(|_| waiter.no_wait) {
-                Some(mut errors) => drop(waiter.reply.send(errors.pop().cloned().map_or(Ok(Vec::new()), Err))),
+                Some(mut errors) => {
+                    drop(waiter.reply.send(errors.pop().cloned().map_or(Ok(Vec::new()), Err)))
+                }
                 None => self.waiters.push_back(waiter),
             }
         }

@@ -208,9 +208,9 @@ pub(crate) fn start_download(partition: &mut QueuePartitionLeaderState, offset: 
         let offset = Offset(offset).max(replica.log_start());
         // The record is not read afterwards, so that the cache holds it for the delivery.
         let result = match replica.fetch_or_download(offset, 1, Isolation::Committed).await {
-            Ok((_, Some(download))) => {
-                timeout(REMOTE_READ_WAIT, download.finished()).await.map_err(|_| slow_download_error(&replica.name()))
-            }
+            Ok((_, Some(download))) => timeout(REMOTE_READ_WAIT, download.finished())
+                .await
+                .map_err(|_| slow_download_error(&replica.name())),
             result => result.map(drop),
         };
         QueueIoCompletion::Downloaded(id, generation, result)

@@ -84,7 +84,10 @@ impl QueuePartitionLeaderState {
     }
 
     pub(crate) fn recent_remote_error(&self) -> Option<&ApiError> {
-        self.remote_error.as_ref().filter(|(_, at)| at.elapsed() < REMOTE_ERROR_LIFETIME).map(|(error, _)| error)
+        self.remote_error
+            .as_ref()
+            .filter(|(_, at)| at.elapsed() < REMOTE_ERROR_LIFETIME)
+            .map(|(error, _)| error)
     }
 
     /// True if the offset is in the log and is not acknowledged.
@@ -281,7 +284,7 @@ impl QueuePartitionLeaderState {
             init_failed: false,
             backoff_until: None,
             dlq_backoff_until: None,
-remote_error: None,
+            remote_error: None,
             outbox: BufferedAckChanges::default(),
             dead_letters: VecDeque::new(),
             deferred: Vec::new(),
@@ -335,9 +338,14 @@ pub(crate) struct RecordsReadFromLog {
 }
 
 /// Reads committed records starting at `from`, or at the log start offset if retention has removed `from`.
-pub(crate) async fn read_chunk(replica: &Replica, from: u64, remote_wait: Duration) -> Result<RecordsReadFromLog, ApiError> {
+pub(crate) async fn read_chunk(
+    replica: &Replica,
+    from: u64,
+    remote_wait: Duration,
+) -> Result<RecordsReadFromLog, ApiError> {
     let from = from.max(replica.log_start().0);
-    let fetched = replica.fetch_within(Offset(from), MAX_READ_BYTES, Isolation::Committed, remote_wait).await?;
+    let fetched =
+        replica.fetch_within(Offset(from), MAX_READ_BYTES, Isolation::Committed, remote_wait).await?;
     let (mut records, mut decompressed, mut next_offset) = (Vec::new(), 0, from);
     for batch in &fetched.batches {
         if decompressed >= MAX_DECOMPRESSED_READ_BYTES {
@@ -361,14 +369,14 @@ pub(crate) async fn read_offsets(
     replica: &Replica,
     offsets: &[u64],
     max_bytes: usize,
- remote_wait: Duration,
+    remote_wait: Duration,
 ) -> Result<(Vec<Arc<OwnedRecord>>, usize), ApiError> {
     let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
     while let Some(first) = offsets.get(scanned).filter(|_| found.is_empty() || bytes < max_bytes) {
         let chunk = match read_chunk(replica, *first, remote_wait).await {
-    Err(error) if scanned > 0 && error.code == ErrorCode::RemoteStorageUnavailable => break,
-    chunk => chunk?,
-};
+            Err(error) if scanned > 0 && error.code == ErrorCode::RemoteStorageUnavailable => break,
+            chunk => chunk?,
+        };
         // A chunk of only markers, aborted or compacted batches has no records, but later offsets may still exist.
         if chunk.next_offset <= *first {
             scanned = offsets.len();

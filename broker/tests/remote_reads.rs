@@ -1,0 +1,299 @@
+//! Tests the readers of a tiered topic while remote storage hangs, has lost its objects, and recovers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use api::{
+    FetchRequest, Isolation, PartitionFetchRequest, PartitionRoutingScope, RequestContext, TransactionOutcome,
+};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use object_storage::{FileEntry, MemoryStore, ObjectStore, StoreError};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use wire::error_code::ErrorCode;
+use wire::ids::{Offset, PartitionIndex};
+use wire::record::{Compression, RecordBatchBuilder};
+
+use crate::kafka::share_consumer::ShareConsumer;
+use crate::log_gaps::{context, list_offset, rest_values, run_cli, write_transaction};
+use crate::support::kafka::RawKafkaClient;
+use crate::support::rest::{get, http, send};
+use crate::support::{self, TestBroker, poll_until};
+
+const UNAVAILABLE: ErrorCode = ErrorCode::RemoteStorageUnavailable;
+const KAFKA_STORAGE_ERROR: i16 = 56;
+const EARLIEST_LOCAL: i64 = -4;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+enum DownloadBehavior {
+    #[default]
+    Hang,
+    Missing,
+    Succeed,
+}
+
+/// A store in which the test controls the downloads of segments.
+#[derive(Debug, Default)]
+struct GatedStore {
+    objects: MemoryStore,
+    behavior: watch::Sender<DownloadBehavior>,
+    downloads: AtomicUsize,
+}
+
+impl ObjectStore for GatedStore {
+    fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
+        Box::pin(async move {
+            if !name.contains("marker") {
+                self.downloads.fetch_add(1, Ordering::Relaxed);
+                let mut changes = self.behavior.subscribe();
+                let behavior =
+                    *changes.wait_for(|behavior| *behavior != DownloadBehavior::Hang).await.unwrap();
+                if behavior == DownloadBehavior::Missing {
+                    return Err(StoreError::Missing(name));
+                }
+            }
+            self.objects.get(name).await
+        })
+    }
+    fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.objects.put(name, content)
+    }
+    fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.objects.remove(name)
+    }
+    fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        self.objects.list_dirs(dir)
+    }
+    fn list_files(&self, dir: String) -> BoxFuture<'_, Result<Vec<FileEntry>, StoreError>> {
+        self.objects.list_files(dir)
+    }
+    fn location(&self) -> String {
+        self.objects.location()
+    }
+}
+
+/// A broker with topic `t`, whose partition 0 gets remote records.
+struct TieredBroker {
+    broker: TestBroker,
+    store: Arc<GatedStore>,
+}
+
+impl TieredBroker {
+    async fn start() -> Self {
+        let (mut config, store) = (support::config(), Arc::new(GatedStore::default()));
+        config.remote_storage.url = "s3://bucket/test".to_owned();
+        let broker = Box::pin(support::start_with_store(config, store.clone())).await;
+        broker.topic("t", 2).await;
+        Self { broker, store }
+    }
+
+    async fn send(&self, line: &str, body: Value) -> Value {
+        send(http(&self.broker), &line.replace(' ', " /api/v1/"), body).await.1
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        get(http(&self.broker), &format!("/api/v1/{path}")).await.1
+    }
+
+    async fn produce(&self, partition: i32, timestamps: &[i64]) {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        timestamps
+            .iter()
+            .for_each(|time| builder.push(*time, None, Some(format!("v{time}").as_bytes()), &[]));
+        let mut kafka = RawKafkaClient::connect(&self.broker).await;
+        assert_eq!(kafka.produce("t", partition, -1, &builder.build().unwrap()).await.0, 0);
+    }
+
+    /// Waits until all records of partition 0 are only in remote storage. Later records stay local.
+    async fn move_to_remote_storage(&self) {
+        let config = |retention| json!({ "config": { "remote_storage_enable": "true", "local_retention_ms": retention } });
+        self.send("PATCH topics/t", config("1s")).await;
+        let end = list_offset(&self.broker, 0, false, -1).await;
+        poll_until(async || list_offset(&self.broker, 0, false, EARLIEST_LOCAL).await, |start| *start == end)
+            .await;
+        self.send("PATCH topics/t", config("1d")).await;
+    }
+
+    /// Fetches the first partitions from offset 0 without a wait time, and returns the number of batches of each.
+    async fn fetch(
+        &self,
+        routing_scope: PartitionRoutingScope,
+        partitions: u32,
+    ) -> Vec<Result<usize, ErrorCode>> {
+        let (max_bytes, wait, isolation) = (1 << 20, Duration::ZERO, Isolation::Committed);
+        let item = |partition| PartitionFetchRequest {
+            topic: "t".to_owned(),
+            partition,
+            offset: Offset(0),
+            max_bytes,
+            leader_epoch: None,
+        };
+        let items = (0..partitions).map(PartitionIndex).map(item).collect();
+        let request = FetchRequest { items, min_bytes: 0, max_bytes, wait, isolation, filter: None };
+        let context = RequestContext { routing_scope, ..context() };
+        let results = self.broker.node.api().records.fetch(&context, request).await.unwrap().into_iter();
+        results
+            .map(|item| item.result.map(|fetched| fetched.batches.len()).map_err(|error| error.code))
+            .collect()
+    }
+
+    /// Waits for the next record of a queue.
+    async fn receive(&self, queue: &str) -> Value {
+        let line = format!("POST queues/{queue}/receive");
+        let receive = async || self.send(&line, json!({ "wait": "1s" })).await["messages"][0].clone();
+        poll_until(receive, Value::is_object).await
+    }
+}
+
+#[tokio::test]
+async fn unreadable_records_are_an_error_and_delay_nothing_else() {
+    let test = TieredBroker::start().await;
+    test.produce(0, &[10, 20]).await;
+    test.move_to_remote_storage().await;
+    test.produce(1, &[30]).await;
+
+    test.send("POST groups/g/offsets", json!({ "offsets": [{ "topic": "t", "partition": 0, "offset": 0 }] }))
+        .await;
+    let lag = test.get("groups/g/lag").await;
+    assert!(lag["partitions"][0]["lag_records"] == 2 && lag["lag_ms"].is_u64(), "{lag}");
+    assert!(test.get("explain/group/g").await["causes"].is_array());
+    assert_eq!(test.store.downloads.load(Ordering::Relaxed), 0, "monitoring must not download records");
+
+    let check_fetches = async |scope| {
+        assert_eq!(test.fetch(scope, 2).await, [Ok(0), Ok(1)]);
+        assert_eq!(test.fetch(scope, 1).await, [Err(UNAVAILABLE)]);
+    };
+    let mut kafka = RawKafkaClient::connect(&test.broker).await;
+    let ((), (), fetched) = tokio::join!(
+        check_fetches(PartitionRoutingScope::Broker),
+        check_fetches(PartitionRoutingScope::Cluster),
+        kafka.fetch("t", 0)
+    );
+    assert_eq!(fetched, (0, Bytes::new()));
+
+    test.store.behavior.send_replace(DownloadBehavior::Missing);
+    poll_until(async || kafka.fetch("t", 0).await.0, |code| *code == KAFKA_STORAGE_ERROR).await;
+    let (page, search, reset, output) = tokio::join!(
+        test.get("topics/t/messages?from=earliest"),
+        test.get("topics/t/search"),
+        test.send("POST groups/g/offsets/reset", json!({ "to": "@1970-01-01T00:00:00.015Z" })),
+        run_cli(&test.broker, "consume t --from earliest --timeout 5s"),
+    );
+    for error in
+        [page.to_string(), search.to_string(), reset.to_string(), String::from_utf8(output.stderr).unwrap()]
+    {
+        assert!(
+            error.contains("ALT-6006")
+                && error.contains("/index is missing")
+                && !error.contains("no records"),
+            "{error}"
+        );
+    }
+
+    test.store.behavior.send_replace(DownloadBehavior::Succeed);
+    poll_until(
+        async || test.fetch(PartitionRoutingScope::Broker, 2).await,
+        |results| *results == [Ok(1), Ok(1)],
+    )
+    .await;
+    assert_eq!(rest_values(&test.broker, "from=earliest").await, "v10 v20 v30");
+}
+
+#[tokio::test]
+async fn queue_keeps_its_leases_and_attempts_during_an_outage() {
+    let test = TieredBroker::start().await;
+    test.produce(0, &[10, 20]).await;
+    for name in ["retrying", "blocked", "new"] {
+        test.send("POST queues", json!({ "name": name, "topics": ["t"], "lease": "10m" })).await;
+    }
+    let (first, second) = (test.receive("retrying").await, test.receive("retrying").await);
+    let blocking =
+        [test.receive("blocked").await["lease"].take(), test.receive("blocked").await["lease"].take()];
+    test.move_to_remote_storage().await;
+    test.send("POST queues/retrying/settle", json!({ "release": [first["lease"]] })).await;
+    test.send("POST queues/blocked/settle", json!({ "release": blocking })).await;
+
+    let check_error = async |line| {
+        let response = test.send(line, json!({ "wait": "0s" })).await;
+        assert_eq!(response["code"], "ALT-6006", "{line}: {response}");
+    };
+    tokio::join!(check_error("POST queues/retrying/receive"), check_error("POST queues/new/receive"));
+    assert_eq!(
+        test.send("POST queues/retrying/settle", json!({ "done": [second["lease"]] })).await["settled"],
+        1
+    );
+    test.produce(1, &[30]).await;
+    for name in ["retrying", "blocked", "new"] {
+        assert_eq!(test.receive(name).await["value"], "v30");
+    }
+    test.store.behavior.send_replace(DownloadBehavior::Missing);
+    test.produce(0, &[40]).await;
+    assert_eq!(test.receive("blocked").await["value"], "v40");
+
+    test.store.behavior.send_replace(DownloadBehavior::Succeed);
+    assert_eq!(test.receive("new").await["value"], "v10");
+    let retried =
+        poll_until(async || test.receive("retrying").await, |record| record["value"] != "v40").await;
+    assert_eq!((&retried["value"], &retried["attempt"]), (&json!("v10"), &json!(2)));
+}
+
+#[tokio::test]
+async fn background_readers_skip_nothing_while_objects_are_missing() {
+    let test = TieredBroker::start().await;
+    test.store.behavior.send_replace(DownloadBehavior::Missing);
+    test.produce(0, &[10]).await;
+    tokio::join!(test.broker.topic("dlq", 1), test.broker.topic("target", 1));
+    test.send("POST queues", json!({ "name": "q", "topics": ["t"], "lease": "10m", "dead_letters": "dlq" }))
+        .await;
+    let leased = test.receive("q").await;
+    test.move_to_remote_storage().await;
+    test.produce(1, &[30]).await;
+    let wait_for_values = async |topic: &str, expected: &[&str]| {
+        let path = format!("topics/{topic}/messages?from=earliest");
+        let has_values = |page: &Value| {
+            let values = page["messages"].as_array().unwrap().iter().map(|record| record["value"].as_str());
+            values.eq(expected.iter().copied().map(Some))
+        };
+        poll_until(async || test.get(&path).await, has_values).await;
+    };
+
+    test.send("POST queues/q/settle", json!({ "rejected": [leased["lease"]] })).await;
+    let route = json!({ "name": "route", "topics": ["t"], "url": "topic:target", "from": "earliest" });
+    test.send("POST subscriptions", route).await;
+    test.send("POST queues", json!({ "name": "shared", "topics": ["t"] })).await;
+    let mut consumer = ShareConsumer::connect(&test.broker, "shared", "member").await;
+    assert_eq!(consumer.heartbeat(0, Some("t")).await, 0);
+    let recover = async {
+        wait_for_values("target", &["v30"]).await;
+        test.store.behavior.send_replace(DownloadBehavior::Succeed);
+    };
+    let (acquired, ()) = tokio::join!(consumer.poll(), recover);
+    assert_eq!(acquired, [(0, "v10".to_owned(), 1)]);
+    wait_for_values("target", &["v30", "v10"]).await;
+    wait_for_values("dlq", &["v10"]).await;
+}
+
+#[tokio::test]
+async fn offset_lookups_cover_remote_and_local_records() {
+    let test = TieredBroker::start().await;
+    let broker = &test.broker;
+    test.store.behavior.send_replace(DownloadBehavior::Succeed);
+    write_transaction(broker, 0, &[90], Some(TransactionOutcome::Abort)).await;
+    test.move_to_remote_storage().await;
+    test.produce(0, &[10, 50, 20]).await;
+    test.move_to_remote_storage().await;
+    test.produce(0, &[50]).await;
+    assert_eq!(rest_values(broker, "from=earliest").await, "v10 v50 v20 v50");
+    // Each case has the partition, the timestamp, and the offsets for read_committed and read_uncommitted.
+    let by_time = [(0, 0, 2, 0), (0, 15, 3, 0), (0, 60, -1, 0), (0, -3, 3, 0)];
+    let tiering =
+        [(0, -2, 0, 0), (0, -4, 5, 5), (0, -5, 4, 4), (0, -6, 5, 5), (1, -5, -1, -1), (1, -6, 0, 0)];
+    for (partition, timestamp, committed, uncommitted) in by_time.into_iter().chain(tiering) {
+        assert_eq!(list_offset(broker, partition, true, timestamp).await, committed, "{timestamp}");
+        assert_eq!(list_offset(broker, partition, false, timestamp).await, uncommitted, "{timestamp}");
+    }
+    test.produce(0, &[70]).await;
+    assert_eq!((list_offset(broker, 0, true, 60).await, list_offset(broker, 0, true, -3).await), (6, 6));
+}
