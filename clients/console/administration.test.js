@@ -1,4 +1,5 @@
-// End-to-end tests of the console's partial offset resets, schema diffs, security filters and encryption state.
+// End-to-end tests of the console's partial offset resets, schema diffs, security filters, encryption state and
+// tiered topics.
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -130,41 +131,76 @@ test("users and ACLs can be filtered while the page refreshes", testOptions, asy
   await page.getByText("0 matches in 52 ACLs").waitFor();
 });
 
-test("the Brokers page shows encryption and a lost root key to users with permission", testOptions, async (context) => {
-  await page.goto(`${broker.address}/#/brokers`);
-  await page.getByText("Not encrypted").waitFor();
+/**
+ * Enables tiered storage in the settings dialog, and checks what the topic page then shows.
+ * @param {string} address
+ * @param {Record<string, string>} headers
+ */
+async function checkTieredTopic(address, headers) {
+  const send = (/** @type {string} */ path, /** @type {object} */ data) =>
+    page.request.post(`${address}/api/v1/${path}`, { headers, data, failOnStatusCode: true });
+  const save = async (/** @type {Record<string, string>} */ settings) => {
+    await page.getByRole("button", { name: "Edit settings…" }).click();
+    for (const [key, value] of Object.entries(settings)) await page.locator(`input[name=${key}]`).fill(value);
+    await page.getByRole("button", { name: "Save", exact: true }).click();
+  };
+  await send("topics", { name: "events", partitions: 1 });
+  await send("messages", { topic: "events", value: "archived" });
+  await page.goto(`${address}/#/topics/events`);
+  await save({ remote_storage_enable: "true", local_retention_ms: "1s" });
+  await page
+    .getByRole("table", { name: "Partitions" })
+    .getByRole("row", { name: / [1-9]\d* B 1 1$/ })
+    .waitFor();
+  await page.getByText(/ local, [1-9]\d* B remote/).waitFor();
+  assert.doesNotMatch(await page.getByRole("table", { name: "Settings" }).innerText(), /NaN|-2/);
+  await save({ remote_storage_enable: "false", remote_log_delete_on_disable: "true" });
+  await page.getByText("Disabling tiered storage deletes about 1 of 1 record").waitFor();
+  await page.keyboard.press("Escape");
+  await page.keyboard.press("Escape");
+}
 
-  const directory = await mkdtemp(join(tmpdir(), "altair-keys-"));
-  context.after(() => rm(directory, { recursive: true }));
-  const keyFile = join(directory, "keys");
-  const replaceKey = () => writeFile(keyFile, randomBytes(32).toString("base64"), { mode: 0o600 });
-  await replaceKey();
-  const password = "only-for-tests";
-  const address = await startSecondBroker([
-    "storage.mode=disk",
-    `encryption.keys_file=${keyFile}`,
-    "security.enabled=true",
-    `security.admin.password=${password}`,
-  ]);
-  const credentials = (/** @type {string} */ user) => ({ authorization: `Basic ${btoa(`${user}:${password}`)}` });
-  const headers = credentials("admin");
-  // The broker creates the administrator shortly after it becomes ready.
-  while (!(await fetch(`${address}/api/v1/users`, { headers })).ok) await page.waitForTimeout(500);
-  await page.setExtraHTTPHeaders(headers);
-  await page.goto(`${address}/#/brokers`);
-  await page.getByRole("row", { name: /Encrypted [0-9a-f]{8} / }).waitFor();
-  await replaceKey();
-  await pollNow();
-  await page.getByText("Encrypted: do not restart").waitFor();
+test(
+  "tiered topics, encryption and a lost root key are shown to users with permission",
+  testOptions,
+  async (context) => {
+    await page.goto(`${broker.address}/#/brokers`);
+    await page.getByText("Not encrypted").waitFor();
 
-  await page.request.post(`${address}/api/v1/users`, {
-    headers,
-    data: { name: "ann", password },
-    failOnStatusCode: true,
-  });
-  await page.setExtraHTTPHeaders(credentials("ann"));
-  await page.reload();
-  await page.getByText("You need the describe permission on the cluster").waitFor();
-  await page.close();
-  ignorePageErrors("403");
-});
+    const directory = await mkdtemp(join(tmpdir(), "altair-keys-"));
+    context.after(() => rm(directory, { recursive: true }));
+    const keyFile = join(directory, "keys");
+    const replaceKey = () => writeFile(keyFile, randomBytes(32).toString("base64"), { mode: 0o600 });
+    await replaceKey();
+    const password = "only-for-tests";
+    const address = await startSecondBroker([
+      "storage.mode=disk",
+      `remote_storage.url=file://${directory}`,
+      `encryption.keys_file=${keyFile}`,
+      "security.enabled=true",
+      `security.admin.password=${password}`,
+    ]);
+    const credentials = (/** @type {string} */ user) => ({ authorization: `Basic ${btoa(`${user}:${password}`)}` });
+    const headers = credentials("admin");
+    // The broker creates the administrator shortly after it becomes ready.
+    while (!(await fetch(`${address}/api/v1/users`, { headers })).ok) await page.waitForTimeout(500);
+    await page.setExtraHTTPHeaders(headers);
+    await checkTieredTopic(address, headers);
+    await page.goto(`${address}/#/brokers`);
+    await page.getByRole("row", { name: /Encrypted [0-9a-f]{8} / }).waitFor();
+    await replaceKey();
+    await pollNow();
+    await page.getByText("Encrypted: do not restart").waitFor();
+
+    await page.request.post(`${address}/api/v1/users`, {
+      headers,
+      data: { name: "ann", password },
+      failOnStatusCode: true,
+    });
+    await page.setExtraHTTPHeaders(credentials("ann"));
+    await page.reload();
+    await page.getByText("You need the describe permission on the cluster").waitFor();
+    await page.close();
+    ignorePageErrors("403");
+  },
+);

@@ -13,6 +13,9 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number | null} [log_start_offset]
  * @property {number | null} [high_watermark]
  * @property {number | null} [size_bytes]
+ * @property {number | null} [local_start_offset]
+ * @property {number | null} [remote_end_offset]
+ * @property {number | null} [remote_bytes]
  */
 /**
  * @typedef {object} Topic

@@ -29,6 +29,7 @@ const COMPONENT_LABELS = {
   peers: "Peer brokers",
   clock: "Clock",
   disk: "Disk",
+  remote_storage: "Remote storage",
   writes: "Writes",
   connections: "Connections",
   push: "Webhooks",

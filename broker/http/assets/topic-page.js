@@ -40,9 +40,10 @@ import {
   findTopicStats,
   formatRecordCount,
   formatRetention,
+  formatTopicSize,
+  isTiered,
   openCreateTopicDialog,
   topicLabelLinks,
-  topicSizeBytes,
 } from "./topics.js";
 
 /** @typedef {import("./api.js").Topic} Topic */
@@ -67,14 +68,18 @@ const MAX_RELOAD_CHARS_PER_MS = 50;
 const MAX_VISIBLE_PARTITIONS = 24;
 /** The prefix of the broker's warnings about existing records that an update deletes. */
 const DATA_LOSS_PREFIX = "data loss: ";
+/** The value of a local retention that follows the total retention. */
+const SAME_AS_TOTAL = "-2";
 
 const textCodec = { format: (/** @type {string} */ value) => value, parse: (/** @type {string} */ text) => text };
 const durationCodec = {
-  format: (/** @type {string} */ value) => (value === "none" ? value : formatExactDuration(Number(value))),
+  format: (/** @type {string} */ value) =>
+    ["none", SAME_AS_TOTAL].includes(value) ? value : formatExactDuration(Number(value)),
   parse: (/** @type {string} */ text) => (text === "none" ? text : parseDuration(text)?.toString()),
 };
 const sizeCodec = {
-  format: (/** @type {string} */ value) => (value === "none" ? value : formatExactBytes(Number(value))),
+  format: (/** @type {string} */ value) =>
+    ["none", SAME_AS_TOTAL].includes(value) ? value : formatExactBytes(Number(value)),
   parse: (/** @type {string} */ text) => (text === "none" ? text : parseBytes(text)?.toString()),
 };
 const CODECS = { text: textCodec, duration: durationCodec, size: sizeCodec };
@@ -247,7 +252,7 @@ function topicProperties(topic, stats, cluster) {
       `${formatCompact(topicStats?.records_per_second)} records, ${formatBytes(topicStats?.bytes_per_second)}`,
     ],
     ["Records", formatRecordCount(topic)],
-    ["Size", formatBytes(topicSizeBytes(topic))],
+    ["Size", formatTopicSize(topic)],
     ["Retention", formatRetention(topic.config)],
     .../** @type {[string, import("./dom.js").Child][]} */ (
       Object.keys(topic.labels).length > 0 ? [["Labels", topicLabelLinks(topic)]] : []
@@ -292,7 +297,10 @@ function partitionAndSettingsSections(topic, cluster, refresh) {
             key,
             cells: [
               setting ? settingLabel(setting.label, key) : key,
-              (value === "none" && setting?.noneLabel) || setting?.format(value) || UNKNOWN,
+              (value === SAME_AS_TOTAL && key.startsWith("local_") && "same as the total retention") ||
+                (value === "none" && setting?.noneLabel) ||
+                setting?.format(value) ||
+                UNKNOWN,
               key.startsWith("retention_") && topic.config.cleanup_policy?.includes("delete") === false
                 ? { content: "no effect with this cleanup policy", className: "muted" }
                 : topic.overridden.includes(key)
@@ -348,15 +356,23 @@ function partitionTable(topic, cluster) {
       formatNumber(entry.log_start_offset),
       formatNumber(entry.high_watermark),
       formatBytes(entry.size_bytes),
+      ...(isTiered(topic)
+        ? [
+            formatBytes(entry.remote_bytes),
+            formatNumber(entry.local_start_offset),
+            formatNumber(entry.remote_end_offset),
+          ]
+        : []),
     ],
   });
+  const storageTitles = isTiered(topic) ? ["Local size", "Remote size", "Local start", "Remote end"] : ["Size"];
   const columns = [
     { title: "Partition" },
     { title: "Leader" },
     { title: "Replicas" },
     { title: "Start offset", className: "numeric desktop-only" },
     { title: "End offset", className: "numeric" },
-    { title: "Size", className: "numeric desktop-only" },
+    ...storageTitles.map((title) => ({ title, className: "numeric desktop-only" })),
   ];
   const visibleTable = dataTable("Partitions", columns, topic.partitions.slice(0, MAX_VISIBLE_PARTITIONS).map(toRow));
   if (topic.partitions.length <= MAX_VISIBLE_PARTITIONS) return visibleTable;
@@ -554,6 +570,8 @@ function openDeleteTopicDialog(topic) {
         null,
         `The topic's records (${formatRecordCount(topic)}) become unavailable to all consumers. You can restore the topic for a limited time, unless a disk runs low on space.`,
       ),
+      isTiered(topic) &&
+        h("p", null, `After that, its data is also deleted from remote storage (${formatTopicSize(topic)}).`),
       formField(
         "Type the topic name to confirm",
         h("input", { name: "confirmation", spellcheck: "false", autocomplete: "off", autocapitalize: "off" }),

@@ -139,7 +139,7 @@ function topicTable(topics, { stats, cluster, diagnoses }, sortable, signal) {
         statusWithCause(topicStatus(topic, cluster), diagnoses.get(topic.name)),
         formatCompact(findTopicStats(stats, topic.name)?.records_per_second),
         historySparkline("topic", topic.name, "records_in", signal),
-        formatBytes(findTopicStats(stats, topic.name)?.size_bytes),
+        `${formatBytes(findTopicStats(stats, topic.name)?.size_bytes)}${isTiered(topic) ? " local" : ""}`,
         {
           content: `${topic.partition_count} × ${topic.replication_factor}`,
           title: `${pluralize(topic.partition_count, "partition")} with ${pluralize(topic.replication_factor, "replica")} each`,
@@ -195,8 +195,18 @@ export function formatRecordCount(topic) {
 }
 
 /** @param {Topic} topic */
-export function topicSizeBytes(topic) {
-  return sumOverPartitions(topic, (partition) => partition.size_bytes ?? null);
+export function isTiered(topic) {
+  return topic.config.remote_storage_enable === "true";
+}
+
+/**
+ * The two sizes of a tiered topic are not added up, because a record can count in both.
+ * @param {Topic} topic
+ */
+export function formatTopicSize(topic) {
+  const local = formatBytes(sumOverPartitions(topic, (partition) => partition.size_bytes ?? null));
+  const remote = formatBytes(sumOverPartitions(topic, (partition) => partition.remote_bytes ?? null));
+  return isTiered(topic) ? `${local} local, ${remote} remote` : local;
 }
 
 /**

@@ -24,6 +24,8 @@ kind! {
         "SEGMENTS" Number + wide = or_dash(leader.map(|status| status.segments)), raft_group "GROUP" Number + wide,
         "COMMITTED" Number + wide = or_dash(leader.map(|status| status.committed_index)),
         "APPLIED" Number + wide = or_dash(leader.map(|status| status.applied_index)),
+        local_start_offset "LOCAL START" Number + wide, remote_end_offset "REMOTE END" Number + wide,
+        remote_bytes "REMOTE SIZE" Size + wide,
         "ERRORS" + wide = format_replica_errors(replicas)
     ]
     row(topic: &str, partition: &pb::PartitionInfo, leader: Option<&pb::ReplicaStatus>, replicas: &[pb::ReplicaStatus])
@@ -39,10 +41,15 @@ kind! {
         = leader.map(|s| s.log_start_offset);
     high_watermark: "number or null", "offset after the last committed record" = leader.map(|s| s.high_watermark);
     size_bytes: "number or null", "size on the leader's disk in bytes" = leader.map(|s| s.size_bytes);
+    local_start_offset: "number or null", "first offset that is read from disk instead of remote storage"
+        = leader.map(local_start_offset);
+    remote_end_offset: "number or null", "offset after the last record in remote storage"
+        = leader.and_then(|s| s.remote_end_offset);
+    remote_bytes: "number or null", "size in remote storage in bytes" = leader.map(|s| s.remote_bytes);
     replica_status: "array of object",
         "status of each replica that responded: broker_id, replica_id, role, term, last_log_index, \
              committed_index, applied_index, purged_index, log_start_offset, high_watermark, size_bytes, \
-             segments, error"
+             segments, local_start_offset, remote_end_offset, remote_bytes, error"
         = replicas.iter().map(replica_json).collect::<Vec<Value>>();
     transferred: "boolean", "transfer-leader only: true if leadership was transferred";
 }
@@ -151,7 +158,14 @@ fn replica_json(status: &pb::ReplicaStatus) -> Value {
         "applied_index": status.applied_index, "purged_index": status.purged_index,
         "log_start_offset": status.log_start_offset, "high_watermark": status.high_watermark,
         "size_bytes": status.size_bytes, "segments": status.segments, "error": status.error,
+        "local_start_offset": local_start_offset(status), "remote_end_offset": status.remote_end_offset,
+        "remote_bytes": status.remote_bytes,
     })
+}
+
+/// Older brokers omit the field, and store every record locally.
+fn local_start_offset(status: &pb::ReplicaStatus) -> u64 {
+    status.local_start_offset.unwrap_or(status.log_start_offset)
 }
 
 async fn transfer(context: &CommandContext, partition: &str, to: Option<u32>) -> Result<(), CommandFailure> {

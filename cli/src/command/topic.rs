@@ -2,6 +2,7 @@
 
 mod data_loss_confirmation;
 mod output_format;
+mod tiered_partitions;
 mod undelete;
 
 use std::collections::BTreeMap;
@@ -195,10 +196,12 @@ async fn describe(context: &CommandContext, names: &[String]) -> Result<(), Comm
     let human_readable = io::stdout().is_terminal();
     let mut rows: Vec<Row> = topics.iter().map(topic_row).collect();
     let read_only = mark_read_only(context, &client, &mut rows).await;
-    let format = |topic: &pb::TopicInfo| {
-        format_topic(topic, read_only.iter().find(|entry| entry.topic == topic.name), human_readable)
-    };
-    let text = topics.iter().map(format).collect::<Vec<_>>().join("\n\n");
+    let mut sections = Vec::new();
+    for (topic, row) in topics.iter().zip(&mut rows) {
+        sections.push(format_topic(topic, read_only.iter().find(|entry| entry.topic == topic.name), human_readable));
+        sections.extend(tiered_partitions::describe(context, topic, row).await);
+    }
+    let text = sections.join("\n\n");
     context.out.show(CommandOutput::single_or_list(&TOPICS, rows).detail(text))
 }
 

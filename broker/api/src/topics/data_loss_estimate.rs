@@ -36,6 +36,9 @@ struct CountExpiredRequest {
     retention_ms: Option<u64>,
     #[prost(uint64, optional, tag = "4")]
     retention_bytes: Option<u64>,
+    /// Also counts the records that only remote storage holds.
+    #[prost(bool, tag = "5")]
+    discards_remote: bool,
 }
 
 /// Offset counts, summed over the requested partitions. They include transaction markers and compacted offsets.
@@ -62,7 +65,8 @@ impl TopicLayer {
         let (old, new) = (retention_limits(before), retention_limits(after));
         let (retention_ms, retention_bytes) = (tightened_limit(old.0, new.0), tightened_limit(old.1, new.1));
         let compaction = compaction_effect(&before.cleanup_policy(), &after.cleanup_policy());
-        if retention_ms.is_none() && retention_bytes.is_none() && compaction.is_none() {
+        let discards_remote = before.is_tiered() && !after.is_tiered();
+        if retention_ms.is_none() && retention_bytes.is_none() && compaction.is_none() && !discards_remote {
             return Vec::new();
         }
         let name = &before.name;
@@ -71,6 +75,7 @@ impl TopicLayer {
             partitions: Vec::new(),
             retention_ms,
             retention_bytes,
+            discards_remote,
         };
         // Half of the remaining time is left for the change itself.
         let deadline = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
@@ -80,8 +85,9 @@ impl TopicLayer {
         if total.expired > 0 {
             let precision = if before.is_compacted() { "up to" } else { "about" };
             let expired = format_count(total.expired);
+            let change = if discards_remote { "disabling tiered storage" } else { "the new retention" };
             warnings.push(format!(
-                "{WARNING_PREFIX}the new retention deletes {precision} {expired} of {stored} in topic {name:?}"
+                "{WARNING_PREFIX}{change} deletes {precision} {expired} of {stored} in topic {name:?}"
             ));
         }
         if let Some(effect) = compaction.filter(|_| total.stored > 0) {
@@ -141,8 +147,9 @@ impl TopicLayer {
                 request.retention_ms.map(|ms| expired_by_time(&replica, offsets, ms, self.access.now_ms()));
             let by_size = request
                 .retention_bytes
-                .map(|bytes| expired_by_size(stored, replica.status().size_bytes, bytes));
-            total.add(stored, by_time.max(by_size).unwrap_or(0));
+                .map(|bytes| expired_by_size(stored, replica.estimate_bytes(Offset(0)..Offset(u64::MAX)), bytes));
+            let remote_only = request.discards_remote.then(|| replica.local_start().0.saturating_sub(offsets.0));
+            total.add(stored, by_time.max(by_size).max(remote_only).unwrap_or(0));
         }
         Ok(total)
     }

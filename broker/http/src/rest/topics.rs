@@ -150,6 +150,12 @@ document! {
         high_watermark: Option<u64> = None,
         /// Size on the leader's disk, in bytes.
         size_bytes: Option<u64> = None,
+        /// The first offset that is read from the leader's disk. Earlier records are read from remote storage.
+        local_start_offset: Option<u64> = None,
+        /// The offset after the last record in remote storage. Null if there are no remote segments.
+        remote_end_offset: Option<u64> = None,
+        /// Size in remote storage, in bytes. A record can count both here and in `size_bytes`.
+        remote_bytes: Option<u64> = None,
     } where {
         let ids = |brokers: &[wire::ids::BrokerId]| brokers.iter().map(|broker| broker.0).collect();
     }
@@ -176,6 +182,9 @@ impl TopicDocument {
                 partition.log_start_offset = Some(leader.log_start.0);
                 partition.high_watermark = Some(leader.last_stable_offset.0);
                 partition.size_bytes = Some(leader.size_bytes);
+partition.local_start_offset = Some(leader.local_start.0);
+partition.remote_end_offset = leader.remote_end.map(|offset| offset.0);
+partition.remote_bytes = Some(leader.remote_bytes);
             }
         }
     }

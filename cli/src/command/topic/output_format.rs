@@ -26,7 +26,8 @@ kind! {
     labels: "object", "labels, such as {\"team\": \"shop\"}" = topic.labels;
     protected: "boolean", "true if the topic cannot be deleted or have its retention reduced" = topic.protected;
     partitions: "array of object",
-        "partition, leader (or null), leader_epoch, preferred_leader, replicas, isr, raft_group"
+        "partition, leader (or null), leader_epoch, preferred_leader, replicas, isr, raft_group; describe adds \
+         local_start_offset, remote_end_offset and remote_bytes for a tiered topic"
         = topic.partitions.iter().map(partition_json).collect::<Vec<_>>();
     read_only: "string or null", "list and describe: why the topic is read-only: mirrored (a mirror writes \
         it), sealed (moved by a switchover) or detached (no longer mirrored); null if the topic is writable";
