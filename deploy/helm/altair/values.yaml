@@ -75,7 +75,7 @@ ingress:
 service:
   annotations: {}
 
-# Allows only the brokers to reach the inter-broker port.
+# Allows only the brokers to reach the inter-broker port. Outgoing connections are not restricted.
 networkPolicy:
   enabled: true
   # The NetworkPolicy peers that can reach the client ports. Empty allows all sources.
@@ -102,6 +102,23 @@ apply:
 # it before the first start, because brokers refuse keys for unencrypted data; see docs/encryption.md.
 encryption:
   secret: ""
+
+# The bucket for tiered storage; see docs/tiered-storage.md.
+remoteStorage:
+  # s3://bucket/prefix, or file:///dir inside a ReadWriteMany volume from `extraVolumes`. Empty disables it.
+  url: ""
+  # URL of an S3-compatible server other than Amazon S3.
+  endpoint: ""
+  region: ""
+  # Name of a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty to use the IAM role of
+  # the service account.
+  secret: ""
+
+# Creates a ServiceAccount for the brokers. To use an existing one, set `pod.serviceAccountName` instead.
+serviceAccount:
+  create: false
+  # For example { eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/altair" }.
+  annotations: {}
 
 # Additional pod spec fields, such as nodeSelector, tolerations, imagePullSecrets or a custom affinity.
 pod: {}

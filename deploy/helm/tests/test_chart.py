@@ -92,9 +92,23 @@ class Installation(ChartTest):
             self.assertEqual([port["port"] for port in clients["ports"]], [7400, 8080, 9092])
         release.upgrade("--reuse-values", SWITCHES)
 
+    def test_remote_storage_uses_a_service_account_or_a_secret(self):
+        release = self.install("tiered", f"--values={EXAMPLES / 'tiered.yaml'}")
+        self.assertIn("s3://altair-data/prod", release.get("configmap/altair")["data"]["altair.yaml"])
+        pod = release.get("statefulset/altair")["spec"]["template"]["spec"]
+        account = release.get(f"serviceaccount/{pod['serviceAccountName']}")
+        self.assertIn("eks.amazonaws.com/role-arn", account["metadata"]["annotations"])
+        self.assertNotIn("Egress", release.get("networkpolicy/altair")["spec"]["policyTypes"])
+        release.upgrade("--reuse-values", "--set=remoteStorage.secret=s3")
+        variables = release.get("statefulset/altair")["spec"]["template"]["spec"]["containers"][0]["env"]
+        self.assertIn({"name": "AWS_REGION", "value": "eu-west-1"}, variables)
+        for key in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+            self.assertIn({"name": key, "valueFrom": {"secretKeyRef": {"name": "s3", "key": key}}}, variables)
+
     def test_invalid_values_are_rejected(self):
         for values, message in [
             ("externalAccess.type=ClusterIP", "NodePort"),
+            ("remoteStorage.url=altair-data", "pattern"),
             ("externalAccess.hosts.1=broker:9092", "pattern"),
             ("externalAccess.enabled=true,tls.certManager.enabled=true", "address of broker 1"),
         ]:

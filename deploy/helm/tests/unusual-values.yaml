@@ -2,6 +2,7 @@
 security: { secret: "2024" }
 tls: { secret: "007" }
 encryption: { secret: "true" }
+remoteStorage: { url: "s3://data/a: b", endpoint: "http://minio:9000", region: "1", secret: "3" }
 storage: { className: "1" }
 pod: { serviceAccountName: "5" }
 rackAwareness: { enabled: true }

@@ -50,6 +50,13 @@ tls:
 encryption:
   keys_file: /etc/altair/disk.keys
 {{- end }}
+{{- with (.Values.remoteStorage).url }}
+remote_storage:
+  url: {{ quote . }}
+  {{- with $.Values.remoteStorage.endpoint }}
+  endpoint: {{ quote . }}
+  {{- end }}
+{{- end }}
 {{- if include "altair.adminSecret" . }}
 security:
   enabled: true
@@ -107,6 +114,10 @@ host: {{ quote $host }}
 {{- range $protocol, $port := $ports }}
 {{ $protocol }}: "{{ $host | default "${ALTAIR_NODE_IP}" }}:{{ $port }}"
 {{- end }}
+{{- end }}
+
+{{- define "altair.createsServiceAccount" -}}
+{{- if and (or (.Values.serviceAccount).create (.Values.rackAwareness).enabled) (not .Values.pod.serviceAccountName) }}true{{ end }}
 {{- end }}
 
 {{- define "altair.image" -}}

@@ -17,12 +17,4 @@ metadata:
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $role }} }
 subjects:
   - { kind: ServiceAccount, name: {{ .Values.pod.serviceAccountName | default $name | quote }}, namespace: {{ quote .Release.Namespace }} }
-{{- if not .Values.pod.serviceAccountName }}
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name }}
-  labels: {{- include "altair.labels" . | nindent 4 }}
-{{- end }}
 {{- end }}

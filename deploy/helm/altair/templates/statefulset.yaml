@@ -51,7 +51,7 @@ spec:
       {{- if not (hasKey .Values.pod "securityContext") }}
       {{- include "altair.podSecurityContext" . | nindent 6 }}
       {{- end }}
-      {{- if and $readsNode (not .Values.pod.serviceAccountName) }}
+      {{- if include "altair.createsServiceAccount" . }}
       serviceAccountName: {{ $name }}
       {{- end }}
       {{- if not (hasKey .Values.pod "affinity") }}
@@ -101,6 +101,15 @@ spec:
             {{- if $external }}
             - name: ALTAIR_NODE_IP
               valueFrom: { fieldRef: { fieldPath: status.hostIP } }
+            {{- end }}
+            {{- with (.Values.remoteStorage).region }}
+            - { name: AWS_REGION, value: {{ quote . }} }
+            {{- end }}
+            {{- with $secret := (.Values.remoteStorage).secret }}
+            {{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+            - name: {{ . }}
+              valueFrom: { secretKeyRef: { name: {{ quote $secret }}, key: {{ . }} } }
+            {{- end }}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
