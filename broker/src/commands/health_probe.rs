@@ -48,12 +48,7 @@ pub(crate) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
         .config
         .load()
         .map_or_else(|_| Ok(None), |loaded| tls_cert_reloading::load(&loaded.config.tls))?;
-    let response = runtime.block_on(async {
-        match tls {
-            Some(tls) => timeout(args.timeout, https_get(&tls, address, path)).await?,
-            None => http_get(address, path, args.timeout).await,
-        }
-    });
+    let response = runtime.block_on(get(tls.as_deref(), address, path, args.timeout));
     let response = response.with_context(|| format!("requesting {address}{path}"))?;
     if response.status != 200 {
         bail!("{address}{path} returned HTTP {}: {}", response.status, response.body.trim());
@@ -68,6 +63,15 @@ pub(super) async fn is_alive(address: SocketAddr, probe_timeout: Duration) -> bo
     response.is_ok_and(|response| {
         response.body.contains("\"alive\"") || response.body.contains("speaks TLS only")
     })
+}
+
+/// Sends a GET request to a broker's HTTP listener.
+pub(super) async fn get(tls: Option<&BrokerTlsContext>, address: SocketAddr, path: &str, probe_timeout: Duration) -> io::Result<ProbeResponse> {
+    let address = connect_address(address);
+    match tls {
+        Some(tls) => timeout(probe_timeout, https_get(tls, address, path)).await?,
+        None => http_get(address, path, probe_timeout).await,
+    }
 }
 
 async fn https_get(tls: &BrokerTlsContext, address: SocketAddr, path: &str) -> io::Result<ProbeResponse> {

@@ -9,6 +9,7 @@ mod encryption_keys;
 mod finding;
 mod machine;
 mod network;
+mod remote_storage;
 mod running_broker;
 mod storage;
 
@@ -73,6 +74,7 @@ fn run_checks(loaded: &LoadedConfig) -> Vec<NamedFinding> {
     findings.extend(machine::check(config, running.as_ref()));
     findings.extend(certificates::check(&config.tls).into_iter().map(|finding| ("certificates", finding)));
     findings.extend(network::check(config, running.as_ref()));
+    findings.extend(remote_storage::check(config, running.is_some()).into_iter().map(|finding| ("remote storage", finding)));
     findings
 }
 

@@ -173,7 +173,11 @@ fn check_free_space(config: &BrokerConfig, disk: &dyn Disk, dir: &Path) -> Findi
     };
     let reserved = reserve.bytes_for(space.total);
     let message = format!("{} of {} are free", format_bytes(space.free), format_bytes(space.total));
-    let advice = "use a larger disk or reduce retention: altair-cli topic update TOPIC --retention 1d";
+    let advice = if config.remote_storage.url.is_empty() {
+        "use a larger disk or reduce retention: altair-cli topic update TOPIC --retention 1d"
+    } else {
+        "use a larger disk, look for stalled uploads with altair-cli explain, or reduce local_retention_ms"
+    };
     if space.free < reserved {
         let message = format!(
             "{message}, less than the required minimum of {}: the broker rejects writes",

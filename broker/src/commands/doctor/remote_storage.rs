@@ -1,0 +1,64 @@
+//! Checks that remote storage can be listed and is this cluster's, and reports what a running broker has
+//! observed. Every failure is a warning, because a broker starts and serves local records without it.
+
+use std::time::Duration;
+
+use broker::config::{BrokerConfig, open_remote_store};
+use broker::tls_cert_reloading;
+use disk::OsDisk;
+use raft_store::NodeIdentity;
+
+use super::finding::{Finding, ok, warning};
+use crate::commands::health_probe;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Contacts remote storage only if `remote_storage.url` is set.
+pub(super) fn check(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
+    // The check of the ports reports a runtime that cannot be created.
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    if !config.remote_storage.url.is_empty() {
+        findings.push(runtime.block_on(check_store(config)));
+    }
+    if is_running {
+        findings.extend(runtime.block_on(reported_problem(config)));
+    }
+    // Do not wait for a mount that hangs.
+    runtime.shutdown_background();
+    findings
+}
+
+async fn check_store(config: &BrokerConfig) -> Finding {
+    let url = &config.remote_storage.url;
+    let identity = NodeIdentity::load(&OsDisk::new(), &config.storage.data_dir).ok().flatten();
+    match (list_clusters(config).await, identity.and_then(|identity| identity.cluster_id)) {
+        (Err(reason), _) => warning(
+            format!("{url} is unavailable: {reason}"),
+            "check remote_storage.url and remote_storage.endpoint, and run this with the broker's credentials",
+        ),
+        (Ok(clusters), Some(id)) if !clusters.contains(&id.to_string()) => warning(
+            format!("{url} has no objects of cluster {id}"),
+            "if any topic is tiered, correct remote_storage.url or mount the shared directory",
+        ),
+        (Ok(_), _) => ok(format!("{url} is reachable")),
+    }
+}
+
+async fn list_clusters(config: &BrokerConfig) -> Result<Vec<String>, String> {
+    let store = open_remote_store(&config.remote_storage).map_err(|error| error.message)?;
+    let store = store.ok_or("remote_storage.url is not set")?;
+    let listing = tokio::time::timeout(REQUEST_TIMEOUT, store.list_dirs(String::new())).await;
+    listing.map_err(|_| "the request timed out")?.map_err(|error| error.to_string())
+}
+
+/// Returns `None` if the broker reports no problem or does not respond.
+async fn reported_problem(config: &BrokerConfig) -> Option<Finding> {
+    let tls = tls_cert_reloading::load(&config.tls).ok()?;
+    let response = health_probe::get(tls.as_deref(), config.http.addr, "/health", REQUEST_TIMEOUT).await.ok()?;
+    let health: serde_json::Value = serde_json::from_str(&response.body).ok()?;
+    let message = health.pointer("/components/remote_storage/message")?.as_str()?;
+    (!message.is_empty()).then(|| warning(format!("the broker reports: {message}"), "altair-cli explain"))
+}
