@@ -32,6 +32,9 @@ tests:
       - { series: 'altair_mirror_lag_seconds{cluster="shop", instance="a", mirror="eu", topic="orders"}', values: "1x30 600x120" }
       - { series: 'altair_mirror_topic_stopped{cluster="shop", instance="a", mirror="eu", topic="orders"}', values: "0x30 1x120" }
       - { series: 'altair_mirror_lost_records_total{cluster="shop", instance="a", mirror="eu", topic="orders"}', values: "5x30 6+1x120" }
+      - { series: 'altair_remote_unavailable{cluster="shop", instance="a"}', values: "0x29 1x121" }
+      - { series: 'altair_remote_stalled_partitions{cluster="shop", instance="a"}', values: "0x29 1x121" }
+      - { series: 'altair_remote_unreadable_partitions{cluster="shop", instance="a"}', values: "0x29 1x121" }
     alert_rule_test:
       - { eval_time: 30m, alertname: AltairPartitionsLeaderless }
       - eval_time: 2h
@@ -213,6 +216,33 @@ tests:
               summary: Records of topic orders expired before mirror eu copied them
               runbook: docs/troubleshooting.md#other-alerts
               explain: altair-cli explain topic orders
+      - { eval_time: 30m, alertname: AltairRemoteStorageUnavailable }
+      - eval_time: 2h
+        alertname: AltairRemoteStorageUnavailable
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, severity: warning }
+            exp_annotations:
+              summary: Broker a cannot use remote storage
+              runbook: docs/troubleshooting.md#remote-storage-fails
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairUploadsStalled }
+      - eval_time: 2h
+        alertname: AltairUploadsStalled
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, severity: warning }
+            exp_annotations:
+              summary: Broker a has stopped uploading some partitions, so its disk fills up
+              runbook: docs/troubleshooting.md#remote-storage-fails
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairRemoteObjectUnreadable }
+      - eval_time: 2h
+        alertname: AltairRemoteObjectUnreadable
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, severity: critical }
+            exp_annotations:
+              summary: Broker a has found a missing or corrupt object in remote storage
+              runbook: docs/troubleshooting.md#remote-storage-fails
+              explain: altair-cli explain
   - interval: 1m
     input_series:
       - { series: 'up{job="altair", cluster="shop", instance="a"}', values: "1x10" }

@@ -172,3 +172,27 @@ groups:
           summary: 'Records of topic {{ $labels.topic }} expired before mirror {{ $labels.mirror }} copied them'
           runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain topic {{ $labels.topic }}
+      - alert: AltairRemoteStorageUnavailable
+        expr: altair_remote_unavailable > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Broker {{ $labels.instance }} cannot use remote storage
+          runbook: docs/troubleshooting.md#remote-storage-fails
+          explain: altair-cli explain
+      - alert: AltairUploadsStalled
+        expr: altair_remote_stalled_partitions > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Broker {{ $labels.instance }} has stopped uploading some partitions, so its disk fills up
+          runbook: docs/troubleshooting.md#remote-storage-fails
+          explain: altair-cli explain
+      - alert: AltairRemoteObjectUnreadable
+        expr: altair_remote_unreadable_partitions > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Broker {{ $labels.instance }} has found a missing or corrupt object in remote storage
+          runbook: docs/troubleshooting.md#remote-storage-fails
+          explain: altair-cli explain

@@ -326,6 +326,20 @@ BROKERS = Dashboard(
                 ),
             },
         ),
+        Panel(
+            "Remote storage throughput",
+            "Bps",
+            {
+                "{{instance}}: uploaded": rate("altair_remote_uploaded_bytes_total", "instance", BY_INSTANCE),
+                "{{instance}}: downloaded": rate("altair_remote_read_bytes_total", "instance", BY_INSTANCE),
+            },
+        ),
+        Panel(
+            "Upload lag",
+            "bytes",
+            {"{{instance}}": f"altair_remote_upload_lag_bytes{{{BY_INSTANCE}}}"},
+            "Data of tiered topics that is due for upload. It stays on the disks until it is uploaded.",
+        ),
     ],
 )
 

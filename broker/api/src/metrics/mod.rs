@@ -4,6 +4,7 @@ mod fetch_sessions;
 mod groups;
 mod keys;
 mod queues;
+mod remote_storage;
 mod schemas;
 mod topics;
 
@@ -19,6 +20,7 @@ use crate::metrics::schemas::SchemaMetrics;
 pub use fetch_sessions::FetchSessionMetrics;
 pub(crate) use groups::{FloatGauge, GroupLabels, GroupMetrics};
 pub(crate) use queues::{QueueLabel, QueueMetrics};
+pub(crate) use remote_storage::RemoteStorageMetrics;
 pub(crate) use topics::{TopicCompactionStats, TopicMetrics};
 
 /// Values of the `limit` label, which are the keys of the connection limits in the `limits` section.
@@ -88,6 +90,7 @@ pub struct ApiMetrics {
     pub(crate) groups: GroupMetrics,
     pub(crate) keys: keys::KeyMetrics,
     pub(crate) queues: QueueMetrics,
+    pub(crate) remote_storage: RemoteStorageMetrics,
     pub(crate) schemas: SchemaMetrics,
     pub(crate) topics: TopicMetrics,
 }
@@ -133,6 +136,7 @@ impl ApiMetrics {
             groups: GroupMetrics::default(),
             keys: keys::KeyMetrics::new(latency_histogram()),
             queues: QueueMetrics::default(),
+remote_storage: RemoteStorageMetrics::default(),
             schemas: SchemaMetrics::default(),
             topics: TopicMetrics::default(),
         };
@@ -153,6 +157,7 @@ impl ApiMetrics {
         metrics.groups.register(registry);
         metrics.keys.register(registry);
         metrics.queues.register(registry);
+metrics.remote_storage.register(registry);
         metrics.schemas.register(registry);
         metrics.topics.register(registry);
         metrics

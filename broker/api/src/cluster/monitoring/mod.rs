@@ -4,6 +4,7 @@ pub(super) mod explain;
 pub(super) mod health;
 pub(super) mod throughput_history;
 mod throughput_sampler;
+mod tiering_report;
 pub(super) mod timeseries;
 pub(super) mod timeseries_sampler;
 mod topic_metrics;

@@ -21,6 +21,8 @@ use crate::routing::{describe_brokers, replica_lookup};
 
 /// Number of busiest partitions that are reported in addition to the requested ones.
 const MAX_BUSIEST_PARTITIONS: usize = 50;
+/// Maximum number of partitions whose problems with remote storage are reported.
+const MAX_TIERING_PROBLEMS: usize = 1_000;
 /// Maximum number of bytes fetched from a partition to sample its keys.
 const KEY_SAMPLE_BYTES: usize = 256 << 10;
 const MAX_DECOMPRESSED_BYTES: usize = 4 << 20;
@@ -62,6 +64,10 @@ impl Api {
         match key_check.transpose() {
             Ok(problem) => broker.key_source_problem = problem.flatten(),
             Err(error) => facts.unknown.push(format!("broker {}: {}", self.access.broker_id, error.message)),
+        }
+        if let Some(tiering) = self.tiering_report() {
+            broker.remote_storage_problem = tiering.storage.problem;
+            facts.tiering_problems = tiering.problems.into_iter().take(MAX_TIERING_PROBLEMS).collect();
         }
         facts.brokers.insert(self.access.broker_id.0, broker);
         for (broker, skew_ms) in clock_skews {
@@ -243,7 +249,8 @@ fn reader(reader: &FetchClientStats, (now_ms, now): (i64, Instant)) -> diagnosti
 
 /// Samples records starting at `from` (by default the newest ones) and returns their most frequent keys.
 async fn sample_keys(replica: &Replica, from: Option<u64>) -> Vec<KeyShare> {
-    let (start, end) = (replica.log_start(), replica.last_stable_offset());
+    // Only local records are sampled, so that a diagnosis neither downloads data nor waits for an outage.
+    let (start, end) = (replica.local_start(), replica.last_stable_offset());
     let newest = Offset(end.0.saturating_sub(1_000));
     let from = from.map_or(newest, Offset).clamp(start.min(end), end);
     let Ok(fetched) = replica.fetch_isolated(from, KEY_SAMPLE_BYTES, Isolation::Committed).await else {

@@ -5,6 +5,7 @@ mod component_status;
 mod history;
 mod last_minute_checks;
 mod monitor;
+mod remote_storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -171,6 +172,10 @@ impl Api {
                 certificate_expiry::certificate_health(tls.expires_ms(), timestamp_ms),
             );
         }
+        if let Some(tiering) = self.tiering_report() {
+let health = remote_storage::remote_storage_health(&tiering, self.access.is_security_enabled());
+components.insert("remote_storage", health);
+        }
         self.0.health_history.record(timestamp_ms, &mut components);
         HealthReport {
             components,
@@ -281,6 +286,9 @@ impl Api {
         metrics.memory_limit_bytes.set(bytes(memory_limit().bytes));
         metrics.keys.set_index_stats(self.access.deps().partitions.key_index_stats());
         self.update_topic_metrics(&metrics.topics);
+        if let Some(tiering) = self.tiering_report() {
+            tiering.update_metrics(&metrics.remote_storage);
+        }
         self.schemas.update_metrics();
         self.groups.update_group_metrics(&metrics.groups).await;
         self.queues.update_queue_metrics(&metrics.queues).await;
