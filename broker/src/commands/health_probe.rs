@@ -66,7 +66,12 @@ pub(super) async fn is_alive(address: SocketAddr, probe_timeout: Duration) -> bo
 }
 
 /// Sends a GET request to a broker's HTTP listener.
-pub(super) async fn get(tls: Option<&BrokerTlsContext>, address: SocketAddr, path: &str, probe_timeout: Duration) -> io::Result<ProbeResponse> {
+pub(super) async fn get(
+    tls: Option<&BrokerTlsContext>,
+    address: SocketAddr,
+    path: &str,
+    probe_timeout: Duration,
+) -> io::Result<ProbeResponse> {
     let address = connect_address(address);
     match tls {
         Some(tls) => timeout(probe_timeout, https_get(tls, address, path)).await?,

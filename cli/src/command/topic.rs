@@ -198,7 +198,11 @@ async fn describe(context: &CommandContext, names: &[String]) -> Result<(), Comm
     let read_only = mark_read_only(context, &client, &mut rows).await;
     let mut sections = Vec::new();
     for (topic, row) in topics.iter().zip(&mut rows) {
-        sections.push(format_topic(topic, read_only.iter().find(|entry| entry.topic == topic.name), human_readable));
+        sections.push(format_topic(
+            topic,
+            read_only.iter().find(|entry| entry.topic == topic.name),
+            human_readable,
+        ));
         sections.extend(tiered_partitions::describe(context, topic, row).await);
     }
     let text = sections.join("\n\n");

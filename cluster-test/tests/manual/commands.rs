@@ -220,6 +220,11 @@ fn encryption_commands_succeed() -> Result<()> {
     run_page(&ManualPage::read("docs/encryption.md"), "")
 }
 
+#[test]
+fn tiered_storage_commands_succeed_and_failures_are_reported() -> Result<()> {
+    run_page(&ManualPage::read("docs/tiered-storage.md"), include_str!("tiered_storage.sh"))
+}
+
 /// Checks that the page's ten commands set up a secured cluster from scratch.
 #[test]
 fn security_commands_succeed() -> Result<()> {

@@ -255,8 +255,8 @@ impl Api {
                         (log.log_start, log.last_stable_offset);
                     (description.size_bytes, description.segments) = (log.size_bytes, count(log.segments));
                     let remote = replica.remote_segments();
-description.local_start = replica.local_start();
-(description.remote_end, description.remote_bytes) = (remote.end(), remote.size_bytes());
+                    description.local_start = replica.local_start();
+                    (description.remote_end, description.remote_bytes) = (remote.end(), remote.size_bytes());
                     let compaction = replica.compaction_status();
                     (description.compacted_to, description.dirty_bytes) =
                         (compaction.state.completed.end, compaction.dirty_bytes);

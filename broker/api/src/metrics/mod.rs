@@ -136,7 +136,7 @@ impl ApiMetrics {
             groups: GroupMetrics::default(),
             keys: keys::KeyMetrics::new(latency_histogram()),
             queues: QueueMetrics::default(),
-remote_storage: RemoteStorageMetrics::default(),
+            remote_storage: RemoteStorageMetrics::default(),
             schemas: SchemaMetrics::default(),
             topics: TopicMetrics::default(),
         };
@@ -157,7 +157,7 @@ remote_storage: RemoteStorageMetrics::default(),
         metrics.groups.register(registry);
         metrics.keys.register(registry);
         metrics.queues.register(registry);
-metrics.remote_storage.register(registry);
+        metrics.remote_storage.register(registry);
         metrics.schemas.register(registry);
         metrics.topics.register(registry);
         metrics

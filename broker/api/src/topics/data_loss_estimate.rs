@@ -145,10 +145,11 @@ impl TopicLayer {
             let stored = offsets.1.saturating_sub(offsets.0);
             let by_time =
                 request.retention_ms.map(|ms| expired_by_time(&replica, offsets, ms, self.access.now_ms()));
-            let by_size = request
-                .retention_bytes
-                .map(|bytes| expired_by_size(stored, replica.estimate_bytes(Offset(0)..Offset(u64::MAX)), bytes));
-            let remote_only = request.discards_remote.then(|| replica.local_start().0.saturating_sub(offsets.0));
+            let by_size = request.retention_bytes.map(|bytes| {
+                expired_by_size(stored, replica.estimate_bytes(Offset(0)..Offset(u64::MAX)), bytes)
+            });
+            let remote_only =
+                request.discards_remote.then(|| replica.local_start().0.saturating_sub(offsets.0));
             total.add(stored, by_time.max(by_size).max(remote_only).unwrap_or(0));
         }
         Ok(total)

@@ -182,9 +182,9 @@ impl TopicDocument {
                 partition.log_start_offset = Some(leader.log_start.0);
                 partition.high_watermark = Some(leader.last_stable_offset.0);
                 partition.size_bytes = Some(leader.size_bytes);
-partition.local_start_offset = Some(leader.local_start.0);
-partition.remote_end_offset = leader.remote_end.map(|offset| offset.0);
-partition.remote_bytes = Some(leader.remote_bytes);
+                partition.local_start_offset = Some(leader.local_start.0);
+                partition.remote_end_offset = leader.remote_end.map(|offset| offset.0);
+                partition.remote_bytes = Some(leader.remote_bytes);
             }
         }
     }

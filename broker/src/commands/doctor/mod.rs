@@ -74,7 +74,11 @@ fn run_checks(loaded: &LoadedConfig) -> Vec<NamedFinding> {
     findings.extend(machine::check(config, running.as_ref()));
     findings.extend(certificates::check(&config.tls).into_iter().map(|finding| ("certificates", finding)));
     findings.extend(network::check(config, running.as_ref()));
-    findings.extend(remote_storage::check(config, running.is_some()).into_iter().map(|finding| ("remote storage", finding)));
+    findings.extend(
+        remote_storage::check(config, running.is_some())
+            .into_iter()
+            .map(|finding| ("remote storage", finding)),
+    );
     findings
 }
 

@@ -57,7 +57,8 @@ async fn list_clusters(config: &BrokerConfig) -> Result<Vec<String>, String> {
 /// Returns `None` if the broker reports no problem or does not respond.
 async fn reported_problem(config: &BrokerConfig) -> Option<Finding> {
     let tls = tls_cert_reloading::load(&config.tls).ok()?;
-    let response = health_probe::get(tls.as_deref(), config.http.addr, "/health", REQUEST_TIMEOUT).await.ok()?;
+    let response =
+        health_probe::get(tls.as_deref(), config.http.addr, "/health", REQUEST_TIMEOUT).await.ok()?;
     let health: serde_json::Value = serde_json::from_str(&response.body).ok()?;
     let message = health.pointer("/components/remote_storage/message")?.as_str()?;
     (!message.is_empty()).then(|| warning(format!("the broker reports: {message}"), "altair-cli explain"))

@@ -17,7 +17,11 @@ kind! {
 
 /// Adds the leaders' offsets to the partitions in `row`, and returns them as a table. Returns `None` if the
 /// topic is not tiered or the request fails, because the rest of the description is useful without them.
-pub(super) async fn describe(context: &CommandContext, topic: &pb::TopicInfo, row: &mut Row) -> Option<String> {
+pub(super) async fn describe(
+    context: &CommandContext,
+    topic: &pb::TopicInfo,
+    row: &mut Row,
+) -> Option<String> {
     topic.config.get("remote_storage_enable").filter(|value| *value == "true")?;
     let reported = partition::rows(context, Some(&topic.name)).await.ok()?;
     let partitions = row.json.get_mut("partitions")?.as_array_mut()?;

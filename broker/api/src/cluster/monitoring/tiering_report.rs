@@ -65,7 +65,8 @@ fn find_problem(replica: &Replica, uploads: UploadStatus, is_outage: bool) -> Ti
     // A failure outlasts the outage that caused it if its consumer has given up.
     if let Some(failure) = replica.remote_read_failure().filter(|failure| failure.is_damaged || is_outage) {
         problem.object_unreadable = failure.is_damaged;
-        problem.unaffected_from = if failure.is_damaged { failure.offset.0 + 1 } else { replica.local_start().0 };
+        problem.unaffected_from =
+            if failure.is_damaged { failure.offset.0 + 1 } else { replica.local_start().0 };
         problem.read_error = Some(failure.message);
     }
     problem
@@ -73,7 +74,9 @@ fn find_problem(replica: &Replica, uploads: UploadStatus, is_outage: bool) -> Ti
 
 impl TieringReport {
     pub(super) fn update_metrics(&self, metrics: &RemoteStorageMetrics) {
-        let count = |has_problem: fn(&&TieringProblem) -> bool| self.problems.values().filter(has_problem).count() as u64;
+        let count = |has_problem: fn(&&TieringProblem) -> bool| {
+            self.problems.values().filter(has_problem).count() as u64
+        };
         metrics.set_status(&self.storage);
         for (gauge, value) in [
             (&metrics.bytes, self.remote_bytes),

@@ -73,7 +73,8 @@ impl Api {
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
         facts.mirrored_topics = mirrored_topics;
         facts.growth_suspended_topics = suspended_topics(&image);
-        facts.tiered_topics = image.live_topics().filter(|topic| topic.is_tiered()).map(|topic| topic.name.clone()).collect();
+        facts.tiered_topics =
+            image.live_topics().filter(|topic| topic.is_tiered()).map(|topic| topic.name.clone()).collect();
         facts.sealed_topics = topics_with_role(&image, crate::TopicRole::Sealed);
         facts.detached_topics = topics_with_role(&image, crate::TopicRole::Detached);
         if subject.kind == SubjectKind::Group && !facts.covers(subject) {

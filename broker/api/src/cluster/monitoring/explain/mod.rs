@@ -238,7 +238,9 @@ impl Api {
 /// Errors of remote storage can name the bucket and the brokers' account, so they need a cluster permission.
 fn redact_tiering(facts: &mut Facts, can_see: &dyn Fn(ResourceKind, &str) -> bool) {
     facts.tiered_topics.retain(|topic| can_see(ResourceKind::Topic, topic));
-    facts.tiering_problems.retain(|name, _| name.rsplit_once('/').is_some_and(|(topic, _)| can_see(ResourceKind::Topic, topic)));
+    facts.tiering_problems.retain(|name, _| {
+        name.rsplit_once('/').is_some_and(|(topic, _)| can_see(ResourceKind::Topic, topic))
+    });
     let hides_errors = !can_see(ResourceKind::Cluster, CLUSTER_RESOURCE);
     for problem in facts.tiering_problems.values_mut().filter(|_| hides_errors) {
         for error in problem.upload_error.iter_mut().chain(&mut problem.read_error) {

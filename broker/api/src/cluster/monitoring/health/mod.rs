@@ -173,8 +173,8 @@ impl Api {
             );
         }
         if let Some(tiering) = self.tiering_report() {
-let health = remote_storage::remote_storage_health(&tiering, self.access.is_security_enabled());
-components.insert("remote_storage", health);
+            let health = remote_storage::remote_storage_health(&tiering, self.access.is_security_enabled());
+            components.insert("remote_storage", health);
         }
         self.0.health_history.record(timestamp_ms, &mut components);
         HealthReport {

@@ -21,7 +21,9 @@ pub(super) fn remote_storage_health(report: &TieringReport, is_secured: bool) ->
         describe("remote storage is unavailable", report.storage.problem.as_ref())
             .or_else(|| describe("uploads are stalled", upload_error)),
         describe("an object is unreadable", unreadable.and_then(|found| found.read_error.as_ref())),
-        problems().any(|found| found.list_full).then(|| "a partition has too many remote segments".to_owned()),
+        problems()
+            .any(|found| found.list_full)
+            .then(|| "a partition has too many remote segments".to_owned()),
     ];
     let message = messages.into_iter().flatten().collect::<Vec<_>>().join("; ");
     let details = json!({
@@ -45,7 +47,11 @@ mod tests {
             (error(), none(), "remote storage is unavailable: s3://bucket"),
             (None, TieringProblem { upload_error: error(), ..none() }, "uploads are stalled: s3://bucket"),
             (None, TieringProblem { list_full: true, ..none() }, "a partition has too many remote segments"),
-            (None, TieringProblem { read_error: error(), object_unreadable: true, ..none() }, "an object is unreadable: s3://bucket"),
+            (
+                None,
+                TieringProblem { read_error: error(), object_unreadable: true, ..none() },
+                "an object is unreadable: s3://bucket",
+            ),
         ] {
             let mut report = TieringReport::default();
             assert_eq!(remote_storage_health(&report, false).health, HealthLevel::Healthy);
