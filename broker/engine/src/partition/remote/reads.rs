@@ -148,7 +148,10 @@ impl Replica {
                     offsets.start,
                     offsets.end.0 - 1
                 ))
-                .hint(format!("restore the object, or continue reading at offset {}", offsets.end)),
+                .hint(format!(
+                    "check the bucket or the mount; if the object is lost, later records start at offset {}",
+                    offsets.end
+                )),
             _ => ApiError::new(code, format!("failed to read {name} from remote storage"))
                 .reason(error.to_string()),
         };
