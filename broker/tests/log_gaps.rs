@@ -130,7 +130,7 @@ async fn delete_records(broker: &TestBroker, before: i64) -> (i64, i16) {
 }
 
 /// Replaces the settings of topic `t`; returns the error code.
-async fn alter_configs(broker: &TestBroker, settings: &[(&str, &str)]) -> i16 {
+pub async fn alter_configs(broker: &TestBroker, settings: &[(&str, &str)]) -> i16 {
     let mut body = Vec::new();
     body.put_i32(1);
     body.put_i8(2);

@@ -20,6 +20,7 @@ mod kafka;
 mod log_gaps;
 mod queues;
 mod remote_reads;
+mod remote_storage;
 mod rest;
 mod retention_clock;
 mod sdk;

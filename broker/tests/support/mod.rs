@@ -89,7 +89,7 @@ pub async fn start_with_store(
     start_in(frontends(&config), config, env).await.expect("failed to start the broker")
 }
 
-fn environment(disk: Arc<dyn disk::Disk>, clock: Clock, net: Arc<dyn engine::runtime::Net>) -> Env {
+pub fn environment(disk: Arc<dyn disk::Disk>, clock: Clock, net: Arc<dyn engine::runtime::Net>) -> Env {
     let fatal = FatalShutdown::new();
     Env {
         disk,
@@ -108,7 +108,7 @@ fn environment(disk: Arc<dyn disk::Disk>, clock: Clock, net: Arc<dyn engine::run
     }
 }
 
-async fn start_in(
+pub async fn start_in(
     frontends: Vec<UnboundFrontend>,
     config: BrokerConfig,
     env: Env,

@@ -75,9 +75,7 @@ impl Api {
             // Not retriable, because every attempt adds a data key on each broker.
             ApiError::new(ErrorCode::EncryptionKey, "cannot rotate the key of remote storage")
                 .reason(error.message)
-                .hint(
-                    "check the encryption status of the brokers, and rotate again later",
-                )
+                .hint("check the encryption status of the brokers, and rotate again later")
         })
     }
 

@@ -314,6 +314,7 @@ mod claims;
 mod group_configs;
 mod groups;
 mod mirrors;
+mod remote_storage;
 mod schemas;
 mod transactions;
 
