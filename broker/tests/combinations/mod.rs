@@ -14,6 +14,7 @@ mod mirror_read_only;
 mod mirrored_copy;
 mod read_checks;
 mod scripted_log;
+mod tiered_log;
 
 use std::panic::AssertUnwindSafe;
 
@@ -21,10 +22,9 @@ use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join_all};
 
 use self::scripted_log::LogScriptStep::{
-    Abort, AddPartition, Commit, Compact, DeleteBefore, Expire, Librdkafka, Open, Put, Tombstone,
+    Abort, AddPartition, Commit, Compact, DeleteBefore, Expire, Librdkafka, Open, Put, Tier, Tombstone,
 };
 use self::scripted_log::{LogScriptStep, ScriptedPartition};
-use crate::support::rest::cluster;
 
 type MatrixColumnCheck = for<'a> fn(ScriptedPartition<'a>) -> LocalBoxFuture<'a, ()>;
 
@@ -77,6 +77,8 @@ rows! {
     written_by_librdkafka: [Librdkafka("abc", "zstd"), Librdkafka("bd", "snappy"), Librdkafka("da", "lz4"), Compact];
     // librdkafka assigns these keys to partition 0, but Altair's partitioner assigns some to partition 1.
     partitioned_by_librdkafka: [AddPartition, Librdkafka("defd", "gzip")];
+    remote: [Put("abc"), Commit("bd"), Tombstone("a"), Abort("ce"), Tier];
+    remote_truncated_and_open: [Put("abc"), Abort("d"), Tier, Commit("be"), Tier, DeleteBefore(1), Put("f"), Open("c"), Put("b")];
 }
 
 /// Runs all columns concurrently, each on its own topic, and reports every column that fails.
@@ -85,7 +87,7 @@ async fn check_row(steps: &[LogScriptStep]) {
     if needs_kcat && std::process::Command::new("kcat").arg("-V").output().is_err() {
         return test_support::skip("kcat is not installed");
     }
-    let broker = cluster(1).await.remove(0);
+    let (broker, _bucket) = tiered_log::start_broker(steps.iter().any(|step| matches!(step, Tier))).await;
     let cells = COLUMNS.iter().map(async |(name, column)| {
         let cell = async { column(ScriptedPartition::build(&broker, name, steps).await).await };
         AssertUnwindSafe(cell).catch_unwind().await.is_err().then_some(*name)

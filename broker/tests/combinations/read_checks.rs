@@ -186,6 +186,7 @@ pub async fn explain(log: ScriptedPartition<'_>) {
 /// Enables the key index on the finished log. Each key has its newest committed value, also if that follows an
 /// open transaction. A conditional write sees the same state.
 pub async fn key_lookup(mut log: ScriptedPartition<'_>) {
+    log.disable_tiering().await;
     let updated = log.configure(json!({ "cleanup_policy": "compact,delete", "key_index": "true" })).await;
     if log.partition_count > 1 {
         return check_misplaced_keys(&log, &updated["warnings"].to_string()).await;

@@ -33,6 +33,8 @@ pub enum LogScriptStep {
     Expire,
     /// Kafka's DeleteRecords.
     DeleteBefore(u64),
+    /// Moves everything that was written so far to remote storage. Later records stay local.
+    Tier,
     /// Adds a second partition, which stays empty.
     AddPartition,
     /// Writes the keys with librdkafka's idempotent producer, its default partitioner and the given compression.
@@ -70,6 +72,8 @@ pub struct ScriptedPartition<'a> {
     pub topic: String,
     /// Log start offset.
     pub start: u64,
+    /// Local start offset, if the topic is tiered.
+    pub local_start: Option<u64>,
     /// Log end offset.
     pub end: u64,
     /// Non-transactional and committed records that neither compaction nor truncation has removed.
@@ -92,6 +96,7 @@ impl<'a> ScriptedPartition<'a> {
             broker,
             topic: topic.to_owned(),
             start: 0,
+            local_start: None,
             end: 0,
             records: Vec::new(),
             open_transaction: None,
@@ -205,6 +210,7 @@ impl<'a> ScriptedPartition<'a> {
                 api.records.delete_records(&context(), self.partition(), Some(Offset(offset))).await.unwrap();
                 self.wait_for_log_start(offset).await;
             }
+            LogScriptStep::Tier => self.move_to_remote_storage().await,
             LogScriptStep::AddPartition => {
                 self.partition_count += 1;
                 self.send(
@@ -252,7 +258,7 @@ impl<'a> ScriptedPartition<'a> {
         self.send(&format!("PATCH topics/{}", self.topic), json!({ "config": config })).await
     }
 
-    async fn wait_for_log_start(&mut self, start: u64) {
+    pub async fn wait_for_log_start(&mut self, start: u64) {
         let earliest = pb::partition_offset_query::At::Earliest(true);
         poll_until(async || self.list_offset(earliest).await, |offset| *offset == start).await;
         self.start = start;
