@@ -211,6 +211,12 @@ kafka-migration SIZE="all":
     cargo build --locked --bins
     bash .ci/kafka-migration "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" {{SIZE}}
 
+# Test tiered storage against MinIO, with faults in brokers and the store: `just tiered-storage-test outage`.
+[group('full')]
+tiered-storage-test *SCENARIOS:
+    cargo build --locked --bin altair --bin altair-cli
+    bash .ci/tiered-storage "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" scenarios {{SCENARIOS}}
+
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
 [group('full')]
 kafka-suites:
@@ -266,3 +272,8 @@ worker-speed BINARY_DIR="target/release" JOBS="20000":
 [group('benchmark')]
 share-speed BINARY="target/release/altair" RECORDS="300000":
     cluster-test/kafka/share-speed "${CARGO_TARGET_DIR:-target}/kafka" "{{BINARY}}" {{RECORDS}}
+
+# Measure tiered storage against MinIO, with the release binaries in BINARY_DIR: `just tiered-storage-bench target/release read`.
+[group('benchmark')]
+tiered-storage-bench BINARY_DIR="target/release" *ARGS:
+    bash .ci/tiered-storage "${CARGO_TARGET_DIR:-target}/kafka" "{{BINARY_DIR}}" benchmark {{ARGS}}

@@ -10,7 +10,8 @@ use crate::support::{self, TestBroker, rest};
 pub async fn start_broker(has_remote_storage: bool) -> (TestBroker, Option<TempDir>) {
     let bucket = has_remote_storage.then(|| tempfile::tempdir().unwrap());
     let url = bucket.as_ref().map(|bucket| format!("file://{}", bucket.path().display())).unwrap_or_default();
-    let mut brokers = Box::pin(rest::cluster_with(1, |config| config.remote_storage.url.clone_from(&url))).await;
+    let mut brokers =
+        Box::pin(rest::cluster_with(1, |config| config.remote_storage.url.clone_from(&url))).await;
     (brokers.remove(0), bucket)
 }
 
@@ -30,7 +31,8 @@ impl ScriptedPartition<'_> {
         let image = self.broker.node.api().mirrors.watch().borrow().clone();
         let partition = &image.topic(&self.topic).unwrap().partitions[0];
         let root = support::config().storage.data_dir;
-        let directory = raft_store::data_dir_layout::group_dir(&root, partition.group.0, partition.replicas[0].id.0);
+        let directory =
+            raft_store::data_dir_layout::group_dir(&root, partition.group.0, partition.replicas[0].id.0);
         let files = self.broker.disk.list(&directory).unwrap();
         files.iter().filter(|file| file.name.contains(".log")).map(|file| file.len).sum()
     }
@@ -42,8 +44,12 @@ impl ScriptedPartition<'_> {
         let request_line = format!("PATCH /api/v1/topics/{}", self.topic);
         let compact = json!({ "config": { "cleanup_policy": "compact,delete" } });
         let (status, problem) = rest::send(rest::http(self.broker), &request_line, compact).await;
-        assert!(status == 400 && problem.to_string().contains("remote_storage_enable"), "{status}: {problem}");
-        self.configure(json!({ "remote_storage_enable": "false", "remote_log_delete_on_disable": "true" })).await;
+        assert!(
+            status == 400 && problem.to_string().contains("remote_storage_enable"),
+            "{status}: {problem}"
+        );
+        self.configure(json!({ "remote_storage_enable": "false", "remote_log_delete_on_disable": "true" }))
+            .await;
         self.wait_for_log_start(local_start).await;
     }
 }
