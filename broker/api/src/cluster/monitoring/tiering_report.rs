@@ -45,7 +45,9 @@ impl Api {
                 }
                 let uploads = replica.upload_status();
                 report.upload_lag_bytes += uploads.lag_bytes;
-                let problem = find_problem(&replica, uploads, report.storage.problem.is_some());
+                let is_blocked = remote.config.read_only && uploads.lag_bytes > 0;
+                let mut problem = find_problem(&replica, uploads, report.storage.problem.is_some());
+if is_blocked { problem.upload_error = Some("remote_storage.read_only is set".to_owned()); }
                 if problem != TieringProblem::default() {
                     report.problems.insert(format!("{}/{}", topic.name, partition.index), problem);
                 }
@@ -64,9 +66,10 @@ fn find_problem(replica: &Replica, uploads: UploadStatus, is_outage: bool) -> Ti
     };
     // A failure outlasts the outage that caused it if its consumer has given up.
     if let Some(failure) = replica.remote_read_failure().filter(|failure| failure.is_damaged || is_outage) {
-        problem.object_unreadable = failure.is_damaged;
+        // In a wrong bucket or an empty mount point, every object is missing although none is lost.
+        problem.object_unreadable = !is_outage;
         problem.unaffected_from =
-            if failure.is_damaged { failure.offset.0 + 1 } else { replica.local_start().0 };
+            if is_outage { replica.local_start().0 } else { failure.offset.0 + 1 };
         problem.read_error = Some(failure.message);
     }
     problem
