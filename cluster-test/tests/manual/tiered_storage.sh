@@ -4,7 +4,7 @@
 
 # Usage: prints PATTERN COMMAND...
 prints() { { "${@:2}" 2>&1 || true; } | tee last.log | grep -E -- "$1"; }
-until_prints() { until prints "$@"; do sleep 0.5; done; }
+until_prints() { until prints "$@"; do sleep 0.3; done; }
 cli() { command altair-cli "$@"; }
 http() { curl -sS --write-out '\nstatus %{http_code}\n' "127.0.0.1:8080/$1"; }
 doctor() { altair doctor --config .altair-dev/broker-1/altair.yaml; }
@@ -22,18 +22,25 @@ check_offsets_and_sizes() {
 }
 
 check_lost_objects() {
-  mkdir hidden
-  mv remote/* hidden
+  local index
+  index=$(find remote -name index | sort | sed -n 1p)
+  mv "$index" index
   until_prints 'ALT-6006.*/index' cli consume events --from earliest --timeout 1s
-  until_prints '^altair_remote_unavailable 1' http metrics
   prints '^altair_remote_unreadable_partitions 1' http metrics
   prints '/index' cli explain topic events
-  prints 'marker.*/index' http health
+  prints '/index' http health
+
+  # An empty mount point is an outage, and must not be reported as a loss.
+  mkdir hidden
+  mv remote/* hidden
+  until_prints '^altair_remote_unavailable 1' http metrics
+  grep '^altair_remote_unreadable_partitions 0' last.log
   prints 'status 200' http health/ready
   cli cluster health --wait
   prints 'has no objects of cluster' doctor
-  grep 'the broker reports.*/index' last.log
+  grep 'the broker reports.*marker' last.log
   mv hidden/* remote
+  mv index "$index"
 }
 
 altair-cli() {
@@ -43,7 +50,7 @@ altair-cli() {
     consume*)
       check_lost_objects
       [ "$(cli "$@" | xargs)" = '1 2 3' ]
-      prints '^altair_remote_unreadable_partitions 0' http metrics
+      prints '^altair_remote_read_bytes_total [1-9]' http metrics
       ;;
     *) cli "$@" ;;
   esac

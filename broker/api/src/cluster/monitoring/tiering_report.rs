@@ -47,7 +47,9 @@ impl Api {
                 report.upload_lag_bytes += uploads.lag_bytes;
                 let is_blocked = remote.config.read_only && uploads.lag_bytes > 0;
                 let mut problem = find_problem(&replica, uploads, report.storage.problem.is_some());
-if is_blocked { problem.upload_error = Some("remote_storage.read_only is set".to_owned()); }
+                if is_blocked {
+                    problem.upload_error = Some("remote_storage.read_only is set".to_owned());
+                }
                 if problem != TieringProblem::default() {
                     report.problems.insert(format!("{}/{}", topic.name, partition.index), problem);
                 }
@@ -68,8 +70,7 @@ fn find_problem(replica: &Replica, uploads: UploadStatus, is_outage: bool) -> Ti
     if let Some(failure) = replica.remote_read_failure().filter(|failure| failure.is_damaged || is_outage) {
         // In a wrong bucket or an empty mount point, every object is missing although none is lost.
         problem.object_unreadable = !is_outage;
-        problem.unaffected_from =
-            if is_outage { replica.local_start().0 } else { failure.offset.0 + 1 };
+        problem.unaffected_from = if is_outage { replica.local_start().0 } else { failure.offset.0 + 1 };
         problem.read_error = Some(failure.message);
     }
     problem
