@@ -53,7 +53,7 @@ impl StoreLocation {
                 Err(ApiError::new(ErrorCode::InvalidRequest, message)
                     .hint("specify a bucket as s3://bucket/prefix"))
             }
-            Self::Directory(path) => Ok(Arc::new(LocalStore::new(path.clone()))),
+            Self::Directory(path) => Ok(Arc::new(LocalStore::new(path.clone(), options))),
             Self::Bucket { bucket, prefix } => {
                 let env_var = |name: &str| std::env::var(name).ok();
                 Ok(Arc::new(S3Store::open(bucket, prefix, endpoint, options, &env_var)?))

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub(crate) const TIMED_OUT: &str = "the request timed out";
+
 /// The limits and the retry policy of an object store.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreOptions {
@@ -43,5 +45,10 @@ impl StoreOptions {
             creates_root: true,
             role_session_name: "altair-backup",
         }
+    }
+
+    /// Returns `None` if the deadline passes before `request` completes.
+    pub(crate) async fn within_deadline<T>(&self, request: impl Future<Output = T>) -> Option<T> {
+        tokio::time::timeout(self.deadline.unwrap_or(Duration::MAX), request).await.ok()
     }
 }

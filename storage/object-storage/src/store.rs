@@ -42,7 +42,7 @@ pub struct FileEntry {
 /// An error from an object store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The file does not exist.
+    /// The store confirmed that the file does not exist. A missing bucket is a failure instead.
     #[error("{0} does not exist")]
     Missing(String),
     /// The store is unreachable or rejected the operation.
@@ -53,4 +53,17 @@ pub enum StoreError {
         /// The error that the store reported.
         reason: String,
     },
+}
+
+#[cfg(test)]
+pub(crate) async fn assert_every_operation_fails(store: &dyn ObjectStore, expected: &str) {
+    for error in [
+        store.put("a/b".into(), "c".into()).await.err(),
+        store.get("a/b".into()).await.err(),
+        store.list_files("a".into()).await.err(),
+        store.list_dirs("a".into()).await.err(),
+        store.remove("a/b".into()).await.err(),
+    ] {
+        assert!(matches!(&error, Some(StoreError::Failed { reason, .. }) if reason.contains(expected)), "{error:?}");
+    }
 }
