@@ -23,11 +23,16 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::aws_xml::{parse_error_body, xml_text};
-use crate::http_client::{HttpAttemptError, HttpClient};
+use crate::http_client::{HttpAttemptError, HttpClient, redact_url};
+use crate::options::TIMED_OUT;
 use crate::sigv4::{Credentials, percent_encode, system_time_ms};
 
 /// Temporary credentials are refreshed this many milliseconds before they expire.
 const REFRESH_MARGIN_MS: i64 = 300_000;
+/// Minimum time between two attempts to refresh credentials that are still valid.
+const MIN_REFRESH_INTERVAL_MS: i64 = 60_000;
+/// STS error codes that are transient despite their status 400.
+const TRANSIENT_ERROR_CODES: [&str; 2] = ["IDPCommunicationError", "Throttling"];
 /// Timeout for fetching temporary credentials.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ECS credential endpoint, against which a relative URI is resolved.
@@ -45,12 +50,15 @@ pub(crate) type EnvLookup<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
 pub(crate) struct CredentialProvider {
     source: CredentialSource,
     cached: Mutex<Option<ExpiringCredentials>>,
+    /// Lets concurrent requests without valid credentials share one fetch.
+    fetch_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone)]
 struct ExpiringCredentials {
     credentials: Credentials,
     expires_at_ms: i64,
+    refresh_at_ms: i64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -77,18 +85,18 @@ impl CredentialProvider {
     ///
     /// # Errors
     /// `InvalidRequest` if credentials would be fetched from a remote host without TLS.
-    pub(crate) fn new(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
+    pub(crate) fn new(env_var: EnvLookup<'_>, region: &str, session: &str) -> Result<Self, ApiError> {
         let key = env_var(&["AWS_ACCESS_KEY_ID"]).zip(env_var(&["AWS_SECRET_ACCESS_KEY"]));
         let static_credentials = key.map(|(key, secret)| ExpiringCredentials {
             credentials: Credentials { key, secret, token: env_var(&["AWS_SESSION_TOKEN"]) },
-            expires_at_ms: i64::MAX,
+            expires_at_ms: i64::MAX, refresh_at_ms: i64::MAX,
         });
         let source = if static_credentials.is_some() {
             CredentialSource::Static
         } else {
-            CredentialSource::from_env(env_var, region)?
+            CredentialSource::from_env(env_var, region, session)?
         };
-        Ok(Self { source, cached: Mutex::new(static_credentials) })
+        Ok(Self { source, cached: Mutex::new(static_credentials), fetch_lock: Default::default() })
     }
 
     /// Returns true if no credentials are configured, so requests are sent unsigned.
@@ -101,11 +109,46 @@ impl CredentialProvider {
         &self,
         http: &HttpClient,
     ) -> Result<Option<Credentials>, HttpAttemptError> {
-        let now_ms = system_time_ms();
-        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(fetched) = cached.filter(|fetched| fetched.expires_at_ms - REFRESH_MARGIN_MS > now_ms) {
-            return Ok(Some(fetched.credentials));
+        if self.is_anonymous() {
+            return Ok(None);
         }
+        match self.use_cached() {
+            Some((credentials, false)) => Ok(Some(credentials)),
+            Some((credentials, true)) => Ok(self.fetch(http).await.unwrap_or_else(|error| {
+                tracing::warn!(reason = error.reason, "failed to refresh S3 credentials that expire soon");
+                Some(credentials)
+            })),
+            None => {
+                let _fetching = self.fetch_lock.lock().await;
+                match self.use_cached() {
+                    Some((credentials, _)) => Ok(Some(credentials)),
+                    None => self.fetch(http).await,
+                }
+            }
+        }
+    }
+
+    /// Discards credentials that a server considers expired. Returns false if they cannot be replaced.
+    pub(crate) fn invalidate(&self, rejected: &Credentials) -> bool {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_temporary = self.source != CredentialSource::Static;
+        cached.take_if(|cached| is_temporary && cached.credentials.token == rejected.token);
+        is_temporary
+    }
+
+    /// Returns the cached credentials unless they have expired, and whether this caller must refresh them.
+    fn use_cached(&self) -> Option<(Credentials, bool)> {
+        let now_ms = system_time_ms();
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = cached.as_mut().filter(|cached| cached.expires_at_ms > now_ms)?;
+        let is_due = cached.refresh_at_ms <= now_ms;
+        if is_due {
+            cached.refresh_at_ms = now_ms + MIN_REFRESH_INTERVAL_MS;
+        }
+        Some((cached.credentials.clone(), is_due))
+    }
+
+    async fn fetch(&self, http: &HttpClient) -> Result<Option<Credentials>, HttpAttemptError> {
         let fetch = async {
             match &self.source {
                 CredentialSource::Anonymous | CredentialSource::Static => Ok(None),
@@ -127,7 +170,7 @@ impl CredentialProvider {
             }
         };
         let result = timeout(FETCH_TIMEOUT, fetch).await;
-        let fetched = result.unwrap_or_else(|_| Err(HttpAttemptError::transient("the request timed out")));
+        let fetched = result.unwrap_or_else(|_| Err(HttpAttemptError::transient(TIMED_OUT)));
         let fetched = fetched.map_err(|error| HttpAttemptError {
             reason: format!("failed to get credentials for the bucket: {}", error.reason),
             ..error
@@ -138,18 +181,19 @@ impl CredentialProvider {
 }
 
 impl CredentialSource {
-    fn from_env(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
+    fn from_env(env_var: EnvLookup<'_>, region: &str, session: &str) -> Result<Self, ApiError> {
         let role = env_var(&["AWS_WEB_IDENTITY_TOKEN_FILE"]).zip(env_var(&["AWS_ROLE_ARN"]));
         if let Some((token_file, role)) = role {
             let sts = env_var(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])
                 .unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
-            let session = env_var(&["AWS_ROLE_SESSION_NAME"]).unwrap_or_else(|| "altair-backup".to_owned());
+            let session = env_var(&["AWS_ROLE_SESSION_NAME"]).unwrap_or_else(|| session.to_owned());
             return Ok(Self::WebIdentity { sts, role, session, token_file });
         }
         let relative =
             env_var(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]).map(|path| format!("{ECS_ENDPOINT}{path}"));
         if let Some(uri) = relative.or_else(|| env_var(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])) {
             if !is_secure_uri(&uri) {
+let uri = redact_url(&uri);
                 let message =
                     format!("refusing to fetch credentials from {uri:?}: the connection is not secure");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message)
@@ -190,14 +234,15 @@ async fn assume_role(
 ) -> Result<ExpiringCredentials, HttpAttemptError> {
     // Read the file every time, because the token is rotated while this process runs.
     let token = read_token_file(token_file)?;
-    let [role, session, token] = [role, session, &token].map(|text| percent_encode(text, false));
+    let [role, session, encoded] = [role, session, &token].map(|text| percent_encode(text, false));
     let form = format!(
-        "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={role}&RoleSessionName={session}&WebIdentityToken={token}"
+        "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={role}&RoleSessionName={session}&WebIdentityToken={encoded}"
     );
     let request = Request::post(format!("{}/", sts.trim_end_matches('/')))
         .header("content-type", "application/x-www-form-urlencoded")
         .body(Full::from(form));
-    let text = send(http, request).await?;
+    let text = send(http, request, &[token.as_str(), encoded.as_str()]).await?;
+let sts = redact_url(sts);
     let text = String::from_utf8_lossy(&text);
     let required_element = |name| {
         xml_text(&text, name).ok_or_else(|| {
@@ -237,23 +282,25 @@ async fn send_without_body(
         headers.iter().fold(Request::builder().method(method).uri(uri), |request, (name, value)| {
             request.header(*name, *value)
         });
-    send(http, request.body(Full::default())).await
+    let secrets: Vec<&str> = headers.iter().map(|(_, value)| *value).collect();
+    send(http, request.body(Full::default()), &secrets).await
 }
 
 async fn send(
     http: &HttpClient,
     request: http::Result<Request<Full<Bytes>>>,
+    secrets: &[&str],
 ) -> Result<Bytes, HttpAttemptError> {
     let request =
         request.map_err(|_| HttpAttemptError::permanent("a URL or token in the environment is invalid"))?;
-    let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+    let host = request.uri().authority().map(|host| redact_url(host.as_str())).unwrap_or_default();
     let response = http.exchange(request).await?;
     let status = response.status();
     if status.is_success() {
         return Ok(response.into_body());
     }
-    let (code, message) = parse_error_body(response.body());
-    let is_transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+    let (code, message) = parse_error_body(response.body(), secrets);
+    let is_transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS || TRANSIENT_ERROR_CODES.contains(&code.as_str());
     Err(HttpAttemptError {
         reason: format!("{host} returned {status} {code} {message}").trim_end().to_owned(),
         is_transient,
@@ -280,9 +327,11 @@ fn from_document(document: AwsCredentialsResponse) -> Result<ExpiringCredentials
     let expiration = expiration
         .ok_or_else(|| HttpAttemptError::permanent("the credentials have no valid expiration time"))?;
     let AwsCredentialsResponse { access_key_id: key, secret_access_key: secret, token, .. } = document;
+    let expires_at_ms = i64::try_from(expiration.as_millis()).unwrap_or(i64::MAX);
     Ok(ExpiringCredentials {
         credentials: Credentials { key, secret, token: Some(token) },
-        expires_at_ms: i64::try_from(expiration.as_millis()).unwrap_or(i64::MAX),
+        expires_at_ms,
+        refresh_at_ms: (expires_at_ms - REFRESH_MARGIN_MS).max(system_time_ms() + MIN_REFRESH_INTERVAL_MS),
     })
 }
 

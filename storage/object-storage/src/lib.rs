@@ -19,6 +19,7 @@ mod s3;
 mod sigv4;
 mod store;
 
+pub use aws_xml::fuzz_response;
 pub use http_client::{HttpAttemptError, HttpClient};
 pub use location::StoreLocation;
 pub use memory_store::MemoryStore;

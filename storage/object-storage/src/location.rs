@@ -6,6 +6,7 @@ use std::sync::Arc;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use crate::http_client::redact_url;
 use crate::local_directory_store::LocalStore;
 use crate::options::StoreOptions;
 use crate::s3::S3Store;
@@ -78,6 +79,7 @@ impl std::str::FromStr for StoreLocation {
                     || !bucket.chars().all(is_allowed)
                     || prefix.split('/').any(|part| matches!(part, "." | ".."))
                 {
+let text = redact_url(text);
                     return Err(format!(
                         "invalid S3 location {text:?}; expected s3://bucket or s3://bucket/prefix"
                     ));
@@ -111,5 +113,13 @@ mod tests {
             assert!(invalid.parse::<StoreLocation>().is_err(), "{invalid}");
         }
         assert!(StoreLocation::Directory("a".into()).open(Some("http://a"), StoreOptions::BROKER).is_err());
+    }
+
+    #[test]
+    fn invalid_url_is_rejected_without_its_secret() {
+        assert_eq!(StoreLocation::parse_url("file:///mnt"), Ok(StoreLocation::Directory("/mnt".into())));
+        for url in ["/planted", "file://planted", "s3://id:planted/x@shop", "s3://shop?key=planted"] {
+            assert!(!StoreLocation::parse_url(url).unwrap_err().contains("planted"), "{url}");
+        }
     }
 }

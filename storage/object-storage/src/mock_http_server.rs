@@ -1,4 +1,4 @@
-//! A mock HTTP server on loopback for tests. It serves one request per connection.
+//! Mock HTTP servers on loopback for tests.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 /// Starts a server that passes each raw request (head and body) to `handler` and responds with the returned
 /// status and body. Returns the server's URL and a channel of the received requests.
-pub(crate) fn serve(handler: impl Fn(&str) -> (u16, String) + Send + 'static) -> (String, Receiver<String>) {
+pub(crate) fn serve(mut handler: impl FnMut(&str) -> (u16, String) + Send + 'static) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, requests) = channel();
@@ -24,6 +24,30 @@ pub(crate) fn serve(handler: impl Fn(&str) -> (u16, String) + Send + 'static) ->
         }
     });
     (url, requests)
+}
+
+/// Starts a server that gives each of `responses` once.
+pub(crate) fn serve_in_order(responses: Vec<(u16, String)>) -> (String, Receiver<String>) {
+    let mut responses = responses.into_iter();
+    serve(move |_| responses.next().unwrap())
+}
+
+/// Starts a server that accepts a single connection, and answers its requests with these raw responses.
+pub(crate) fn serve_one_connection(responses: Vec<String>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        for response in responses {
+            read_request(&stream);
+            stream.write_all(response.as_bytes()).unwrap();
+        }
+    });
+    url
+}
+
+pub(crate) fn error_response(status: u16, code: &str, message: &str) -> (u16, String) {
+    (status, format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>"))
 }
 
 fn read_request(stream: &TcpStream) -> String {

@@ -1,14 +1,15 @@
 //! An object store in Amazon S3 or an S3-compatible server.
 //!
-//! It uses only operations that all such servers support: get, put, delete and list. No object is larger than
-//! a record file, so multipart uploads are not needed. Credentials come from the environment and are never
-//! logged.
+//! It uses only operations that all such servers support: get, put, delete and list. Objects are small, so
+//! multipart uploads are not needed. Every request is idempotent and can be retried. Redirects are not followed.
 
 use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use aws_lc_rs::digest::{Digest, SHA256, digest};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -20,9 +21,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::aws_credential_provider::CredentialProvider;
-use crate::aws_xml::{parse_error_body, xml_elements, xml_text};
-use crate::http_client::{HttpAttemptError, HttpClient};
-use crate::options::StoreOptions;
+use crate::aws_xml::{parse_error_body, S3ListObjectsPage};
+use crate::http_client::{HttpAttemptError, HttpClient, redact_url};
+use crate::options::{StoreOptions, TIMED_OUT};
 use crate::sigv4::{UnsignedRequest, percent_encode, signed_headers, system_time_ms};
 use crate::store::{FileEntry, ObjectStore, StoreError};
 
@@ -30,6 +31,7 @@ use crate::store::{FileEntry, ObjectStore, StoreError};
 const MAX_INITIAL_ATTEMPTS: u32 = 7;
 /// S3 error codes that are transient even if the HTTP status does not indicate it.
 const TRANSIENT_ERROR_CODES: [&str; 4] = ["RequestTimeout", "SlowDown", "Throttling", "OperationAborted"];
+const EXPIRED_TOKEN_ERROR_CODES: [&str; 2] = ["ExpiredToken", "TokenRefreshRequired"];
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(10);
 const DEFAULT_REGION: &str = "us-east-1";
@@ -81,7 +83,7 @@ impl S3Store {
         let endpoint =
             endpoint.map(str::to_owned).or_else(|| env_var(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
         let invalid = |endpoint: &str| {
-            let message = format!("invalid S3 endpoint {endpoint:?}");
+            let message = format!("invalid S3 endpoint {:?}", redact_url(endpoint));
             ApiError::new(ErrorCode::InvalidRequest, message)
                 .hint("use a URL such as https://s3.example.com:9000")
         };
@@ -99,12 +101,13 @@ impl S3Store {
         let (scheme, host) = scheme.zip(host).ok_or_else(|| invalid(&endpoint))?;
         let path = uri.path().trim_end_matches('/');
         let path = if is_path_style { format!("{path}/{bucket}") } else { path.to_owned() };
-        let credential_provider = CredentialProvider::new(&env_var, &region)?;
+        let credential_provider = CredentialProvider::new(&env_var, &region, options.role_session_name)?;
         let key_prefix = key_prefix.trim_matches('/');
         let key_prefix = if key_prefix.is_empty() { String::new() } else { format!("{key_prefix}/") };
         let (scheme, host, name) = (scheme.clone(), host.to_string(), bucket.to_owned());
         let (responses, accepts_checksums) = (AtomicU64::new(0), OnceLock::new());
-        let http = HttpClient::new(|name| env_var(&[name]), options.timeout)?;
+        let mut http = HttpClient::new(|name| env_var(&[name]), options.timeout)?;
+http.max_response_bytes = options.max_object_bytes;
         Ok(Self {
             name,
             scheme,
@@ -127,10 +130,20 @@ impl S3Store {
         operation: &str,
         request: S3Request<'_>,
     ) -> Result<Option<Bytes>, StoreError> {
-        let mut backoff = MIN_RETRY_BACKOFF;
+        let result = self.options.within_deadline(self.retry(operation, &request).boxed()).await;
+        result.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(|reason| self.failure(operation, reason))
+    }
+
+    fn failure(&self, operation: &str, reason: String) -> StoreError {
+        StoreError::Failed { what: format!("cannot {operation} at {}", self.location()), reason }
+    }
+
+    async fn retry(&self, operation: &str, request: &S3Request<'_>) -> Result<Option<Bytes>, String> {
+        let (mut backoff, mut attempt) = (MIN_RETRY_BACKOFF, 0_u32);
         let (mut responses, mut last_response) = (self.responses.load(Ordering::Relaxed), Instant::now());
-        for attempt in 1.. {
-            let error = match self.try_request(&request).await {
+        loop {
+attempt += 1;
+            let error = match self.try_request(request).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -143,14 +156,12 @@ impl S3Store {
                 self.options.max_attempts.min(if responses > 0 { u32::MAX } else { MAX_INITIAL_ATTEMPTS });
             if !error.is_transient || attempt >= max_attempts || last_response.elapsed() >= self.http.timeout
             {
-                let message = format!("cannot {operation} at {}", self.location());
-                return Err(StoreError::Failed { what: message, reason: error.reason });
+return Err(error.reason);
             }
             tracing::debug!(operation, reason = error.reason, "retrying S3 request");
-            sleep(backoff.min(self.http.timeout)).await;
+            sleep(with_jitter(backoff).min(self.http.timeout)).await;
             backoff = next_backoff(backoff);
         }
-        Ok(None)
     }
 
     /// Sends a request, and sends it again without its checksum if the server may have rejected that.
@@ -189,7 +200,7 @@ impl S3Store {
             host: &self.host,
             path: &path,
             query: &s3_request.query,
-            body: &s3_request.body,
+            body_sha256: s3_request.body_sha256,
             region: &self.region,
             has_checksum,
             time_ms: system_time_ms(),
@@ -197,9 +208,8 @@ impl S3Store {
         let separator = if s3_request.query.is_empty() { "" } else { "?" };
         let uri = format!("{}://{}{path}{separator}{}", self.scheme, self.host, s3_request.query);
         let mut request = Request::builder().method(s3_request.method).uri(uri);
-        for (name, value) in
-            signed_headers(&unsigned, self.credential_provider.credentials(&self.http).await?.as_ref())
-        {
+        let credentials = self.credential_provider.credentials(&self.http).await?;
+        for (name, value) in signed_headers(&unsigned, credentials.as_ref()) {
             request = request.header(name, value);
         }
         let request =
@@ -214,11 +224,16 @@ impl S3Store {
         if response.status().is_success() {
             return Ok(Some(response.into_body()));
         }
-        let (code, message) = parse_error_body(response.body());
-        if response.status() == StatusCode::NOT_FOUND && code != "NoSuchBucket" {
+        let token = credentials.as_ref().and_then(|credentials| credentials.token.as_deref());
+        let (code, message) = parse_error_body(response.body(), token.as_slice());
+        // Status 404 alone can also mean a missing bucket, or a proxy that has no route to the server.
+        if code == "NoSuchKey" && s3_request.method != "PUT" {
             return Ok(None);
         }
-        Err(self.classify_error(&response, code, message))
+        let can_refresh = EXPIRED_TOKEN_ERROR_CODES.contains(&code.as_str())
+            && credentials.is_some_and(|credentials| self.credential_provider.invalidate(&credentials));
+        let error = self.classify_error(&response, code, message);
+        Err(HttpAttemptError { is_transient: error.is_transient || can_refresh, ..error })
     }
 
     /// Converts an error response. Region and credential problems get a hint; other errors keep the server's
@@ -261,18 +276,16 @@ impl S3Store {
         loop {
             // Signing requires the query parameters to be sorted by name.
             let mut query = Vec::new();
-            query.extend(token.map(|token| format!("continuation-token={}", percent_encode(&token, false))));
+            query.extend(token.as_ref().map(|token| format!("continuation-token={}", percent_encode(token, false))));
             query.extend(with_dirs.then(|| "delimiter=%2F".to_owned()));
             query.push("list-type=2".to_owned());
             query.push(format!("prefix={}", percent_encode(&prefix, false)));
-            let request = S3Request { method: "GET", key: "", query: query.join("&"), body: Bytes::new() };
+            let request = S3Request { query: query.join("&"), ..S3Request::new("GET", "") };
             let page = self.send_with_retries("list", request).await?.unwrap_or_default();
-            let page = S3ListObjectsPage::parse(&String::from_utf8_lossy(&page)).ok_or_else(|| {
-                StoreError::Failed {
-                    what: format!("cannot list objects at {}", self.location()),
-                    reason: "the response is not a valid object listing".to_owned(),
-                }
-            })?;
+            let page = S3ListObjectsPage::parse(&String::from_utf8_lossy(&page))
+                // A server that ignores the token would return its first page forever.
+                .filter(|page| token.is_none() || page.continuation_token != token)
+                .ok_or_else(|| self.failure("list objects", "the response is not a valid object listing".to_owned()))?;
             let name = |key: &str| key.strip_prefix(&prefix).map(str::to_owned);
             files.extend(
                 page.files.into_iter().filter_map(|file| Some(FileEntry { name: name(&file.name)?, ..file })),
@@ -292,39 +305,18 @@ struct S3Request<'a> {
     key: &'a str,
     query: String,
     body: Bytes,
+    body_sha256: Digest,
 }
 
 impl<'a> S3Request<'a> {
-    fn object(method: &'static str, key: &'a str, body: Bytes) -> Self {
-        Self { method, key, query: String::new(), body }
+    fn new(method: &'static str, key: &'a str) -> Self {
+        Self { method, key, query: String::new(), body: Bytes::new(), body_sha256: digest(&SHA256, b"") }
     }
 }
 
-/// One page of a `ListObjectsV2` response.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct S3ListObjectsPage {
-    files: Vec<FileEntry>,
-    dirs: Vec<String>,
-    continuation_token: Option<String>,
-}
-
-impl S3ListObjectsPage {
-    /// Parses a `ListObjectsV2` response. Relies on the fact that none of the relevant XML elements is nested
-    /// in another of the same name.
-    fn parse(text: &str) -> Option<Self> {
-        let (_, text) = text.split_once("<ListBucketResult")?;
-        let file = |part: &str| {
-            let bytes = xml_text(part, "Size")?.trim().parse().ok()?;
-            Some(FileEntry { name: xml_text(part, "Key")?, bytes })
-        };
-        let files = xml_elements(text, "Contents").map(file).collect::<Option<_>>()?;
-        let dirs = xml_elements(text, "CommonPrefixes").filter_map(|part| xml_text(part, "Prefix")).collect();
-        let is_truncated = xml_text(text, "IsTruncated").is_some_and(|value| value.trim() == "true");
-        let continuation_token = xml_text(text, "NextContinuationToken").filter(|_| is_truncated);
-        // Reject a truncated page without a continuation token, which would otherwise look like a complete
-        // listing.
-        (is_truncated == continuation_token.is_some()).then_some(Self { files, dirs, continuation_token })
-    }
+/// Varies a backoff by up to a quarter, so that throttled requests are not retried together.
+fn with_jitter(backoff: Duration) -> Duration {
+    backoff.mul_f64(0.75 + (RandomState::new().hash_one(backoff) % 500) as f64 / 1000.0)
 }
 
 /// Returns the next exponential backoff.
@@ -340,13 +332,12 @@ impl ObjectStore for S3Store {
     fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
         async move {
             let key = format!("{}{name}", self.key_prefix);
-            match self
-                .send_with_retries(&format!("write {name}"), S3Request::object("PUT", &key, content))
-                .await?
-            {
-                Some(_) => Ok(()),
-                None => Err(StoreError::Missing(format!("{}/{name}", self.location()))),
-            }
+            let operation = format!("write {name}");
+            // Hashing takes milliseconds, which would delay the other tasks of this thread.
+            let hashed = tokio::task::spawn_blocking(move || (digest(&SHA256, &content), content)).await;
+            let (body_sha256, body) = hashed.map_err(|error| self.failure(&operation, error.to_string()))?;
+            let request = S3Request { body, body_sha256, ..S3Request::new("PUT", &key) };
+            self.send_with_retries(&operation, request).await.map(drop)
         }
         .boxed()
     }
@@ -355,7 +346,7 @@ impl ObjectStore for S3Store {
         async move {
             let key = format!("{}{name}", self.key_prefix);
             let found = self
-                .send_with_retries(&format!("read {name}"), S3Request::object("GET", &key, Bytes::new()))
+                .send_with_retries(&format!("read {name}"), S3Request::new("GET", &key))
                 .await?;
             found.ok_or_else(|| StoreError::Missing(format!("{}/{name}", self.location())))
         }
@@ -373,7 +364,7 @@ impl ObjectStore for S3Store {
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>> {
         async move {
             let key = format!("{}{name}", self.key_prefix);
-            self.send_with_retries(&format!("remove {name}"), S3Request::object("DELETE", &key, Bytes::new()))
+            self.send_with_retries(&format!("remove {name}"), S3Request::new("DELETE", &key))
                 .await
                 .map(drop)
         }
@@ -382,144 +373,4 @@ impl ObjectStore for S3Store {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::AtomicUsize;
-
-    use super::*;
-    use crate::mock_http_server::serve;
-
-    fn open(endpoint: Option<&str>, variables: &[(&str, &str)]) -> Result<S3Store, ApiError> {
-        let env_var =
-            |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        S3Store::open(
-            "backups",
-            "/shop/",
-            endpoint,
-            StoreOptions::for_backups(Duration::from_secs(40)),
-            &env_var,
-        )
-    }
-
-    #[test]
-    fn bucket_url_is_derived_and_debug_output_hides_secrets() {
-        let keys = [
-            ("AWS_ACCESS_KEY_ID", "planted-id"),
-            ("AWS_SECRET_ACCESS_KEY", "planted"),
-            ("AWS_REGION", "eu-west-1"),
-        ];
-        let bucket = open(None, &keys).unwrap();
-        assert_eq!((bucket.host.as_str(), bucket.path.as_str()), ("backups.s3.eu-west-1.amazonaws.com", ""));
-        assert_eq!((bucket.location().as_str(), bucket.key_prefix.as_str()), ("s3://backups/shop", "shop/"));
-        assert!(!bucket.credential_provider.is_anonymous() && !format!("{bucket:?}").contains("planted"));
-        let bucket = open(Some("http://10.0.0.7:9000"), &[]).unwrap();
-        assert_eq!((bucket.host.as_str(), bucket.path.as_str()), ("10.0.0.7:9000", "/backups"));
-        assert!(bucket.credential_provider.is_anonymous());
-        for invalid in ["10.0.0.7", "ftp://a", "http://user:planted@a", "http://"] {
-            assert!(open(Some(invalid), &[]).is_err(), "{invalid}");
-        }
-    }
-
-    #[test]
-    fn list_page_is_parsed() {
-        let text = "<?xml?><ListBucketResult xmlns=\"x\"><Prefix>a/</Prefix><IsTruncated>true</IsTruncated>\
-            <Contents><Key>a/1&amp;lt;</Key><ETag>&#34;e&#34;</ETag><Size>5</Size></Contents><Contents><Size>0</Size><Key>a/2</Key></Contents>\
-            <CommonPrefixes><Prefix>a/b/</Prefix></CommonPrefixes><NextContinuationToken>t&#43;=</NextContinuationToken></ListBucketResult>";
-        let file = |name: &str, bytes| FileEntry { name: name.to_owned(), bytes };
-        let page = S3ListObjectsPage::parse(text).unwrap();
-        assert_eq!(page.files, [file("a/1&lt;", 5), file("a/2", 0)]);
-        assert_eq!((page.dirs, page.continuation_token), (vec!["a/b/".to_owned()], Some("t+=".to_owned())));
-        assert_eq!(
-            S3ListObjectsPage::parse("<ListBucketResult></ListBucketResult>"),
-            Some(S3ListObjectsPage::default())
-        );
-        for invalid in ["", "<html>", "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>"]
-        {
-            assert_eq!(S3ListObjectsPage::parse(invalid), None, "{invalid}");
-        }
-    }
-
-    /// Goal: an object is written with its checksum, which buckets with Object Lock require, and without it
-    /// if the server rejects checksums.
-    #[tokio::test]
-    async fn put_retries_transient_errors_and_detects_checksum_support() {
-        let error = |status, code: &str| (status, format!("<Error><Code>{code}</Code></Error>"));
-        let success = (200, String::new());
-        let (busy, permanent) = (error(400, "RequestTimeout"), error(400, "InvalidRequest"));
-        for (responses, has_checksum) in [
-            (vec![busy.clone(), success.clone(), permanent.clone()], vec![true, true, true]),
-            (
-                vec![error(400, "InvalidArgument"), success.clone(), permanent.clone()],
-                vec![true, false, false],
-            ),
-            (
-                vec![error(501, "NotImplemented"), busy, error(501, "NotImplemented"), success, permanent],
-                vec![true, false, true, false, false],
-            ),
-        ] {
-            let (next, all) = (AtomicUsize::new(0), responses.clone());
-            let (url, requests) = serve(move |_| all[next.fetch_add(1, Ordering::Relaxed)].clone());
-            let bucket = open(Some(&url), &[]).unwrap();
-            bucket.put("a".to_owned(), Bytes::from_static(b"abc")).await.unwrap();
-            let rejected = bucket.put("a".to_owned(), Bytes::from_static(b"abc")).await.unwrap_err();
-            assert!(rejected.to_string().contains("InvalidRequest"), "{rejected}");
-            let checksum_header = "x-amz-checksum-sha256: ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=\r\n";
-            let found: Vec<bool> =
-                requests.try_iter().map(|request| request.contains(checksum_header)).collect();
-            assert_eq!(found, has_checksum, "{responses:?}");
-        }
-    }
-
-    #[tokio::test]
-    async fn unrelated_error_does_not_disable_checksums() {
-        let (url, requests) = serve(|request| match request.contains("/denied ") {
-            true => (403, "<Error><Code>AccessDenied</Code></Error>".to_owned()),
-            false => (200, String::new()),
-        });
-        let bucket = open(Some(&url), &[]).unwrap();
-        let error = bucket.put("denied".to_owned(), Bytes::from_static(b"abc")).await.unwrap_err();
-        assert!(error.to_string().contains("403"), "{error}");
-        bucket.put("allowed".to_owned(), Bytes::from_static(b"abc")).await.unwrap();
-        assert!(requests.try_iter().last().unwrap().contains("x-amz-checksum-sha256: "));
-    }
-
-    #[tokio::test]
-    async fn https_goes_through_the_proxy() {
-        let (proxy, requests) = serve(|_| (403, String::new()));
-        let proxy = proxy.replace("://", "://user:p%40ss@");
-        let bucket = open(Some("https://s3.invalid"), &[("HTTPS_PROXY", &proxy)]).unwrap();
-        bucket.try_request(&S3Request::object("GET", "a", Bytes::new())).await.unwrap_err();
-        let request = requests.try_recv().unwrap();
-        assert!(request.starts_with("CONNECT s3.invalid:443 "), "{request}");
-        assert!(request.contains("Basic dXNlcjpwQHNz"), "{request}");
-    }
-
-    #[tokio::test]
-    async fn unresponsive_server_times_out() {
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", silent.local_addr().unwrap());
-        let bucket = S3Store::open(
-            "backups",
-            "",
-            Some(&url),
-            StoreOptions::for_backups(Duration::from_millis(50)),
-            &|_| None,
-        )
-        .unwrap();
-        let error = bucket.get("a".to_owned()).await.unwrap_err();
-        assert!(matches!(error, StoreError::Failed { .. }), "{error}");
-    }
-
-    #[test]
-    fn busy_server_is_retried_for_one_minute() {
-        let backoffs = std::iter::successors(Some(MIN_RETRY_BACKOFF), |backoff| Some(next_backoff(*backoff)));
-        let total_secs =
-            |attempts: u32| backoffs.clone().take(attempts as usize - 1).sum::<Duration>().as_secs();
-        assert_eq!(
-            (
-                total_secs(MAX_INITIAL_ATTEMPTS),
-                total_secs(StoreOptions::for_backups(Duration::ZERO).max_attempts)
-            ),
-            (12, 62)
-        );
-    }
-}
+mod tests;

@@ -35,7 +35,7 @@ pub(crate) struct UnsignedRequest<'a> {
     pub(crate) path: &'a str,
     /// The query string exactly as it is sent: sorted by name, without the leading `?`.
     pub(crate) query: &'a str,
-    pub(crate) body: &'a [u8],
+    pub(crate) body_sha256: digest::Digest,
     pub(crate) region: &'a str,
     /// Whether to send a checksum header, so that the server verifies the body before storing it.
     pub(crate) has_checksum: bool,
@@ -49,7 +49,7 @@ pub(crate) fn signed_headers(
     credentials: Option<&Credentials>,
 ) -> Vec<(&'static str, String)> {
     let time = format_amz_date(request.time_ms);
-    let digest = digest::digest(&digest::SHA256, request.body);
+    let digest = request.body_sha256;
     let body = hex(digest.as_ref());
     // Signing requires the headers to be sorted by name.
     let mut signed = vec![("host", request.host.to_owned())];
@@ -131,7 +131,7 @@ mod tests {
             host: "examplebucket.s3.amazonaws.com",
             path: "/",
             query: "max-keys=2&prefix=J",
-            body: b"",
+            body_sha256: digest::digest(&digest::SHA256, b""),
             region: "us-east-1",
             has_checksum: false,
             time_ms: 1_369_353_600_000,

@@ -1,7 +1,7 @@
 //! Tests of the credential provider. All credential endpoints are mock servers on loopback.
 
 use super::*;
-use crate::mock_http_server::serve;
+use crate::mock_http_server::{error_response, serve, serve_in_order};
 
 const FAR_FUTURE: &str = "2100-01-01T00:00:00Z";
 
@@ -12,7 +12,7 @@ fn provider(variables: &[(&str, &str)]) -> Result<CredentialProvider, ApiError> 
             .find_map(|name| variables.iter().find(|(key, _)| key == name))
             .map(|(_, value)| (*value).to_owned())
     };
-    CredentialProvider::new(&env_var, "eu-west-1")
+    CredentialProvider::new(&env_var, "eu-west-1", "altair")
 }
 
 fn credentials_json(key: &str) -> String {
@@ -122,4 +122,23 @@ async fn imds_uses_session_token_and_rejection_is_reported() {
         .await
         .unwrap_err();
     assert!(!error.is_transient && error.reason.contains("403 Forbidden AccessDenied"), "{error:?}");
+}
+
+#[tokio::test]
+async fn refresh_is_shared_and_may_fail_until_the_credentials_expire() {
+    let outage = error_response(400, "IDPCommunicationError", "cannot check planted");
+    let responses = vec![(200, credentials_json("old")), outage.clone(), (200, credentials_json("new")), outage];
+    let (url, requests) = serve_in_order(responses);
+    let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "planted");
+    let provider = provider(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url), token]).unwrap();
+    let http = HttpClient::new(|_| None, Duration::from_secs(40)).unwrap();
+    for expected in ["old", "old", "new"] {
+        let results = futures::future::try_join_all([(); 5].map(|()| provider.credentials(&http))).await;
+        assert_eq!(results.unwrap().remove(0).unwrap().key, expected);
+        assert_eq!(requests.try_iter().count(), 1);
+        provider.cached.lock().unwrap().as_mut().unwrap().refresh_at_ms = 0;
+    }
+    provider.cached.lock().unwrap().as_mut().unwrap().expires_at_ms = 0;
+    let error = provider.credentials(&http).await.unwrap_err();
+    assert!(error.is_transient && error.reason.ends_with("cannot check ***"), "{error:?}");
 }
