@@ -21,6 +21,7 @@ use tower::{BoxError, Service, ServiceExt as _};
 use crate::{BlockingLimiter, HttpProxy, TrustStore};
 
 const MAX_CONCURRENT_LOOKUPS: usize = 2;
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An HTTP and HTTPS client. Its clones share one connection pool.
 pub type PooledClient = Client<HttpsConnector<ProxyConnector>, Full<Bytes>>;
@@ -32,19 +33,23 @@ pub struct ProxyConnector {
     tcp: HttpConnector<DnsResolver>,
 }
 
-/// Builds a client. With an empty trust store, it can reach only plain HTTP servers.
+/// Builds a client. With an empty trust store, it can reach only plain HTTP servers. `timeout` limits the wait
+/// for a connection, and for the server to accept more data.
 ///
 /// # Errors
 /// See [`TrustStore::into_tls_config`].
 pub fn build_client(
     proxy: Option<HttpProxy>,
     roots: TrustStore,
-    connect_timeout: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Result<PooledClient, tokio_rustls::rustls::Error> {
     let mut tcp = HttpConnector::new_with_resolver(DnsResolver(BlockingLimiter::new(MAX_CONCURRENT_LOOKUPS)));
     tcp.set_nodelay(true);
     tcp.enforce_http(false);
-    tcp.set_connect_timeout(connect_timeout);
+    tcp.set_connect_timeout(timeout.map(|timeout| timeout.min(MAX_CONNECT_TIMEOUT)));
+    // A connection keeps sending the body of a dropped request, and would hold it as long as the server hangs.
+    #[cfg(target_os = "linux")]
+    tcp.set_tcp_user_timeout(timeout);
     let tls = HttpsConnectorBuilder::new().with_tls_config(roots.into_tls_config()?);
     let connector = tls.https_or_http().enable_http1().wrap_connector(ProxyConnector { proxy, tcp });
     // The timer closes idle connections.
@@ -80,7 +85,11 @@ impl Service<Uri> for ProxyConnector {
     }
 }
 
-async fn connect_through(proxy: &HttpProxy, tcp: HttpConnector<DnsResolver>, uri: &Uri) -> Result<TcpStream, BoxError> {
+async fn connect_through(
+    proxy: &HttpProxy,
+    tcp: HttpConnector<DnsResolver>,
+    uri: &Uri,
+) -> Result<TcpStream, BoxError> {
     let proxy_uri: Uri = format!("http://{}", proxy.address).parse()?;
     let stream = tcp.oneshot(proxy_uri).await?.into_inner();
     Ok(proxy.open_tunnel(stream, uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443)).await?)

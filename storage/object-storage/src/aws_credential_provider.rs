@@ -89,7 +89,8 @@ impl CredentialProvider {
         let key = env_var(&["AWS_ACCESS_KEY_ID"]).zip(env_var(&["AWS_SECRET_ACCESS_KEY"]));
         let static_credentials = key.map(|(key, secret)| ExpiringCredentials {
             credentials: Credentials { key, secret, token: env_var(&["AWS_SESSION_TOKEN"]) },
-            expires_at_ms: i64::MAX, refresh_at_ms: i64::MAX,
+            expires_at_ms: i64::MAX,
+            refresh_at_ms: i64::MAX,
         });
         let source = if static_credentials.is_some() {
             CredentialSource::Static
@@ -193,7 +194,7 @@ impl CredentialSource {
             env_var(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]).map(|path| format!("{ECS_ENDPOINT}{path}"));
         if let Some(uri) = relative.or_else(|| env_var(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])) {
             if !is_secure_uri(&uri) {
-let uri = redact_url(&uri);
+                let uri = redact_url(&uri);
                 let message =
                     format!("refusing to fetch credentials from {uri:?}: the connection is not secure");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message)
@@ -242,7 +243,7 @@ async fn assume_role(
         .header("content-type", "application/x-www-form-urlencoded")
         .body(Full::from(form));
     let text = send(http, request, &[token.as_str(), encoded.as_str()]).await?;
-let sts = redact_url(sts);
+    let sts = redact_url(sts);
     let text = String::from_utf8_lossy(&text);
     let required_element = |name| {
         xml_text(&text, name).ok_or_else(|| {
@@ -300,7 +301,9 @@ async fn send(
         return Ok(response.into_body());
     }
     let (code, message) = parse_error_body(response.body(), secrets);
-    let is_transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS || TRANSIENT_ERROR_CODES.contains(&code.as_str());
+    let is_transient = status.is_server_error()
+        || status == StatusCode::TOO_MANY_REQUESTS
+        || TRANSIENT_ERROR_CODES.contains(&code.as_str());
     Err(HttpAttemptError {
         reason: format!("{host} returned {status} {code} {message}").trim_end().to_owned(),
         is_transient,

@@ -14,7 +14,6 @@ use crate::options::TIMED_OUT;
 
 /// The default limit for the size of a response body.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Upload progress is not observable, so the timeout is extended by the time that the upload would take at
 /// this rate.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 100_000;
@@ -55,10 +54,9 @@ impl HttpClient {
             ApiError::new(ErrorCode::InvalidRequest, error.to_string())
                 .hint("use a URL such as http://proxy.example:3128")
         })?;
-        let pool = build_client(proxy, TrustStore::from_system(), Some(CONNECT_TIMEOUT.min(timeout)))
-            .map_err(|error| {
-                ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}"))
-            })?;
+        let pool = build_client(proxy, TrustStore::from_system(), Some(timeout)).map_err(|error| {
+            ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}"))
+        })?;
         Ok(Self { pool, timeout, max_response_bytes: MAX_RESPONSE_BYTES })
     }
 

@@ -272,7 +272,9 @@ mod tests {
     #[tokio::test]
     async fn listing_deletes_only_abandoned_temporary_files() {
         let root = tempfile::tempdir().unwrap();
-        for (dir, name) in [("abandoned", ".1.altair.part"), ("active", ".1.altair.part"), ("foreign", ".1.part")] {
+        for (dir, name) in
+            [("abandoned", ".1.altair.part"), ("active", ".1.altair.part"), ("foreign", ".1.part")]
+        {
             fs::create_dir(root.path().join(dir)).unwrap();
             let file = File::create(root.path().join(dir).join(name)).unwrap();
             if dir != "active" {

@@ -79,7 +79,7 @@ impl std::str::FromStr for StoreLocation {
                     || !bucket.chars().all(is_allowed)
                     || prefix.split('/').any(|part| matches!(part, "." | ".."))
                 {
-let text = redact_url(text);
+                    let text = redact_url(text);
                     return Err(format!(
                         "invalid S3 location {text:?}; expected s3://bucket or s3://bucket/prefix"
                     ));

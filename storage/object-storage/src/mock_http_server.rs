@@ -6,7 +6,9 @@ use std::sync::mpsc::{Receiver, channel};
 
 /// Starts a server that passes each raw request (head and body) to `handler` and responds with the returned
 /// status and body. Returns the server's URL and a channel of the received requests.
-pub(crate) fn serve(mut handler: impl FnMut(&str) -> (u16, String) + Send + 'static) -> (String, Receiver<String>) {
+pub(crate) fn serve(
+    mut handler: impl FnMut(&str) -> (u16, String) + Send + 'static,
+) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, requests) = channel();

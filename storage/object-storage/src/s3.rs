@@ -21,7 +21,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::aws_credential_provider::CredentialProvider;
-use crate::aws_xml::{parse_error_body, S3ListObjectsPage};
+use crate::aws_xml::{S3ListObjectsPage, parse_error_body};
 use crate::http_client::{HttpAttemptError, HttpClient, redact_url};
 use crate::options::{StoreOptions, TIMED_OUT};
 use crate::sigv4::{UnsignedRequest, percent_encode, signed_headers, system_time_ms};
@@ -107,7 +107,7 @@ impl S3Store {
         let (scheme, host, name) = (scheme.clone(), host.to_string(), bucket.to_owned());
         let (responses, accepts_checksums) = (AtomicU64::new(0), OnceLock::new());
         let mut http = HttpClient::new(|name| env_var(&[name]), options.timeout)?;
-http.max_response_bytes = options.max_object_bytes;
+        http.max_response_bytes = options.max_object_bytes;
         Ok(Self {
             name,
             scheme,
@@ -142,7 +142,7 @@ http.max_response_bytes = options.max_object_bytes;
         let (mut backoff, mut attempt) = (MIN_RETRY_BACKOFF, 0_u32);
         let (mut responses, mut last_response) = (self.responses.load(Ordering::Relaxed), Instant::now());
         loop {
-attempt += 1;
+            attempt += 1;
             let error = match self.try_request(request).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -156,7 +156,7 @@ attempt += 1;
                 self.options.max_attempts.min(if responses > 0 { u32::MAX } else { MAX_INITIAL_ATTEMPTS });
             if !error.is_transient || attempt >= max_attempts || last_response.elapsed() >= self.http.timeout
             {
-return Err(error.reason);
+                return Err(error.reason);
             }
             tracing::debug!(operation, reason = error.reason, "retrying S3 request");
             sleep(with_jitter(backoff).min(self.http.timeout)).await;
@@ -276,7 +276,9 @@ return Err(error.reason);
         loop {
             // Signing requires the query parameters to be sorted by name.
             let mut query = Vec::new();
-            query.extend(token.as_ref().map(|token| format!("continuation-token={}", percent_encode(token, false))));
+            query.extend(
+                token.as_ref().map(|token| format!("continuation-token={}", percent_encode(token, false))),
+            );
             query.extend(with_dirs.then(|| "delimiter=%2F".to_owned()));
             query.push("list-type=2".to_owned());
             query.push(format!("prefix={}", percent_encode(&prefix, false)));
@@ -285,7 +287,9 @@ return Err(error.reason);
             let page = S3ListObjectsPage::parse(&String::from_utf8_lossy(&page))
                 // A server that ignores the token would return its first page forever.
                 .filter(|page| token.is_none() || page.continuation_token != token)
-                .ok_or_else(|| self.failure("list objects", "the response is not a valid object listing".to_owned()))?;
+                .ok_or_else(|| {
+                    self.failure("list objects", "the response is not a valid object listing".to_owned())
+                })?;
             let name = |key: &str| key.strip_prefix(&prefix).map(str::to_owned);
             files.extend(
                 page.files.into_iter().filter_map(|file| Some(FileEntry { name: name(&file.name)?, ..file })),
@@ -345,9 +349,7 @@ impl ObjectStore for S3Store {
     fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
         async move {
             let key = format!("{}{name}", self.key_prefix);
-            let found = self
-                .send_with_retries(&format!("read {name}"), S3Request::new("GET", &key))
-                .await?;
+            let found = self.send_with_retries(&format!("read {name}"), S3Request::new("GET", &key)).await?;
             found.ok_or_else(|| StoreError::Missing(format!("{}/{name}", self.location())))
         }
         .boxed()
@@ -364,9 +366,7 @@ impl ObjectStore for S3Store {
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>> {
         async move {
             let key = format!("{}{name}", self.key_prefix);
-            self.send_with_retries(&format!("remove {name}"), S3Request::new("DELETE", &key))
-                .await
-                .map(drop)
+            self.send_with_retries(&format!("remove {name}"), S3Request::new("DELETE", &key)).await.map(drop)
         }
         .boxed()
     }

@@ -64,6 +64,9 @@ pub(crate) async fn assert_every_operation_fails(store: &dyn ObjectStore, expect
         store.list_dirs("a".into()).await.err(),
         store.remove("a/b".into()).await.err(),
     ] {
-        assert!(matches!(&error, Some(StoreError::Failed { reason, .. }) if reason.contains(expected)), "{error:?}");
+        assert!(
+            matches!(&error, Some(StoreError::Failed { reason, .. }) if reason.contains(expected)),
+            "{error:?}"
+        );
     }
 }

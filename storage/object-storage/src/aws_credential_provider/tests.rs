@@ -127,7 +127,8 @@ async fn imds_uses_session_token_and_rejection_is_reported() {
 #[tokio::test]
 async fn refresh_is_shared_and_may_fail_until_the_credentials_expire() {
     let outage = error_response(400, "IDPCommunicationError", "cannot check planted");
-    let responses = vec![(200, credentials_json("old")), outage.clone(), (200, credentials_json("new")), outage];
+    let responses =
+        vec![(200, credentials_json("old")), outage.clone(), (200, credentials_json("new")), outage];
     let (url, requests) = serve_in_order(responses);
     let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "planted");
     let provider = provider(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url), token]).unwrap();

@@ -7,13 +7,7 @@ use crate::store::assert_every_operation_fails;
 fn open(endpoint: Option<&str>, variables: &[(&str, &str)]) -> Result<S3Store, ApiError> {
     let env_var =
         |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-    S3Store::open(
-        "backups",
-        "/shop/",
-        endpoint,
-        StoreOptions::for_backups(Duration::from_secs(40)),
-        &env_var,
-    )
+    S3Store::open("backups", "/shop/", endpoint, StoreOptions::for_backups(Duration::from_secs(40)), &env_var)
 }
 
 #[test]
@@ -48,8 +42,7 @@ fn list_page_is_parsed() {
         S3ListObjectsPage::parse("<ListBucketResult></ListBucketResult>"),
         Some(S3ListObjectsPage::default())
     );
-    for invalid in ["", "<html>", "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>"]
-    {
+    for invalid in ["", "<html>", "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>"] {
         assert_eq!(S3ListObjectsPage::parse(invalid), None, "{invalid}");
     }
 }
@@ -63,10 +56,7 @@ async fn put_retries_transient_errors_and_detects_checksum_support() {
     let (busy, permanent) = (error(400, "RequestTimeout"), error(400, "InvalidRequest"));
     for (responses, has_checksum) in [
         (vec![busy.clone(), success.clone(), permanent.clone()], vec![true, true, true]),
-        (
-            vec![error(400, "InvalidArgument"), success.clone(), permanent.clone()],
-            vec![true, false, false],
-        ),
+        (vec![error(400, "InvalidArgument"), success.clone(), permanent.clone()], vec![true, false, false]),
         (
             vec![error(501, "NotImplemented"), busy, error(501, "NotImplemented"), success, permanent],
             vec![true, false, true, false, false],
@@ -78,8 +68,7 @@ async fn put_retries_transient_errors_and_detects_checksum_support() {
         let rejected = bucket.put("a".to_owned(), Bytes::from_static(b"abc")).await.unwrap_err();
         assert!(rejected.to_string().contains("InvalidRequest"), "{rejected}");
         let checksum_header = "x-amz-checksum-sha256: ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=\r\n";
-        let found: Vec<bool> =
-            requests.try_iter().map(|request| request.contains(checksum_header)).collect();
+        let found: Vec<bool> = requests.try_iter().map(|request| request.contains(checksum_header)).collect();
         assert_eq!(found, has_checksum, "{responses:?}");
     }
 }
@@ -127,8 +116,7 @@ async fn unresponsive_server_times_out() {
 #[test]
 fn busy_server_is_retried_for_one_minute() {
     let backoffs = std::iter::successors(Some(MIN_RETRY_BACKOFF), |backoff| Some(next_backoff(*backoff)));
-    let total_secs =
-        |attempts: u32| backoffs.clone().take(attempts as usize - 1).sum::<Duration>().as_secs();
+    let total_secs = |attempts: u32| backoffs.clone().take(attempts as usize - 1).sum::<Duration>().as_secs();
     assert_eq!(
         (
             total_secs(MAX_INITIAL_ATTEMPTS),
@@ -192,7 +180,8 @@ async fn expired_token_is_replaced_if_possible_and_never_shown() {
 #[tokio::test]
 async fn listing_follows_tokens_across_empty_pages_unless_they_repeat() {
     let page = |content: &str| (200, format!("<ListBucketResult>{content}</ListBucketResult>"));
-    let more = page("<IsTruncated>true</IsTruncated><NextContinuationToken>1/&#x2B;=</NextContinuationToken>");
+    let more =
+        page("<IsTruncated>true</IsTruncated><NextContinuationToken>1/&#x2B;=</NextContinuationToken>");
     let last = page("<Contents><Key>shop/a/b</Key><Size>1</Size></Contents>");
     let (url, requests) = serve_in_order(vec![more.clone(), last.clone(), more.clone(), more, last]);
     let bucket = open(Some(&url), &[]).unwrap();
@@ -209,7 +198,8 @@ async fn connection_is_reused_and_oversized_or_partial_body_is_rejected() {
         ("transfer-encoding: chunked\r\n\r\n2\r\nab\r\n2\r\ncd\r\n0\r\n\r\n", "larger than 3 bytes"),
         ("content-length: 3\r\n\r\nab", "complete response body"),
     ] {
-        let responses = ["content-length: 3\r\n\r\nabc", last].map(|rest| format!("HTTP/1.1 200 OK\r\n{rest}"));
+        let responses =
+            ["content-length: 3\r\n\r\nabc", last].map(|rest| format!("HTTP/1.1 200 OK\r\n{rest}"));
         let options = StoreOptions { max_object_bytes: 3, max_attempts: 1, ..StoreOptions::BROKER };
         let bucket = open_with(&serve_one_connection(responses.into()), options);
         assert_eq!(bucket.get("a".into()).await.unwrap(), "abc");
@@ -218,16 +208,28 @@ async fn connection_is_reused_and_oversized_or_partial_body_is_rejected() {
     }
 }
 
-/// The object is larger than the socket buffers, so the upload is blocked when it is dropped.
 #[tokio::test]
-async fn deadline_ends_a_blocked_upload_and_frees_its_memory() {
+async fn deadline_ends_the_retries() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let options = StoreOptions { deadline: Some(Duration::from_millis(200)), ..StoreOptions::BROKER };
+    let (timeout, deadline) = (Duration::from_secs(3_600), Some(Duration::from_millis(10)));
+    let options = StoreOptions { timeout, deadline, ..StoreOptions::BROKER };
+    let bucket = open_with(&format!("http://{}", silent.local_addr().unwrap()), options);
+    tokio::time::timeout(Duration::from_secs(60), assert_every_operation_fails(&bucket, TIMED_OUT))
+        .await
+        .unwrap();
+}
+
+/// The object is larger than the socket buffers, so the upload is blocked when it is dropped.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn dropped_upload_to_a_hanging_server_frees_its_memory() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let timeout = Duration::from_millis(400);
+    let options = StoreOptions { timeout, deadline: Some(timeout / 2), ..StoreOptions::BROKER };
     let bucket = open_with(&format!("http://{}", silent.local_addr().unwrap()), options);
     let content = Bytes::from(vec![0; 16 << 20]);
     let freed = async {
-        let error = bucket.put("a".into(), content.clone()).await.unwrap_err();
-        assert!(error.to_string().ends_with(TIMED_OUT), "{error}");
+        bucket.put("a".into(), content.clone()).await.unwrap_err();
         while !content.is_unique() {
             sleep(Duration::from_millis(5)).await;
         }
