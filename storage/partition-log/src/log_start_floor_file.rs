@@ -46,7 +46,24 @@ pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<StartOffsetFloor
 /// newer ones were deleted, and the floor must still cover those.
 pub(crate) fn raise_floor(disk: &dyn Disk, dir: &Path, floor: StartOffsetFloor) -> Result<(), LogError> {
     let stored = read_floor(disk, dir)?;
-    let mut offsets = vec![floor.log_start.max(stored.log_start), floor.local_start.max(stored.local_start)];
+    write_floor(disk, dir, floor.log_start.max(stored.log_start), floor.local_start.max(stored.local_start))
+}
+
+/// Lowers the `stored` floor to the end of a restored log. If unclean recovery continues the log from there, a
+/// higher floor would make the next restart delete new records.
+pub(crate) fn limit_floor(disk: &dyn Disk, dir: &Path, stored: StartOffsetFloor, log_end: u64) -> Result<(), LogError> {
+    if stored.local_start <= log_end {
+        return Ok(());
+    }
+    match write_floor(disk, dir, stored.log_start.min(log_end), log_end) {
+        // A replica must open on a full disk.
+        Err(error) if error.is_resource_exhausted() => Ok(()),
+        result => result,
+    }
+}
+
+fn write_floor(disk: &dyn Disk, dir: &Path, log_start: u64, local_start: u64) -> Result<(), LogError> {
+    let mut offsets = vec![log_start, local_start];
     offsets.dedup();
     let payload: Vec<u8> = offsets.into_iter().flat_map(u64::to_le_bytes).collect();
     Ok(write_framed(disk, &floor_file(dir), FLOOR_MAGIC, FLOOR_VERSION, &payload)?)

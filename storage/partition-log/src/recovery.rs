@@ -10,7 +10,7 @@ use wire::ids::Offset;
 
 use crate::append_time_index::AppendTimeIndex;
 use crate::log::PartitionLog;
-use crate::log_start_floor_file::{StartOffsetFloor, read_floor};
+use crate::log_start_floor_file::{StartOffsetFloor, limit_floor, read_floor};
 use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
 use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
 use crate::segment_append_times;
@@ -95,6 +95,7 @@ pub(crate) fn open(
     let append_time_index = AppendTimeIndex::open(&persisted_times, &state.segments, state.next_offset.0);
     let mut report = LogRecoveryReport::default();
     remove_unreferenced(&log_dir, &state, &mut report)?;
+    limit_floor(&*log_dir.disk, dir, floor, state.next_offset.0)?;
     let (segments, active) = open_segments(&log_dir, &state, &config, &mut report)?;
     let view = ReaderVisibleLogState {
         segments,

@@ -205,6 +205,28 @@ fn power_failure_during_local_deletion_never_moves_the_log_start() {
 }
 
 #[test]
+fn deletion_that_unclean_recovery_lost_spares_new_records_at_the_same_offsets() {
+    let deletions: [fn(&mut PartitionLog); 2] =
+        [|log| log.set_log_start(log.next_offset()).unwrap(), |log| log.delete_local_below(log.next_offset())];
+    for delete_all in deletions {
+        let host = start(1);
+        let (mut log, _) = host.open().unwrap();
+        append(&mut log, &input(0)).unwrap();
+        host.flush(&mut log).unwrap();
+        append(&mut log, &input(2)).unwrap();
+        delete_all(&mut log);
+        // The files are deleted, but neither the state nor the WAL has the last two entries.
+        log.flush().unwrap();
+        host.disk.crash();
+        let (mut log, _) = host.open().unwrap();
+        append(&mut log, &input(1)).unwrap();
+        host.flush(&mut log).unwrap();
+        host.disk.crash();
+        assert_eq!(read_all(&host.open().unwrap().0).ok(), model(2).read(1, 3, usize::MAX));
+    }
+}
+
+#[test]
 fn log_rejects_writes_after_failed_sync_or_write() {
     let host = start(1);
     let (mut log, _) = host.open().unwrap();
