@@ -51,7 +51,12 @@ pub(crate) fn raise_floor(disk: &dyn Disk, dir: &Path, floor: StartOffsetFloor) 
 
 /// Lowers the `stored` floor to the end of a restored log. If unclean recovery continues the log from there, a
 /// higher floor would make the next restart delete new records.
-pub(crate) fn limit_floor(disk: &dyn Disk, dir: &Path, stored: StartOffsetFloor, log_end: u64) -> Result<(), LogError> {
+pub(crate) fn limit_floor(
+    disk: &dyn Disk,
+    dir: &Path,
+    stored: StartOffsetFloor,
+    log_end: u64,
+) -> Result<(), LogError> {
     if stored.local_start <= log_end {
         return Ok(());
     }

@@ -206,8 +206,10 @@ fn power_failure_during_local_deletion_never_moves_the_log_start() {
 
 #[test]
 fn deletion_that_unclean_recovery_lost_spares_new_records_at_the_same_offsets() {
-    let deletions: [fn(&mut PartitionLog); 2] =
-        [|log| log.set_log_start(log.next_offset()).unwrap(), |log| log.delete_local_below(log.next_offset())];
+    let deletions: [fn(&mut PartitionLog); 2] = [
+        |log| log.set_log_start(log.next_offset()).unwrap(),
+        |log| log.delete_local_below(log.next_offset()),
+    ];
     for delete_all in deletions {
         let host = start(1);
         let (mut log, _) = host.open().unwrap();

@@ -241,6 +241,8 @@ pub(crate) struct ReplicaLog {
     pub corruption: FirstCorruptionLatch,
     /// Disk-full reports from a learner, received while this replica is the leader.
     pub learner_disk_full: LearnerDiskFullTracker,
+    /// The base offset of the segment that another replica last requested for a snapshot, and when it did.
+    pub last_pulled_segment: Mutex<Option<(Offset, Instant)>>,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<ReplicaStateManifest>>>,
     /// Held while the replica's files and checkpoint are updated.
@@ -274,6 +276,7 @@ impl ReplicaLog {
             durable: Mutex::new(durable),
             corruption: FirstCorruptionLatch::new(env.corruption_found.clone()),
             learner_disk_full: LearnerDiskFullTracker::default(),
+            last_pulled_segment: Mutex::default(),
             files: Arc::default(),
             env,
         };

@@ -184,6 +184,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
                 let message = format!("segment {} is corrupt on the leader and cannot be copied", range.base);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
+            *locked(&log.last_pulled_segment) = Some((range.base, Instant::now()));
             let length = usize::try_from(range.length).unwrap_or(MAX_RANGE_BYTES).min(MAX_RANGE_BYTES);
             let reader = log.reader();
             let task_reader = reader.clone();

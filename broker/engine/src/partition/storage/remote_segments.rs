@@ -101,9 +101,17 @@ impl Replica {
         if core.deleted.load(Ordering::Relaxed) {
             return None;
         }
+        let minimal = RetentionLimits { age_ms: Some(0), size_bytes: Some(0) };
+        Some(if self.is_any_disk_low() { minimal } else { configured })
+    }
+
+    /// Returns true if the broker of any replica is low on disk space.
+    pub(crate) fn is_any_disk_low(&self) -> bool {
+        let core = self.core();
         let (image, low_disk) = (core.metadata.image(), core.metadata.low_disk_brokers());
-        let partition = image.partition(core.topic, core.partition)?;
-        let is_low = partition.all_replicas().any(|replica| low_disk.contains(&replica.broker));
-        Some(if is_low { RetentionLimits { age_ms: Some(0), size_bytes: Some(0) } } else { configured })
+        let partition = image.partition(core.topic, core.partition);
+        partition.is_some_and(|partition| {
+            partition.all_replicas().any(|replica| low_disk.contains(&replica.broker))
+        })
     }
 }

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use disk::locked;
 use partition_log::TieringChange;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +31,8 @@ const SHORT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum number of settled records before the log start of an internal topic advances, unless all its
 /// records are settled.
 const MIN_SETTLED_RECORDS: u64 = 10_000;
+/// How long a request for a snapshot segment keeps that segment, and later ones, from local deletion.
+const SNAPSHOT_HOLD: Duration = Duration::from_secs(5);
 /// Timeout for one proposal.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -98,9 +101,13 @@ pub(crate) async fn enforce_retention(replica: &Replica) {
 
 async fn advance_local_start(replica: &Replica, now_ms: Option<i64>) {
     let target = replica.local_retention().and_then(|local| {
+        // With a short local retention, every snapshot transfer would otherwise lose a segment and start again.
+        let pulled = *locked(&replica.core().log.last_pulled_segment);
+        let held = pulled.filter(|(_, at)| at.elapsed() < SNAPSHOT_HOLD && !replica.is_any_disk_low());
         let inner = replica.core().log.lock();
         // `read_committed` consumers wait at an open transaction, and should not depend on remote storage.
         let target = inner.log.local_retention_target(local, now_ms)?.min(inner.stable_offset());
+        let target = held.map_or(target, |(base, _)| target.min(base));
         (target > inner.log.local_start()).then_some(target)
     });
     let Some(local_start) = target else { return };

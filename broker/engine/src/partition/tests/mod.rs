@@ -13,6 +13,7 @@ mod scripted_store;
 mod snapshot_faults;
 mod stale_data_dir;
 mod stale_read_index_responses;
+mod tiered_retention;
 mod transaction_model_check;
 mod uploads;
 mod write_mode;
