@@ -111,10 +111,7 @@ impl ProbeEventMonitor {
             let Some(point) = self.bucket().state().checker.on_applied(replica.group, *index, &state) else {
                 return;
             };
-            let change = format!(
-                "{replica}: log start {log_start}, local start {local_start}, remote end {:?}",
-                state.remote_end()
-            );
+            let change = format!("{replica}: {state}");
             self.0.trace.record(format_args!("{} {change}", self.0.cluster.host_name(broker)));
             return self.on_trigger_point(broker, disk, point, &change);
         }

@@ -10,9 +10,11 @@ use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
 const CLOCK_JUMPS_MS: [i64; 8] =
     [-691_200_000, -3_600_000, -60_000, -1_000, 1_000, 60_000, 3_600_000, 691_200_000];
 /// Delayed records use the median of the brokers' clocks, so their timing is only defined while most clocks
-/// are roughly correct. In runs with delayed records, only the victim's clock may jump by more than this many
-/// milliseconds.
+/// are roughly correct. In runs with delayed records or tiered topics, only the victim's clock may jump by
+/// more than this many milliseconds.
 const MAX_SMALL_JUMP_MS: i64 = 1_000;
+/// Cluster time can follow a jump of this size, which dwarfs the retention periods of tiered topics.
+const TOLERATED_JUMP_MS: i64 = 60_000;
 
 impl Nemesis {
     pub(super) fn crash_one(&mut self, world: &mut World, crash_kind: CrashKind) -> InjectResult {
@@ -69,8 +71,12 @@ impl Nemesis {
     pub(super) fn clock_jump(&mut self, world: &mut World) -> InjectResult {
         let machine: Arc<SimBrokerMachine> = self.pick_running_broker(world)?;
         let index = usize::try_from(self.random.range(0..CLOCK_JUMPS_MS.len() as u64)).unwrap_or(0);
-        let victim_only =
-            world.plan.workload.has_delayed_records && CLOCK_JUMPS_MS[index].abs() > MAX_SMALL_JUMP_MS;
+        let is_tiered = world.plan.remote_storage.is_some();
+        if is_tiered && CLOCK_JUMPS_MS[index].abs() == TOLERATED_JUMP_MS {
+            return Err("the jump would decide when tiered topics upload and expire".to_owned());
+        }
+        let victim_only = (is_tiered || world.plan.workload.has_delayed_records)
+            && CLOCK_JUMPS_MS[index].abs() > MAX_SMALL_JUMP_MS;
         let machine = if victim_only { world.machine(self.plan.victim) } else { machine };
         machine.set_skew(CLOCK_JUMPS_MS[index]);
         Ok(FaultInjectionOutcome::injected(&machine.name, format!("{} ms", CLOCK_JUMPS_MS[index])))

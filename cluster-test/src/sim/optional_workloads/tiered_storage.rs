@@ -187,6 +187,8 @@ async fn create_topic(
     };
     let topic = NewTopic::new(name).partitions(1).config(ENABLE, true).config("local_retention_ms", 500);
     let topic = match limit {
+        // After a restart, a segment that was written without tiering can look up to ten minutes younger.
+        DeletionLimit::BelowOffset(_) if name == SWITCHED => topic.config("local_retention_bytes", 1_024),
         DeletionLimit::BelowOffset(_) => topic,
         DeletionLimit::OlderThan(age) => topic.config("retention_ms", age.as_millis()),
         DeletionLimit::BeyondBytes(bytes) => topic.config("retention_bytes", bytes),
@@ -242,7 +244,7 @@ async fn wait_for(
 ) -> Result<()> {
     run_until(run_clients(client, topic), || {
         let state = topic.committed_state();
-        ensure!(state.as_ref().is_some_and(&condition), "{problem}: {state:?}");
+        ensure!(state.as_ref().is_some_and(&condition), "{problem}: {}", state.unwrap_or_default());
         Ok(())
     })
     .await

@@ -2,6 +2,7 @@
 //! replica that applies an entry defines the partition's committed state. `docs/testing.md` lists the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use partition_log::RemoteSegment;
 use remote_log::SegmentName;
@@ -75,6 +76,18 @@ impl RemoteLogState {
             return Err(format!("offsets-readable: {end}..{} is neither local nor remote", self.local_start));
         }
         Ok(())
+    }
+}
+
+impl fmt::Display for RemoteLogState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "log start {}, local start {}, remote end {:?}",
+            self.log_start,
+            self.local_start,
+            self.remote_end()
+        )
     }
 }
 

@@ -19,6 +19,7 @@ pub(in crate::sim) struct RemoteStoragePlan {
     pub(in crate::sim) max_latency_ms: u64,
     chunk_bytes: u64,
     cache_bytes: u64,
+    cleanup_interval: Duration,
 }
 
 impl RemoteStoragePlan {
@@ -31,6 +32,7 @@ impl RemoteStoragePlan {
             max_latency_ms: pick(&random, &[2, 10, 25]),
             chunk_bytes,
             cache_bytes: chunk_bytes * pick(&random, &[16, 64, 1_024]),
+            cleanup_interval: Duration::from_secs(pick(&random, &[3, 20])),
         }
     }
 
@@ -47,7 +49,7 @@ impl RemoteStoragePlan {
             chunk_bytes: usize::try_from(self.chunk_bytes).unwrap_or(usize::MAX),
             request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
             probe_interval: Duration::from_millis(REQUEST_TIMEOUT_MS),
-            cleanup_interval: Duration::from_secs(3),
+            cleanup_interval: self.cleanup_interval,
             upload_check_interval: Duration::from_millis(250),
         }
     }
