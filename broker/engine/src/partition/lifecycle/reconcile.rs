@@ -183,6 +183,10 @@ async fn reconcile_groups(
     let desired = desired_replicas(shared, image, &groups);
     for group in &groups {
         remove_obsolete(shared, image, *group, desired.get(group)).await;
+        if !desired.contains_key(group) && shared.replicas.get_by_group(*group).is_none() {
+            // No successful open will follow and clear the failure of a purged or reassigned replica.
+            locked(&shared.failures).remove(group);
+        }
     }
     retired_replica_cleanup::remove_files(shared, image).await;
     let locals: Vec<DesiredLocalReplica> = desired.values().cloned().collect();

@@ -202,7 +202,7 @@ async fn read_until_corruption(replica: &Replica) -> Vec<wire::record::OwnedReco
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sole_replica_is_kept_even_if_corrupt() {
+async fn corrupt_sole_replica_is_kept_and_reported_until_its_topic_is_purged() {
     let (specs, disks) = specs_with_disks().await;
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 1, TopicConfig::default()).await;
@@ -226,6 +226,12 @@ async fn sole_replica_is_kept_even_if_corrupt() {
     let partition = image.partition(TOPIC, PartitionIndex(0)).unwrap();
     assert!(partition.adding.is_none() && partition.replicas[0].id == id);
     assert!(!files_in(&specs[index], &dir, ".log").is_empty());
+
+    // The failure's message advises deleting the topic.
+    for command in [Command::DeleteTopic { id: TOPIC, time_ms: 0 }, Command::PurgeTopic { id: TOPIC }] {
+        restarted.metadata.propose(command, TEST_TIMEOUT).await.unwrap();
+    }
+    wait_until("the failure has cleared", || restarted.partitions.failures().is_empty()).await;
     brokers.push(restarted);
     for broker in brokers {
         broker.stop().await;
