@@ -27,6 +27,7 @@ use crate::prune::prune;
 use crate::registry_file;
 use crate::registry_snapshot::RegistrySnapshot;
 use crate::reusable_record_files;
+use crate::tiering_settings;
 use crate::store::{BackupStore, check_key, check_leftover_files, current_key};
 
 /// Number of partitions that are copied concurrently. Limits memory use and the extra load on the brokers.
@@ -294,7 +295,9 @@ impl TopicCopier<'_> {
     }
 }
 
-fn to_topic_backup(topic: pb::TopicInfo, partitions: Vec<PartitionBackup>) -> TopicBackup {
+fn to_topic_backup(mut topic: pb::TopicInfo, partitions: Vec<PartitionBackup>) -> TopicBackup {
+    let is_tiered = tiering_settings::is_tiered(&topic.config);
+    tiering_settings::remove_unused(&mut topic.config, is_tiered);
     TopicBackup {
         name: topic.name,
         id: topic.topic_id,

@@ -45,6 +45,7 @@ mod restore_point_search;
 mod reusable_record_files;
 mod source_registry;
 mod store;
+mod tiering_settings;
 mod user_restore;
 mod verify;
 

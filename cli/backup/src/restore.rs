@@ -3,7 +3,8 @@
 //! Until a topic is complete, the brokers reject reads and writes from other clients, and the topic's
 //! description names the backup. Repeating the same restore resumes where the previous attempt stopped. The
 //! topic's settings are applied last, in the same update that opens it: retention must not delete the records
-//! just written, and an old batch may exceed the topic's current size limit.
+//! just written, and an old batch may exceed the topic's current size limit. Only tiered storage is enabled
+//! first, because the records may not fit on the brokers' disks.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,7 @@ use crate::registry_file;
 use crate::restore_offsets::OffsetRestorer;
 use crate::restore_partition::{RecordFileReader, restore_partition};
 use crate::restore_point_search::select_topics;
+use crate::tiering_settings;
 use crate::store::BackupStore;
 
 /// Number of partitions that are restored concurrently. Limits memory use.
@@ -101,7 +103,7 @@ pub async fn restore(
             return Err(ApiError::new(ErrorCode::InvalidRequest, message).hint("restore one topic at a time"));
         }
     }
-    let mut topics = Vec::with_capacity(selected.len());
+    let (mut topics, mut notes) = (Vec::new(), Vec::new());
     for selected in selected {
         let name = options.rename.clone().unwrap_or_else(|| selected.topic.name.clone());
         let restore_description = format!(
@@ -115,11 +117,11 @@ pub async fn restore(
             return Err(crate::store::corrupt_file_error(&file, "the file is missing or truncated")
                 .hint(MISSING_FILE_HINT));
         }
-        let topic = TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
+        let mut topic = TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
+        notes.push(Vec::from_iter(topic.drop_unavailable_tiering().await?));
         let is_resumed = topic.check_target().await?;
         topics.push((topic, is_resumed));
     }
-    let mut notes = vec![Vec::new(); topics.len()];
     let points: Vec<&TopicRestorePoint> = topics.iter().map(|(topic, _)| &topic.selected).collect();
     // Schemas come first, so that a conflict stops the restore before any record could be misread.
     let schema_note = restore_schemas(cluster, store, options, &points).await?;
@@ -210,6 +212,23 @@ struct TopicRestorer<'a> {
 }
 
 impl TopicRestorer<'_> {
+    /// Removes the settings of a tiered topic that this cluster cannot tier, and returns a note about that.
+    async fn drop_unavailable_tiering(&mut self) -> Result<Option<String>, ApiError> {
+        if !tiering_settings::is_tiered(&self.selected.topic.config) {
+            return Ok(None);
+        }
+        let reason = match self.describe().await? {
+            Some(existing) if tiering_settings::is_tiered(&existing.config) => return Ok(None),
+            Some(_) => "the interrupted restore did not use it".to_owned(),
+            None => match self.create(tiering_settings::probe(), true).await {
+                Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => error.message,
+                result => return result.map(|_| None),
+            },
+        };
+        tiering_settings::remove_unused(&mut self.selected.topic.config, false);
+        Ok(Some(format!("{} is restored to the brokers' disks, without tiered storage: {reason}", self.name)))
+    }
+
     /// Checks that the topic can be restored. Returns true if an earlier attempt has already created it.
     ///
     /// # Errors
@@ -242,7 +261,7 @@ impl TopicRestorer<'_> {
         let mut config = self.selected.topic.config.clone();
         config.retain(|key, value| defaults.get(key).is_some_and(|default| *default != *value));
         if self.exceeded_size_limit().is_some() {
-            config.remove("retention_bytes");
+            config.insert("retention_bytes".to_owned(), "none".to_owned());
         }
         config.insert(RESTORING_SETTING.to_owned(), "true".to_owned());
         self.create(config, true).await.map(drop).map_err(|error| {
@@ -302,13 +321,15 @@ impl TopicRestorer<'_> {
         if !is_resumed {
             let none = |key: &str| (key.to_owned(), "none".to_owned());
             let temporary_config = |max_batch_bytes: usize| {
-                BTreeMap::from([
+let mut config = tiering_settings::while_restoring(backup);
+config.extend([
                     none("retention_ms"),
                     none("retention_bytes"),
                     (RESTORING_SETTING.to_owned(), "true".to_owned()),
                     ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
                     ("description".to_owned(), self.restore_description.clone()),
-                ])
+                ]);
+config
             };
             match self.create(temporary_config(BATCH_BYTES_MAX), false).await {
                 Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
