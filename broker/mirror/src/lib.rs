@@ -29,6 +29,7 @@ mod source;
 mod source_listing;
 mod switchover;
 mod tail_check;
+mod tiering;
 mod tombstone_retention;
 mod topics;
 mod users;

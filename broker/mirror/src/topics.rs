@@ -12,6 +12,7 @@ use engine::metadata::topic::config::{
     BASELINE_BATCH_BYTES_MAX, RESTORING, TopicConfig, TopicSetting, parse_setting,
 };
 use engine::metadata::topic::setting_table::{CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS};
+use engine::metadata::topic::tiering::is_tiering_label;
 use futures::FutureExt as _;
 use mutant::Mutant;
 use wire::api_error::ApiError;
@@ -22,6 +23,7 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::context::{MirrorContext, call_source, local_deadline, not_ready, prefix_error, run_all};
 use crate::source::{SourceMetadata, SourceTopic, SourceTopicSettings};
+use crate::tiering;
 
 /// Settings that depend on the cluster that stores the topic.
 const LOCAL_SETTINGS: [&str; 2] = ["min_insync_replicas", RESTORING];
@@ -54,6 +56,7 @@ pub(crate) async fn sync(
         if context.image().feature_level < WIDER_TOPIC_SETTINGS {
             restrict_to_baseline(&mut settings);
         }
+        tiering::adapt_settings(&mut settings, tiered_copy_settings(context, mirror.topics.get(name)).as_ref());
         if !settings.unsupported.is_empty() {
             let unsupported = settings.unsupported.join(", ");
             warnings.push(format!("topic {name:?} has settings that are not copied: {unsupported}"));
@@ -68,6 +71,14 @@ pub(crate) async fn sync(
         );
     }
     run_all(requests).await
+}
+
+/// Returns the settings of a copy that is tiered and is not about to be replaced.
+fn tiered_copy_settings(context: &MirrorContext, entry: Option<&MirrorTopic>) -> Option<BTreeMap<String, String>> {
+    let id = entry.filter(|entry| entry.state == MirrorTopicState::Copying)?.local?;
+    let image = context.image();
+    let topic = image.topic_by_id(id).filter(|topic| topic.is_tiered())?;
+    Some(TopicDescription::from(&**topic).config)
 }
 
 /// Replaces the values that need [`WIDER_TOPIC_SETTINGS`] with the nearest ones that lose no records.
@@ -260,6 +271,7 @@ impl ListedTopic<'_> {
         let changed =
             labels.keys().chain(local.labels.keys()).filter(|key| labels.get(*key) != local.labels.get(*key));
         request.labels = changed.map(|key| (key.clone(), labels.get(key).cloned())).collect();
+        request.labels.retain(|label, _| !is_tiering_label(label));
         if request.partitions == 0 && request.set.is_empty() && request.labels.is_empty() {
             return Ok(());
         }
