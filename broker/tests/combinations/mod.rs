@@ -15,6 +15,7 @@ mod mirrored_copy;
 mod read_checks;
 mod scripted_log;
 mod tiered_log;
+mod tiering_settings;
 
 use std::panic::AssertUnwindSafe;
 
