@@ -16,7 +16,10 @@ use engine::metadata::topic::tiering::{TIERING_SETTINGS, is_tiering_label};
 use crate::source::SourceTopicSettings;
 
 /// Removes the source's tiering settings. `tiered_copy` holds the settings of the copy if it is tiered.
-pub(crate) fn adapt_settings(source: &mut SourceTopicSettings, tiered_copy: Option<&BTreeMap<String, String>>) {
+pub(crate) fn adapt_settings(
+    source: &mut SourceTopicSettings,
+    tiered_copy: Option<&BTreeMap<String, String>>,
+) {
     if is_true(&source.settings, REMOTE_STORAGE_ENABLE) {
         source.unsupported.push(REMOTE_STORAGE_ENABLE.to_owned());
     }
@@ -24,7 +27,8 @@ pub(crate) fn adapt_settings(source: &mut SourceTopicSettings, tiered_copy: Opti
     source.labels.retain(|label, _| !is_tiering_label(label));
     let Some(copy) = tiered_copy else { return };
     source.unsupported.retain(|key| key != REMOTE_STORAGE_ENABLE && key != TIERING_ENABLED);
-    if let Some(policy) = source.settings.get_mut(CLEANUP_POLICY).filter(|policy| policy.contains("compact")) {
+    if let Some(policy) = source.settings.get_mut(CLEANUP_POLICY).filter(|policy| policy.contains("compact"))
+    {
         *policy = String::from(if policy.contains("delete") { "delete" } else { "none" });
         source.settings.remove(KEY_INDEX);
         source.unsupported.push(format!("{CLEANUP_POLICY} (a tiered copy cannot be compacted)"));
@@ -49,7 +53,10 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> BTreeMap<String, String> {
-        text.split(' ').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key.into(), value.into())).collect()
+        text.split(' ')
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect()
     }
 
     #[test]
@@ -58,7 +65,11 @@ mod tests {
             ("retention_ms=9 local_retention_ms=1", "local_retention_ms=5", "retention_ms=9"),
             ("retention_ms=3", "local_retention_ms=-2", "retention_ms=3"),
             ("retention_bytes=3", "local_retention_bytes=none", "retention_bytes=3 local_retention_bytes=3"),
-            ("retention_ms=9", "local_retention_ms=5 remote_log_copy_disable=true", "retention_ms=9 local_retention_ms=9"),
+            (
+                "retention_ms=9",
+                "local_retention_ms=5 remote_log_copy_disable=true",
+                "retention_ms=9 local_retention_ms=9",
+            ),
             ("cleanup_policy=compact,delete key_index=true", "", "cleanup_policy=delete"),
         ] {
             let mut source = SourceTopicSettings { settings: parse(source), ..Default::default() };
@@ -70,7 +81,8 @@ mod tests {
     #[test]
     fn tiering_of_a_kafka_source_is_reported_until_the_copy_is_tiered() {
         let labels = parse("kafka/remote.log.delete.on.disable=true kafka/segment.ms=1");
-        let mut source = SourceTopicSettings { labels, unsupported: vec![TIERING_ENABLED.into()], ..Default::default() };
+        let mut source =
+            SourceTopicSettings { labels, unsupported: vec![TIERING_ENABLED.into()], ..Default::default() };
         adapt_settings(&mut source, None);
         assert_eq!((&source.labels, source.unsupported.len()), (&parse("kafka/segment.ms=1"), 1));
         adapt_settings(&mut source, Some(&BTreeMap::new()));

@@ -56,7 +56,10 @@ pub(crate) async fn sync(
         if context.image().feature_level < WIDER_TOPIC_SETTINGS {
             restrict_to_baseline(&mut settings);
         }
-        tiering::adapt_settings(&mut settings, tiered_copy_settings(context, mirror.topics.get(name)).as_ref());
+        tiering::adapt_settings(
+            &mut settings,
+            tiered_copy_settings(context, mirror.topics.get(name)).as_ref(),
+        );
         if !settings.unsupported.is_empty() {
             let unsupported = settings.unsupported.join(", ");
             warnings.push(format!("topic {name:?} has settings that are not copied: {unsupported}"));
@@ -74,7 +77,10 @@ pub(crate) async fn sync(
 }
 
 /// Returns the settings of a copy that is tiered and is not about to be replaced.
-fn tiered_copy_settings(context: &MirrorContext, entry: Option<&MirrorTopic>) -> Option<BTreeMap<String, String>> {
+fn tiered_copy_settings(
+    context: &MirrorContext,
+    entry: Option<&MirrorTopic>,
+) -> Option<BTreeMap<String, String>> {
     let id = entry.filter(|entry| entry.state == MirrorTopicState::Copying)?.local?;
     let image = context.image();
     let topic = image.topic_by_id(id).filter(|topic| topic.is_tiered())?;

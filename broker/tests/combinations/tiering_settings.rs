@@ -28,7 +28,8 @@ async fn assert_reports(broker: &TestBroker, command: &str, succeeds: bool, expe
 }
 
 fn first_file(path: &Path) -> PathBuf {
-    path.read_dir().map_or_else(|_| path.to_owned(), |mut entries| first_file(&entries.next().unwrap().unwrap().path()))
+    path.read_dir()
+        .map_or_else(|_| path.to_owned(), |mut entries| first_file(&entries.next().unwrap().unwrap().path()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,12 +38,16 @@ async fn restore_enables_tiering_first_if_the_cluster_has_remote_storage() {
     let ((tiered, _bucket), (plain, _)) = (start(true).await, start(false).await);
     let (broker, backups) = (&tiered.0[0], tempfile::tempdir().unwrap());
     let dir = backups.path().display();
-    run_ok(broker, "topic create t --partitions 1 -c remote_storage_enable=true -c local_retention_ms=1h").await;
+    run_ok(broker, "topic create t --partitions 1 -c remote_storage_enable=true -c local_retention_ms=1h")
+        .await;
     tiered.write("t", "abc").await;
     run_ok(broker, &format!("backup create b --to {dir} --topic t")).await;
 
     // A corrupt file interrupts the restore before its first write.
-    let (file, restore) = (first_file(&backups.path().join("b/records")), format!("backup restore b --from {dir} --topic t --as r"));
+    let (file, restore) = (
+        first_file(&backups.path().join("b/records")),
+        format!("backup restore b --from {dir} --topic t --as r"),
+    );
     let content = std::fs::read(&file).unwrap();
     std::fs::write(&file, vec![0; content.len()]).unwrap();
     assert_reports(broker, &restore, false, "is unusable").await;
@@ -66,12 +71,20 @@ async fn restore_enables_tiering_first_if_the_cluster_has_remote_storage() {
 async fn copy_has_its_own_tiering_and_conflicts_do_not_block_a_switchover() {
     const KEYS: &str = "remote_storage_enable local_retention_ms cleanup_policy";
     let ((source, _source_bucket), (target, _target_bucket)) = (start(true).await, start(true).await);
-    run_ok(&source.0[0], "topic create t --partitions 1 -c remote_storage_enable=true -c local_retention_ms=1m").await;
+    run_ok(
+        &source.0[0],
+        "topic create t --partitions 1 -c remote_storage_enable=true -c local_retention_ms=1m",
+    )
+    .await;
     source.write("t", "ab").await;
     target.mirror(&source, &["t"]).await;
     target.expect_values("t", 0, "ab").await;
     assert_eq!(settings(&target, "t", KEYS).await, "false -2 delete");
-    poll_until(async || target.status().await, |status| format!("{status:?}").contains("not copied: remote_storage_enable")).await;
+    poll_until(
+        async || target.status().await,
+        |status| format!("{status:?}").contains("not copied: remote_storage_enable"),
+    )
+    .await;
 
     run_ok(&target.0[0], "topic update t -c remote_storage_enable=true -c local_retention_ms=1d").await;
     let config = json!({

@@ -27,8 +27,8 @@ use crate::prune::prune;
 use crate::registry_file;
 use crate::registry_snapshot::RegistrySnapshot;
 use crate::reusable_record_files;
-use crate::tiering_settings;
 use crate::store::{BackupStore, check_key, check_leftover_files, current_key};
+use crate::tiering_settings;
 
 /// Number of partitions that are copied concurrently. Limits memory use and the extra load on the brokers.
 const MAX_CONCURRENT_PARTITIONS: usize = 4;

@@ -29,8 +29,8 @@ use crate::registry_file;
 use crate::restore_offsets::OffsetRestorer;
 use crate::restore_partition::{RecordFileReader, restore_partition};
 use crate::restore_point_search::select_topics;
-use crate::tiering_settings;
 use crate::store::BackupStore;
+use crate::tiering_settings;
 
 /// Number of partitions that are restored concurrently. Limits memory use.
 const MAX_CONCURRENT_PARTITIONS: usize = 4;
@@ -117,7 +117,8 @@ pub async fn restore(
             return Err(crate::store::corrupt_file_error(&file, "the file is missing or truncated")
                 .hint(MISSING_FILE_HINT));
         }
-        let mut topic = TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
+        let mut topic =
+            TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
         notes.push(Vec::from_iter(topic.drop_unavailable_tiering().await?));
         let is_resumed = topic.check_target().await?;
         topics.push((topic, is_resumed));
@@ -221,7 +222,9 @@ impl TopicRestorer<'_> {
             Some(existing) if tiering_settings::is_tiered(&existing.config) => return Ok(None),
             Some(_) => "the interrupted restore did not use it".to_owned(),
             None => match self.create(tiering_settings::probe(), true).await {
-                Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => error.message,
+                Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
+                    error.message
+                }
                 result => return result.map(|_| None),
             },
         };
@@ -321,15 +324,15 @@ impl TopicRestorer<'_> {
         if !is_resumed {
             let none = |key: &str| (key.to_owned(), "none".to_owned());
             let temporary_config = |max_batch_bytes: usize| {
-let mut config = tiering_settings::while_restoring(backup);
-config.extend([
+                let mut config = tiering_settings::while_restoring(backup);
+                config.extend([
                     none("retention_ms"),
                     none("retention_bytes"),
                     (RESTORING_SETTING.to_owned(), "true".to_owned()),
                     ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
                     ("description".to_owned(), self.restore_description.clone()),
                 ]);
-config
+                config
             };
             match self.create(temporary_config(BATCH_BYTES_MAX), false).await {
                 Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {

@@ -7,7 +7,8 @@ use crate::manifest_format::TopicBackup;
 const ENABLE: &str = "remote_storage_enable";
 const LOCAL_BYTES: &str = "local_retention_bytes";
 const COPY_DISABLE: &str = "remote_log_copy_disable";
-const ALL: [&str; 5] = [ENABLE, "local_retention_ms", LOCAL_BYTES, COPY_DISABLE, "remote_log_delete_on_disable"];
+const ALL: [&str; 5] =
+    [ENABLE, "local_retention_ms", LOCAL_BYTES, COPY_DISABLE, "remote_log_delete_on_disable"];
 
 pub(crate) fn is_tiered(config: &BTreeMap<String, String>) -> bool {
     config.get(ENABLE).is_some_and(|value| value == "true")

@@ -119,7 +119,8 @@ fn record_loss(before: &EffectiveConfig, after: &EffectiveConfig) -> Option<&'st
     let is_lowered = |policy: &str, keys: &[&str]| {
         keys.iter().any(|key| limit(after, policy, key) < limit(before, policy, key))
     };
-    let is_tiered = |config: &EffectiveConfig| config.get("remote_storage_enable").is_some_and(|value| value == "true");
+    let is_tiered =
+        |config: &EffectiveConfig| config.get("remote_storage_enable").is_some_and(|value| value == "true");
     if is_tiered(before) && !is_tiered(after) {
         return Some("deletes the records that are only in remote storage");
     }
