@@ -44,6 +44,30 @@ fn error_code<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorCode {
 }
 
 #[tokio::test]
+async fn records_for_a_restored_topic_are_not_dropped_as_duplicates() {
+    let broker = start().await;
+    let client = client(&broker).await;
+    let (admin, producer) = (client.admin(), client.producer(ProducerConfig::default()).unwrap());
+    let write = async |topic: &str| {
+        let receipt = producer.send(ProducerRecord::new(topic, "value")).await.ok()?.await.ok()?;
+        receipt.offset
+    };
+    admin.create_topic(NewTopic::new("orders").partitions(1)).await.unwrap();
+    assert_eq!(write("orders").await, Some(0));
+
+    admin.delete_topic("orders").await.unwrap();
+    admin.undelete_topic(Undelete::new("orders").named("renamed")).await.unwrap();
+    assert_eq!(write("renamed").await, Some(1));
+
+    // This time, the producer notices the deletion.
+    admin.delete_topic("renamed").await.unwrap();
+    assert_eq!(write("renamed").await, None);
+    admin.undelete_topic("renamed").await.unwrap();
+    assert_eq!(write("renamed").await, Some(2));
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn topics_are_managed_through_typed_admin_api() {
     let broker = start().await;
     let client = client(&broker).await;

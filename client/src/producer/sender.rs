@@ -61,7 +61,11 @@ pub(crate) struct Sender {
     streams: BTreeMap<u32, ProduceStream>,
     next_stream_id: u64,
     next_correlation_id: u64,
-    identity: Option<ProducerIdentity>,
+    /// The producer ID for pipelines that need one.
+    pub(super) identity: Option<ProducerIdentity>,
+    /// The partitions, by topic ID, whose sequence numbers have started under `identity`. A restored topic gets new
+    /// pipelines but keeps its producer state, so it would drop a second sequence 0 as a duplicate.
+    started_partitions: BTreeSet<(Arc<str>, u32)>,
     /// The in-flight request for a new producer ID, if any.
     identity_request: JoinSet<Result<ProducerIdentity, CallFailure>>,
     /// The delay before the next request for a producer ID.
@@ -91,6 +95,7 @@ impl Sender {
             next_stream_id: 0,
             next_correlation_id: 0,
             identity: None,
+            started_partitions: BTreeSet::new(),
             identity_request: JoinSet::new(),
             identity_backoff: Duration::ZERO,
             awaiting_identity: BTreeSet::new(),
@@ -276,8 +281,11 @@ impl Sender {
     /// Gives a pipeline a producer ID if it needs one. Returns false if none is available yet.
     fn ensure_identity(&mut self, id: usize, pipeline: &mut PartitionPipeline) -> bool {
         let Some(retired) = pipeline.needs_identity(&self.cx) else { return true };
-        match self.identity.filter(|identity| Some(*identity) != retired) {
+        let partition = (Arc::clone(&pipeline.queue.topic_id), pipeline.queue.partition);
+        let has_started = self.started_partitions.contains(&partition);
+        match self.identity.filter(|identity| Some(*identity) != retired && !has_started) {
             Some(identity) => {
+                self.started_partitions.insert(partition);
                 pipeline.set_identity(identity);
                 true
             }
@@ -380,6 +388,7 @@ impl Sender {
             Ok(identity) => {
                 self.identity_backoff = Duration::ZERO;
                 self.identity = Some(identity);
+                self.started_partitions.clear();
             }
             Err(failure) => {
                 tracing::debug!(error = format!("{:#}", failure.error), "failed to obtain a producer ID");

@@ -90,6 +90,8 @@ impl Sender {
                 self.lingering.remove(&id);
                 if let Some(mut pipeline) = self.pipelines.remove(&id) {
                     unwritten.append(&mut pipeline.take_all(&self.cx));
+                    // Requests name the topic, so this pipeline's sequence numbers may have reached its successor.
+                    self.identity = None;
                 }
             }
             self.cx.accumulator.replace_topic(&topic, current, unwritten);
