@@ -211,6 +211,11 @@ kafka-migration SIZE="all":
     cargo build --locked --bins
     bash .ci/kafka-migration "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" {{SIZE}}
 
+# Test the S3 client's signatures, paging and errors against MinIO.
+[group('full')]
+s3-client-test:
+    cargo test --locked -p object-storage --lib -- --ignored
+
 # Test tiered storage against MinIO, with faults in brokers and the store: `just tiered-storage-test outage`.
 [group('full')]
 tiered-storage-test *SCENARIOS:
