@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
+use wire::pb;
 use wire::record::{Compression, RecordBatchBuilder};
 
 use crate::kafka::share_consumer::ShareConsumer;
@@ -177,7 +178,7 @@ async fn unreadable_records_are_an_error_and_delay_nothing_else() {
     poll_until(async || kafka.fetch("t", 0).await.0, |code| *code == KAFKA_STORAGE_ERROR).await;
     let (page, search, reset, output) = tokio::join!(
         test.get("topics/t/messages?from=earliest"),
-        test.get("topics/t/search"),
+        test.get("topics/t/search?partition=0"),
         test.send("POST groups/g/offsets/reset", json!({ "to": "@1970-01-01T00:00:00.015Z" })),
         run_cli(&test.broker, "consume t --from earliest --timeout 5s"),
     );
@@ -273,6 +274,45 @@ async fn background_readers_skip_nothing_while_objects_are_missing() {
     assert_eq!(acquired, [(0, "v10".to_owned(), 1)]);
     wait_for_values("target", &["v30", "v10"]).await;
     wait_for_values("dlq", &["v10"]).await;
+}
+
+#[tokio::test]
+async fn search_and_fetch_stream_return_local_records_during_an_outage() {
+    let test = TieredBroker::start().await;
+    test.produce(0, &[10, 20]).await;
+    test.move_to_remote_storage().await;
+    test.produce(1, &[30]).await;
+    test.produce(0, &[40]).await;
+    let values = |page: &Value| -> Vec<Value> {
+        page["messages"].as_array().into_iter().flatten().map(|record| record["value"].clone()).collect()
+    };
+    let check_stream = async {
+        let item = |partition| pb::PartitionFetch { topic: "t".to_owned(), partition, ..Default::default() };
+        let request = pb::FetchRequest { partitions: vec![item(0), item(1)], ..Default::default() };
+        let mut stream = test.broker.broker().await.fetch_stream(request).await.unwrap().into_inner();
+        let first = stream.message().await.unwrap().unwrap();
+        assert!(first.partitions[0].batches.is_empty() && !first.partitions[1].batches.is_empty());
+        let last = stream.message().await.unwrap().unwrap();
+        assert_eq!(last.partitions[0].error.as_ref().unwrap().name, "remote_storage_unavailable");
+        assert!(stream.message().await.unwrap().is_none());
+    };
+    let (newest, filtered, ()) = tokio::join!(
+        test.get("topics/t/search"),
+        test.get("topics/t/search?contains=v10"),
+        Box::pin(check_stream)
+    );
+    assert_eq!(values(&newest), ["v40", "v30"], "{newest}");
+    assert!(values(&filtered).is_empty(), "{filtered}");
+
+    test.store.behavior.send_replace(DownloadBehavior::Succeed);
+    for (page, filter, expected) in [(newest, "v", vec!["v20", "v10"]), (filtered, "v10", vec!["v10"])] {
+        let unavailable = &page["unavailable"];
+        assert!(page["remaining"] == 2 && unavailable[0]["partition"] == 0 && unavailable[1].is_null(), "{page}");
+        let next = page["next"].as_str().unwrap();
+        let rest = test.get(&format!("topics/t/search?contains={filter}&to={next}")).await;
+        assert_eq!(values(&rest), expected, "{rest}");
+        assert!(rest["next"].is_null(), "{rest}");
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use api::{BrokerState, PartitionDescription, RequestContext};
+use api::{BrokerState, DescribePartitionsRequest, PartitionDescription, RequestContext};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -31,6 +31,8 @@ use crate::rest::schema_conversion::{DECODE, DECODE_CHUNK_RECORDS, RecordDecoder
 /// Approximate time to spend scanning for one page. `REQUEST_TIMEOUT` is the hard limit.
 const PAGE_TIME_BUDGET: Duration = Duration::from_millis(700);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long to wait for the brokers' local start offsets. An unresponsive follower must not use up the request.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Factor by which the scan window grows in each round until the page is full.
 const WINDOW_GROWTH_FACTOR: u64 = 4;
 /// How long to wait for records when the rest of a range may contain only offsets that readers cannot see.
@@ -82,7 +84,8 @@ struct RecordSearchPage {
     back_to_ms: Option<i64>,
     /// The `to` value for the next page, or null if the search is complete.
     next: Option<String>,
-    /// Partitions that were skipped because they are currently unavailable.
+    /// Partitions that were skipped because they are currently unavailable, or whose records in remote storage
+    /// were left for a later page.
     unavailable: Vec<UnavailablePartition>,
     /// Deprecated: use `unavailable`.
     unread: Vec<UnavailablePartition>,
@@ -103,6 +106,8 @@ struct UnsearchedOffsetRanges {
     ranges: BTreeMap<TopicPartition, Range<u64>>,
     /// The timestamp of the oldest record scanned in each partition.
     oldest_timestamps: BTreeMap<TopicPartition, i64>,
+    /// The offsets below which this page does not scan, because remote storage has failed.
+    local_starts: BTreeMap<TopicPartition, u64>,
 }
 
 /// Collects the newest matching records of a scan, up to a limit.
@@ -121,18 +126,30 @@ async fn search(req: RestRequest) -> Result<JsonResponse<RecordSearchPage>, Http
     let context = req.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
     let filter = RecordFilter::from_query(&req.query)?;
     let limit = req.query.count("limit").unwrap_or(DEFAULT_PAGE_SIZE);
-    let (mut remaining, mut cursor, id_prefix, unavailable) = plan_search(&req, &context).await?;
+    let (mut remaining, mut cursor, id_prefix, mut unavailable) = plan_search(&req, &context).await?;
     let total = remaining.size();
     let (mut messages, mut bytes, mut window) = (Vec::new(), 0, limit as u64);
     // Start the budget only now, so that the scan makes progress however long the setup took.
-    let scan_deadline = Instant::now() + PAGE_TIME_BUDGET;
-    while remaining.size() > 0
+    let mut scan_deadline = Instant::now() + PAGE_TIME_BUDGET;
+    while remaining.scannable().next().is_some()
         && messages.len() < limit
         && bytes < MAX_PAGE_BYTES
         && Instant::now() < scan_deadline
     {
         let mut newest = NewestMatchCollector::with_capacity(limit - messages.len(), &filter);
-        remaining.scan(&req, &context, window, &mut newest).await?;
+        if let Err(error) = remaining.scan(&req, &context, window, &mut newest).await {
+            if error.code != ErrorCode::RemoteStorageUnavailable || !remaining.local_starts.is_empty() {
+                return Err(error.into());
+            }
+            unavailable.extend(remaining.defer_remote_records(&req, &context).await?);
+            // A page without progress would make the client repeat its request forever.
+            let is_stuck = remaining.size() == total && remaining.scannable().next().is_none();
+            if is_stuck || remaining.local_starts.is_empty() {
+                return Err(error.into());
+            }
+            scan_deadline = Instant::now() + PAGE_TIME_BUDGET;
+            continue;
+        }
         bytes += newest.kept.iter().map(|(_, record)| record.estimated_size()).sum::<usize>();
         messages.extend(newest.kept.iter().map(|(_, record)| RecordDocument::from(record)));
         window = window.saturating_mul(WINDOW_GROWTH_FACTOR);
@@ -219,7 +236,7 @@ async fn plan_search(
             cursor.next_offset(tp, id_prefix).map_or(range.end, |end| end.min(range.end)).max(range.start);
     }
     Ok((
-        UnsearchedOffsetRanges { ranges, oldest_timestamps: BTreeMap::new() },
+        UnsearchedOffsetRanges { ranges, oldest_timestamps: BTreeMap::new(), local_starts: BTreeMap::new() },
         cursor,
         id_prefix,
         unavailable,
@@ -231,6 +248,37 @@ impl UnsearchedOffsetRanges {
         self.ranges.values().map(|range| range.end - range.start).sum()
     }
 
+    /// Returns the non-empty ranges that this page can still scan.
+    fn scannable(&self) -> impl Iterator<Item = (&TopicPartition, Range<u64>)> {
+        self.ranges.iter().filter_map(|(tp, range)| {
+            let start = self.local_starts.get(tp).copied().unwrap_or(range.start);
+            (start < range.end).then_some((tp, start..range.end))
+        })
+    }
+
+    /// Limits this page to local records, and returns the affected partitions. Their remote records stay
+    /// unsearched, so the next page tries them again.
+    async fn defer_remote_records(
+        &mut self,
+        req: &RestRequest,
+        context: &RequestContext,
+    ) -> Result<Vec<UnavailablePartition>, ApiError> {
+        let request = DescribePartitionsRequest { topic: Some(req.path_param("topic")), ..Default::default() };
+        let context = context.with_deadline(Instant::now() + DESCRIBE_TIMEOUT);
+        for replica in req.api.describe_partitions(&context, request).await? {
+            let (tp, local_start) = (replica.topic_partition, replica.local_start.0);
+            if self.ranges.get(&tp).is_some_and(|range| range.start < local_start.min(range.end)) {
+                let highest = self.local_starts.entry(tp).or_default();
+                *highest = local_start.max(*highest);
+            }
+        }
+        let as_unavailable = |tp: &TopicPartition| UnavailablePartition {
+            partition: tp.partition.0,
+            reason: "a read from remote storage failed, so only local records are included".to_owned(),
+        };
+        Ok(self.local_starts.keys().map(as_unavailable).collect())
+    }
+
     /// Scans about `window` of the newest remaining records. It scans at least `newest.capacity` per
     /// partition, so that the newest records overall are among them.
     async fn scan(
@@ -240,10 +288,11 @@ impl UnsearchedOffsetRanges {
         window: u64,
         newest: &mut NewestMatchCollector<'_>,
     ) -> Result<(), ApiError> {
-        let (total, capacity) = (self.size().max(1), newest.capacity as u64);
+        let total: u64 = self.scannable().map(|(_, range)| range.end - range.start).sum();
+        let capacity = newest.capacity as u64;
         let mut reader = MultiPartitionReader::new(req.api.clone(), context.clone());
         let mut starts = BTreeMap::new();
-        for (tp, range) in self.ranges.iter().filter(|(_, range)| !range.is_empty()) {
+        for (tp, range) in self.scannable() {
             let size = range.end - range.start;
             // Split the window in proportion to the range sizes, so that all partitions are exhausted at the
             // same time.
