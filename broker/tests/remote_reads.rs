@@ -1,11 +1,14 @@
 //! Tests the readers of a tiered topic while remote storage hangs, has lost its objects, and recovers.
 
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use api::{
-    FetchRequest, Isolation, PartitionFetchRequest, PartitionRoutingScope, RequestContext, TransactionOutcome,
+    AclOperation, DescribePartitionsRequest, DiagnosisSubject, FetchRequest, Isolation,
+    PartitionFetchRequest, PartitionRoutingScope, RequestContext, ResourceKind, SubjectKind,
+    TransactionOutcome,
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,9 +19,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 use wire::pb;
 use wire::record::{Compression, RecordBatchBuilder};
+use wire::topic_name::AUDIT;
 
 use crate::kafka::share_consumer::ShareConsumer;
 use crate::log_gaps::{context, list_offset, rest_values, run_cli, write_transaction};
+use crate::security::{self, allow_acl, broker_context, cert_principal, context_for};
 use crate::support::kafka::RawKafkaClient;
 use crate::support::rest::{get, http, send};
 use crate::support::{self, TestBroker, poll_until};
@@ -307,7 +312,10 @@ async fn search_and_fetch_stream_return_local_records_during_an_outage() {
     test.store.behavior.send_replace(DownloadBehavior::Succeed);
     for (page, filter, expected) in [(newest, "v", vec!["v20", "v10"]), (filtered, "v10", vec!["v10"])] {
         let unavailable = &page["unavailable"];
-        assert!(page["remaining"] == 2 && unavailable[0]["partition"] == 0 && unavailable[1].is_null(), "{page}");
+        assert!(
+            page["remaining"] == 2 && unavailable[0]["partition"] == 0 && unavailable[1].is_null(),
+            "{page}"
+        );
         let next = page["next"].as_str().unwrap();
         let rest = test.get(&format!("topics/t/search?contains={filter}&to={next}")).await;
         assert_eq!(values(&rest), expected, "{rest}");
@@ -336,4 +344,59 @@ async fn offset_lookups_cover_remote_and_local_records() {
     }
     test.produce(0, &[70]).await;
     assert_eq!((list_offset(broker, 0, true, 60).await, list_offset(broker, 0, true, -3).await), (6, 6));
+}
+
+/// Runs a command as the admin user, and returns its standard error.
+async fn run_as_admin(broker: &TestBroker, line: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
+    command.args(["cli", "--user", "admin", "--addr", &broker.node.addresses().grpc.to_string()]);
+    command.args(line.split(' ')).env("ALTAIR_PASSWORD", security::PASSWORD).env_remove("ALTAIR_OUTPUT");
+    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[tokio::test]
+async fn unreadable_audit_log_is_reported_and_explained_according_to_permissions() {
+    let (mut config, store) = (security::secure_config(), Arc::new(GatedStore::default()));
+    config.remote_storage.url = "s3://bucket/test".to_owned();
+    store.behavior.send_replace(DownloadBehavior::Missing);
+    let broker = Box::pin(support::start_with_store(config, store)).await;
+    security::wait_for_admin(&broker).await;
+    let api = broker.node.api();
+    let acls = vec![
+        allow_acl("auditor", AclOperation::Describe, ResourceKind::Topic, AUDIT),
+        allow_acl("operator", AclOperation::All, ResourceKind::Cluster, "*"),
+    ];
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let local_start = async || {
+        let request = DescribePartitionsRequest { topic: Some(AUDIT.to_owned()), ..Default::default() };
+        let replicas = api.describe_partitions(&broker_context(), request).await.unwrap_or_default();
+        replicas.first().map(|replica| replica.local_start.0)
+    };
+    // The first audited request creates the topic.
+    run_as_admin(&broker, "user create alice --no-password").await;
+    poll_until(async || local_start().await, Option::is_some).await;
+    run_as_admin(&broker, "topic update __audit -c remote_storage_enable=true -c local_retention_ms=1s")
+        .await;
+    poll_until(async || local_start().await, |start| *start > Some(0)).await;
+
+    let errors = run_as_admin(&broker, "audit tail --timeout 5s").await;
+    assert!(errors.contains("error[ALT-6006]"), "{errors}");
+
+    let explain = async |context: RequestContext, kind: SubjectKind, name: &str| {
+        api.explain(&context, DiagnosisSubject { kind, name: name.to_owned() }).await.unwrap()
+    };
+    let full = explain(broker_context(), SubjectKind::Cluster, "").await.facts;
+    assert!(
+        full.tiered_topics.contains(AUDIT) && format!("{full:?}").contains("/index is missing"),
+        "{full:?}"
+    );
+    let hidden = explain(context_for(cert_principal("operator")), SubjectKind::Cluster, "").await.facts;
+    assert!(
+        !hidden.brokers.is_empty() && hidden.tiered_topics.is_empty() && hidden.tiering_problems.is_empty(),
+        "{hidden:?}"
+    );
+    let redacted = explain(context_for(cert_principal("auditor")), SubjectKind::Topic, AUDIT).await;
+    let text = format!("{redacted:?}");
+    assert!(text.contains("requires the describe permission") && !text.contains("/index"), "{text}");
 }

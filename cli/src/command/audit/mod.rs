@@ -82,12 +82,14 @@ pub(crate) async fn run(context: &CommandContext, command: AuditCommand) -> Resu
 struct AuditLogReader<'a> {
     context: &'a CommandContext,
     consumer: Consumer,
+    notices: NoticeReporter,
 }
 
 impl<'a> AuditLogReader<'a> {
     async fn open(context: &'a CommandContext, client: &Client) -> Result<Self, CommandFailure> {
         let mut consumer = client.consumer(ConsumerConfig::default())?;
-        consumer.on_notice(NoticeReporter::default().listener());
+        let notices = NoticeReporter::default();
+        consumer.on_notice(notices.listener());
         let assigned = consumer.assign([(AUDIT, 0)]).await;
         assigned.map_err(|error| match error.code() {
             ErrorCode::UnknownTopic => {
@@ -100,7 +102,7 @@ impl<'a> AuditLogReader<'a> {
             }
             _ => error.into(),
         })?;
-        Ok(Self { context, consumer })
+        Ok(Self { context, consumer, notices })
     }
 
     fn topic_partition() -> TopicPartition {
@@ -136,7 +138,11 @@ impl<'a> AuditLogReader<'a> {
             let records = self.consumer.poll(POLL_TIMEOUT).await?;
             if !records.is_empty() {
                 last_progress = Instant::now();
+                self.notices.record_progress(&records);
             } else if last_progress.elapsed() > self.context.timeout() {
+                if let Some(error) = self.notices.remote_error() {
+                    return Err(CommandFailure::Api(error));
+                }
                 return Err(CommandFailure::new(
                     ErrorCode::Timeout,
                     "timed out before reaching the end of the audit log",

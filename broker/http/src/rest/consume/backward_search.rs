@@ -263,7 +263,8 @@ impl UnsearchedOffsetRanges {
         req: &RestRequest,
         context: &RequestContext,
     ) -> Result<Vec<UnavailablePartition>, ApiError> {
-        let request = DescribePartitionsRequest { topic: Some(req.path_param("topic")), ..Default::default() };
+        let request =
+            DescribePartitionsRequest { topic: Some(req.path_param("topic")), ..Default::default() };
         let context = context.with_deadline(Instant::now() + DESCRIBE_TIMEOUT);
         for replica in req.api.describe_partitions(&context, request).await? {
             let (tp, local_start) = (replica.topic_partition, replica.local_start.0);
