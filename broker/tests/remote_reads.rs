@@ -88,9 +88,13 @@ struct TieredBroker {
 
 impl TieredBroker {
     async fn start() -> Self {
+        Self::with_read_wait(engine::runtime::RemoteStorageTuning::default().read_wait).await
+    }
+
+    async fn with_read_wait(read_wait: Duration) -> Self {
         let (mut config, store) = (support::config(), Arc::new(GatedStore::default()));
         config.remote_storage.url = "s3://bucket/test".to_owned();
-        let broker = Box::pin(support::start_with_store(config, store.clone())).await;
+        let broker = Box::pin(support::start_with_store(config, store.clone(), read_wait)).await;
         broker.topic("t", 2).await;
         Self { broker, store }
     }
@@ -209,7 +213,8 @@ async fn unreadable_records_are_an_error_and_delay_nothing_else() {
 
 #[tokio::test]
 async fn queue_keeps_its_leases_and_attempts_during_an_outage() {
-    let test = TieredBroker::start().await;
+    // The hanging reads must fail long before a receive without a wait time gives up.
+    let test = TieredBroker::with_read_wait(Duration::from_millis(100)).await;
     test.produce(0, &[10, 20]).await;
     for name in ["retrying", "blocked", "new"] {
         test.send("POST queues", json!({ "name": name, "topics": ["t"], "lease": "10m" })).await;
@@ -325,7 +330,7 @@ async fn search_and_fetch_stream_return_local_records_during_an_outage() {
 
 #[tokio::test]
 async fn offset_lookups_cover_remote_and_local_records() {
-    let test = TieredBroker::start().await;
+    let test = TieredBroker::with_read_wait(support::TEST_TIMEOUT).await;
     let broker = &test.broker;
     test.store.behavior.send_replace(DownloadBehavior::Succeed);
     write_transaction(broker, 0, &[90], Some(TransactionOutcome::Abort)).await;
@@ -360,7 +365,7 @@ async fn unreadable_audit_log_is_reported_and_explained_according_to_permissions
     let (mut config, store) = (security::secure_config(), Arc::new(GatedStore::default()));
     config.remote_storage.url = "s3://bucket/test".to_owned();
     store.behavior.send_replace(DownloadBehavior::Missing);
-    let broker = Box::pin(support::start_with_store(config, store)).await;
+    let broker = Box::pin(support::start_with_store(config, store, support::TEST_TIMEOUT)).await;
     security::wait_for_admin(&broker).await;
     let api = broker.node.api();
     let acls = vec![

@@ -79,13 +79,19 @@ pub async fn start_node(
     start_in(frontends, config, environment(disk, clock, net)).await
 }
 
-/// Starts an in-memory broker that uses `store` as its remote storage.
+/// Starts an in-memory broker that uses `store` as its remote storage, and waits `read_wait` for a download.
 pub async fn start_with_store(
     config: BrokerConfig,
     store: Arc<dyn object_storage::ObjectStore>,
+    read_wait: Duration,
 ) -> TestBroker {
     let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
-    let env = Env { remote_store: Some(store), ..environment(disk, Clock::system(), Arc::new(TcpNet)) };
+    let remote_tuning = engine::runtime::RemoteStorageTuning { read_wait, ..Default::default() };
+    let env = Env {
+        remote_store: Some(store),
+        remote_tuning,
+        ..environment(disk, Clock::system(), Arc::new(TcpNet))
+    };
     start_in(frontends(&config), config, env).await.expect("failed to start the broker")
 }
 
@@ -104,7 +110,12 @@ pub fn environment(disk: Arc<dyn disk::Disk>, clock: Clock, net: Arc<dyn engine:
         wal: engine::runtime::WalDriver::Task,
         probe: engine::runtime::BrokerEventReporter::default(),
         remote_store: None,
-        remote_tuning: Default::default(),
+        // A download that an overloaded machine delays must not fail a read.
+        remote_tuning: engine::runtime::RemoteStorageTuning {
+            read_wait: TEST_TIMEOUT,
+            poll_wait: TEST_TIMEOUT,
+            ..Default::default()
+        },
     }
 }
 

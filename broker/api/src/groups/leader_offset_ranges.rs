@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
-use engine::partition::{Isolation, OffsetSpec, REMOTE_READ_WAIT, Replica};
+use engine::partition::{Isolation, OffsetSpec, Replica};
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -128,7 +128,8 @@ async fn partition_offset_range(
             let offset = offset.max(replica.log_start());
             if offset < replica.local_start() && may_be_markers(&replica, offset, high_watermark) {
                 // Without these batches in the cache, a consumer that has read everything would appear to lag.
-                let wait = (deadline.saturating_duration_since(Instant::now()) / 2).min(REMOTE_READ_WAIT);
+                let wait =
+                    (deadline.saturating_duration_since(Instant::now()) / 2).min(replica.remote_read_wait());
                 let _ = Box::pin(replica.fetch_within(offset, 1, Isolation::Uncommitted, wait)).await;
             }
             oldest_unread_age_ms(api, &replica, offset, high_watermark).await?

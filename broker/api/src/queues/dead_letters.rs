@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::group::Subscription;
 use engine::metadata::image::{MetadataImage, Topic};
-use engine::partition::{REMOTE_READ_WAIT, Replica};
+use engine::partition::Replica;
 use engine::queue::{DispatcherInputRecord, OffsetRanges, PendingDeadLetter};
 use engine::queue::{QueueDefinition, QueueId, QueueSettings};
 use futures::future::{BoxFuture, join_all};
@@ -195,7 +195,7 @@ pub(crate) async fn write_dead_letters(
     let (mut dead, mut results) = (dead.into_iter(), Vec::with_capacity(offsets.len()));
     while let Some(remaining) = offsets.get(results.len()..).filter(|remaining| !remaining.is_empty()) {
         let (records, scanned) =
-            match read_offsets(source.1, remaining, SOURCE_READ_BYTES, REMOTE_READ_WAIT).await {
+            match read_offsets(source.1, remaining, SOURCE_READ_BYTES, source.1.remote_read_wait()).await {
                 Ok(loaded) => loaded,
                 Err(error) => {
                     results.extend(dead.by_ref().map(|dead| (dead, Err(error.clone()))));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use engine::group::CatalogTopic;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::partition::{CompletedFetchSample, Isolation, REMOTE_READ_WAIT, Replica, slow_download_error};
+use engine::partition::{CompletedFetchSample, Isolation, Replica, slow_download_error};
 use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
@@ -27,8 +27,6 @@ use crate::records::polled_partition::{PolledPartition, fetched_bytes};
 use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, PartitionRoutingScope, RequestContext};
 
-/// How long [`RecordsLayer::poll_partitions`] waits for a download. Kafka's `remote.fetch.max.wait.ms` has this default.
-const POLL_DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 /// An error of remote storage shortens the wait to this time. If it ended the wait, consumers would retry in a tight
 /// loop for the whole outage.
 const REMOTE_ERROR_WAIT: Duration = Duration::from_millis(500);
@@ -63,8 +61,8 @@ impl RecordsLayer {
             let mut fetched = match reach {
                 _ if request.items.is_empty() && !denied.is_empty() => Vec::new(),
                 PartitionRoutingScope::Broker => {
-                    let mut partitions =
-                        self.fetch_until(request, until, REMOTE_READ_WAIT, Some(&context)).await;
+                    let read_wait = self.access.deps().env.remote_tuning.read_wait;
+                    let mut partitions = self.fetch_until(request, until, read_wait, Some(&context)).await;
                     fail_slow_downloads(&mut partitions);
                     partitions.into_iter().map(PolledPartition::into_result).collect()
                 }
@@ -120,8 +118,8 @@ impl RecordsLayer {
             let started = Instant::now();
             let until = context.deadline.min(started + request.wait);
             let restricted = (!self.access.is_unrestricted()).then_some(&context);
-            self.long_poll(&request, &mut partitions, &task, until, started + POLL_DOWNLOAD_WAIT, restricted)
-                .await;
+            let download_until = started + self.access.deps().env.remote_tuning.poll_wait;
+            self.long_poll(&request, &mut partitions, &task, until, download_until, restricted).await;
             self.record_fetch(&partitions, started, Some(&context));
             for partition in
                 partitions.iter().filter(|partition| restricted.is_some() && partition.bytes() > 0)

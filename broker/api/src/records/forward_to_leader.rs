@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use engine::group::TopicCatalog as _;
 use engine::metadata::image::MetadataImage;
-use engine::partition::{PartitionProduceRequest, REMOTE_READ_WAIT, slow_download_error};
+use engine::partition::{PartitionProduceRequest, slow_download_error};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -159,7 +159,8 @@ impl RecordsLayer {
         }
         if !pending_downloads(request, &responses).is_empty() {
             let request = FetchRequest { min_bytes: 1, ..request.clone() };
-            responses = Box::pin(self.poll_leaders(&request, Instant::now() + REMOTE_READ_WAIT)).await;
+            let download_until = Instant::now() + self.access.deps().env.remote_tuning.read_wait;
+            responses = Box::pin(self.poll_leaders(&request, download_until)).await;
         }
         for index in pending_downloads(request, &responses) {
             let PartitionFetchResult { topic, partition, result, .. } = &mut responses[index];

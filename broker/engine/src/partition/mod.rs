@@ -41,7 +41,6 @@ pub use apply::command::{Command, CommandDecodeError, IdleProducerAction};
 pub use apply::state_machine::{LastFlushedSnapshotProvider, PartitionStateMachine};
 pub use fetch::client_fetch_stats::{CompletedFetchSample, FetchClientStats, FetchClientTracker};
 pub use fetch::high_watermark::OffsetWatermark;
-pub use fetch::log_reads::REMOTE_READ_WAIT;
 pub use fetch::log_requests::ProducerDescription;
 pub use fetch::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 pub use keys::index_state::KeyIndexStats;

@@ -51,6 +51,7 @@ impl RemoteStoragePlan {
             probe_interval: Duration::from_millis(REQUEST_TIMEOUT_MS),
             cleanup_interval: self.cleanup_interval,
             upload_check_interval: Duration::from_millis(250),
+            ..RemoteStorageTuning::default()
         }
     }
 }

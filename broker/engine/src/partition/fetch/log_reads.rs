@@ -28,9 +28,6 @@ use crate::runtime::format_error_chain;
 const RETRY_AFTER_MS: u32 = 100;
 /// Timeout for confirming with a quorum that an offset is out of range.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a read waits for remote storage before it fails with a retriable error. The download continues. The
-/// SDKs abandon a fetch 2 s after its wait time.
-pub const REMOTE_READ_WAIT: Duration = Duration::from_millis(1_500);
 
 /// The batches of a read or, if there are none, possibly the download that has them.
 type BatchesOrDownload = (BufferBackedBatches, Option<PendingDownload>);
@@ -42,7 +39,7 @@ impl Replica {
     /// # Errors
     /// [`ErrorCode::OffsetOutOfRange`], [`ErrorCode::NotReady`], [`ErrorCode::NotLeader`],
     /// [`ErrorCode::StorageFault`]; [`ErrorCode::RemoteStorageUnavailable`] if a download fails or takes longer
-    /// than [`REMOTE_READ_WAIT`].
+    /// than [`Replica::remote_read_wait`].
     ///
     /// # Cancel safety
     /// Changes nothing; can be dropped at any time.
@@ -63,7 +60,13 @@ impl Replica {
         max_bytes: usize,
         isolation: Isolation,
     ) -> Result<FetchResult, ApiError> {
-        self.fetch_within(offset, max_bytes, isolation, REMOTE_READ_WAIT).await
+        self.fetch_within(offset, max_bytes, isolation, self.remote_read_wait()).await
+    }
+
+    /// Returns how long a read waits for remote storage before it fails with a retriable error.
+    #[must_use]
+    pub fn remote_read_wait(&self) -> Duration {
+        self.core().remote.env.remote_tuning.read_wait
     }
 
     /// Like [`Replica::fetch_isolated`], but waits at most `remote_wait` for remote storage. Cancel safe.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::partition::{Isolation, REMOTE_READ_WAIT, Replica, slow_download_error};
+use engine::partition::{Isolation, Replica, slow_download_error};
 use engine::queue::{
     AckChange, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
     QueueDispatcher, QueueId, QueueStartPosition, key_hash,
@@ -180,7 +180,11 @@ pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlig
         let backoff = remote_backoff(partition);
         ops.push(Box::pin(async move {
             backoff.await;
-            QueueIoCompletion::Read(id, generation, read_chunk(&replica, from, REMOTE_READ_WAIT).await)
+            QueueIoCompletion::Read(
+                id,
+                generation,
+                read_chunk(&replica, from, replica.remote_read_wait()).await,
+            )
         }));
     } else if !partition.in_flight.watching_log {
         partition.in_flight.watching_log = true;
@@ -208,7 +212,7 @@ pub(crate) fn start_download(partition: &mut QueuePartitionLeaderState, offset: 
         let offset = Offset(offset).max(replica.log_start());
         // The record is not read afterwards, so that the cache holds it for the delivery.
         let result = match replica.fetch_or_download(offset, 1, Isolation::Committed).await {
-            Ok((_, Some(download))) => timeout(REMOTE_READ_WAIT, download.finished())
+            Ok((_, Some(download))) => timeout(replica.remote_read_wait(), download.finished())
                 .await
                 .map_err(|_| slow_download_error(&replica.name())),
             result => result.map(drop),
