@@ -59,8 +59,6 @@ pub struct RemoteAccess {
 pub struct RemoteStorageStatus {
     /// Why the latest probe failed, or `None` if it succeeded.
     pub problem: Option<String>,
-    /// The latest error of any request.
-    pub last_error: Option<String>,
     /// Number of errors.
     pub errors_total: u64,
     /// Number of bytes downloaded.
@@ -120,12 +118,7 @@ impl RemoteStorage {
         self.reader.get_or_init(|| {
             let tasks = self.env.tasks.clone();
             let spawn = move |download: BoxFuture<'static, ()>| {
-                let stop = tasks.token();
-                tasks.spawn(
-                    "remote-download",
-                    0,
-                    async move { _ = stop.run_until_cancelled(download).await },
-                );
+                tasks.spawn_until_stopped("remote-download", download);
             };
             RemoteLogReader::new(self.config.cache_bytes, Arc::new(spawn))
         })
@@ -248,11 +241,10 @@ impl RemoteStorage {
         self.metadata.propose(Command::RemoteStorage(command), PROPOSAL_TIMEOUT).await.map(drop)
     }
 
-    /// Counts a failed request.
+    /// Logs and counts a failed request.
     pub fn record_error(&self, error: &dyn Display) {
-        let mut status = locked(&self.status);
-        status.errors_total += 1;
-        status.last_error = Some(error.to_string());
+        tracing::debug!(%error, "a request to remote storage failed");
+        locked(&self.status).errors_total += 1;
     }
 
     /// Counts downloaded bytes.

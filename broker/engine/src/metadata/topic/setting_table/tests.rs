@@ -83,6 +83,7 @@ fn settings_require_the_level_of_their_feature() {
     for &TopicSettingDefinition { key, level, .. } in TOPIC_SETTINGS {
         let is_correct = match key {
             KEY_INDEX => level == feature_level::KEY_INDEX,
+            REMOTE_STORAGE_ENABLE => level == feature_level::TIERED_STORAGE,
             _ if !GOLDEN.iter().any(|row| row.0 == key) => (13..=feature_level::NEWEST).contains(&level),
             _ if key.ends_with("schema_validation") => level == feature_level::SCHEMAS,
             _ if key.ends_with("name_strategy") => level == feature_level::SUBJECT_NAME_STRATEGIES,
