@@ -37,6 +37,10 @@ enum DownloadBehavior {
     #[default]
     Hang,
     Missing,
+    /// Segments are refused, but the marker is readable.
+    Archived,
+    /// The marker is missing too.
+    WrongBucket,
     Succeed,
 }
 
@@ -51,11 +55,17 @@ struct GatedStore {
 impl ObjectStore for GatedStore {
     fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
         Box::pin(async move {
+            if *self.behavior.borrow() == DownloadBehavior::WrongBucket {
+                return Err(StoreError::Missing(name));
+            }
             if !name.contains("marker") {
                 self.downloads.fetch_add(1, Ordering::Relaxed);
                 let mut changes = self.behavior.subscribe();
                 let behavior =
                     *changes.wait_for(|behavior| *behavior != DownloadBehavior::Hang).await.unwrap();
+                if behavior == DownloadBehavior::Archived {
+                    return Err(StoreError::Failed { what: name, reason: "InvalidObjectState".to_owned() });
+                }
                 if behavior == DownloadBehavior::Missing {
                     return Err(StoreError::Missing(name));
                 }
@@ -209,6 +219,28 @@ async fn unreadable_records_are_an_error_and_delay_nothing_else() {
     )
     .await;
     assert_eq!(rest_values(&test.broker, "from=earliest").await, "v10 v20 v30");
+}
+
+#[tokio::test]
+async fn refused_downloads_and_a_wrong_bucket_are_reported_but_not_as_lost_objects() {
+    let test = TieredBroker::start().await;
+    test.produce(0, &[10]).await;
+    test.move_to_remote_storage().await;
+    let read = async || test.get("topics/t/messages?from=earliest").await.to_string();
+    let explain = async || test.get("explain/topic/t").await.to_string();
+
+    test.store.behavior.send_replace(DownloadBehavior::Archived);
+    let (_, report) = poll_until(async || (read().await, explain().await), |(_, report)| report.contains("InvalidObjectState")).await;
+    assert!(report.contains("remote-storage-unavailable"), "{report}");
+
+    test.store.behavior.send_replace(DownloadBehavior::WrongBucket);
+    poll_until(async || explain().await, |report| report.contains("the marker object")).await;
+    let error = poll_until(async || read().await, |error| error.contains("is missing")).await;
+    assert!(error.contains("the marker object") && !error.contains("later records"), "{error}");
+
+    test.store.behavior.send_replace(DownloadBehavior::Succeed);
+    let report = poll_until(async || explain().await, |report| !report.contains("the marker object")).await;
+    assert!(!report.contains("remote-object-unreadable"), "{report}");
 }
 
 #[tokio::test]

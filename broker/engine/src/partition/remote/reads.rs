@@ -127,7 +127,7 @@ impl Replica {
     }
 
     fn record_read_failure(&self, offset: Offset, error: &RemoteReadError) {
-        let is_damaged = matches!(error, RemoteReadError::Unreadable { .. });
+        let is_damaged = matches!(error, RemoteReadError::Unreadable { .. }) && self.core().remote.status().problem.is_none();
         let was_damaged = self.remote_read_failure().is_some_and(|failure| failure.is_damaged);
         if is_damaged && !was_damaged {
             tracing::error!(partition = %self.name(), %error, "failed to read remote records");
@@ -135,14 +135,19 @@ impl Replica {
         // An outage must not hide the damage.
         if is_damaged || !was_damaged {
             *locked(&self.read_failure) =
-                Some(RemoteReadFailure { offset, message: error.to_string(), is_damaged });
+                Some(RemoteReadFailure { offset, message: error.to_string(), is_damaged, failed_at: Instant::now() });
         }
     }
 
     fn remote_error(&self, error: &RemoteReadError) -> ApiError {
         let (code, name) = (ErrorCode::RemoteStorageUnavailable, self.name());
-        let error = match error {
-            RemoteReadError::Unreadable { offsets, .. } => ApiError::new(code, error.to_string())
+        let error = match (error, self.core().remote.status().problem) {
+            // In a wrong bucket or an empty mount point, every object is missing although none is lost.
+            (RemoteReadError::Unreadable { .. }, Some(problem)) => {
+                ApiError::new(code, format!("failed to read {name} from remote storage: {problem}"))
+                    .reason(error.to_string())
+            }
+            (RemoteReadError::Unreadable { offsets, .. }, None) => ApiError::new(code, error.to_string())
                 .reason(format!(
                     "offsets {} to {} of {name} cannot be read without it",
                     offsets.start,
