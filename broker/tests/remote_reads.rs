@@ -230,7 +230,11 @@ async fn refused_downloads_and_a_wrong_bucket_are_reported_but_not_as_lost_objec
     let explain = async || test.get("explain/topic/t").await.to_string();
 
     test.store.behavior.send_replace(DownloadBehavior::Archived);
-    let (_, report) = poll_until(async || (read().await, explain().await), |(_, report)| report.contains("InvalidObjectState")).await;
+    let (_, report) = poll_until(
+        async || (read().await, explain().await),
+        |(_, report)| report.contains("InvalidObjectState"),
+    )
+    .await;
     assert!(report.contains("remote-storage-unavailable"), "{report}");
 
     test.store.behavior.send_replace(DownloadBehavior::WrongBucket);

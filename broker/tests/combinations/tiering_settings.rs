@@ -136,7 +136,8 @@ async fn apply_needs_confirmation_only_to_disable_tiering() {
     run_ok(broker, &diff).await;
     assert_eq!(settings(&cluster, "t", "remote_storage_enable").await, "false");
 
-    let changes = ["remote_log_delete_on_disable=true", "local_retention_ms=3h", "local_retention_bytes=none"];
+    let changes =
+        ["remote_log_delete_on_disable=true", "local_retention_ms=3h", "local_retention_bytes=none"];
     let output = run(broker, &format!("topic update t -c {}", changes.join(" -c ")), "").await;
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(changes.iter().all(|change| text.contains(&change.replace('=', " is now "))), "{text}");

@@ -86,7 +86,9 @@ pub async fn start_with_store(
     read_wait: Duration,
 ) -> TestBroker {
     let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
-    let remote_tuning = engine::runtime::RemoteStorageTuning { read_wait, ..Default::default() };
+    let probe_interval = Duration::from_secs(1);
+    let remote_tuning =
+        engine::runtime::RemoteStorageTuning { read_wait, probe_interval, ..Default::default() };
     let env = Env {
         remote_store: Some(store),
         remote_tuning,

@@ -329,7 +329,8 @@ fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
     // A topic that is not tiered reports the defaults of its tiering settings, and keeps their values in labels.
     let label = topic.labels.get(&format!("kafka/{}", key.replace('_', ".")));
     let stored = label.filter(|_| key.starts_with("local_retention_") || key.starts_with("remote_log_"));
-    let value = stored.map_or(effective.as_str(), |value| if value == "-1" { "none" } else { value.as_str() });
+    let value =
+        stored.map_or(effective.as_str(), |value| if value == "-1" { "none" } else { value.as_str() });
     Some(format!("{key} is now {}", value_syntax::format_setting(key, value)))
 }
 

@@ -69,7 +69,9 @@ fn find_problem(replica: &Replica, uploads: UploadStatus, is_outage: bool) -> Ti
         ..TieringProblem::default()
     };
     // A failure outlasts the outage that caused it if its consumer has given up.
-    if let Some(failure) = replica.remote_read_failure() && (failure.is_damaged || is_outage || failure.failed_at.elapsed() < READ_FAILURE_WINDOW) {
+    if let Some(failure) = replica.remote_read_failure()
+        && (failure.is_damaged || is_outage || failure.failed_at.elapsed() < READ_FAILURE_WINDOW)
+    {
         // In a wrong bucket or an empty mount point, every object is missing although none is lost.
         problem.object_unreadable = failure.is_damaged && !is_outage;
         problem.unaffected_from = if is_outage { replica.local_start().0 } else { failure.offset.0 + 1 };

@@ -127,15 +127,20 @@ impl Replica {
     }
 
     fn record_read_failure(&self, offset: Offset, error: &RemoteReadError) {
-        let is_damaged = matches!(error, RemoteReadError::Unreadable { .. }) && self.core().remote.status().problem.is_none();
+        let is_damaged = matches!(error, RemoteReadError::Unreadable { .. })
+            && self.core().remote.status().problem.is_none();
         let was_damaged = self.remote_read_failure().is_some_and(|failure| failure.is_damaged);
         if is_damaged && !was_damaged {
             tracing::error!(partition = %self.name(), %error, "failed to read remote records");
         }
         // An outage must not hide the damage.
         if is_damaged || !was_damaged {
-            *locked(&self.read_failure) =
-                Some(RemoteReadFailure { offset, message: error.to_string(), is_damaged, failed_at: Instant::now() });
+            *locked(&self.read_failure) = Some(RemoteReadFailure {
+                offset,
+                message: error.to_string(),
+                is_damaged,
+                failed_at: Instant::now(),
+            });
         }
     }
 
