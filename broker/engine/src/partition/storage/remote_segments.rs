@@ -37,8 +37,10 @@ impl Replica {
     pub(crate) fn next_upload(&self) -> Option<UploadRange> {
         let core = self.core();
         let local = self.is_leader().then(|| self.local_retention())??;
-        // The append times of a remote segment decide when it expires, and cannot be corrected later.
-        let now_ms = core.groups.peers().time().for_removal().ok()?;
+        // The append times of a remote segment decide when it expires, and cannot be corrected later. Uploads
+        // therefore wait until the brokers agree on the time, unless a disk is about to fill up.
+        let time = core.groups.peers().time();
+        let now_ms = time.for_storage().or_else(|| self.is_any_disk_low().then(|| time.for_append()))?;
         self.correct_append_times();
         let inner = core.log.lock();
         // A partition forgets the aborted transactions that compaction has removed, so their records must not

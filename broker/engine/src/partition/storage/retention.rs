@@ -79,10 +79,10 @@ impl Replica {
 pub(crate) async fn enforce_retention(replica: &Replica) {
     let core = replica.core();
     replica.correct_append_times();
+    advance_local_start(replica).await;
     // While cluster time is uncertain, nothing is removed based on age, and the health check reports that.
     // Size limits do not depend on the clock.
     let now_ms = core.groups.peers().time().for_removal().ok();
-    advance_local_start(replica, now_ms).await;
     if replica.has_remote_records() {
         // Read the revision first: an upload that is committed after the confirmation cancels the discard.
         let revision = replica.remote_segments().revision();
@@ -99,14 +99,16 @@ pub(crate) async fn enforce_retention(replica: &Replica) {
     }
 }
 
-async fn advance_local_start(replica: &Replica, now_ms: Option<i64>) {
+async fn advance_local_start(replica: &Replica) {
+    // Local deletion loses no record, so it continues while cluster time is uncertain.
+    let now_ms = replica.core().now_ms();
     let target = replica.local_retention().and_then(|local| {
         // With a short local retention, every snapshot transfer would otherwise lose a segment and start again.
         let pulled = *locked(&replica.core().log.last_pulled_segment);
         let held = pulled.filter(|(_, at)| at.elapsed() < SNAPSHOT_HOLD && !replica.is_any_disk_low());
         let inner = replica.core().log.lock();
         // `read_committed` consumers wait at an open transaction, and should not depend on remote storage.
-        let target = inner.log.local_retention_target(local, now_ms)?.min(inner.stable_offset());
+        let target = inner.log.local_retention_target(local, Some(now_ms))?.min(inner.stable_offset());
         let target = held.map_or(target, |(base, _)| target.min(base));
         (target > inner.log.local_start()).then_some(target)
     });

@@ -147,3 +147,38 @@ async fn low_follower_disk_frees_all_replicas_and_a_rebuilt_replica_copies_no_hi
     assert!(brokers.iter().any(has_served));
     futures::future::join_all(brokers.into_iter().map(TestBroker::kill)).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn uncertain_cluster_time_does_not_fill_the_disk() {
+    const HOUR_MS: i64 = 3_600_000;
+    let disk = FaultyDisk::without_crashes();
+    let mut spec = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).remove(0);
+    spec.seeds.clear();
+    spec.disk = Arc::new(disk.clone());
+    spec.reserve = 32 << 20;
+    let brokers = start_all(&[spec]).await;
+    brokers[0].create_topic(1, 1, TopicConfig::default()).await;
+    set_tiered(&brokers[0], true, "0").await;
+    // The cluster was shut down for an hour.
+    let time = brokers[0].groups.peers().time();
+    time.restore(time.now_ms() - HOUR_MS);
+    assert!(time.for_removal().is_err());
+    write_and_upload(&brokers, 0).await;
+    enforce_until(&brokers, (0, 10, 1)).await;
+
+    let replica = brokers[0].replica().unwrap();
+    produce_to_leader(&Vec::from_iter(&brokers), batch(10, 10, Some((7, 10)))).await;
+    wait_until("the segment has aged", || replica.upload_lag_bytes() > 0).await;
+    assert_eq!(replica.next_upload(), None);
+    disk.set_capacity(48 << 20);
+    wait_until("the low disk starts the upload", || replica.next_upload().is_some()).await;
+    disk.set_capacity(1 << 40);
+    wait_until("the upload waits again", || replica.next_upload().is_none()).await;
+
+    // Two peers confirm a time, and only the leader's own clock is wrong.
+    let heartbeat = [&(time.now_ms() + HOUR_MS).to_le_bytes()[..], &[1]].concat();
+    time.observe(BrokerId(2), &heartbeat);
+    time.observe(BrokerId(3), &heartbeat);
+    assert!(time.for_removal().is_err() && replica.next_upload().is_some());
+    futures::future::join_all(brokers.into_iter().map(TestBroker::kill)).await;
+}
