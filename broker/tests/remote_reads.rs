@@ -441,3 +441,28 @@ async fn unreadable_audit_log_is_reported_and_explained_according_to_permissions
     let text = format!("{redacted:?}");
     assert!(text.contains("requires the describe permission") && !text.contains("/index"), "{text}");
 }
+
+#[tokio::test]
+async fn timestamp_lookup_does_not_skip_records_written_during_its_download() {
+    let test = TieredBroker::start().await;
+    let (records, partition) = (&test.broker.node.api().records, PartitionIndex(0));
+    test.produce(0, &[50, 10]).await;
+    test.move_to_remote_storage().await;
+    // The segment's largest timestamp causes a download, although the record with that timestamp is deleted.
+    let topic_partition = wire::ids::TopicPartition { topic: "t".to_owned(), partition };
+    let context = context();
+    records.delete_records(&context, topic_partition, Some(Offset(1))).await.unwrap();
+
+    let queries = vec![api::OffsetQuery {
+        topic: "t".to_owned(),
+        partition,
+        spec: engine::partition::OffsetSpec::Timestamp(40),
+    }];
+    let lookup = records.list_offsets(&context, api::ListOffsetsRequest { queries, linearizable: false });
+    let (found, ()) = tokio::join!(lookup, async {
+        poll_until(async || test.store.downloads.load(Ordering::Relaxed), |count| *count > 0).await;
+        test.produce(0, &[60]).await;
+        test.store.behavior.send_replace(DownloadBehavior::Succeed);
+    });
+    assert_eq!(found.unwrap().remove(0).result.unwrap().offset, Offset(2));
+}

@@ -131,9 +131,11 @@ impl RecordsLayer {
                 replica.read_index(deadline).await?;
             }
         }
+        // A search by timestamp does not see the records that arrive while it waits for the disk or a download.
+        let searched_end = replica.last_stable_offset();
         let listed = replica.list_offset(query.spec, deadline).await?;
         Ok(FoundOffset {
-            offset: listed.offset.unwrap_or_else(|| replica.last_stable_offset()),
+            offset: listed.offset.unwrap_or(searched_end),
             timestamp_ms: listed.timestamp_ms,
             leader_epoch: listed.leader_epoch,
         })
