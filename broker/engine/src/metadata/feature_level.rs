@@ -5,8 +5,8 @@
 //! raised on request ([`Command::RaiseLevel`]) once every broker supports the new one. An unused cluster
 //! raises its level automatically, because there is no reason to downgrade it.
 //!
-//! No distributed build uses the levels between 1 and 10. Levels up to 12 are frozen, because distributed builds
-//! support them, so a new feature needs level 13.
+//! No distributed build uses the levels between 1 and 10. Levels up to 13 are frozen, because distributed builds
+//! support them, so a new feature needs level 14.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use super::image::MetadataImage;
 /// The level of a newly formed cluster, and of a broker whose handshake does not announce one.
 pub const FIRST: u32 = 1;
 /// The highest level that this build supports.
-pub const NEWEST: u32 = 13;
+pub const NEWEST: u32 = 14;
 
 /// Declares each feature's level as a constant, and lists the descriptions that `cluster upgrade status` shows. The
 /// comment on a row says what older brokers cannot handle, unless that is the whole feature.
@@ -123,12 +123,19 @@ features! {
     SUBJECT_NAME_STRATEGIES = 13, "schema validation for topics with several record types";
     SCHEMA_CONFIG_FLAGS = 13, "the schema registry stores the options `normalize` and `validateFields`";
     TIERED_STORAGE = 13, "tiered storage, which keeps old records in an object store";
+
+    LOST_DATA_DETECTION = 14, "a broker detects missing, truncated and outdated files before it votes";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them
 /// support a rolling upgrade to this build, so every level check is still needed.
-const RELEASED: [(&str, u32); 4] =
-    [("0.1.0", 1), ("0.1.0+30eb6ad", 10), ("0.1.0+83eea651", 11), ("0.1.0+c44ff47c", 12)];
+const RELEASED: [(&str, u32); 5] = [
+    ("0.1.0", 1),
+    ("0.1.0+30eb6ad", 10),
+    ("0.1.0+83eea651", 11),
+    ("0.1.0+c44ff47c", 12),
+    ("0.1.0+c17f2893", 13),
+];
 
 /// Returns the features that this build knows to be enabled by raising the level from `from` to `to`.
 pub fn features_between(from: u32, to: u32) -> impl Iterator<Item = (u32, &'static str)> {
