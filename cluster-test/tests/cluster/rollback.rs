@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use client::{Client, ClientConfig, NewQueue};
 use cluster_test::harness::{TestCluster, altair, altair_cli, eventually, run};
+use engine::metadata::feature_level::QUEUES;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use verify::check::check;
@@ -27,6 +28,14 @@ const PARTITIONS: u32 = 3;
 const BROKERS: u32 = 3;
 /// Generous, so that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A released build to roll back to.
+struct Release {
+    commit: &'static str,
+    /// The version that `cluster upgrade status` offers for a rollback.
+    version: &'static str,
+    level: u32,
+}
 
 fn workload_spec(bootstrap: Vec<String>, topics: Vec<WorkloadTopic>) -> WorkloadSpec {
     let clients = Arc::new(move |worker| ClientConfig {
@@ -76,9 +85,12 @@ async fn restart_with_binary(
     wait_for_full_isr(cluster, client).await
 }
 
-async fn upgrade_phase(client: &Client) -> Result<(String, BTreeSet<u32>)> {
+async fn upgrade_phase(client: &Client, release: &Release) -> Result<(String, BTreeSet<u32>)> {
     let status = client.admin().upgrade_status(pb::UpgradeStatusRequest {}).await?;
-    ensure!(status.feature_level == 1 && status.back_to.as_deref() == Some("0.1.0"), "{status:?}");
+    ensure!(
+        status.feature_level == release.level && status.back_to.as_deref() == Some(release.version),
+        "{status:?}"
+    );
     let is_upgraded = |broker: &&pb::BrokerVersion| broker.feature_level > Some(status.feature_level);
     let upgraded = status.brokers.iter().filter(is_upgraded).map(|broker| broker.id).collect();
     Ok((status.phase, upgraded))
@@ -108,6 +120,7 @@ async fn assert_new_features_rejected(cluster: &TestCluster, client: &Client) ->
 async fn upgrade_and_roll_back(
     cluster: &mut TestCluster,
     client: &Client,
+    release: &Release,
     old: &Path,
     progress: &ProgressCountersHandle,
 ) -> Result<()> {
@@ -118,9 +131,11 @@ async fn upgrade_and_roll_back(
             .with_context(|| format!("upgrading broker {id}"))?;
         wait_for_progress(progress).await.with_context(|| format!("with broker {id} upgraded"))?;
         let expected = if id == BROKERS { "ready" } else { "rolling" };
-        ensure!(upgrade_phase(client).await? == (expected.to_owned(), (1..=id).collect()));
+        ensure!(upgrade_phase(client, release).await? == (expected.to_owned(), (1..=id).collect()));
     }
-    assert_new_features_rejected(cluster, client).await?;
+    if release.level < QUEUES {
+        assert_new_features_rejected(cluster, client).await?;
+    }
     for id in 1..=BROKERS {
         restart_with_binary(cluster, client, id, old)
             .await
@@ -132,9 +147,18 @@ async fn upgrade_and_roll_back(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rollback_under_load_loses_and_duplicates_no_records() -> Result<()> {
+    run_rollback(&Release { commit: OLDEST_RELEASE, version: "0.1.0", level: 1 }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollback_to_the_previous_release_loses_and_duplicates_no_records() -> Result<()> {
+    run_rollback(&Release { commit: "c17f2893", version: "0.1.0+c17f2893", level: 13 }).await
+}
+
+async fn run_rollback(release: &Release) -> Result<()> {
     // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
     let mut cluster = TestCluster::prepare_upgradable(BROKERS, &[("peer.dead_ms", "5000")]).await?;
-    let Some(old) = unpack_release(OLDEST_RELEASE, cluster.dir())? else {
+    let Some(old) = unpack_release(release.commit, cluster.dir())? else {
         return Ok(());
     };
     cluster.brokers.ids().try_for_each(|id| cluster.set_binary(id, &old))?;
@@ -152,7 +176,7 @@ async fn rollback_under_load_loses_and_duplicates_no_records() -> Result<()> {
     let workload = Workload::new(spec, recorder.clone())?;
     let (progress, stop) = (workload.progress(), CancellationToken::new());
     let rollout = async {
-        let outcome = upgrade_and_roll_back(&mut cluster, &client, &old, &progress).await;
+        let outcome = upgrade_and_roll_back(&mut cluster, &client, release, &old, &progress).await;
         stop.cancel();
         outcome
     };
