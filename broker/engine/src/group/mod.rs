@@ -59,8 +59,8 @@ pub const COMMIT_METADATA_BYTES_MAX: usize = 4_096;
 pub const NAME_BYTES_MAX: usize = 249;
 /// Maximum size of all names and patterns in a subscription, in bytes.
 pub const SUBSCRIPTION_BYTES_MAX: usize = 64 << 10;
-/// Maximum size of one group's members and assignment, in bytes. They are stored as a single value of at most
-/// 16 MiB. The difference is headroom, because the assignment also grows when topics gain partitions.
+/// Maximum size of one group's members and assignment, in bytes. A group can exceed it, because the
+/// assignment also grows when topics gain partitions.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 /// Maximum total size of all groups, in bytes. Every broker keeps all groups in memory and in its snapshots.
 pub const TOTAL_GROUP_BYTES_MAX: usize = 64 << 20;

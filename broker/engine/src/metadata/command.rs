@@ -5,7 +5,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use raft_store::envelope_codec::CodecError;
+use raft_store::envelope_codec::{CodecError, PAYLOAD_MAX, fixed_width_size};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{
@@ -497,12 +497,24 @@ impl fmt::Display for CommandReplies {
     }
 }
 
+/// Maximum size of the commands in a Raft entry. The margin is for the headers of the frame that replicates them.
+const COMMAND_BYTES_MAX: usize = PAYLOAD_MAX - 1024;
+
+/// Returns true if brokers of every version can decode an entry with these commands.
+pub(crate) fn fits_in_entry(commands: &[Command]) -> bool {
+    fixed_width_size(&commands) <= COMMAND_BYTES_MAX
+}
+
 /// Encodes commands as the body of a Raft entry.
 ///
 /// # Errors
-/// If the encoded commands exceed 16 MiB.
+/// If the entry would be too large for another broker to receive or decode.
 pub fn encode_commands(commands: &[Command]) -> Result<Bytes, CodecError> {
-    codec::encode(codec::COMMANDS, &commands).map(Bytes::from)
+    let body = codec::encode(codec::COMMANDS, &commands)?;
+    if body.len() > COMMAND_BYTES_MAX || !fits_in_entry(commands) {
+        return Err(CodecError::TooLong);
+    }
+    Ok(body.into())
 }
 
 /// Decodes the commands in the body of a Raft entry.

@@ -125,6 +125,8 @@ features! {
     TIERED_STORAGE = 13, "tiered storage, which keeps old records in an object store";
 
     LOST_DATA_DETECTION = 14, "a broker detects missing, truncated and outdated files before it votes";
+    /// Older brokers would apply the command that exceeds the limit.
+    TRANSACTION_GROUP_LIMIT = 14, "group names count toward the size limit of a transaction's offsets";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

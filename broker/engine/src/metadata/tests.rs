@@ -27,6 +27,7 @@ mod cluster_bootstrap;
 mod feature_levels;
 mod forwarded_batches;
 mod incarnation_renewal;
+mod oversized_commands;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 

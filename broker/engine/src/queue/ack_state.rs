@@ -222,3 +222,23 @@ impl QueueAckStates {
         Ok(Self(states))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn largest_chunk_decodes() {
+        let retry =
+            RecordRetryState { attempts: u32::MAX, failures: u32::MAX, due_ms: i64::MAX, rejected: true };
+        let offsets = || (1_u64..).map(|number| number << 40).take(MAX_CHUNK_ENTRIES);
+        let done = offsets().map(|offset| (offset + 1, offset + (1 << 39))).collect();
+        let state = AckState {
+            done,
+            retries: offsets().map(|offset| (offset, retry)).collect(),
+            ..AckState::default()
+        };
+        let states = QueueAckStates([(QueueId(uuid::Uuid::max()), state)].into());
+        assert!(QueueAckStates::decode(&states.encode()).unwrap() == states);
+    }
+}

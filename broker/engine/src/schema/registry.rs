@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use raft_store::envelope_codec::split_by_size;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -20,8 +21,6 @@ pub const ID_MAX: u32 = i32::MAX.unsigned_abs();
 /// Estimated size of a subject's or a version's fixed fields and index entries, in bytes.
 pub(super) const SUBJECT_OVERHEAD_BYTES: usize = 96;
 pub(super) const VERSION_BYTES: usize = 48;
-/// Stored size at which a snapshot part is closed.
-const PART_BYTES: usize = 4 << 20;
 
 /// All schemas and subjects. A clone shares them, and a change copies only the indexes that it touches.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -262,21 +261,16 @@ impl SchemaRegistry {
     /// know the registry can read the snapshot.
     pub(crate) fn to_parts(&self) -> Vec<SchemaSnapshotPart> {
         let header = Some(self.header).filter(|header| *header != RegistryHeader::default());
-        let schemas = self.schemas.iter().map(|(id, schema)| ((*id, schema.clone()), schema.stored_bytes()));
-        let subjects = self
-            .subjects
-            .iter()
-            .map(|(name, subject)| ((name.clone(), subject.clone()), subject.stored_bytes(name)));
+        let schemas = self.schemas.iter().map(|(id, schema)| (*id, schema.clone()));
+        let subjects = self.subjects.iter().map(|(name, subject)| (name.clone(), subject.clone()));
         let mut parts: Vec<_> = header.into_iter().map(SchemaSnapshotPart::Header).collect();
-        parts.extend(split_by_size(schemas).into_iter().map(SchemaSnapshotPart::Schemas));
-        parts.extend(split_by_size(subjects).into_iter().map(SchemaSnapshotPart::Subjects));
+        parts.extend(split_by_size(schemas).map(SchemaSnapshotPart::Schemas));
+        parts.extend(split_by_size(subjects).map(SchemaSnapshotPart::Subjects));
         let flags = (self.subjects.iter().map(|(name, subject)| (Some(name), subject.flags)))
             .chain([(None, self.global_flags)])
             .filter(|(_, flags)| *flags != ConfigFlags::default())
-            .map(|(name, flags)| {
-                ((name.cloned(), flags), SUBJECT_OVERHEAD_BYTES + name.map_or(0, |name| name.len()))
-            });
-        parts.extend(split_by_size(flags).into_iter().map(SchemaSnapshotPart::Flags));
+            .map(|(name, flags)| (name.cloned(), flags));
+        parts.extend(split_by_size(flags).map(SchemaSnapshotPart::Flags));
         parts
     }
 
@@ -314,20 +308,4 @@ impl SchemaRegistry {
         }
         true
     }
-}
-
-/// Groups items, each given with its size, into chunks of about [`PART_BYTES`].
-fn split_by_size<T>(items: impl Iterator<Item = (T, usize)>) -> Vec<Vec<T>> {
-    let (mut chunks, mut chunk_bytes) = (Vec::<Vec<T>>::new(), 0);
-    for (item, bytes) in items {
-        match chunks.last_mut().filter(|_| chunk_bytes + bytes <= PART_BYTES) {
-            Some(chunk) => chunk.push(item),
-            None => {
-                chunks.push(vec![item]);
-                chunk_bytes = 0;
-            }
-        }
-        chunk_bytes += bytes;
-    }
-    chunks
 }

@@ -37,7 +37,8 @@ pub const INTERNAL_ID_PREFIX: char = '\u{1}';
 pub const MAX_TRANSACTIONAL_IDS: usize = 100_000;
 /// Maximum number of partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 100_000;
-/// Maximum total size of the pending offsets in one transaction, in bytes.
+/// Maximum total size of the pending offsets in one transaction, in bytes. From feature level 14, it includes the
+/// names of their groups.
 pub const MAX_PENDING_OFFSET_BYTES: usize = 4 << 20;
 /// Maximum transaction timeout, in milliseconds. Sinks that commit at checkpoints request timeouts this long.
 pub const TIMEOUT_MAX_MS: u32 = 3_600_000;

@@ -14,6 +14,9 @@ use crate::group::{CommitterIdentity, OffsetAndMetadata, PartitionOffsetCommit, 
 /// `i16::MAX` has a special meaning to clients.
 const MAX_PRODUCER_EPOCH: u16 = i16::MAX.cast_unsigned() - 1;
 
+/// Upper bound of the stored size of a group in a transaction, excluding its name and offsets, in bytes.
+const PENDING_GROUP_BYTES: usize = 64;
+
 /// One consumer group's offsets that will be committed with a transaction. Field order is part of the stored
 /// format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -130,16 +133,18 @@ impl TransactionMetadata {
         }
     }
 
-    /// Returns a relative estimate of the stored size, based on the number of partitions and pending offsets.
-    pub(crate) fn weight(&self) -> usize {
-        match &self.state {
-            TxnState::Idle => 0,
-            TxnState::Open { partitions, offsets, .. } => {
-                // An offset with its metadata string can be as large as a few hundred partition entries.
-                partitions.len() + offsets.values().map(|pending| pending.offsets.len()).sum::<usize>() * 200
-            }
-            TxnState::Ending { partitions, .. } => partitions.len(),
-        }
+    /// Rejects a command that would exceed [`MAX_PENDING_OFFSET_BYTES`] if the groups count as well as their offsets.
+    pub(crate) fn check_size_with_groups(
+        &self,
+        command: &TransactionCommand,
+    ) -> Result<(), TransactionError> {
+        let TransactionCommand::AddOffsets { producer, last_ended, group, offsets, .. } = command else {
+            return Ok(());
+        };
+        let TxnState::Open { offsets: pending, .. } = &self.state else { return Ok(()) };
+        self.validate_producer(*producer, *last_ended)?;
+        let groups = pending.keys().filter(|other| *other != group).chain([group]);
+        check_pending_size(pending, offsets, groups.map(|group| PENDING_GROUP_BYTES + group.0.len()).sum())
     }
 
     /// If `command` commits the open transaction, returns the pending offsets whose member must still own
@@ -333,15 +338,7 @@ impl TransactionMetadata {
             TxnState::Ending { .. } => return Ok(TransactionReply::RetryLater),
             TxnState::Idle => return Err(TransactionError::NotOpen),
         };
-        let bytes = |committed: &OffsetAndMetadata| committed.bytes();
-        let current_bytes: usize =
-            pending.values().flat_map(|pending| pending.offsets.values()).map(bytes).sum();
-        let added_bytes: usize =
-            offsets.iter().map(|offset| OffsetAndMetadata::bytes_with_metadata(&offset.metadata)).sum();
-        if current_bytes + added_bytes > MAX_PENDING_OFFSET_BYTES {
-            let limit = u32::try_from(MAX_PENDING_OFFSET_BYTES).unwrap_or(u32::MAX);
-            return Err(TransactionError::TooManyOffsets { limit });
-        }
+        check_pending_size(pending, offsets, 0)?;
         let pending = pending.entry(group.clone()).or_default();
         pending.owner = member.filter(|_| *requires_ownership);
         let is_rejected = |index: u32| rejected.iter().any(|rejected| rejected.index == index);
@@ -410,6 +407,20 @@ impl TransactionMetadata {
             _ => ProducerIdentity { id, epoch: epoch + 1 },
         };
     }
+}
+
+fn check_pending_size(
+    pending: &PendingOffsetsByGroup,
+    added: &[PartitionOffsetCommit],
+    group_bytes: usize,
+) -> Result<(), TransactionError> {
+    let current = pending.values().flat_map(|pending| pending.offsets.values()).map(OffsetAndMetadata::bytes);
+    let added = added.iter().map(|offset| OffsetAndMetadata::bytes_with_metadata(&offset.metadata));
+    if group_bytes + current.chain(added).sum::<usize>() > MAX_PENDING_OFFSET_BYTES {
+        let limit = u32::try_from(MAX_PENDING_OFFSET_BYTES).unwrap_or(u32::MAX);
+        return Err(TransactionError::TooManyOffsets { limit });
+    }
+    Ok(())
 }
 
 fn new_identity(owner: Option<ProducerOwnerHash>, counter: &mut u64) -> ProducerIdentity {

@@ -18,7 +18,7 @@ pub use registry::{MirrorRegistry, SealToken, TopicMirrorState, TopicOrigin, Top
 
 /// Maximum number of mirrors in a cluster.
 pub const MIRRORS_MAX: usize = 64;
-/// Maximum number of topics in a mirror, which must fit into one snapshot part.
+/// Maximum number of topics in a mirror.
 pub const MIRROR_TOPICS_MAX: usize = 10_000;
 /// The pause reason of a queue that was paused because one of its topics was sealed.
 pub const SEALED_PAUSE_REASON: &str = "its topic is sealed for a mirror switchover";

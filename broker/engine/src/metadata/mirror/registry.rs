@@ -4,15 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use raft_store::envelope_codec::split_by_size;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{ProducerId, TopicId};
 
 use super::definition::{Mirror, MirrorId, MirrorState};
 use crate::schema::{SchemaError, SchemaErrorKind};
-
-/// Number of topic states per snapshot part.
-const TOPICS_PER_PART: usize = 1_000;
 
 /// All mirrors of a cluster and the roles of its topics. Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -198,8 +196,8 @@ impl MirrorRegistry {
     /// Splits the registry into snapshot parts. An unused registry has none.
     pub(crate) fn to_parts(&self) -> Vec<MirrorSnapshotPart> {
         let mut parts: Vec<_> = self.all().cloned().map(MirrorSnapshotPart::Mirror).collect();
-        let topics: Vec<_> = self.topics().map(|(id, state)| (id, state.clone())).collect();
-        parts.extend(topics.chunks(TOPICS_PER_PART).map(|chunk| MirrorSnapshotPart::Topics(chunk.to_vec())));
+        let topics = self.topics().map(|(id, state)| (id, state.clone()));
+        parts.extend(split_by_size(topics).map(MirrorSnapshotPart::Topics));
         let Range { start, end } = self.skipped_producers;
         parts.extend((end > 0).then_some(MirrorSnapshotPart::SkippedProducers(start, end)));
         for mirror in self.all().filter(|mirror| !mirror.excluded_groups.is_empty()) {

@@ -20,7 +20,7 @@ use super::pending_leader_requests::{
 };
 use super::rpc_message::{MetaRequest, MetaResponse};
 use crate::group::{CommitterIdentity, GroupCommand};
-use crate::metadata::command::{Command, CommandReplies, encode_commands};
+use crate::metadata::command::{Command, CommandReplies, encode_commands, fits_in_entry};
 use crate::metadata::coordinator::heartbeat_forwarding::no_coordinator;
 use crate::metadata::coordinator::session_leases;
 use crate::metadata::shared_context::{METADATA_SERVICE, SharedMetadataContext};
@@ -75,7 +75,7 @@ pub(crate) async fn run(
                 if received == 0 {
                     break;
                 }
-                in_flight.push(propose_with_retries(&core, batch));
+                in_flight.push(propose_with_retries(&core, drop_oversized(batch)));
             }
         }
     }
@@ -108,6 +108,17 @@ async fn propose_with_retries(core: &SharedMetadataContext, mut batch: Vec<Pendi
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(RETRY_BACKOFF.1);
     }
+}
+
+/// Fails the commands that are too large for a Raft entry, so that they do not fail the rest of their batch.
+fn drop_oversized(mut batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
+    for pending in batch.extract_if(.., |pending| !fits_in_entry(std::slice::from_ref(&pending.command))) {
+        pending.respond(Err(ApiError::new(
+            ErrorCode::RequestTooLarge,
+            "a metadata change is limited to 16 MiB",
+        )));
+    }
+    batch
 }
 
 fn drop_expired(batch: Vec<PendingCommand>) -> Vec<PendingCommand> {

@@ -345,7 +345,7 @@ impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {
 /// | 16..20 | CRC-32C, u32 | length, u32, at most 1 MiB |
 pub(crate) struct MetadataSnapshotTransfer(pub(crate) Arc<StateMachineShared>);
 
-/// Maximum size of a snapshot that is pulled: the size limit of the first envelope, plus the size limit of
+/// Maximum size of a snapshot that is pulled: 16 MiB for the topology, plus the size limit of
 /// all consumer groups, plus the same amount again because groups grow when their topics do, plus the
 /// size limit of the schema registry.
 const SNAPSHOT_MAX: u64 = (16 << 20) + 2 * (TOTAL_GROUP_BYTES_MAX as u64) + REGISTRY_BYTES_MAX as u64;

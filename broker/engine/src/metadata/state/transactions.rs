@@ -17,6 +17,11 @@ impl MetadataState {
         command: &TransactionCommand,
     ) -> Result<CommandReply, MetadataCommandError> {
         let rejected = self.rejected_offsets(id, command)?;
+        if self.image.feature_level >= feature_level::TRANSACTION_GROUP_LIMIT
+            && let Some(transaction) = self.image.transactions.get(id)
+        {
+            transaction.check_size_with_groups(command).map_err(MetadataCommandError::Transaction)?;
+        }
         let has_commit_stamps = self.image.feature_level >= feature_level::COMMIT_STAMPS;
         let ending = self
             .image

@@ -1,7 +1,7 @@
 //! Binary encoding of metadata log entries, snapshots and peer RPCs. Each payload is wrapped in an envelope
 //! that identifies its kind.
 
-use raft_store::envelope_codec::{self, CodecError};
+use raft_store::envelope_codec::{self, CodecError, Envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -61,16 +61,23 @@ pub(crate) fn encode<T: Serialize>(kind: u8, value: &T) -> Result<Vec<u8>, Codec
     envelope_codec::encode(kind, VERSION, value)
 }
 
-/// Returns the kind of the envelope in `bytes`.
-///
-/// # Errors
-/// [`MetadataDecodeError::Codec`] if `bytes` is not a valid envelope.
-pub(crate) fn kind(bytes: &[u8]) -> Result<u8, MetadataDecodeError> {
-    // No envelope has kind 0, so opening fails with an error that contains the actual kind.
-    match envelope_codec::open(bytes, 0) {
-        Err(CodecError::Kind { found, .. }) => Ok(found),
-        opened => opened.map(|_| 0).map_err(Into::into),
-    }
+/// Appends a value of any size to a snapshot, as one part.
+pub(super) fn append<T: Serialize>(kind: u8, value: &T, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
+    envelope_codec::append_part(kind, VERSION, value, snapshot)
+}
+
+/// Appends a list to a snapshot, in parts that are closed by size. An empty list has no part.
+pub(super) fn append_list<T: Serialize>(
+    kind: u8,
+    items: impl IntoIterator<Item = T>,
+    snapshot: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    envelope_codec::split_by_size(items).try_for_each(|part| append(kind, &part, snapshot))
+}
+
+/// Removes the first part from a snapshot.
+pub(super) fn take_part<'a>(snapshot: &mut &'a [u8]) -> Result<Envelope<'a>, MetadataDecodeError> {
+    check_version(envelope_codec::take_part(snapshot)?)
 }
 
 /// Decodes a value from an envelope of the given kind.
@@ -78,11 +85,14 @@ pub(crate) fn kind(bytes: &[u8]) -> Result<u8, MetadataDecodeError> {
 /// # Errors
 /// [`MetadataDecodeError`] if the bytes are invalid or have a version that this build does not support.
 pub(crate) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, MetadataDecodeError> {
-    let envelope = envelope_codec::open(bytes, kind)?;
+    Ok(check_version(envelope_codec::open(bytes, kind)?)?.decode()?)
+}
+
+fn check_version(envelope: Envelope<'_>) -> Result<Envelope<'_>, MetadataDecodeError> {
     if envelope.version != VERSION {
         return Err(MetadataDecodeError::Version { found: envelope.version });
     }
-    Ok(envelope.decode()?)
+    Ok(envelope)
 }
 
 /// An error from decoding metadata.

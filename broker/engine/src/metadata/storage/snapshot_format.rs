@@ -1,9 +1,15 @@
 //! The snapshot format of the metadata state. The field order of the structs is part of the format.
+//!
+//! A snapshot is a sequence of parts. Lists are divided into parts by size, and a part that exceeds one envelope,
+//! such as the topology of a large cluster, is split into fragments.
+//!
+//! **Invariant:** no state is too large to encode. Every broker builds the same snapshot, and openraft treats a
+//! failure as fatal, so an error would stop the whole cluster after every start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raft_store::envelope_codec::CodecError;
+use raft_store::envelope_codec::{CodecError, Envelope};
 use raft_store::{LogPosition, Membership, StoredMembership, raft_type_codec};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -21,7 +27,7 @@ use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::{IdCounters, MetadataState};
 use crate::metadata::topic::attributes::TopicAttributes;
 use crate::queue::QueueDefinition;
-use crate::transaction::{TransactionMetadata, TransactionRegistry};
+use crate::transaction::TransactionMetadata;
 
 mod groups;
 
@@ -78,7 +84,7 @@ impl AppliedMetadataState {
     /// Encodes this state as a snapshot. Replicas that applied the same entries produce identical bytes.
     ///
     /// # Errors
-    /// If the first part of the snapshot, or a single consumer group, exceeds 16 MiB.
+    /// If serde cannot serialize a value.
     pub(crate) fn encode_snapshot(&self) -> Result<Vec<u8>, CodecError> {
         let image = self.state.image();
         let last = self.last.unwrap_or_default();
@@ -98,61 +104,36 @@ impl AppliedMetadataState {
             partitions,
             purged: image.purged.iter().map(|(id, index)| (*id, *index)).collect(),
         };
-        let mut bytes = codec::encode(codec::SNAPSHOT, &snapshot)?;
+        let mut bytes = Vec::new();
+        codec::append(codec::SNAPSHOT, &snapshot, &mut bytes)?;
         groups::append(&image.consumer_groups, &mut bytes)?;
-        if !image.starts.is_empty() {
-            let starts: Vec<RegisteredBrokerStart> = image.starts.values().copied().collect();
-            bytes.extend(codec::encode(codec::STARTS, &starts)?);
-        }
-        let tagged_fields = image.brokers.values().filter(|broker| !broker.tagged_fields.is_empty());
-        let tagged_fields: Vec<(Vec<u8>, &TaggedFields)> =
-            tagged_fields.map(|broker| (broker_key(broker.id), &broker.tagged_fields)).collect();
-        if !tagged_fields.is_empty() {
-            bytes.extend(codec::encode(codec::TAGGED_FIELDS, &tagged_fields)?);
-        }
-        let with_attributes: Vec<&Arc<Topic>> =
-            image.topics.values().filter(|topic| !topic.attributes.is_empty()).collect();
-        for chunk in with_attributes.chunks(TOPIC_ATTRIBUTES_PER_PART) {
-            let fields = |topic: &&Arc<Topic>| Ok((topic_key(topic.id), topic.attributes.to_fields()?));
-            let chunk: Vec<(Vec<u8>, TaggedFields)> =
-                chunk.iter().map(fields).collect::<Result<_, CodecError>>()?;
-            bytes.extend(codec::encode(codec::TAGGED_FIELDS, &chunk)?);
-        }
-        let group_fields: Vec<(Vec<u8>, &TaggedFields)> =
-            image.group_fields.iter().map(|(id, fields)| (group_key(id), fields)).collect();
-        for chunk in group_fields.chunks(GROUP_FIELDS_PER_PART) {
-            bytes.extend(codec::encode(codec::TAGGED_FIELDS, &chunk)?);
-        }
+        codec::append_list(codec::STARTS, image.starts.values(), &mut bytes)?;
+        append_tagged_fields(image, &mut bytes)?;
         for queue in image.queues.values() {
-            bytes.extend(codec::encode(codec::QUEUE, &stored_queue(queue)?)?);
+            codec::append(codec::QUEUE, &stored_queue(queue)?, &mut bytes)?;
         }
-        let security_entries: Vec<(&String, &SecretText)> = image.security_entries.iter().collect();
-        for chunk in security_entries.chunks(SECURITY_ENTRIES_PER_PART) {
-            bytes.extend(codec::encode(codec::SECURITY, &chunk)?);
-        }
+        codec::append_list(codec::SECURITY, image.security_entries.iter(), &mut bytes)?;
         if !image.fenced_replicas.is_empty() {
-            bytes.extend(codec::encode(codec::FENCED_REPLICAS, &*image.fenced_replicas)?);
+            codec::append(codec::FENCED_REPLICAS, &*image.fenced_replicas, &mut bytes)?;
         }
         groups::append_classic(&image.consumer_groups, &mut bytes)?;
         if !image.jobs.is_empty() || !image.removed_brokers.is_empty() {
             let jobs: Vec<&Job> = image.jobs.values().map(|job| &**job).collect();
-            bytes.extend(codec::encode(codec::JOBS, &(jobs, &*image.removed_brokers))?);
+            codec::append(codec::JOBS, &(jobs, &*image.removed_brokers), &mut bytes)?;
         }
-        append_transactions(&image.transactions, &mut bytes)?;
+        codec::append_list(codec::TRANSACTIONS, image.transactions.iter(), &mut bytes)?;
         for part in image.schemas.to_parts() {
-            bytes.extend(codec::encode(codec::SCHEMAS, &part)?);
+            codec::append(codec::SCHEMAS, &part, &mut bytes)?;
         }
         for part in image.mirrors.to_parts() {
-            bytes.extend(codec::encode(codec::MIRRORS, &part)?);
+            codec::append(codec::MIRRORS, &part, &mut bytes)?;
         }
         for entry in &*image.group_configs {
-            bytes.extend(codec::encode(codec::GROUP_CONFIG, &entry)?);
+            codec::append(codec::GROUP_CONFIG, &entry, &mut bytes)?;
         }
-        for chunk in image.claims.values().collect::<Vec<_>>().chunks(CLAIMS_PER_PART) {
-            bytes.extend(codec::encode(codec::CLAIMS, &chunk)?);
-        }
+        codec::append_list(codec::CLAIMS, image.claims.values(), &mut bytes)?;
         if image.remote_storage != Arc::default() {
-            bytes.extend(codec::encode(codec::REMOTE_STORAGE, &*image.remote_storage)?);
+            codec::append(codec::REMOTE_STORAGE, &*image.remote_storage, &mut bytes)?;
         }
         Ok(bytes)
     }
@@ -161,19 +142,17 @@ impl AppliedMetadataState {
     ///
     /// # Errors
     /// [`MetadataDecodeError`].
-    pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Self, MetadataDecodeError> {
-        let (first, mut rest) = raft_store::envelope_codec::split_first(bytes)?;
-        let mut snapshot: TopologySnapshotPart = codec::decode(codec::SNAPSHOT, first)?;
+    pub(crate) fn decode_snapshot(mut bytes: &[u8]) -> Result<Self, MetadataDecodeError> {
+        let mut snapshot: TopologySnapshotPart =
+            codec::take_part(&mut bytes)?.require_kind(codec::SNAPSHOT)?.decode()?;
         let last = LogPosition { term: snapshot.last.0, index: snapshot.last.1 };
         let purged = Arc::new(std::mem::take(&mut snapshot.purged).into_iter().collect());
         let mut decoder = SnapshotDecoder {
             image: MetadataImage { purged, ..MetadataImage::default() },
             ..SnapshotDecoder::default()
         };
-        while !rest.is_empty() {
-            let (part, remaining) = raft_store::envelope_codec::split_first(rest)?;
-            decoder.decode_part(part)?;
-            rest = remaining;
+        while !bytes.is_empty() {
+            decoder.decode_part(codec::take_part(&mut bytes)?)?;
         }
         decoder.assemble(last, snapshot)
     }
@@ -198,37 +177,15 @@ impl AppliedMetadataState {
     }
 }
 
-/// Number of claims per snapshot part. A part can hold 14,000 claims of the maximum size.
-const CLAIMS_PER_PART: usize = 5_000;
-
-/// Number of security entries per snapshot part. A part can hold 250 entries of the maximum size.
-const SECURITY_ENTRIES_PER_PART: usize = 200;
-
-/// Number of topics whose attributes share one snapshot part. With labels of the maximum size, a part can
-/// hold 1,600.
-const TOPIC_ATTRIBUTES_PER_PART: usize = 1_000;
-
-/// Groups whose fields share one part of a snapshot. With the largest tables of losses, a part can hold 80.
-const GROUP_FIELDS_PER_PART: usize = 64;
-
-/// Weight at which a snapshot part of transactions is closed. Each partition and offset counts as one, plus
-/// one for each transaction and one for every 256 bytes of its id.
-const TRANSACTION_WEIGHT_PER_PART: usize = 20_000;
-
-fn append_transactions(transactions: &TransactionRegistry, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
-    let (mut part, mut weight) = (Vec::new(), 0);
-    for (id, transaction) in transactions.iter() {
-        part.push((id, &**transaction));
-        weight += 1 + id.len() / 256 + transaction.weight();
-        if weight >= TRANSACTION_WEIGHT_PER_PART {
-            bytes.extend(codec::encode(codec::TRANSACTIONS, &std::mem::take(&mut part))?);
-            weight = 0;
-        }
-    }
-    if !part.is_empty() {
-        bytes.extend(codec::encode(codec::TRANSACTIONS, &part)?);
-    }
-    Ok(())
+fn append_tagged_fields(image: &MetadataImage, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
+    let brokers = image.brokers.values().filter(|broker| !broker.tagged_fields.is_empty());
+    let brokers = brokers.map(|broker| (broker_key(broker.id), &broker.tagged_fields));
+    codec::append_list(codec::TAGGED_FIELDS, brokers, bytes)?;
+    let topics = image.topics.values().filter(|topic| !topic.attributes.is_empty());
+    let topics = topics.map(|topic| Ok((topic_key(topic.id), topic.attributes.to_fields()?)));
+    codec::append_list(codec::TAGGED_FIELDS, topics.collect::<Result<Vec<_>, CodecError>>()?, bytes)?;
+    let groups = image.group_fields.iter().map(|(id, fields)| (group_key(id), fields));
+    codec::append_list(codec::TAGGED_FIELDS, groups, bytes)
 }
 
 /// Returns the key under which a broker's tagged fields are stored. Keys consist of a type tag and the
@@ -264,59 +221,54 @@ struct SnapshotDecoder {
 }
 
 impl SnapshotDecoder {
-    fn decode_part(&mut self, part: &[u8]) -> Result<(), MetadataDecodeError> {
+    fn decode_part(&mut self, part: Envelope<'_>) -> Result<(), MetadataDecodeError> {
         let image = &mut self.image;
-        match codec::kind(part)? {
+        match part.kind {
             codec::STARTS => {
-                let starts: Vec<RegisteredBrokerStart> = codec::decode(codec::STARTS, part)?;
+                let starts: Vec<RegisteredBrokerStart> = part.decode()?;
                 Arc::make_mut(&mut image.starts)
                     .extend(starts.into_iter().map(|start| (start.broker, start)));
             }
             codec::TAGGED_FIELDS => {
-                self.tagged_fields
-                    .extend(codec::decode::<Vec<(Vec<u8>, TaggedFields)>>(codec::TAGGED_FIELDS, part)?);
+                self.tagged_fields.extend(part.decode::<Vec<(Vec<u8>, TaggedFields)>>()?);
             }
             codec::QUEUE => {
-                let stored: SerializedQueue = codec::decode(codec::QUEUE, part)?;
+                let stored: SerializedQueue = part.decode()?;
                 let queue = stored
                     .to_queue()
                     .map_err(|_| MetadataDecodeError::Inconsistent("invalid queue settings"))?;
                 Arc::make_mut(&mut image.queues).insert(stored.name, Arc::new(queue));
             }
             codec::SECURITY => {
-                let entries: Vec<(String, SecretText)> = codec::decode(codec::SECURITY, part)?;
+                let entries: Vec<(String, SecretText)> = part.decode()?;
                 Arc::make_mut(&mut image.security_entries).extend(entries);
             }
-            codec::FENCED_REPLICAS => {
-                image.fenced_replicas = Arc::new(codec::decode(codec::FENCED_REPLICAS, part)?)
-            }
+            codec::FENCED_REPLICAS => image.fenced_replicas = Arc::new(part.decode()?),
             codec::JOBS => {
-                let (jobs, removed): (Vec<Job>, _) = codec::decode(codec::JOBS, part)?;
+                let (jobs, removed): (Vec<Job>, _) = part.decode()?;
                 image.jobs = Arc::new(jobs.into_iter().map(|job| (job.number, Arc::new(job))).collect());
                 image.removed_brokers = Arc::new(removed);
             }
             codec::SCHEMAS => {
-                if !image.schemas.add_part(codec::decode(codec::SCHEMAS, part)?) {
+                if !image.schemas.add_part(part.decode()?) {
                     return Err(MetadataDecodeError::Inconsistent("a schema is duplicated or missing"));
                 }
             }
-            codec::MIRRORS => image.mirrors.add_part(codec::decode(codec::MIRRORS, part)?),
+            codec::MIRRORS => image.mirrors.add_part(part.decode()?),
             codec::GROUP_CONFIG => {
-                let (group, config) = codec::decode(codec::GROUP_CONFIG, part)?;
+                let (group, config) = part.decode()?;
                 Arc::make_mut(&mut image.group_configs).insert(group, config);
             }
             codec::CLAIMS => {
-                let claims: Vec<Claim> = codec::decode(codec::CLAIMS, part)?;
+                let claims: Vec<Claim> = part.decode()?;
                 Arc::make_mut(&mut image.claims)
                     .extend(claims.into_iter().map(|claim| (claim.resource.clone(), claim)));
             }
-            codec::REMOTE_STORAGE => {
-                image.remote_storage = Arc::new(codec::decode(codec::REMOTE_STORAGE, part)?)
-            }
+            codec::REMOTE_STORAGE => image.remote_storage = Arc::new(part.decode()?),
             codec::MIXED_GROUP => self.consumer_groups.decode_mixed_part(part)?,
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,
             codec::TRANSACTIONS => {
-                let stored: Vec<(String, TransactionMetadata)> = codec::decode(codec::TRANSACTIONS, part)?;
+                let stored: Vec<(String, TransactionMetadata)> = part.decode()?;
                 stored.into_iter().for_each(|(id, transaction)| image.transactions.put(&id, transaction));
             }
             _ => self.consumer_groups.decode_part(part)?,

@@ -381,4 +381,19 @@ mod tests {
             prop_assert!(bytes.is_empty() || PartitionTransactions::decode(&bytes).is_err());
         }
     }
+
+    #[test]
+    fn largest_chunks_decode() {
+        let mut state = PartitionTransactions::default();
+        for number in (1 << 40..).take(MAX_PER_ENVELOPE + 1) {
+            state.open.insert(
+                number,
+                OngoingTransaction { number, epoch: u16::MAX, first: Some(number), opened_ms: i64::MAX },
+            );
+            let aborted =
+                AbortedRange { producer: ProducerId(number), first: number, last: number, stable: number };
+            Arc::make_mut(&mut state.aborted).insert(number, aborted);
+        }
+        assert!(PartitionTransactions::decode(&state.encode()).unwrap() == state);
+    }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_store::envelope_codec::CodecError;
+use raft_store::envelope_codec::{CodecError, Envelope, PART_BYTES, fixed_width_size};
 use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, MemberId, PartitionIndex, TopicId};
 
@@ -14,10 +14,6 @@ use crate::group::{
 };
 use crate::metadata::storage::codec;
 use crate::metadata::storage::codec::MetadataDecodeError;
-
-/// Target size of a snapshot part, in bytes. A part is closed before an item would exceed this size. A larger
-/// item gets its own part.
-const MAX_PART_BYTES: usize = 4 << 20;
 
 /// Number of consecutive partitions whose offsets are stored in one block.
 const PARTITIONS_PER_BLOCK: u32 = 256;
@@ -38,13 +34,10 @@ struct GroupsSnapshotPart {
 }
 
 /// Appends the consumer groups to a snapshot. Appends nothing if there are no groups.
-///
-/// # Errors
-/// If a single group exceeds the maximum envelope size.
 pub(super) fn append(groups: &ConsumerGroupRegistry, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
     let mut writer = GroupsSnapshotWriter { part: GroupsSnapshotPart::default(), bytes: 0, snapshot };
     for (id, entry) in groups.all() {
-        writer.reserve(entry.group.bytes())?;
+        writer.reserve(fixed_width_size(&(id, &entry.group)))?;
         writer.part.groups.push((id.clone(), Group::clone(&entry.group)));
         for (topic, topic_offsets) in &entry.offsets {
             let topic_offsets: Vec<(&PartitionIndex, &OffsetAndMetadata)> = topic_offsets.iter().collect();
@@ -52,12 +45,13 @@ pub(super) fn append(groups: &ConsumerGroupRegistry, snapshot: &mut Vec<u8>) -> 
                 left.0 / PARTITIONS_PER_BLOCK == right.0 / PARTITIONS_PER_BLOCK
             };
             for block in topic_offsets.chunk_by(in_same_block) {
-                writer.reserve(block.iter().map(|(_, committed)| committed.bytes()).sum())?;
                 let offsets = block
                     .iter()
                     .map(|(index, committed)| (**index, OffsetAndMetadata::clone(committed)))
                     .collect();
-                writer.part.offsets.push(SnapshotOffsetBlock { group: id.clone(), topic: *topic, offsets });
+                let block = SnapshotOffsetBlock { group: id.clone(), topic: *topic, offsets };
+                writer.reserve(fixed_width_size(&block))?;
+                writer.part.offsets.push(block);
             }
         }
     }
@@ -65,33 +59,16 @@ pub(super) fn append(groups: &ConsumerGroupRegistry, snapshot: &mut Vec<u8>) -> 
 }
 
 /// Appends the members that use Kafka's classic group protocol, with several groups per part.
-///
-/// # Errors
-/// If a single group exceeds the maximum envelope size.
 pub(super) fn append_classic(
     groups: &ConsumerGroupRegistry,
     snapshot: &mut Vec<u8>,
 ) -> Result<(), CodecError> {
-    let mut part: Vec<(&GroupId, &ClassicGroup)> = Vec::new();
-    let mut bytes = 0;
     let classic = groups.all().iter().filter_map(|(id, entry)| Some((id, entry.classic.as_deref()?)));
-    for (id, group) in classic {
-        let group_bytes = id.0.len() + group.bytes();
-        if bytes + group_bytes > MAX_PART_BYTES && !part.is_empty() {
-            snapshot.extend(codec::encode(codec::CLASSIC, &part)?);
-            part.clear();
-            bytes = 0;
-        }
-        bytes += group_bytes;
-        part.push((id, group));
-    }
-    if !part.is_empty() {
-        snapshot.extend(codec::encode(codec::CLASSIC, &part)?);
-    }
+    codec::append_list(codec::CLASSIC, classic, snapshot)?;
     for (id, entry) in groups.all() {
         let members: Vec<(MemberId, &ClassicMembership)> = entry.group.classic_members().collect();
         if !members.is_empty() {
-            snapshot.extend(codec::encode(codec::MIXED_GROUP, &(id, members))?);
+            codec::append(codec::MIXED_GROUP, &(id, members), snapshot)?;
         }
     }
     Ok(())
@@ -107,7 +84,7 @@ struct GroupsSnapshotWriter<'a> {
 impl GroupsSnapshotWriter<'_> {
     /// Accounts for the next item, and flushes the current part first if the item would not fit.
     fn reserve(&mut self, item_bytes: usize) -> Result<(), CodecError> {
-        if self.bytes + item_bytes > MAX_PART_BYTES {
+        if self.bytes + item_bytes > PART_BYTES {
             self.flush()?;
         }
         self.bytes += item_bytes;
@@ -118,7 +95,7 @@ impl GroupsSnapshotWriter<'_> {
         let part = std::mem::take(&mut self.part);
         self.bytes = 0;
         if part != GroupsSnapshotPart::default() {
-            self.snapshot.extend(codec::encode(codec::GROUPS, &part)?);
+            codec::append(codec::GROUPS, &part, self.snapshot)?;
         }
         Ok(())
     }
@@ -134,8 +111,8 @@ pub(super) struct GroupsSnapshotDecoder {
 
 impl GroupsSnapshotDecoder {
     /// Decodes one envelope of groups and offsets.
-    pub(super) fn decode_part(&mut self, envelope: &[u8]) -> Result<(), MetadataDecodeError> {
-        let part: GroupsSnapshotPart = codec::decode(codec::GROUPS, envelope)?;
+    pub(super) fn decode_part(&mut self, envelope: Envelope<'_>) -> Result<(), MetadataDecodeError> {
+        let part: GroupsSnapshotPart = envelope.require_kind(codec::GROUPS)?.decode()?;
         for (id, group) in part.groups {
             if self.groups.insert(id, group).is_some() {
                 return Err(MetadataDecodeError::Inconsistent("duplicate consumer group"));
@@ -154,15 +131,14 @@ impl GroupsSnapshotDecoder {
     }
 
     /// Decodes one envelope of members that use the classic group protocol.
-    pub(super) fn decode_classic_part(&mut self, envelope: &[u8]) -> Result<(), MetadataDecodeError> {
-        self.classic.extend(codec::decode::<Vec<(GroupId, ClassicGroup)>>(codec::CLASSIC, envelope)?);
+    pub(super) fn decode_classic_part(&mut self, envelope: Envelope<'_>) -> Result<(), MetadataDecodeError> {
+        self.classic.extend(envelope.decode::<Vec<(GroupId, ClassicGroup)>>()?);
         Ok(())
     }
 
     /// Decodes the classic members of a mixed group, which an earlier part contains.
-    pub(super) fn decode_mixed_part(&mut self, envelope: &[u8]) -> Result<(), MetadataDecodeError> {
-        let (group, members): (GroupId, Vec<(MemberId, ClassicMembership)>) =
-            codec::decode(codec::MIXED_GROUP, envelope)?;
+    pub(super) fn decode_mixed_part(&mut self, envelope: Envelope<'_>) -> Result<(), MetadataDecodeError> {
+        let (group, members): (GroupId, Vec<(MemberId, ClassicMembership)>) = envelope.decode()?;
         for (id, classic) in members {
             let member = self.groups.get_mut(&group).and_then(|group| group.members.get_mut(&id));
             let member =

@@ -15,9 +15,9 @@ fn claims_round_trip_in_a_stable_format() {
     applied.state.apply(index, &Command::ClaimResources(batch("o", 0..5_001))).unwrap();
     let bytes = applied.encode_snapshot().unwrap();
     assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
-    let (first_part, _) = raft_store::envelope_codec::split_first(&bytes[before.len()..]).unwrap();
-    assert_eq!(codec::kind(first_part).unwrap(), 21);
-    assert!(bytes.ends_with(b"\x01\x03\x06005000\x01o\x00"));
+    let part = codec::take_part(&mut &bytes[before.len()..]).unwrap();
+    assert_eq!((part.kind, part.decode::<Vec<Claim>>().unwrap().len()), (21, 5_001));
+    assert!(bytes.ends_with(b"\x03\x06005000\x01o\x00"));
     applied.state.apply(index, &Command::ReleaseResources(batch("o", 0..5_001))).unwrap();
     assert_eq!(applied.encode_snapshot().unwrap(), before);
 

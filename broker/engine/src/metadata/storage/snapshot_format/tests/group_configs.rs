@@ -24,7 +24,7 @@ fn group_configs_round_trip_in_a_stable_format() {
     applied.state.apply(index, &command).unwrap();
     let bytes = applied.encode_snapshot().unwrap();
     assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
-    assert_eq!(codec::kind(&bytes[before.len()..]).unwrap(), 19);
+    assert_eq!(codec::take_part(&mut &bytes[before.len()..]).unwrap().kind, 19);
     assert!(bytes.ends_with(b"\x01x\x01\x1ashare.delivery.count.limit\x017"));
     let entry = encode_commands(&[command]).unwrap();
     assert!(entry.ends_with(b"\x2a\x01x\x00\x01\x1ashare.delivery.count.limit\x017\x00"), "{entry:?}");
