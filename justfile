@@ -222,6 +222,12 @@ tiered-storage-test *SCENARIOS:
     cargo build --locked --bin altair --bin altair-cli
     bash .ci/tiered-storage "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" scenarios {{SCENARIOS}}
 
+# Damage every kind of file of a broker in every way: `just damage-matrix`, `just damage-matrix plain:behind:wal`.
+[group('full')]
+damage-matrix *ARGS:
+    cargo build --release --locked --bin altair
+    bash .ci/damage-matrix "${CARGO_TARGET_DIR:-target}/damage-matrix" "${CARGO_TARGET_DIR:-target}/release" {{ARGS}}
+
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
 [group('full')]
 kafka-suites:
