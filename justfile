@@ -105,7 +105,7 @@ verify:
 test:
     bash .ci/run only tests
 
-# Run the simulator seeds and the mutant that the commit hash selects.
+# Run the simulator seeds that the commit hash selects, and the cheap mutants.
 [group('submission')]
 sim-ci:
     bash .ci/run only simulator determinism mutants
