@@ -217,6 +217,29 @@ async fn idempotent_producer_continues_after_topic_is_recreated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batch_is_a_duplicate_only_if_its_records_are_the_same() {
+    const UNKNOWN_PRODUCER_ID: (i16, i64) = (59, -1);
+    let broker = start_with(support::config()).await;
+    broker.topic("orders", 1).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    let mut response = client.call(INIT_PRODUCER_ID, 0, &[0xff, 0xff, 0, 0, 0, 0]).await;
+    response.advance(4 + 2);
+    let id = ProducerId(response.get_u64());
+    for (step, epoch, sequence, value, compression, expected) in [
+        ("first attempt", 0, 0, "a", Compression::None, (0, 0)),
+        ("recompressed retry", 0, 0, "a", Compression::Zstd, (0, 0)),
+        ("reused sequence", 0, 0, "x", Compression::None, UNKNOWN_PRODUCER_ID),
+        ("batch behind the rejected one", 0, 1, "y", Compression::None, UNKNOWN_PRODUCER_ID),
+        ("late retry", 0, 0, "a", Compression::Lz4, (0, 0)),
+        ("new epoch", 1, 0, "x", Compression::None, (0, 1)),
+    ] {
+        let mut records = batch(&[value], compression);
+        set_producer(&mut records, id, epoch, sequence);
+        assert_eq!(client.produce("orders", 0, -1, &records).await, expected, "{step}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_acks_0_produce_closes_the_connection() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;

@@ -182,7 +182,8 @@ pub use engine::metadata::image::BrokerState;
 pub use engine::metadata::secret_text::SecretText;
 pub use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate};
 pub use engine::partition::{
-    Acks, FetchResult, Isolation, KeyCondition, OffsetSpec, ProduceReceipt, ProducerDescription,
+    Acks, ContentChecksum, FetchResult, Isolation, KeyCondition, OffsetSpec, ProduceReceipt,
+    ProducerDescription, is_sequence_conflict,
 };
 pub use engine::security::{
     ADMIN_ROLE, AclOperation, AclRule, AuthorizationDecision, HostPattern, OidcIssuer, OidcIssuerConfig,

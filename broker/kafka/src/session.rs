@@ -1,6 +1,7 @@
 //! Per-connection session state: the client's identity and the progress of its SASL exchange.
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use api::{Api, ConnectionAuth, ConnectionTlsInfo, PresentedCredentials, Principal};
@@ -21,6 +22,8 @@ pub(crate) struct KafkaConnectionSession {
     connection: Arc<ConnectionAuth>,
     state: Mutex<SaslSessionState>,
     pub(crate) order: ConnectionOrderState,
+    /// True if the client has identified itself as librdkafka or one of Confluent's wrappers.
+    pub(crate) is_librdkafka: AtomicBool,
     /// Closes the fetch sessions of this connection when it ends.
     pub(crate) fetch_owner: OnceLock<FetchSessionOwner>,
     /// Closes the share sessions of this connection when it ends.
@@ -52,6 +55,7 @@ impl KafkaConnectionSession {
             connection,
             state: Mutex::default(),
             order: ConnectionOrderState::default(),
+            is_librdkafka: AtomicBool::new(false),
             fetch_owner: OnceLock::new(),
             share_owner: OnceLock::new(),
         }

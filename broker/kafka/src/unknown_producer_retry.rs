@@ -106,7 +106,11 @@ pub(crate) async fn produce_with_retry(
 
 /// Returns true if the partition rejected a batch because it has no state for the producer.
 fn needs_adoption(outcome: &PartitionProduceOutcome) -> bool {
-    matches!(&outcome.result, Err(error) if error.code == ErrorCode::UnknownProducer && !is_unmapped_producer(error))
+    outcome.result.as_ref().is_err_and(|error| {
+        error.code == ErrorCode::UnknownProducer
+            && !is_unmapped_producer(error)
+            && !api::is_sequence_conflict(error)
+    })
 }
 
 /// Adds the partitions to the transaction `id`, starting it if necessary. Does nothing if `id` is `None` or

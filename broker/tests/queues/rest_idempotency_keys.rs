@@ -114,6 +114,21 @@ async fn routed_records_are_marked_as_internal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delayed_record_is_stored_although_other_records_have_used_its_internal_key() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    for partition in 0..wire::limits::SCHEDULE_PARTITIONS {
+        assert_eq!(send(&broker, ("t", false), &format!("due:{partition}@0"), "a=1").await, "written");
+    }
+    run_ok(&broker, "produce t delayed --delay 1ms").await;
+    super::rest::wait_for(http(&broker), "topics/t/messages?from=-1", |page| {
+        page["messages"][0]["value"] == "delayed"
+    })
+    .await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn atomic_batches_keep_their_trace_context() {
     let broker = start().await;
     broker.topic("t", 1).await;

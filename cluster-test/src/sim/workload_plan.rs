@@ -82,7 +82,7 @@ impl WorkloadPlan {
                 member_spec(Duration::ZERO),
                 member_spec(Duration::from_millis(pick(random, &[3_000, 6_000, 12_000]))),
             ],
-            raw_writers: vec![RawWriterSpec::default()],
+            raw_writers: vec![RawWriterSpec { reuse_sequence_after: Some(10), ..RawWriterSpec::default() }],
             ..ClientMachineWorkers::default()
         };
         let mut machines = vec![first, second];

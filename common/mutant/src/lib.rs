@@ -88,6 +88,8 @@ mutants! {
     SequenceGapAccepted = "sequence-gap-accepted", violates "C7 reordered or duplicated batches":
         "a batch of a known producer is appended with any sequence number, unless it is a tracked \
          duplicate";
+    ContentNotCompared = "content-not-compared", violates "I16 a different batch is acknowledged as a duplicate":
+        "a batch with the sequence numbers of a tracked batch is a duplicate whatever its records are";
     EpochOfReplica = "epoch-of-replica", violates "I6 bytes differ between replicas":
         "batches are stamped with the epoch that the replica has published";
     InstallWithoutCheckpoint = "install-without-checkpoint", violates "I7 installed snapshot lost":

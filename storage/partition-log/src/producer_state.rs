@@ -3,6 +3,10 @@
 //! This is replicated state: it changes only when entries are applied, and the same entries produce the same
 //! state (I8).
 //!
+//! **Invariant (I16):** a batch is a duplicate only if its content is the same. Equal producer ids and sequence
+//! numbers do not prove that: a client restarts at sequence 0 when a topic gets a new name, and a restored cluster
+//! issues the same ids again.
+//!
 //! Most producers write a single batch to a partition and never return, so the table is optimised for that
 //! case: such a producer uses 48 bytes. Each flush takes a copy-on-write snapshot of the table.
 
@@ -13,6 +17,8 @@ use std::sync::Arc;
 use mutant::Mutant;
 use wire::ids::{Offset, ProducerId};
 use wire::record::ProducerStamp;
+
+use crate::content_checksum::ContentChecksum;
 
 /// Number of recent batches tracked per producer, and therefore the maximum that a producer may have in
 /// flight. Kafka tracks five, which is too few to saturate a disk with 64 KiB batches.
@@ -51,17 +57,45 @@ pub enum SequenceCheckResult {
     },
     /// The producer is unknown, and this is not its first batch.
     UnknownProducer,
+    /// This batch, or an earlier one in the same epoch, reuses the sequence numbers of different records. Call
+    /// [`ProducerStateTable::record_conflict`].
+    Conflict,
 }
 
 /// The sequence range and base offset of a recently appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerBatchSequenceRange {
-    /// Sequence number of the first record.
-    pub first_sequence: u32,
+    /// The batch's [`ContentChecksum`], which covers its first sequence number. For a batch without one, the
+    /// first sequence number itself.
+    pub fingerprint: u32,
     /// Sequence number of the last record.
     pub last_sequence: u32,
     /// Offset of the first record.
     pub base_offset: Offset,
+}
+
+impl ProducerBatchSequenceRange {
+    /// Compares this batch with a new one in the same epoch. Returns `None` if they are unrelated.
+    fn compare(
+        &self,
+        stamp: &ProducerStamp,
+        checksum: Option<ContentChecksum>,
+    ) -> Option<SequenceCheckResult> {
+        if self.last_sequence != stamp.last_sequence {
+            return None;
+        }
+        let duplicate = SequenceCheckResult::Duplicate { base_offset: self.base_offset };
+        match (ContentChecksum::from_bits(self.fingerprint), checksum) {
+            (None, _) => (self.fingerprint == stamp.first_sequence).then_some(duplicate),
+            (Some(stored), Some(sent))
+                if stored != sent && !mutant::is_active(Mutant::ContentNotCompared) =>
+            {
+                Some(SequenceCheckResult::Conflict)
+            }
+            // A new leader sends no checksum until it learns that the feature level was raised.
+            (Some(_), _) => Some(duplicate),
+        }
+    }
 }
 
 /// State of one producer.
@@ -69,6 +103,8 @@ pub struct ProducerBatchSequenceRange {
 pub struct ProducerEntry {
     /// The producer's latest epoch.
     pub epoch: u16,
+    /// True if that epoch accepts no new batches. See [`ProducerStateTable::record_conflict`].
+    pub has_conflict: bool,
     /// Append time of the producer's last batch, in Unix milliseconds.
     pub last_append_ms: i64,
     /// The most recent batches in that epoch, oldest first: between one and [`MAX_TRACKED_BATCHES`].
@@ -151,13 +187,18 @@ pub struct ProducerStateTable {
 }
 
 impl ProducerStateTable {
-    /// Checks a batch's epoch and sequence numbers without changing any state.
+    /// Checks a batch's epoch, sequence numbers and content without changing any state.
     #[must_use]
-    pub fn check(&self, stamp: &ProducerStamp) -> SequenceCheckResult {
+    pub fn check(&self, stamp: &ProducerStamp, checksum: Option<ContentChecksum>) -> SequenceCheckResult {
         let Some(existing) = self.get(stamp.id.0) else {
-            let is_first = stamp.first_sequence == 0 || has_checksum(stamp.id.0, stamp.epoch);
+            let is_first = stamp.first_sequence == 0
+                || has_checksum(stamp.id.0, stamp.epoch)
+                || is_internal(stamp.id.0, stamp.epoch);
             return if is_first { SequenceCheckResult::Append } else { SequenceCheckResult::UnknownProducer };
         };
+        if is_internal(stamp.id.0, stamp.epoch) && stamp.first_sequence != 0 {
+            return check_internal_key(stamp, existing);
+        }
         if stamp.id.0 >= ProducerStamp::FIRST_KEY_ID && (stamp.epoch, existing.epoch) != (0, 0) {
             return check_idempotency_key(stamp, existing);
         }
@@ -167,16 +208,18 @@ impl ProducerStateTable {
         if stamp.epoch > existing.epoch {
             return check_first_of_epoch(stamp);
         }
-        let same_sequences = |batch: &&ProducerBatchSequenceRange| {
-            batch.first_sequence == stamp.first_sequence && batch.last_sequence == stamp.last_sequence
-        };
-        if let Some(batch) = existing.batches.iter().rev().find(same_sequences) {
-            return SequenceCheckResult::Duplicate { base_offset: batch.base_offset };
+        let compared = existing.batches.iter().rev().find_map(|batch| batch.compare(stamp, checksum));
+        if let Some(duplicate @ SequenceCheckResult::Duplicate { .. }) = compared {
+            return duplicate;
+        }
+        if existing.has_conflict {
+            return SequenceCheckResult::Conflict;
         }
         match existing.batches.last() {
             Some(last) if stamp.first_sequence == increment_sequence(last.last_sequence) => {
                 SequenceCheckResult::Append
             }
+            Some(_) if compared.is_some() => SequenceCheckResult::Conflict,
             Some(_) if mutant::is_active(Mutant::SequenceGapAccepted) => SequenceCheckResult::Append,
             Some(last) => {
                 SequenceCheckResult::OutOfOrder { expected: increment_sequence(last.last_sequence) }
@@ -187,11 +230,22 @@ impl ProducerStateTable {
 
     /// Records a batch that was appended at `base_offset` at `time_ms`. [`ProducerStateTable::check`] must have
     /// returned [`SequenceCheckResult::Append`].
-    pub fn record(&mut self, stamp: &ProducerStamp, base_offset: Offset, time_ms: i64) {
-        let (first_sequence, last_sequence) = (stamp.first_sequence, stamp.last_sequence);
-        let batch = ProducerBatchSequenceRange { first_sequence, last_sequence, base_offset };
-        let new_entry =
-            || ProducerEntry { epoch: stamp.epoch, last_append_ms: time_ms, batches: batch.into() };
+    pub fn record(
+        &mut self,
+        stamp: &ProducerStamp,
+        checksum: Option<ContentChecksum>,
+        base_offset: Offset,
+        time_ms: i64,
+    ) {
+        let fingerprint = checksum.map_or(stamp.first_sequence, ContentChecksum::to_bits);
+        let batch =
+            ProducerBatchSequenceRange { fingerprint, last_sequence: stamp.last_sequence, base_offset };
+        let new_entry = || ProducerEntry {
+            epoch: stamp.epoch,
+            has_conflict: false,
+            last_append_ms: time_ms,
+            batches: batch.into(),
+        };
         let internal = is_internal(stamp.id.0, stamp.epoch);
         let chunk = self.chunk_mut(stamp.id.0);
         match chunk.binary_search_by_key(&stamp.id.0, |(id, _)| *id) {
@@ -201,7 +255,9 @@ impl ProducerStateTable {
                     entry.last_append_ms = time_ms;
                     entry.batches.push(batch);
                 } else {
+                    let was_internal = is_internal(stamp.id.0, entry.epoch);
                     *entry = new_entry();
+                    self.internal_len = self.internal_len + usize::from(internal) - usize::from(was_internal);
                 }
             }
             Err(index) => {
@@ -216,6 +272,18 @@ impl ProducerStateTable {
         }
     }
 
+    /// Rejects all new batches in a producer's current epoch, after [`SequenceCheckResult::Conflict`].
+    ///
+    /// A batch that is in flight behind the rejected one can have the expected sequence number. Appending it would
+    /// reorder the records, and librdkafka would take its acknowledgement as proof that the rejected batch is stored.
+    pub fn record_conflict(&mut self, producer: ProducerId) {
+        if self.get(producer.0).is_some()
+            && let Some((_, entry)) = self.chunk_mut(producer.0).iter_mut().find(|(id, _)| *id == producer.0)
+        {
+            entry.has_conflict = true;
+        }
+    }
+
     /// Registers an unknown producer so that its next batch is expected to start at sequence number
     /// `next_sequence`. A known producer is left unchanged.
     pub fn adopt(&mut self, (id, epoch): (ProducerId, u16), next_sequence: u32, end: Offset, time_ms: i64) {
@@ -227,7 +295,7 @@ impl ProducerStateTable {
                 first_sequence: next_sequence,
                 last_sequence: decrement_sequence(next_sequence),
             };
-            self.record(&stamp, end, time_ms);
+            self.record(&stamp, None, end, time_ms);
         }
     }
 
@@ -344,6 +412,16 @@ fn has_checksum(id: u64, epoch: u16) -> bool {
     id >= ProducerStamp::FIRST_KEY_ID && epoch == ProducerStamp::CHECKSUM_KEY_EPOCH
 }
 
+/// Checks an internal write whose first sequence number is a checksum of its source record. The key names the
+/// source's offset, which can hold another record after an unclean recovery. That record is appended, because the
+/// writer has no other key to retry with. A batch that was written without a checksum matches any record.
+fn check_internal_key(stamp: &ProducerStamp, existing: &ProducerEntry) -> SequenceCheckResult {
+    match existing.batches.iter().find(|batch| [0, stamp.first_sequence].contains(&batch.fingerprint)) {
+        Some(batch) => SequenceCheckResult::Duplicate { base_offset: batch.base_offset },
+        None => SequenceCheckResult::Append,
+    }
+}
+
 /// Checks a batch whose idempotency key is already known. The two attempts can have different epochs if the
 /// feature level was raised between them; in that case only their record counts can be compared.
 fn check_idempotency_key(stamp: &ProducerStamp, existing: &ProducerEntry) -> SequenceCheckResult {
@@ -351,13 +429,12 @@ fn check_idempotency_key(stamp: &ProducerStamp, existing: &ProducerEntry) -> Seq
     let is_same = |batch: &&ProducerBatchSequenceRange| {
         let same_start =
             match (has_checksum(stamp.id.0, stamp.epoch), has_checksum(stamp.id.0, existing.epoch)) {
-                (true, true) => stamp.first_sequence == batch.first_sequence,
-                (true, false) => true,
+                (true, true) => stamp.first_sequence == batch.fingerprint,
+                (true, false) => batch.fingerprint == 0,
                 (false, _) => stamp.first_sequence == 0,
             };
         same_start
-            && span(stamp.first_sequence, stamp.last_sequence)
-                == span(batch.first_sequence, batch.last_sequence)
+            && span(stamp.first_sequence, stamp.last_sequence) == span(batch.fingerprint, batch.last_sequence)
     };
     match existing.batches.first().filter(is_same) {
         Some(batch) => SequenceCheckResult::Duplicate { base_offset: batch.base_offset },
@@ -399,18 +476,18 @@ mod tests {
         let mut state = ProducerStateTable::default();
         let producer = (stamp(0, 0, 0).id, 0);
         state.adopt(producer, 7, Offset(40), 1);
-        assert_eq!(state.check(&stamp(0, 7, 9)), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(0, 7, 9), None), SequenceCheckResult::Append);
         assert_eq!(
-            state.check(&stamp(0, 6, 6)),
+            state.check(&stamp(0, 6, 6), None),
             SequenceCheckResult::OutOfOrder { expected: 7 },
             "the batch should not be treated as a duplicate"
         );
-        state.record(&stamp(0, 7, 9), Offset(40), 2);
+        state.record(&stamp(0, 7, 9), None, Offset(40), 2);
         state.adopt(producer, 3, Offset(43), 3);
-        assert_eq!(state.check(&stamp(0, 10, 10)), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(0, 10, 10), None), SequenceCheckResult::Append);
         state = ProducerStateTable::default();
         state.adopt(producer, 0, Offset(0), 1);
-        assert_eq!(state.check(&stamp(0, 0, 0)), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(0, 0, 0), None), SequenceCheckResult::Append);
     }
 
     fn stamp(epoch: u16, first_sequence: u32, last_sequence: u32) -> ProducerStamp {
@@ -422,8 +499,8 @@ mod tests {
         let mut state = ProducerStateTable::default();
         for n in 0..batches {
             let stamp = stamp(3, 2 * n, 2 * n + 1);
-            assert_eq!(state.check(&stamp), SequenceCheckResult::Append);
-            state.record(&stamp, Offset(100 + u64::from(2 * n)), i64::from(n));
+            assert_eq!(state.check(&stamp, None), SequenceCheckResult::Append);
+            state.record(&stamp, None, Offset(100 + u64::from(2 * n)), i64::from(n));
         }
         state
     }
@@ -431,9 +508,9 @@ mod tests {
     #[test]
     fn unknown_producer_must_start_at_sequence_zero() {
         let state = ProducerStateTable::default();
-        assert_eq!(state.check(&stamp(0, 0, 4)), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(9, 0, 4)), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(0, 1, 4)), SequenceCheckResult::UnknownProducer);
+        assert_eq!(state.check(&stamp(0, 0, 4), None), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(9, 0, 4), None), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(0, 1, 4), None), SequenceCheckResult::UnknownProducer);
     }
 
     #[test]
@@ -442,44 +519,79 @@ mod tests {
         for n in 2..18 {
             let base_offset = Offset(100 + u64::from(2 * n));
             assert_eq!(
-                state.check(&stamp(3, 2 * n, 2 * n + 1)),
+                state.check(&stamp(3, 2 * n, 2 * n + 1), None),
                 SequenceCheckResult::Duplicate { base_offset }
             );
         }
-        assert_eq!(state.check(&stamp(3, 2, 3)), SequenceCheckResult::OutOfOrder { expected: 36 });
-        assert_eq!(state.check(&stamp(3, 34, 34)), SequenceCheckResult::OutOfOrder { expected: 36 });
+        assert_eq!(state.check(&stamp(3, 2, 3), None), SequenceCheckResult::OutOfOrder { expected: 36 });
+        assert_eq!(state.check(&stamp(3, 34, 34), None), SequenceCheckResult::OutOfOrder { expected: 36 });
+    }
+
+    #[test]
+    fn different_content_closes_the_epoch_but_retries_are_still_recognized() {
+        let [stored, other] = [u32::MAX, 1 << 31].map(ContentChecksum::from_bits);
+        let duplicate = |offset| SequenceCheckResult::Duplicate { base_offset: Offset(offset) };
+        let mut state = state_with_batches(1);
+        state.record(&stamp(3, 2, 3), stored, Offset(102), 1);
+        assert_eq!(state.check(&stamp(3, 0, 1), other), duplicate(100), "stored without a checksum");
+        assert_eq!(state.check(&stamp(3, 2, 3), None), duplicate(102), "retried without a checksum");
+        for reused in [stamp(3, 2, 3), stamp(3, 0, 3)] {
+            assert_eq!(state.check(&reused, other), SequenceCheckResult::Conflict);
+        }
+        state.record_conflict(ProducerId(7));
+        assert_eq!(state.check(&stamp(3, 4, 4), other), SequenceCheckResult::Conflict);
+        assert_eq!(state.check(&stamp(3, 2, 3), stored), duplicate(102));
+        for next in [stamp(4, 0, 0), stamp(4, 1, 1)] {
+            assert_eq!(state.check(&next, other), SequenceCheckResult::Append);
+            state.record(&next, other, Offset(104), 2);
+        }
+    }
+
+    #[test]
+    fn internal_key_stores_each_source_record_once() {
+        let source = |number, checksum| key(number, ProducerStamp::INTERNAL_KEY_EPOCH, checksum, checksum);
+        let duplicate = |offset| SequenceCheckResult::Duplicate { base_offset: Offset(offset) };
+        let mut state = ProducerStateTable::default();
+        let client = key(0, ProducerStamp::CHECKSUM_KEY_EPOCH, 5, 5);
+        for (offset, stamp) in (0..).zip([client, source(0, 8), source(0, 9), source(1, 0)]) {
+            assert_eq!(state.check(&stamp, None), SequenceCheckResult::Append);
+            state.record(&stamp, None, Offset(offset), 1);
+        }
+        let retries = [source(0, 8), source(0, 9), source(0, 0), source(1, 8)];
+        assert_eq!(retries.map(|retry| state.check(&retry, None)), [1, 2, 1, 3].map(duplicate));
+        assert_eq!(state.internal_len(), 2);
     }
 
     #[test]
     fn sequence_gap_is_out_of_order() {
         assert_eq!(
-            state_with_batches(2).check(&stamp(3, 5, 5)),
+            state_with_batches(2).check(&stamp(3, 5, 5), None),
             SequenceCheckResult::OutOfOrder { expected: 4 }
         );
-        assert_eq!(state_with_batches(2).check(&stamp(3, 4, 4)), SequenceCheckResult::Append);
+        assert_eq!(state_with_batches(2).check(&stamp(3, 4, 4), None), SequenceCheckResult::Append);
     }
 
     #[test]
     fn older_epoch_is_fenced_and_newer_epoch_starts_at_zero() {
         let mut state = state_with_batches(2);
-        assert_eq!(state.check(&stamp(2, 4, 4)), SequenceCheckResult::Fenced { current: 3 });
-        assert_eq!(state.check(&stamp(4, 4, 4)), SequenceCheckResult::OutOfOrder { expected: 0 });
-        assert_eq!(state.check(&stamp(4, 0, 1)), SequenceCheckResult::Append);
-        state.record(&stamp(4, 0, 1), Offset(200), 9);
+        assert_eq!(state.check(&stamp(2, 4, 4), None), SequenceCheckResult::Fenced { current: 3 });
+        assert_eq!(state.check(&stamp(4, 4, 4), None), SequenceCheckResult::OutOfOrder { expected: 0 });
+        assert_eq!(state.check(&stamp(4, 0, 1), None), SequenceCheckResult::Append);
+        state.record(&stamp(4, 0, 1), None, Offset(200), 9);
         // In a new epoch, a sequence of the old epoch is not a duplicate.
-        assert_eq!(state.check(&stamp(4, 2, 3)), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(3, 2, 3)), SequenceCheckResult::Fenced { current: 4 });
+        assert_eq!(state.check(&stamp(4, 2, 3), None), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(3, 2, 3), None), SequenceCheckResult::Fenced { current: 4 });
     }
 
     #[test]
     fn sequences_wrap_at_i32_max() {
         let mut state = ProducerStateTable::default();
-        state.record(&stamp(0, SEQUENCE_MAX - 1, SEQUENCE_MAX), Offset(1), 0);
-        assert_eq!(state.check(&stamp(0, 0, 3)), SequenceCheckResult::Append);
+        state.record(&stamp(0, SEQUENCE_MAX - 1, SEQUENCE_MAX), None, Offset(1), 0);
+        assert_eq!(state.check(&stamp(0, 0, 3), None), SequenceCheckResult::Append);
         let mut state = ProducerStateTable::default();
-        state.record(&stamp(0, SEQUENCE_MAX, 1), Offset(1), 0);
-        assert_eq!(state.check(&stamp(0, 2, 3)), SequenceCheckResult::Append);
-        assert_eq!(state.check(&stamp(0, 0, 3)), SequenceCheckResult::OutOfOrder { expected: 2 });
+        state.record(&stamp(0, SEQUENCE_MAX, 1), None, Offset(1), 0);
+        assert_eq!(state.check(&stamp(0, 2, 3), None), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(0, 0, 3), None), SequenceCheckResult::OutOfOrder { expected: 2 });
     }
 
     #[test]
@@ -497,10 +609,10 @@ mod tests {
         let mut state = ProducerStateTable::default();
         let stamp_for = |id| ProducerStamp { id: ProducerId(id), ..stamp(0, 0, 0) };
         for id in 0..10 * IDS_PER_CHUNK {
-            state.record(&stamp_for(id), Offset(id), 5);
+            state.record(&stamp_for(id), None, Offset(id), 5);
         }
         let copy = state.clone();
-        state.record(&stamp_for(3 * IDS_PER_CHUNK), Offset(9), 6);
+        state.record(&stamp_for(3 * IDS_PER_CHUNK), None, Offset(9), 6);
         let shared = |(original, cloned): (&Arc<ProducerEntryChunk>, &Arc<ProducerEntryChunk>)| {
             Arc::ptr_eq(original, cloned)
         };
@@ -517,7 +629,7 @@ mod tests {
         let limit = u64::try_from(PRODUCERS_MAX).unwrap();
         for id in 0..=limit {
             let stamp = ProducerStamp { id: ProducerId(id), ..stamp(0, 0, 0) };
-            state.record(&stamp, Offset(id), 5);
+            state.record(&stamp, None, Offset(id), 5);
         }
         assert_eq!(state.len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
         assert_eq!(state.iter().next().unwrap().0, ProducerId(limit / 16));
@@ -532,9 +644,9 @@ mod tests {
     fn internal_keys_do_not_evict_clients() {
         let mut state = ProducerStateTable::default();
         let clients = [stamp(1, 0, 0), key(0, 0, 0, 0), key(1, ProducerStamp::CHECKSUM_KEY_EPOCH, 9, 9)];
-        clients.iter().for_each(|client| state.record(client, Offset(3), 1));
+        clients.iter().for_each(|client| state.record(client, None, Offset(3), 1));
         for number in (2..).take(PRODUCERS_MAX + 1) {
-            state.record(&key(number, ProducerStamp::INTERNAL_KEY_EPOCH, 0, 0), Offset(number), 2);
+            state.record(&key(number, ProducerStamp::INTERNAL_KEY_EPOCH, 0, 0), None, Offset(number), 2);
         }
         assert_eq!(state.internal_len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
         let mut restored = ProducerStateTable::default();
@@ -544,7 +656,7 @@ mod tests {
         state.expire_internal(3);
         assert_eq!((state.len(), state.internal_len()), (clients.len(), 0));
         for client in clients {
-            assert_eq!(state.check(&client), SequenceCheckResult::Duplicate { base_offset: Offset(3) });
+            assert_eq!(state.check(&client, None), SequenceCheckResult::Duplicate { base_offset: Offset(3) });
         }
     }
 
@@ -553,9 +665,9 @@ mod tests {
         let (internal, checksum) = (ProducerStamp::INTERNAL_KEY_EPOCH, ProducerStamp::CHECKSUM_KEY_EPOCH);
         let retry = |first: ProducerStamp, second: ProducerStamp| {
             let mut state = ProducerStateTable::default();
-            assert_eq!(state.check(&first), SequenceCheckResult::Append);
-            state.record(&first, Offset(5), 1);
-            state.check(&second)
+            assert_eq!(state.check(&first, None), SequenceCheckResult::Append);
+            state.record(&first, None, Offset(5), 1);
+            state.check(&second, None)
         };
         let (old, new) = (key(0, 0, 0, 1), key(0, checksum, SEQUENCE_MAX, 0));
         let internal_key = key(0, internal, 0, 1);

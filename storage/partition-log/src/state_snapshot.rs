@@ -22,6 +22,8 @@ const EPOCH_LEN: usize = 12;
 const SEGMENT_LEN: usize = 48;
 const PRODUCER_LEN_MIN: usize = 19;
 const BATCH_LEN: usize = 16;
+/// Set in a producer's batch count for [`ProducerEntry::has_conflict`], which requires feature level 14.
+const CONFLICT_FLAG: u8 = 0x80;
 
 /// The position at which recovery truncates the log. Everything after it was not synced or is not referenced
 /// by the state, and is replayed from the WAL.
@@ -76,8 +78,8 @@ pub struct SegmentInfo {
 /// | 4 | since version 2: generation |
 /// | 4 | count of producers, ascending by id; then each: |
 /// | 8 + 2 + 8 | id, epoch, time of its last entry |
-/// | 1 | count of batches, 1 to [`MAX_TRACKED_BATCHES`]; then each: |
-/// | 4 + 4 + 8 | first sequence, last sequence, base offset |
+/// | 1 | count of batches, 1 to [`MAX_TRACKED_BATCHES`], plus 128 after a sequence conflict; then each: |
+/// | 4 + 4 + 8 | content checksum if the top bit is set and otherwise first sequence, last sequence, base offset |
 /// | 8 | since version 3: local start, or 0 if it is the log start |
 /// | 8 + 8 | since version 3: revision of the remote segment list, local start that commands have set |
 /// | 4 | since version 3: count of remote segments; then each [`RemoteSegment`] |
@@ -279,9 +281,10 @@ fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &ProducerEntry) {
     out.extend_from_slice(&producer.epoch.to_le_bytes());
     out.extend_from_slice(&producer.last_append_ms.to_le_bytes());
     let batches = producer.batches.iter().take(MAX_TRACKED_BATCHES);
-    out.push(u8::try_from(batches.len()).unwrap_or(u8::MAX));
+    let flag = if producer.has_conflict { CONFLICT_FLAG } else { 0 };
+    out.push(u8::try_from(batches.len()).unwrap_or(u8::MAX) | flag);
     for batch in batches {
-        out.extend_from_slice(&batch.first_sequence.to_le_bytes());
+        out.extend_from_slice(&batch.fingerprint.to_le_bytes());
         out.extend_from_slice(&batch.last_sequence.to_le_bytes());
         out.extend_from_slice(&batch.base_offset.0.to_le_bytes());
     }
@@ -344,20 +347,20 @@ impl Decoder<'_> {
         let epoch = u16::from_le_bytes(self.take()?);
         let last_ms = i64::from_le_bytes(self.take()?);
         let [count] = self.take()?;
-        let count = usize::from(count);
+        let (has_conflict, count) = (count & CONFLICT_FLAG != 0, usize::from(count & !CONFLICT_FLAG));
         if count == 0 || count > MAX_TRACKED_BATCHES {
             return Err(StateDecodeError::Inconsistent("a producer has no batches or too many"));
         }
         let mut batches = Vec::with_capacity(count);
         for _ in 0..count {
-            let (first_sequence, last_sequence) = (self.u32()?, self.u32()?);
+            let (fingerprint, last_sequence) = (self.u32()?, self.u32()?);
             batches.push(ProducerBatchSequenceRange {
-                first_sequence,
+                fingerprint,
                 last_sequence,
                 base_offset: self.offset()?,
             });
         }
-        Ok((id, ProducerEntry { epoch, last_append_ms: last_ms, batches: batches.into() }))
+        Ok((id, ProducerEntry { epoch, has_conflict, last_append_ms: last_ms, batches: batches.into() }))
     }
 }
 
@@ -372,7 +375,7 @@ mod tests {
         let start = |epoch, start| EpochStart { epoch: LeaderEpoch(epoch), start: Offset(start) };
         let mut producers = ProducerStateTable::default();
         let stamp = ProducerStamp { id: ProducerId(9), epoch: 1, first_sequence: 0, last_sequence: 2 };
-        producers.record(&stamp, Offset(4), 77);
+        producers.record(&stamp, None, Offset(4), 77);
         LogStateSnapshot {
             log_start: Offset(3),
             next_offset: Offset(7),
@@ -472,6 +475,19 @@ mod tests {
         assert_eq!((bytes[0], &bytes[1..split]), (2, &expected[1..split]));
         assert_eq!((&bytes[split..split + 4], &bytes[split + 4..]), (&[2, 1, 0, 0][..], &expected[split..]));
         assert_eq!(LogStateSnapshot::decode(&bytes), Ok(compacted));
+    }
+
+    #[test]
+    fn content_checksum_and_conflict_take_no_extra_bytes() {
+        let mut state = LogStateSnapshot { producers: ProducerStateTable::default(), ..example() };
+        let stamp = ProducerStamp { id: ProducerId(9), epoch: 1, first_sequence: 0, last_sequence: 2 };
+        state.producers.record(&stamp, crate::ContentChecksum::from_bits(0x8403_0201), Offset(4), 77);
+        state.producers.record_conflict(stamp.id);
+        let mut golden = example().encode();
+        let count_position = golden.len() - BATCH_LEN - 1;
+        golden[count_position..][..5].copy_from_slice(&[0x81, 1, 2, 3, 0x84]);
+        assert_eq!(state.encode(), golden);
+        assert_eq!(LogStateSnapshot::decode(&golden), Ok(state));
     }
 
     #[test]

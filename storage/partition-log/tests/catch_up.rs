@@ -37,9 +37,9 @@ fn producer_stamp(n: u32) -> ProducerStamp {
 fn write(log: &mut PartitionLog, numbers: std::ops::Range<u32>) {
     for n in numbers {
         let base = log.next_offset();
-        assert_eq!(log.producers().check(&producer_stamp(n)), SequenceCheckResult::Append);
+        assert_eq!(log.producers().check(&producer_stamp(n), None), SequenceCheckResult::Append);
         append(log, &input(n)).unwrap();
-        log.producers_mut().record(&producer_stamp(n), base, i64::from(n));
+        log.producers_mut().record(&producer_stamp(n), None, base, i64::from(n));
     }
 }
 
@@ -131,7 +131,7 @@ fn new_replica_matches_its_peer_after_installation() {
     assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap());
     assert_eq!(log.state(), state);
     assert_eq!(
-        log.producers().check(&producer_stamp(39)),
+        log.producers().check(&producer_stamp(39), None),
         SequenceCheckResult::Duplicate { base_offset: Offset(39) }
     );
     assert!(!follower.disk.exists(&follower.dir.join("incoming")));

@@ -136,10 +136,10 @@ proptest! {
                 ProducerTestOperation::Snapshot => state = snapshot_round_trip(state, next),
                 ProducerTestOperation::Batch { .. } | ProducerTestOperation::Retry { .. } => {
                     let Some(stamp) = stamp_for_step(&model, &step) else { continue };
-                    let result = state.check(&stamp);
+                    let result = state.check(&stamp, None);
                     prop_assert_eq!(result, model.check(&stamp), "{:?}", stamp);
                     if result == SequenceCheckResult::Append {
-                        state.record(&stamp, Offset(next), now_ms);
+                        state.record(&stamp, None, Offset(next), now_ms);
                         model.record(&stamp, next, now_ms);
                         next += u64::from(stamp.last_sequence - stamp.first_sequence) + 1;
                     }
@@ -178,9 +178,9 @@ proptest! {
                     let stamp = ProducerStamp {
                         id: ProducerId(7), epoch: 0, first_sequence: sequence, last_sequence: sequence + 1,
                     };
-                    match state.check(&stamp) {
+                    match state.check(&stamp, None) {
                         SequenceCheckResult::Append => {
-                            state.record(&stamp, Offset(u64::from(number) * 2), 0);
+                            state.record(&stamp, None, Offset(u64::from(number) * 2), 0);
                             log.push(number);
                             window.retain(|waiting| *waiting != number);
                         }
@@ -190,7 +190,7 @@ proptest! {
                         }
                         // The batch arrived too early, or so late that it was acknowledged long ago.
                         SequenceCheckResult::OutOfOrder { .. } | SequenceCheckResult::UnknownProducer => {}
-                        SequenceCheckResult::Fenced { current } => panic!("unexpectedly fenced by epoch {current}"),
+                        result @ (SequenceCheckResult::Fenced { .. } | SequenceCheckResult::Conflict) => panic!("unexpected {result:?}"),
                     }
                 }
                 _ => {}

@@ -324,7 +324,8 @@ errors! {
     UnknownProducer: "ALT-3009", "unknown_producer", FAILED_PRECONDITION, http 409, kafka 59, retriable false, definite true,
         "producer state expired",
         "The producer was idle for so long that the partition discarded the producer's sequence numbers. \
-         The partition can no longer detect duplicates from this producer.",
+         The partition can no longer detect duplicates from this producer. The error also occurs if the \
+         producer reuses sequence numbers for different records, for example after a restore.",
         "request a new producer ID (the SDK does this automatically)";
     DuplicateSequence: "ALT-3010", "duplicate_sequence", ALREADY_EXISTS, http 409, kafka 46, retriable false, definite true,
         "duplicate batch with unknown offset",

@@ -252,14 +252,14 @@ async fn write_one(
     rejected_parts::move_to_headers(&api.records, topic, &mut letter);
     let epoch = if mutant::is_active(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
     let key = format!("letter:{}:{}:{}:{seeks}:{epoch}", queue.id.0, replica.group(), dead.offset);
-    match api.records.write_internal_record(topic, None, letter.clone(), &key).await {
+    match api.records.write_internal_record(topic, None, letter.clone(), (&key, record)).await {
         // The record was compressed, or the dead-letter topic has a lower size limit than the source topic.
         // Omit the value; the origin header says where to find it.
         Err(error) if is_too_large(&error) && record.is_some() => {
             letter.value = None;
             letter.headers.retain(|(name, _)| name != rejected_parts::VALUE_HEADER);
             letter.headers.push(header(OMITTED_HEADER, "value".to_owned()));
-            api.records.write_internal_record(topic, None, letter, &key).await.map(drop)
+            api.records.write_internal_record(topic, None, letter, (&key, record)).await.map(drop)
         }
         written => written.map(drop),
     }
@@ -608,7 +608,10 @@ impl QueueLayer {
         self.records.validate_schemas(topic, std::slice::from_ref(&record), validation_deadline())?;
         // The key includes the queue id, because a recreated dead-letter topic reuses the same offsets.
         let dedup_key = format!("again:{}:{}@{offset}", queue.id.0, letter.topic_partition.partition);
-        self.records.write_internal_record(topic, partition, record, &dedup_key).await.map(drop)
+        self.records
+            .write_internal_record(topic, partition, record, (&dedup_key, Some(&letter.record)))
+            .await
+            .map(drop)
     }
 
     /// Reads a value that was omitted from a dead letter from the original record.

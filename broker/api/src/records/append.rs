@@ -16,7 +16,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, ProducerId, TopicPartition};
 use wire::murmur2::partition_for_key;
-use wire::record::{BatchHeader, Compression, RecordBatchBuilder, set_append_time, set_transaction};
+use wire::record::{
+    BatchHeader, Compression, OwnedRecord, RecordBatchBuilder, set_append_time, set_transaction,
+};
 
 use crate::PartitionProduceOutcome;
 use crate::PartitionRoutingScope;
@@ -116,15 +118,19 @@ impl ValidatedBatches {
 }
 
 impl RecordsLayer {
-    /// Writes an internal record of the broker. Retries with the same idempotency `key` write it only once.
+    /// Writes an internal record of the broker. Retries with the same idempotency `key` and `source` record
+    /// write it only once.
     pub(crate) async fn write_internal_record(
         &self,
         topic: &str,
         partition: Option<PartitionIndex>,
         record: UnencodedRecord,
-        key: &str,
+        (key, source): (&str, Option<&OwnedRecord>),
     ) -> Result<ProduceReceipt, ApiError> {
-        let key = IdempotencyKey::new_internal(key)?;
+        let key = match source {
+            Some(source) => IdempotencyKey::for_source(key, source)?,
+            None => IdempotencyKey::new_internal(key)?,
+        };
         // The partition of a delayed record or a dead letter may have been chosen before the topic was indexed,
         // and the topic would now reject it on every retry.
         let is_indexed =

@@ -53,6 +53,8 @@ pub(crate) struct IdempotencyKey {
     user: Option<String>,
     /// If true, the write only checks whether a partition knows the key, and stores nothing.
     is_probe: bool,
+    /// For an internal write, a checksum of the record that it derives from; 0 if there is none.
+    source_checksum: u32,
 }
 
 /// How a retried write is recognized as a duplicate.
@@ -62,8 +64,8 @@ pub(crate) enum DedupMode {
     Disabled,
     /// Nothing is written: the sender only checks whether the key was already used.
     Probe,
-    /// By the key alone. Used for internal writes, whose retries carry the same records but may differ in
-    /// timestamps and reasons.
+    /// By the key and its source record. Used for internal writes, whose retries may differ in timestamps and
+    /// reasons.
     ByKey,
     /// By the key and the records' contents. Delivery times are compared only if `compare_times` is set,
     /// because a relative delay gives a different time on each attempt.
@@ -76,12 +78,22 @@ impl IdempotencyKey {
         let is_valid =
             (1..=KEY_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
         if is_valid {
-            return Ok(Self { text: text.to_owned(), user: None, is_probe: false });
+            return Ok(Self { text: text.to_owned(), user: None, is_probe: false, source_checksum: 0 });
         }
         Err(invalid(
             "invalid idempotency key: must be 1 to 255 visible ASCII characters",
             "use a random UUID for each request",
         ))
+    }
+
+    /// Creates a key for an internal write that derives from the stored record `source`. The text names the
+    /// record's offset, which an unclean recovery can assign again, so the key also identifies the content (I16).
+    pub(crate) fn for_source(text: &str, source: &OwnedRecord) -> Result<Self, ApiError> {
+        let OwnedRecord { key, value, headers, timestamp_ms, .. } = source.clone();
+        let record = UnencodedRecord { key, value, headers, ..UnencodedRecord::default() };
+        let sum =
+            crc32c::crc32c_append(checksum(std::iter::once(&record), true), &timestamp_ms.to_le_bytes());
+        Ok(Self { source_checksum: (sum >> 1).max(1), ..Self::new_internal(text)? })
     }
 
     /// Creates the key of a client's request, scoped to its user if the feature level allows.
@@ -143,6 +155,9 @@ impl IdempotencyKey {
             _ if feature_level < feature_level::KEY_CHECKSUMS => (0, 0),
             DedupMode::ByContent { compare_times } => {
                 (ProducerStamp::CHECKSUM_KEY_EPOCH, checksum(records, compare_times))
+            }
+            DedupMode::ByKey if feature_level >= feature_level::CONTENT_CHECKSUMS => {
+                (ProducerStamp::INTERNAL_KEY_EPOCH, self.source_checksum)
             }
             DedupMode::ByKey | DedupMode::Disabled => (ProducerStamp::INTERNAL_KEY_EPOCH, 0),
         };

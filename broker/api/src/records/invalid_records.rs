@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use engine::metadata::image::Topic;
+use engine::partition::run_blocking_in_place;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
@@ -13,9 +14,7 @@ use wire::record::{RecordView, admit_and_visit, split_batches};
 use crate::records::RecordsLayer;
 use crate::records::produce_types::PartitionProduceOutcome;
 use crate::records::record_limits::RecordLimits;
-use crate::records::validate_batches::{
-    RequestBudget, misplaced_key_error, missing_key_error, run_blocking_in_place,
-};
+use crate::records::validate_batches::{RequestBudget, misplaced_key_error, missing_key_error};
 use crate::schemas::validator::is_unknown_id;
 
 /// Maximum number of invalid records that are reported for one request, which bounds the size of its response.

@@ -5,12 +5,11 @@ use engine::metadata::image::Topic;
 use engine::metadata::topic::config::kafka_only_settings::{
     DECOMPRESSED_RECORD_BYTES_MAX, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, stored_value,
 };
+use engine::partition::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_place};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, Compression, RecordView, admit_and_visit};
-
-use super::validate_batches::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_place};
 
 /// Kafka's timestamp for a record that has none.
 const NO_TIMESTAMP: i64 = -1;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use engine::metadata::image::Topic;
-use tokio::runtime::{Handle, RuntimeFlavor};
+use engine::partition::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_place};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
@@ -16,10 +16,6 @@ use wire::record::{
 
 use crate::invalid;
 use crate::schemas::validator::{RecordValidator, validation_deadline};
-
-/// Maximum compressed bytes per item that are decompressed directly on the async worker, which takes less
-/// than a millisecond for typical records. More would delay the other tasks on that thread.
-pub(super) const MAX_INLINE_DECOMPRESS_BYTES: usize = 64 << 10;
 
 /// The work that the validation of one request may still cause.
 pub(crate) struct RequestBudget {
@@ -183,15 +179,6 @@ pub(super) fn misplaced_key_error(
     ApiError::new(ErrorCode::InvalidRecord, message)
         .reason("key lookups search only the partition that the murmur2 hash of the key selects")
         .hint("do not choose the partition yourself; with librdkafka, set partitioner=murmur2_random")
-}
-
-/// Runs `work` on the current thread after handing this thread's other tasks to another worker.
-pub(super) fn run_blocking_in_place<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        // Simulations use a single-threaded runtime.
-        _ => work(),
-    }
 }
 
 fn check_batch_size(topic: &Topic, bytes: usize) -> Result<(), ApiError> {

@@ -3,12 +3,12 @@
 //! Each write path calls this where its records enter, before they are split by partition or delay. An error
 //! therefore names the record by its position in the request, and a delayed record is not validated again.
 
+use engine::partition::run_blocking_in_place;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
 use crate::UnencodedRecord;
 use crate::records::RecordsLayer;
-use crate::records::validate_batches::run_blocking_in_place;
 
 impl RecordsLayer {
     /// Fails with `SchemaViolation` for the first record that `topic` does not accept. An unknown topic is an

@@ -127,6 +127,8 @@ features! {
     LOST_DATA_DETECTION = 14, "a broker detects missing, truncated and outdated files before it votes";
     /// Older brokers would apply the command that exceeds the limit.
     TRANSACTION_GROUP_LIMIT = 14, "group names count toward the size limit of a transaction's offsets";
+    /// Leaders propose `partition::Command::AppendWithChecksums`, and internal writes carry a checksum of their source.
+    CONTENT_CHECKSUMS = 14, "a producer's batch is a duplicate only if its records are the same";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -1,6 +1,7 @@
 //! `ApiVersions`: reports the supported APIs, versions and features.
 
 use std::ops::RangeFrom;
+use std::sync::atomic::Ordering;
 
 use crate::advertised_brokers::{encode_cluster_id, node_id};
 use crate::error_code_mapping::{INVALID_REQUEST, NONE, UNSUPPORTED_VERSION};
@@ -58,11 +59,15 @@ const SHARE_VERSION: i16 = 1;
 /// The `group.version` that enables the consumer group protocol (KIP-848).
 const GROUP_VERSION: i16 = 1;
 const REBOOTSTRAP_REQUIRED: i16 = 129;
+/// Prefixes of the software names that librdkafka sends, on every connection.
+const LIBRDKAFKA_NAMES: [&str; 2] = ["librdkafka", "confluent-kafka"];
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     if let Err(error_code) = check_expected_broker(&call, &request) {
         return Response { error_code, ..Default::default() };
     }
+    let is_librdkafka = LIBRDKAFKA_NAMES.iter().any(|name| request.client_software_name.starts_with(name));
+    call.session.is_librdkafka.store(is_librdkafka, Ordering::Relaxed);
     let api_keys = call.settings.apis.iter().map(to_api_version).collect();
     let response = Response { error_code: NONE, api_keys, ..Default::default() };
     let Some(level) = call.api.transactions.level_with_transactions() else { return response };

@@ -1,12 +1,17 @@
 //! `Produce`: appends record batches without re-encoding them.
 
-use api::{Acks, InvalidRecordBudget, PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest};
+use std::sync::atomic::Ordering;
+
+use api::{
+    Acks, ContentChecksum, InvalidRecordBudget, PartitionProduceOutcome, ProduceItem, ProducePayload,
+    ProduceRequest,
+};
 use bytes::Bytes;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicId};
-use wire::record::{RecordError, clear_stray_producer_fields, split_batches, validate_batch};
+use wire::record::{BatchHeader, RecordError, clear_stray_producer_fields, split_batches, validate_batch};
 
 use super::ResponseAction;
 use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
@@ -161,7 +166,10 @@ impl ResponseBuilder {
                     (_, _, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
                     (.., None) => INVALID_RECORD,
                     (Ok(_), Some(name), Ok(partition), Some(records)) => {
-                        let records = clear_stray_producer_fields(records);
+                        let mut records = clear_stray_producer_fields(records);
+                        if !retries_keep_timestamps(call, &records) {
+                            records = ContentChecksum::exclude_timestamps(records);
+                        }
                         builder.submitted.push((topic_pos, partition_pos, records.clone()));
                         let (topic, partition) = (name.clone(), Some(PartitionIndex(partition)));
                         let payload = ProducePayload::Batches(records);
@@ -186,12 +194,15 @@ impl ResponseBuilder {
         let topic = self.responses.get_mut(*topic);
         let Some(partition) = topic.and_then(|topic| topic.partitions.get_mut(*partition)) else { return };
         partition.log_append_time_ms = outcome.append_ms.unwrap_or(-1);
+        // After `UNKNOWN_PRODUCER_ID` without a log start offset, Java resends the batch instead of bumping its epoch.
+        if outcome.result.as_ref().err().is_none_or(api::is_sequence_conflict) {
+            let log_start = call.api.records.local_log_start(&outcome.topic, outcome.partition);
+            partition.log_start_offset = log_start.map_or(-1, |offset| offset.0.cast_signed());
+        }
         match &outcome.result {
             Ok(receipt) => {
                 let offset = receipt.base_offset.and_then(|offset| i64::try_from(offset.0).ok());
                 partition.base_offset = offset.unwrap_or(-1);
-                let log_start = call.api.records.local_log_start(&outcome.topic, outcome.partition);
-                partition.log_start_offset = log_start.map_or(-1, |offset| offset.0.cast_signed());
             }
             Err(error) => {
                 set_partition_error(call, partition, &outcome.topic, records, error);
@@ -213,6 +224,15 @@ impl ResponseBuilder {
             .filter(|partition| partition.error_code == NONE)
             .for_each(|partition| set_partition_error(call, partition, "", &Bytes::new(), error));
     }
+}
+
+/// Returns false for clients that may assign new timestamps to a retry, as KafkaJS, Sarama and Platformatic do.
+///
+/// The result must be equal for all attempts, but several clients send their name on only some connections. The
+/// batch identifies them instead: Java and franz-go set its leader epoch to -1, and the others leave it at 0.
+fn retries_keep_timestamps(call: &KafkaRequestContext, records: &[u8]) -> bool {
+    call.session.is_librdkafka.load(Ordering::Relaxed)
+        || BatchHeader::parse(records).is_ok_and(|header| header.leader_epoch == -1)
 }
 
 fn to_record_error((index, error): (usize, ApiError)) -> BatchIndexAndErrorMessage {

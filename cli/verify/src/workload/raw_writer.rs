@@ -92,6 +92,10 @@ impl RawProduceRpcWriter {
     async fn send_next(&mut self, client: &Client, target: &WorkloadPartition) -> Result<(), ClientError> {
         let leader = self.leader_address(client, target).await?;
         let producer = self.ensure_producer(client, target, &leader).await?;
+        if self.spec.reuse_sequence_after.is_some_and(|count| producer.next_sequence >= count.max(1)) {
+            self.reuse_last_sequence(client, target, producer).await;
+            return Ok(());
+        }
         // A producer's first batch is never reordered, because the broker would not yet know the producer
         // when the second batch arrives.
         let reorder =
@@ -122,6 +126,23 @@ impl RawProduceRpcWriter {
         };
         self.complete_send(target, &second, outcome);
         Ok(())
+    }
+
+    /// Sends a new value under the last sequence number of `producer`, as another producer with the same id would,
+    /// and retires the id.
+    async fn reuse_last_sequence(
+        &mut self,
+        client: &Client,
+        target: &WorkloadPartition,
+        producer: ProducerState,
+    ) {
+        self.producers.remove(target);
+        self.producers_created += 1;
+        let session = self.worker.session_id(self.producers_created);
+        let other = ProducerState { session, next_sequence: producer.next_sequence - 1, ..producer };
+        let batch = self.begin_send(target, other, 0);
+        let outcome = self.send(client, target, other, &batch).await;
+        self.complete_send(target, &batch, outcome);
     }
 
     /// Returns the address of the partition's leader, from the cache or from one broker's metadata.

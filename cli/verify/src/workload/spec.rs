@@ -155,11 +155,19 @@ pub struct RawWriterSpec {
     pub timeout_ms: u32,
     /// One in this many sends is a pair of batches sent out of order. At least 1.
     pub reorder_one_in: u32,
+    /// If set, a producer that has written this many batches sends a different batch under its last sequence
+    /// number. The broker must not acknowledge it as a duplicate. Requires feature level 14.
+    pub reuse_sequence_after: Option<u32>,
 }
 
 impl Default for RawWriterSpec {
     fn default() -> Self {
-        Self { interval: Duration::from_millis(50), timeout_ms: 300, reorder_one_in: 4 }
+        Self {
+            interval: Duration::from_millis(50),
+            timeout_ms: 300,
+            reorder_one_in: 4,
+            reuse_sequence_after: None,
+        }
     }
 }
 

@@ -399,7 +399,9 @@ impl QueueLayer {
             return DueRecordWriteOutcome::Park((target.id, topic));
         }
         let key = format!("due:{}@{}", leased.partition, leased.record.offset);
-        let Err(error) = self.records.write_internal_record(&topic, partition, record, &key).await else {
+        let written =
+            self.records.write_internal_record(&topic, partition, record, (&key, Some(&leased.record))).await;
+        let Err(error) = written else {
             return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
         };
         let backoff = Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0));

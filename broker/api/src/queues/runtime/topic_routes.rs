@@ -121,7 +121,8 @@ impl QueueLayer {
         // The key includes the seek count, so that records are copied again after a seek.
         let seeks = replica.with_ack_state(queue.id, |state| state.seeks).ok_or_else(not_leader_error)?;
         let (offset, group) = (record.offset.0, replica.group());
-        let key = IdempotencyKey::new_internal(&format!("copy:{}:{group}:{offset}:{seeks}", queue.id.0))?;
+        let key =
+            IdempotencyKey::for_source(&format!("copy:{}:{group}:{offset}:{seeks}", queue.id.0), record)?;
         let count = u32::try_from(target.partitions.len()).unwrap_or(u32::MAX).max(1);
         let target_partition = match &record.key {
             Some(key) => partition_for_key(key, count),

@@ -5,7 +5,7 @@
 //! `apply` assigns them.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use partition_log::{CompactionBounds, TieringChange};
+use partition_log::{CompactionBounds, ContentChecksum, TieringChange};
 use raft_store::EntryData;
 use wire::ids::{Offset, ProducerId};
 use wire::record::append_checksum;
@@ -37,10 +37,6 @@ const KIND_COPY: u8 = 12;
 const KIND_TIERING: u8 = 13;
 /// Length of the first item of a `Copy`: generation, offset and log start offset.
 const COPY_ITEM_LEN: usize = 3 * 8;
-/// Position of the first batch item of a `Copy`.
-pub(crate) const COPY_HEADER_LEN: usize = HEADER_LEN + ITEM_HEADER_LEN + COPY_ITEM_LEN;
-/// Position of the first batch item of an `AppendAt`, which follows the item with the offset.
-pub(crate) const APPEND_AT_HEADER_LEN: usize = NUMBER_COMMAND_LEN;
 /// Length of an `AdoptProducer` item: producer id, epoch and next sequence number.
 const ADOPT_ITEM_LEN: usize = 8 + 2 + 4;
 /// Length of a `Compact` item: two target bounds and the offset that all replicas have compacted.
@@ -48,6 +44,8 @@ const COMPACT_ITEM_LEN: usize = 3 * 8;
 
 /// Header flag of an append that encodes [`IdleProducerAction::Keep`].
 const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
+/// Header flag that makes an append a [`Command::AppendWithChecksums`].
+const FLAG_CHECKSUMS: u16 = 2;
 
 /// A decoded Raft entry body of a partition.
 ///
@@ -55,12 +53,13 @@ const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
 /// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys, 10 append at, 11 set write mode, 12 copy, 13 tiering |
-/// | 2 | 2 | flags: 1 = [`IdleProducerAction::Keep`], appends only |
+/// | 2 | 2 | flags: 1 = [`IdleProducerAction::Keep`], 2 = with checksums; appends only |
 /// | 4 | 8 | time_ms i64: cluster time of the proposal |
 /// | 12 | 4 | item count |
 /// | 16 | … | count × (length u32, bytes) |
 ///
-/// An append has one RecordBatch v2 per item. An append at an offset has that offset (u64) as its first item,
+/// An append has one RecordBatch v2 per item. With checksums, a first item holds one u32 per batch, 0 for none.
+/// An append at an offset has that offset (u64) as its first item,
 /// followed by the batches. The first item of a copy has the generation, the offset and the log start offset
 /// (u64 each). Every other command has exactly one item:
 ///
@@ -80,6 +79,16 @@ pub enum Command {
         time_ms: i64,
         /// Whether this append may expire idle producers.
         idle_policy: IdleProducerAction,
+        /// One RecordBatch v2 each, validated before the proposal.
+        batches: Vec<Bytes>,
+    },
+    /// Like [`Command::Append`], but compares the content of duplicates (I16). Never expires producers. Requires
+    /// feature level 14.
+    AppendWithChecksums {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The content checksum of each batch.
+        checksums: Vec<Option<ContentChecksum>>,
         /// One RecordBatch v2 each, validated before the proposal.
         batches: Vec<Bytes>,
     },
@@ -240,6 +249,9 @@ impl Command {
             Self::Append { time_ms, idle_policy, batches } => {
                 encode_append(*time_ms, *idle_policy, batches).body
             }
+            Self::AppendWithChecksums { time_ms, checksums, batches } => {
+                encode_append_with_checksums(*time_ms, checksums, batches).body
+            }
             Self::AppendAt { time_ms, offset, batches } => encode_append_at(*time_ms, *offset, batches).body,
             Self::SetWriteMode { time_ms, mode, generation } => {
                 let item = [&[*mode as u8][..], &generation.to_le_bytes()].concat();
@@ -300,15 +312,17 @@ impl Command {
         if version != VERSION {
             return Err(CommandDecodeError::Version(version));
         }
-        let idle_policy = match (u16::from_le_bytes([f0, f1]), kind) {
+        let flags = u16::from_le_bytes([f0, f1]);
+        let idle_policy = match (flags, kind) {
             (0, _) => IdleProducerAction::Expire,
-            (FLAG_KEEP_IDLE_PRODUCERS, KIND_APPEND) => IdleProducerAction::Keep,
-            (flags, _) => return Err(CommandDecodeError::Flags(flags)),
+            (FLAG_KEEP_IDLE_PRODUCERS | FLAG_CHECKSUMS, KIND_APPEND) => IdleProducerAction::Keep,
+            _ => return Err(CommandDecodeError::Flags(flags)),
         };
         let time_ms = i64::from_le_bytes([t0, t1, t2, t3, t4, t5, t6, t7]);
         let count = u32::from_le_bytes([c0, c1, c2, c3]);
         let batches = split_items(body, count)?;
         match kind {
+            KIND_APPEND if flags == FLAG_CHECKSUMS => decode_append_with_checksums(time_ms, &batches),
             KIND_APPEND => Ok(Self::Append { time_ms, idle_policy, batches }),
             KIND_APPEND_AT => {
                 let (offset, batches) = batches.split_at_checked(1).ok_or(CommandDecodeError::Malformed)?;
@@ -367,6 +381,16 @@ impl Command {
     }
 }
 
+fn decode_append_with_checksums(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
+    let (first, batches) = items.split_first().ok_or(CommandDecodeError::Malformed)?;
+    if first.len() != batches.len() * size_of::<u32>() {
+        return Err(CommandDecodeError::Malformed);
+    }
+    let bits = first.as_chunks().0.iter().copied().map(u32::from_le_bytes);
+    let checksums = bits.map(ContentChecksum::from_bits).collect();
+    Ok(Command::AppendWithChecksums { time_ms, checksums, batches: batches.to_vec() })
+}
+
 fn decode_copy(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
     let (first, batches) = items.split_at_checked(1).ok_or(CommandDecodeError::Malformed)?;
     let first: [u8; COPY_ITEM_LEN] = single_item(first)?;
@@ -412,6 +436,17 @@ pub(crate) fn encode_append(time_ms: i64, idle_policy: IdleProducerAction, batch
     encode_batch_items(KIND_APPEND, flags, time_ms, batches)
 }
 
+/// Like [`encode_append`], for [`Command::AppendWithChecksums`].
+pub(crate) fn encode_append_with_checksums(
+    time_ms: i64,
+    checksums: &[Option<ContentChecksum>],
+    batches: &[Bytes],
+) -> EntryData {
+    let bits = checksums.iter().map(|checksum| checksum.map_or(0, ContentChecksum::to_bits));
+    let first: Bytes = bits.flat_map(u32::to_le_bytes).collect();
+    encode_batch_items(KIND_APPEND, FLAG_CHECKSUMS, time_ms, &[&[first], batches].concat())
+}
+
 /// Like [`encode_append`], for [`Command::AppendAt`].
 pub(crate) fn encode_append_at(time_ms: i64, offset: Offset, batches: &[Bytes]) -> EntryData {
     let items = [&[Bytes::copy_from_slice(&offset.0.to_le_bytes())], batches].concat();
@@ -423,13 +458,14 @@ fn encode_batch_items(kind: u8, flags: u16, time_ms: i64, batches: &[Bytes]) -> 
     let count = u32::try_from(batches.len()).unwrap_or(u32::MAX);
     let mut body = encode_header(kind, flags, time_ms, count, items_len);
     let mut crc = crc32c::crc32c(&body);
-    for batch in batches {
+    for (index, batch) in batches.iter().enumerate() {
         // A batch is at most 11 MiB (validated before), so its length always fits.
         let length = u32::try_from(batch.len()).unwrap_or(u32::MAX).to_le_bytes();
         body.put_slice(&length);
         body.put_slice(batch);
         crc = crc32c::crc32c_append(crc, &length);
-        crc = match batch.split_first_chunk() {
+        let is_batch = index > 0 || flags != FLAG_CHECKSUMS;
+        crc = match batch.split_first_chunk().filter(|_| is_batch) {
             Some((header, records)) => append_checksum(crc, header, records),
             None => crc32c::crc32c_append(crc, batch),
         };
@@ -499,6 +535,20 @@ mod tests {
     }
 
     #[test]
+    fn append_with_checksums_matches_golden_bytes_and_its_crc() {
+        let (checksum, batch) = (ContentChecksum::from_bits(0x8403_0201), Bytes::from_static(b"a"));
+        let (checksums, batches) = (vec![checksum, None], vec![batch.clone(); 2]);
+        let command = Command::AppendWithChecksums { time_ms: 1, checksums, batches };
+        let mut golden = vec![1, 1, 2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
+        golden.extend([8, 0, 0, 0, 1, 2, 3, 0x84, 0, 0, 0, 0, 1, 0, 0, 0, b'a', 1, 0, 0, 0, b'a']);
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+        let too_many = encode_append_with_checksums(1, &[checksum; 2_000], &[batch]);
+        assert_eq!(too_many.crc, Some(crc32c::crc32c(&too_many.body)));
+        assert_eq!(Command::decode(&too_many.body), Err(CommandDecodeError::Malformed));
+    }
+
+    #[test]
     fn append_at_matches_golden_bytes_and_requires_its_offset() {
         let command =
             Command::AppendAt { time_ms: 1, offset: Offset(258), batches: vec![Bytes::from_static(b"ab")] };
@@ -524,7 +574,6 @@ mod tests {
         let command = Command::Copy { time_ms: 1, generation: 3, offset, log_start, batches };
         let mut golden = vec![1, 12, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 24, 0, 0, 0];
         golden.extend([3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(golden.len(), COPY_HEADER_LEN);
         golden.extend([2, 0, 0, 0, b'a', b'b']);
         assert_eq!(command.encode().as_ref(), golden);
         assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));

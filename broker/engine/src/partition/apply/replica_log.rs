@@ -9,7 +9,8 @@ use arc_swap::ArcSwap;
 use disk::{Disk, locked};
 use mutant::Mutant;
 use partition_log::{
-    CompactionBounds, LogError, LogReader, LogStateSnapshot, PartitionLog, ReadOutcome, SequenceCheckResult,
+    CompactionBounds, ContentChecksum, LogError, LogReader, LogStateSnapshot, PartitionLog, ReadOutcome,
+    SequenceCheckResult,
 };
 use raft_store::{LogId, LogPosition, StoredMembership};
 use tokio::sync::Notify;
@@ -93,12 +94,13 @@ impl AppliedReplicaState {
     pub(crate) fn check_producer(
         &self,
         stamp: &ProducerStamp,
+        checksum: Option<ContentChecksum>,
         is_transactional: bool,
     ) -> Option<BatchOutcome> {
         if let Some(outcome) = self.transactions.check_batch(stamp, is_transactional) {
             return Some(outcome);
         }
-        match self.log.producers().check(stamp) {
+        match self.log.producers().check(stamp, checksum) {
             SequenceCheckResult::Append => None,
             SequenceCheckResult::Duplicate { base_offset } => Some(BatchOutcome::Duplicate { base_offset }),
             SequenceCheckResult::OutOfOrder { expected } => {
@@ -106,6 +108,7 @@ impl AppliedReplicaState {
             }
             SequenceCheckResult::Fenced { current } => Some(BatchOutcome::Fenced { current }),
             SequenceCheckResult::UnknownProducer => Some(BatchOutcome::UnknownProducer),
+            SequenceCheckResult::Conflict => Some(BatchOutcome::SequenceConflict),
         }
     }
 

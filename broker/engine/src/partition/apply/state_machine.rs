@@ -5,7 +5,6 @@
 //! entry.
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use futures::{Stream, StreamExt};
 use mutant::Mutant;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
-use partition_log::{LogError, TieringChange, WalBatchLocation};
+use partition_log::{ContentChecksum, LogError, TieringChange, WalBatchLocation};
 use raft_store::envelope_codec::CodecError;
 use raft_store::{
     CommittedLeaderId, EntryLocation, LogId, LogPosition, ReplicaHostBroker, StoredMembership, Wal,
@@ -24,10 +23,7 @@ use tokio::time::{Instant, timeout};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, ProducerStamp};
 
-use super::command::{
-    APPEND_AT_HEADER_LEN, COPY_HEADER_LEN, Command, CommandDecodeError, HEADER_LEN, ITEM_HEADER_LEN,
-    IdleProducerAction, stored_bytes,
-};
+use super::command::{Command, CommandDecodeError, ITEM_HEADER_LEN, IdleProducerAction, stored_bytes};
 use super::replica_log::{AppliedReplicaState, PartiallyAppliedEntry, ReplicaLog, report_stored};
 use crate::partition::leader_epoch::leader_epoch;
 use crate::partition::mirror::write_mode::WriteMode;
@@ -250,12 +246,21 @@ fn apply_command(
     body: &Bytes,
     location: Option<&EntryLocation>,
 ) -> Result<EntryApplyReply, ApplyError> {
+    let append =
+        |inner: &mut AppliedReplicaState, time_ms, batches, checksums: &[Option<ContentChecksum>]| {
+            apply_batches(inner, batches, body.len(), location, |inner, index, batch, copy| {
+                apply_batch(inner, batch, checksums.get(index).copied().flatten(), epoch, time_ms, copy)
+            })
+        };
     match Command::decode(body)? {
         Command::Append { time_ms, idle_policy, batches } => {
             if let Some(before_ms) = expiry_cutoff(idle_policy, index, time_ms) {
                 inner.log.producers_mut().expire(before_ms);
             }
-            apply_batches(inner, batches, HEADER_LEN..body.len(), epoch, time_ms, location, apply_batch)
+            append(inner, time_ms, batches, &[])
+        }
+        Command::AppendWithChecksums { time_ms, checksums, batches } => {
+            append(inner, time_ms, batches, &checksums)
         }
         Command::AppendAt { time_ms, offset, batches } => {
             // If an earlier attempt applied a part of this entry, `end` is still the offset before the entry.
@@ -265,15 +270,7 @@ fn apply_command(
                     outcomes: vec![BatchOutcome::LogEndMismatch { end }; batches.len()],
                 });
             }
-            apply_batches(
-                inner,
-                batches,
-                APPEND_AT_HEADER_LEN..body.len(),
-                epoch,
-                time_ms,
-                location,
-                apply_batch,
-            )
+            append(inner, time_ms, batches, &[])
         }
         Command::Copy { time_ms, generation, offset, log_start, batches } => {
             if let Some(rejection) = check_copy(inner, generation, offset) {
@@ -282,8 +279,9 @@ fn apply_command(
             if batches.is_empty() {
                 skip_removed_records(inner, log_start)?;
             }
-            let items = COPY_HEADER_LEN..body.len();
-            let reply = apply_batches(inner, batches, items, epoch, time_ms, location, apply_copied_batch)?;
+            let reply = apply_batches(inner, batches, body.len(), location, |inner, _, batch, copy| {
+                apply_copied_batch(inner, batch, epoch, time_ms, copy)
+            })?;
             inner.write_mode.has_copied = true;
             apply_log_start(inner, log_start.min(inner.end())).map(|_| reply)
         }
@@ -376,30 +374,25 @@ fn skip_removed_records(inner: &mut AppliedReplicaState, log_start: Offset) -> R
     Ok(())
 }
 
-/// Applies one batch, given the leader epoch, the time of its entry and its location in the WAL.
-type ApplyBatch = fn(
-    &mut AppliedReplicaState,
-    Bytes,
-    LeaderEpoch,
-    i64,
-    Option<&WalBatchLocation>,
-) -> Result<BatchOutcome, LogError>;
-
-/// Appends the batches of an entry. `items` is the range of the entry body that holds them.
+/// Appends the batches that end an entry body of `body_len` bytes. `apply` receives each batch with its index and
+/// its location in the WAL.
 fn apply_batches(
     inner: &mut AppliedReplicaState,
     batches: Vec<Bytes>,
-    items: Range<usize>,
-    epoch: LeaderEpoch,
-    time_ms: i64,
+    body_len: usize,
     location: Option<&EntryLocation>,
-    apply: ApplyBatch,
+    apply: impl Fn(
+        &mut AppliedReplicaState,
+        usize,
+        Bytes,
+        Option<&WalBatchLocation>,
+    ) -> Result<BatchOutcome, LogError>,
 ) -> Result<EntryApplyReply, ApplyError> {
     let from = inner.end();
     let mut outcomes = inner.partial.take().map_or_else(Vec::new, |partial| partial.outcomes);
     let already_applied = outcomes.len();
     assert!(already_applied <= batches.len(), "partial outcomes must belong to this entry");
-    let mut position = items.start;
+    let mut position = body_len - batches.iter().map(|batch| ITEM_HEADER_LEN + batch.len()).sum::<usize>();
     let mut copy = location.map(durable_copy_at);
     for (batch_index, batch) in batches.into_iter().enumerate() {
         position += ITEM_HEADER_LEN;
@@ -410,7 +403,7 @@ fn apply_batches(
         if batch_index < already_applied {
             continue;
         }
-        match apply(inner, batch, epoch, time_ms, copy.as_ref()) {
+        match apply(inner, batch_index, batch, copy.as_ref()) {
             Ok(outcome) => outcomes.push(outcome),
             Err(error) => {
                 inner.partial = (!outcomes.is_empty()).then_some(PartiallyAppliedEntry { from, outcomes });
@@ -418,7 +411,6 @@ fn apply_batches(
             }
         }
     }
-    assert_eq!(position, items.end, "batches must span the whole entry body");
     Ok(EntryApplyReply { outcomes })
 }
 
@@ -495,6 +487,7 @@ fn durable_copy_at(location: &EntryLocation) -> WalBatchLocation {
 fn apply_batch(
     inner: &mut AppliedReplicaState,
     batch: Bytes,
+    checksum: Option<ContentChecksum>,
     epoch: LeaderEpoch,
     time_ms: i64,
     copy: Option<&WalBatchLocation>,
@@ -504,7 +497,8 @@ fn apply_batch(
     if inner.write_mode.mode != WriteMode::Writable {
         // A producer that retries a stored batch must learn that it is stored. It would otherwise write the
         // batch again to the cluster that takes over.
-        let earlier = stamp.and_then(|stamp| inner.check_producer(&stamp, header.is_transactional()));
+        let earlier =
+            stamp.and_then(|stamp| inner.check_producer(&stamp, checksum, header.is_transactional()));
         let duplicate = earlier.filter(|outcome| matches!(outcome, BatchOutcome::Duplicate { .. }));
         return Ok(duplicate.unwrap_or(BatchOutcome::ReadOnly { mode: inner.write_mode.mode }));
     }
@@ -512,8 +506,11 @@ fn apply_batch(
         mutant::is_active(Mutant::DuplicatesAfterFailover) && inner.log.epochs().latest() != Some(epoch);
     if let Some(stamp) = &stamp
         && !unchecked
-        && let Some(outcome) = inner.check_producer(stamp, header.is_transactional())
+        && let Some(outcome) = inner.check_producer(stamp, checksum, header.is_transactional())
     {
+        if outcome == BatchOutcome::SequenceConflict {
+            inner.log.producers_mut().record_conflict(stamp.id);
+        }
         return Ok(outcome);
     }
     let end = inner.log.next_offset();
@@ -522,7 +519,7 @@ fn apply_batch(
     let offsets = header.next_offset().0 - header.base_offset;
     assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");
     if let Some(stamp) = &stamp {
-        inner.log.producers_mut().record(stamp, appended.base_offset, time_ms);
+        inner.log.producers_mut().record(stamp, checksum, appended.base_offset, time_ms);
         if header.is_transactional() {
             inner.transactions.record_batch(stamp.id, appended.base_offset);
         }
@@ -549,7 +546,7 @@ fn apply_copied_batch(
         && stamp.id.0 >= ProducerStamp::FIRST_KEY_ID
         && stamp.epoch != ProducerStamp::INTERNAL_KEY_EPOCH
     {
-        inner.log.producers_mut().record(&stamp, end, time_ms);
+        inner.log.producers_mut().record(&stamp, None, end, time_ms);
     }
     Ok(BatchOutcome::Appended { base_offset: end })
 }

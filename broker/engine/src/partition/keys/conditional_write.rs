@@ -114,7 +114,11 @@ impl Replica {
             let may_have_evicted =
                 producers.len() >= REMEMBERED_KEYS && first_attempt.elapsed() > MIN_EVICTION_AGE;
             // The table is copy-on-write, so it can be examined after the lock is released.
-            (inner.check_producer(&stamp, false), may_have_evicted.then(|| producers.clone()), inner.applied)
+            (
+                inner.check_producer(&stamp, None, false),
+                may_have_evicted.then(|| producers.clone()),
+                inner.applied,
+            )
         };
         if let Some(outcome) = outcome {
             return Ok(Some(ProduceReceipt {
@@ -187,7 +191,7 @@ mod tests {
         let mut producers = ProducerStateTable::default();
         let mut number = 0;
         while producers.len() as u64 == number {
-            producers.record(&stamp(number), Offset(number), number.cast_signed());
+            producers.record(&stamp(number), None, Offset(number), number.cast_signed());
             number += 1;
         }
         let newest_evicted_ms = (number - producers.len() as u64 - 1).cast_signed();

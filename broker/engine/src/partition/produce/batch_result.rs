@@ -9,6 +9,15 @@ use wire::ids::Offset;
 use crate::metadata::mirror::MirrorError;
 use crate::partition::mirror::write_mode::WriteMode;
 
+const SEQUENCE_CONFLICT_MESSAGE: &str =
+    "the producer's sequence numbers were already used for different records";
+
+/// Returns true for the error of [`BatchOutcome::SequenceConflict`].
+#[must_use]
+pub fn is_sequence_conflict(error: &ApiError) -> bool {
+    error.code == ErrorCode::UnknownProducer && error.message == SEQUENCE_CONFLICT_MESSAGE
+}
+
 /// The outcome of one batch in a committed entry. The same on every replica (I8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchOutcome {
@@ -36,6 +45,8 @@ pub enum BatchOutcome {
     },
     /// Not stored: the batch has a non-zero sequence number, but the producer is unknown or has expired.
     UnknownProducer,
+    /// Not stored: the producer has reused sequence numbers for different records, and needs a new epoch or id.
+    SequenceConflict,
     /// Not stored: the bytes are not a valid record batch.
     Corrupt,
     /// Not stored: the batch is transactional but its producer has no open transaction on this partition, or
@@ -62,6 +73,7 @@ impl BatchOutcome {
             Self::OutOfOrder { .. }
             | Self::Fenced { .. }
             | Self::UnknownProducer
+            | Self::SequenceConflict
             | Self::Corrupt
             | Self::NotInTransaction
             | Self::ReadOnly { .. }
@@ -111,6 +123,12 @@ impl BatchOutcome {
                              producers expire",
                     )
                     .hint("request a new producer id and start at sequence 0"),
+            ),
+            // Clients recover from this code with a new epoch or id. librdkafka treats a sequence error as fatal.
+            Self::SequenceConflict => Some(
+                ApiError::new(ErrorCode::UnknownProducer, SEQUENCE_CONFLICT_MESSAGE)
+                    .reason("the topic or the cluster may have been restored while the producer was running")
+                    .hint("restart the producer, or request a new producer id and start at sequence 0"),
             ),
             Self::LogEndMismatch { end } => Some(ApiError::new(
                 ErrorCode::Conflict,

@@ -42,7 +42,7 @@ use super::request_queue::{
 use crate::metadata::feature_level;
 use crate::metadata::mirror::TopicRole;
 use crate::partition::apply::command::{
-    ITEM_HEADER_LEN, IdleProducerAction, encode_append, encode_append_at,
+    ITEM_HEADER_LEN, IdleProducerAction, encode_append, encode_append_at, encode_append_with_checksums,
 };
 use crate::partition::keys::guard_check::reject_outdated;
 use crate::partition::keys::write_pipeline::ConditionalWritePipeline;
@@ -231,7 +231,8 @@ impl Proposer {
         if requests.is_empty() {
             return;
         }
-        let can_keep_idle = self.core.metadata.image().feature_level >= feature_level::SECOND_RELEASE;
+        let level = self.core.metadata.image().feature_level;
+        let can_keep_idle = level >= feature_level::SECOND_RELEASE;
         let idle_policy = if can_keep_idle { IdleProducerAction::Keep } else { IdleProducerAction::Expire };
         let batches: Vec<Bytes> =
             requests.iter_mut().flat_map(|request| std::mem::take(&mut request.batches)).collect();
@@ -241,7 +242,13 @@ impl Proposer {
             }
             None => {
                 self.pipeline.begin_draining();
-                encode_append(self.core.now_ms(), idle_policy, &batches)
+                let checksums: Vec<_> =
+                    requests.iter().flat_map(|request| &request.checksums).copied().collect();
+                if level >= feature_level::CONTENT_CHECKSUMS && checksums.iter().any(Option::is_some) {
+                    encode_append_with_checksums(self.core.now_ms(), &checksums, &batches)
+                } else {
+                    encode_append(self.core.now_ms(), idle_policy, &batches)
+                }
             }
         };
         // The entry holds a copy, so the request buffers can be reused long before the entry commits.
@@ -489,6 +496,7 @@ mod tests {
     fn conditional_writes_overtake_other_writes_only_if_one_entry_holds_them_all() {
         let request = |bytes: usize, is_guarded: bool| QueuedProduceChunk {
             batches: Vec::new(),
+            checksums: Vec::new(),
             count: 1,
             bytes,
             acks: Acks::All,

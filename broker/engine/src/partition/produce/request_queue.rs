@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mutant::Mutant;
+use partition_log::ContentChecksum;
 use raft_store::{WalSpaceBudget, WalSpacePermit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -17,6 +18,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftIndex};
 
+use super::batch_checksums::content_checksums;
 use super::produce_types::Acks;
 use super::raft_entry_packing::split_into_chunks;
 
@@ -89,6 +91,8 @@ pub(crate) struct KeyGuard {
 pub(crate) struct QueuedProduceChunk {
     /// The batches, in order. The proposer drops them once the entry has a copy.
     pub batches: Vec<Bytes>,
+    /// The content checksum of each batch.
+    pub checksums: Vec<Option<ContentChecksum>>,
     /// Number of batches.
     pub count: usize,
     /// Size of the batches.
@@ -214,6 +218,7 @@ impl ProduceQueue {
         guard: Option<KeyGuard>,
     ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
         let bytes: usize = batches.iter().map(Bytes::len).sum();
+        let mut checksums = content_checksums(&batches).into_iter();
         let chunks = split_into_chunks(batches);
         let _admission = self.admission_lock.lock().await;
         let reservation = Some(Arc::new(ProduceCapacityPermits {
@@ -230,6 +235,7 @@ impl ProduceQueue {
             let (ticket, reservation, reply) = (ticket.clone(), reservation.clone(), Some(reply));
             slot.send(QueuedProduceChunk {
                 batches,
+                checksums: checksums.by_ref().take(count).collect(),
                 count,
                 bytes,
                 acks,

@@ -1,0 +1,178 @@
+"""Checks that a client's retries are duplicates, and that new records under reused sequence numbers are not.
+
+Usage: deduplication.py WORK_DIR CLIENT BOOTSTRAP TOPIC
+
+The client's line producer takes the bootstrap servers and a compression codec as arguments. It sends one
+record for each input line `TOPIC VALUE`, and prints the record's offset or an error.
+"""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import threading
+import time
+import urllib.error
+import urllib.request
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO
+
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from response_proxy import ResponseProxy
+
+WORK_DIR, CLIENT, BOOTSTRAP, TOPIC = sys.argv[1:]
+TOPICS_URLS = [f"{url}/api/v1/topics" for url in os.environ["SCHEMA_REGISTRY_URL"].split(",")]
+CODECS = ["none", "gzip"] if CLIENT == "kafkajs" else ["none", "gzip", "snappy", "lz4", "zstd"]
+# These clients send further batches to a partition before its first response.
+PIPELINING_CLIENTS = ["java-4", "java-3", "confluent"]
+
+
+class LineProducer:
+    """The pipes of a running line producer."""
+
+    def __init__(self, records: IO[str], results: IO[str]) -> None:
+        """Wrap the standard input and output of the process."""
+        self._records, self._results = records, results
+
+    def send(self, topic: str, values: list[str]) -> None:
+        """Send records without waiting for their results."""
+        self._records.writelines(f"{topic} {value}\n" for value in values)
+        self._records.flush()
+
+    def result(self) -> str:
+        """Wait for the next offset or error."""
+        return self._results.readline().strip()
+
+    def expect_offsets(self, offsets: range) -> None:
+        """Check that the next records are acknowledged with these offsets."""
+        results = [self.result() for _ in offsets]
+        assert results == [str(offset) for offset in offsets], f"expected offsets {offsets}, got {results}"
+
+    def write_each(self, topic: str, values: list[str], first_offset: int) -> None:
+        """Write one batch per record, and check the offsets."""
+        for offset, value in enumerate(values, first_offset):
+            self.send(topic, [value])
+            self.expect_offsets(range(offset, offset + 1))
+
+
+@contextlib.contextmanager
+def start_producer(proxy: ResponseProxy, codec: str) -> Iterator[LineProducer]:
+    """Run the client's line producer behind the proxy."""
+    command = [
+        str(Path(__file__).parents[1] / "run-client"),
+        WORK_DIR,
+        f"lines-{CLIENT}",
+        proxy.bootstrap,
+        codec,
+    ]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdin and process.stdout
+        try:
+            yield LineProducer(process.stdin, process.stdout)
+        finally:
+            process.kill()
+
+
+def call_topics_api(method: str, path: str, url: str = TOPICS_URLS[0]) -> bytes:
+    """Send a REST request for a topic."""
+    with urllib.request.urlopen(urllib.request.Request(f"{url}/{path}", method=method)) as response:
+        return bytes(response.read())
+
+
+def wait_for_topic(topic: str) -> None:
+    """Wait until every broker can describe the topic."""
+    while True:
+        with contextlib.suppress(urllib.error.HTTPError):
+            if all(call_topics_api("GET", topic, url) for url in TOPICS_URLS):
+                return
+        time.sleep(0.05)
+
+
+def create_topic(suffix: str, timestamp_type: str = "CreateTime") -> str:
+    """Create a topic with one partition and return its name."""
+    admin, name = AdminClient({"bootstrap.servers": BOOTSTRAP}), f"{TOPIC}-{suffix}"
+    admin.create_topics([NewTopic(name, 1, config={"message.timestamp.type": timestamp_type})])[name].result()
+    wait_for_topic(name)
+    return name
+
+
+def expect_stored(topic: str, values: list[str]) -> None:
+    """Check that a topic has exactly these values."""
+    page = json.loads(call_topics_api("GET", f"{topic}/messages?from=earliest&limit=100"))
+    stored = [message["value"] for message in page["messages"]]
+    assert stored == values, f"{topic} has {stored}, expected {values}"
+
+
+def check_retries(proxy: ResponseProxy, producer: LineProducer, topic: str) -> None:
+    """Drop a response, so that the client resends stored batches on a new connection."""
+    values = [f"{number}-{'compressible' * 40}" for number in range(20)]
+    producer.write_each(topic, values[:1], 0)
+    proxy.responses_to_drop = 1
+    producer.send(topic, values[1:])
+    producer.expect_offsets(range(1, len(values)))
+    assert proxy.responses_to_drop == 0, "the client bypassed the proxy"
+    expect_stored(topic, values)
+
+
+def write_and_rename(proxy: ResponseProxy, producer: LineProducer, suffix: str) -> str:
+    """Write `a`, `b` and `c`, and return a new name for their topic, under which the sequence restarts."""
+    topic = create_topic(suffix)
+    producer.write_each(topic, list("abc"), 0)
+    call_topics_api("DELETE", topic)
+    restored = json.loads(call_topics_api("POST", f"{topic}/undelete?as={topic}-renamed"))
+    if CLIENT.startswith("java"):
+        # The Java client stops refreshing its metadata if it sees one topic ID under two names.
+        proxy.aliases.append([uuid.UUID(restored["topic_id"]).bytes, uuid.uuid4().bytes])
+    wait_for_topic(f"{topic}-renamed")
+    if CLIENT == "kafkajs":
+        # KafkaJS cannot refresh its metadata while a topic that it has used is missing.
+        create_topic(suffix)
+    return f"{topic}-renamed"
+
+
+def check_reused_sequences(proxy: ResponseProxy, producer: LineProducer) -> None:
+    """Check that the client stores its new records, or reports an error if it cannot bump its epoch."""
+    topic = write_and_rename(proxy, producer, "reused")
+    if CLIENT == "kafkajs":
+        producer.send(topic, ["x"])
+        result = producer.result()
+        assert result == "UNKNOWN_PRODUCER_ID", f"expected an error, got {result}"
+        expect_stored(topic, list("abc"))
+    else:
+        # Only the timestamps distinguish these records from the stored ones.
+        producer.write_each(topic, list("abc"), 3)
+        expect_stored(topic, list("abcabc"))
+
+
+def check_pipelined_reuse(proxy: ResponseProxy, producer: LineProducer) -> None:
+    """Put a batch with the expected sequence number in flight behind three that reuse theirs."""
+    topic = write_and_rename(proxy, producer, "pipelined")
+    proxy.produce_requests = threading.Semaphore(0)
+    with proxy.delay:
+        for value in "wxyz":
+            producer.send(topic, [value])
+            assert proxy.produce_requests.acquire(timeout=60), f"the client did not send {value}"
+    producer.expect_offsets(range(3, 7))
+    expect_stored(topic, list("abcwxyz"))
+
+
+def main() -> None:
+    """Run all checks for the client."""
+    proxy = ResponseProxy(BOOTSTRAP)
+    for codec in CODECS:
+        with start_producer(proxy, codec) as producer:
+            check_retries(proxy, producer, create_topic(codec))
+    with start_producer(proxy, "gzip") as producer:
+        check_retries(proxy, producer, create_topic("append-time", "LogAppendTime"))
+        check_reused_sequences(proxy, producer)
+        if CLIENT in PIPELINING_CLIENTS:
+            check_pipelined_reuse(proxy, producer)
+    print("every acknowledged record is stored once")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,77 @@
+"""A proxy in front of every broker that can drop or delay the responses to Produce requests."""
+
+import contextlib
+import socket
+import threading
+from collections.abc import Callable, Iterator
+
+PRODUCE_API_KEY = b"\0\0"
+
+
+def read_frames(connection: socket.socket) -> Iterator[bytes]:
+    """Yield the frames of a connection with their length prefixes, until it closes."""
+    with connection.makefile("rb") as stream:
+        while prefix := stream.read(4):
+            yield prefix + stream.read(int.from_bytes(prefix, "big"))
+
+
+def start_thread(target: Callable[..., None], *args: object) -> None:
+    """Run a function in a thread that ends with the process."""
+    threading.Thread(target=target, args=args, daemon=True).start()
+
+
+class ResponseProxy:
+    """Listens on one port per broker, and replaces the brokers' ports in all responses with its own."""
+
+    def __init__(self, bootstrap: str) -> None:
+        """Start the proxy. `bootstrap` must list every broker by its advertised loopback address."""
+        # The number of upcoming Produce responses that close their connection instead of being forwarded.
+        self.responses_to_drop = 0
+        # Produce responses wait while this lock is held.
+        self.delay = threading.Lock()
+        # Released once for each Produce request.
+        self.produce_requests = threading.Semaphore(0)
+        # Pairs of byte strings of equal length: as the brokers see them, and as the client does.
+        self.aliases: list[list[bytes]] = []
+        for address in bootstrap.split(","):
+            host, port = address.split(":")
+            listener = socket.create_server((host, 0))
+            ports = int(port), listener.getsockname()[1]
+            self.aliases.append([host.encode() + number.to_bytes(4, "big") for number in ports])
+            self.bootstrap = f"{host}:{ports[1]}"
+            start_thread(self._accept, listener, (host, ports[0]))
+
+    def _accept(self, listener: socket.socket, address: tuple[str, int]) -> None:
+        while True:
+            client, broker = listener.accept()[0], socket.create_connection(address)
+            produce_ids: set[bytes] = set()
+            start_thread(self._forward_requests, client, broker, produce_ids)
+            start_thread(self._forward_responses, client, broker, produce_ids)
+
+    def _forward_requests(
+        self, client: socket.socket, broker: socket.socket, produce_ids: set[bytes]
+    ) -> None:
+        with contextlib.suppress(OSError):
+            for frame in read_frames(client):
+                if frame[4:6] == PRODUCE_API_KEY:
+                    produce_ids.add(frame[8:12])
+                    self.produce_requests.release()
+                for actual, alias in self.aliases:
+                    frame = frame.replace(alias, actual)
+                broker.sendall(frame)
+            broker.shutdown(socket.SHUT_RDWR)
+
+    def _forward_responses(
+        self, client: socket.socket, broker: socket.socket, produce_ids: set[bytes]
+    ) -> None:
+        with contextlib.suppress(OSError), client, broker:
+            for frame in read_frames(broker):
+                if frame[4:8] in produce_ids:
+                    with self.delay:
+                        if self.responses_to_drop > 0:
+                            self.responses_to_drop -= 1
+                            break
+                for actual, alias in self.aliases:
+                    frame = frame.replace(actual, alias)
+                client.sendall(frame)
+            client.shutdown(socket.SHUT_RDWR)
