@@ -503,6 +503,14 @@ fn lock_data_dir(
             );
             return Err(BrokerStartError::new(Some(ErrorCode::InvalidDataDirectory), message));
         }
+        Some(stored) if stored.cluster_id.is_some() && !stored.outdated && !has_wal(disk.as_ref(), root)? => {
+            let message = format!(
+                "the write-ahead log in {} is missing, so this broker may have lost writes that it acknowledged. \
+                 Restore it, or see \"Recover a damaged broker\" in docs/durability.md",
+                root.display()
+            );
+            return Err(BrokerStartError::new(Some(ErrorCode::StorageFault), message));
+        }
         stored => stored,
     };
     let encrypted =
@@ -583,7 +591,7 @@ fn log_startup(config: &BrokerConfig, addresses: &ListenAddresses, started_at: I
 /// Returns true if the data directory contains any WAL files.
 fn has_wal(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
     match disk.list(&data_dir_layout::wal_dir(root)) {
-        Ok(files) => Ok(!files.is_empty()),
+        Ok(files) => Ok(files.iter().any(|file| data_dir_layout::parse_wal_name(&file.name).is_some())),
         Err(DiskError::NotFound { .. }) => Ok(false),
         Err(error) => Err(error),
     }

@@ -11,6 +11,8 @@
 //!   audit-trail                            audit entries that could not be written before shutdown
 //!   wal/<file_seq, 20 digits>.wal          the shared write-ahead log
 //!   wal/recycle-<number, 6 digits>.wal     spare WAL files, either zeroed or recycled
+//!   wal-end                                how far the WAL is known to be durable
+//!   conflict                               the broker has committed entries that its cluster lost, and must not start
 //!   checkpoint/<id, 16 digits>.ckpt        WAL checkpoints; the newest two are kept
 //!   groups/<shard>/<group>-<replica>/      one directory per replica; shard = low byte of the group ID, all in hex
 //!   groups/<shard>/<group>-<replica>.<topic>.retired   empty marker: the replica is retired and its files must be removed
@@ -40,6 +42,19 @@ pub fn wal_file(root: &Path, seq: u64) -> PathBuf {
 #[must_use]
 pub fn recycle_file(root: &Path, number: u64) -> PathBuf {
     wal_dir(root).join(format!("recycle-{number:06}.wal"))
+}
+
+/// Returns the path of the file that records how far the WAL is durable. It is outside the WAL's directory, so
+/// that it survives the loss of that directory.
+#[must_use]
+pub fn wal_end_marker(root: &Path) -> PathBuf {
+    root.join("wal-end")
+}
+
+/// Returns the path of the file that records a conflict between a leader and this broker's committed entries.
+#[must_use]
+pub fn conflict_marker(root: &Path) -> PathBuf {
+    root.join("conflict")
 }
 
 /// Parses the sequence number from the name of a WAL file. Returns `None` for any other name.

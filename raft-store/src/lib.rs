@@ -19,10 +19,10 @@ mod wal;
 mod wal_event_observer;
 
 pub use checkpoint_format::ReplicaFlushPosition;
-pub use log_store::RaftGroupLogStore;
+pub use log_store::{RaftGroupLogStore, RaftLogSummary};
 pub use metrics::WalMetrics;
 pub use node_identity::{DATA_DIR_FORMAT, ENCRYPTED_DATA_DIR_FORMAT, IdentityFileError, NodeIdentity};
-pub use quarantine::{quarantine_data_dir, quarantine_metadata};
+pub use quarantine::{quarantine_data_dir, quarantine_metadata, quarantine_replica};
 pub use recovery_epoch::RecoveryEpoch;
 pub use rolling_window::{RollingMinuteCounters, WindowSums};
 pub use start_history::{BrokerStart, StartHistory};

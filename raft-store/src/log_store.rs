@@ -56,6 +56,17 @@ impl<C> Debug for RaftGroupLogStore<C> {
     }
 }
 
+/// A consistent view of a group's vote and log positions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RaftLogSummary {
+    /// The latest vote.
+    pub vote: Option<Vote>,
+    /// The last entry known to be committed.
+    pub committed: Option<LogPosition>,
+    /// The last entry, or the last purged entry if the log is empty.
+    pub last: Option<LogPosition>,
+}
+
 /// An entry that has been encoded and checksummed and is ready to be appended.
 struct PreparedEntry {
     position: LogPosition,
@@ -104,11 +115,25 @@ impl<C> RaftGroupLogStore<C> {
         self.group.replica
     }
 
-    /// Returns the latest vote and the position of the last entry, or of the last purged entry if the log is
-    /// empty.
-    pub(crate) fn vote_and_last_position(&self) -> (Option<Vote>, Option<LogPosition>) {
+    /// Returns the current vote and log positions.
+    #[must_use]
+    pub fn summary(&self) -> RaftLogSummary {
         let state = self.group.lock();
-        (state.vote, state.last())
+        let committed = state.committed.max(state.purged).max(state.flush_mark.map(|mark| mark.applied));
+        RaftLogSummary { vote: state.vote, committed, last: state.last() }
+    }
+
+    /// Returns the first of `entries` that this log holds with the same term and index, but different content.
+    /// That is only possible if a term had two elections, because a voter lost its vote.
+    #[must_use]
+    pub fn find_different_entry(&self, entries: &[Entry]) -> Option<LogPosition> {
+        entries.iter().find_map(|entry| {
+            let position = LogPosition::from_log_id(&entry.log_id);
+            let stored = self.group.lock().slot(position.index).map(|slot| (slot.term, slot.body_crc));
+            // No leader wrote the initial membership in term 0.
+            let (_, crc) = stored.filter(|(term, _)| *term == position.term && *term > 0)?;
+            (crc != crc32c::crc32c(&encode_body(&entry.payload).1)).then_some(position)
+        })
     }
 
     /// Appends entries. They are readable when this function returns, and the callback in `completion` is
@@ -405,9 +430,9 @@ impl<C: SupportedRaftTypeConfig> RaftLogStorage<C> for RaftGroupLogStore<C> {
         if mutant::is_active(Mutant::CommittedTooFar) {
             committed = state.last().unwrap_or(committed);
         }
-        state.committed_dirty = state.committed != Some(committed);
         state.committed = Some(committed);
         drop(state);
+        self.shared.schedule_commit_hint(&self.group);
         self.shared.emit(|| WalEvent::Committed { owner: self.group.owner(), upto: committed });
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Quarantines the contents of a data directory so that the broker can start with an empty one. Nothing is
-//! deleted.
+//! Quarantines data that the broker must no longer use, but that may be the last copy of acknowledged writes
+//! (I17). Nothing is deleted.
 
 use std::path::{Path, PathBuf};
 
@@ -27,6 +27,8 @@ pub fn quarantine_data_dir(
     disk::create_dir_durably(disk, &destination, 2)?;
     let paths_to_move = [
         data_dir_layout::wal_dir,
+        data_dir_layout::wal_end_marker,
+        data_dir_layout::conflict_marker,
         data_dir_layout::checkpoint_dir,
         data_dir_layout::groups_dir,
         data_dir_layout::metadata_dir,
@@ -61,6 +63,25 @@ pub fn quarantine_metadata(disk: &dyn Disk, root: &Path, replica: u64) -> Result
     }
     disk.sync_dir(&destination)?;
     disk.sync_dir(root)?;
+    Ok(destination)
+}
+
+/// Moves a replica's directory under `lost+quarantine`, and returns the directory that `log dump` can read it from.
+///
+/// # Errors
+/// [`DiskError`] if a disk operation fails.
+pub fn quarantine_replica(
+    disk: &dyn Disk,
+    root: &Path,
+    group: u64,
+    replica: u64,
+) -> Result<PathBuf, DiskError> {
+    let destination = data_dir_layout::quarantine_dir(root).join("fenced-replicas");
+    let mut shard = data_dir_layout::group_dir(&destination, group, replica);
+    shard.pop();
+    disk::create_dir_durably(disk, &shard, 4)?;
+    move_into(disk, &data_dir_layout::group_dir(root, group, replica), &shard)?;
+    disk.sync_dir(&shard)?;
     Ok(destination)
 }
 

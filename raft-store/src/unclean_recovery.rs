@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::oneshot;
 
-use crate::log_store::RaftGroupLogStore;
+use crate::log_store::{RaftGroupLogStore, RaftLogSummary};
 use crate::types::{Entry, EntryData, LogPosition, Membership, Payload, ReplicaHostBroker, Vote};
 use crate::wal::{Wal, WalError};
 use crate::wal_event_observer::GroupReplicaId;
@@ -38,7 +38,7 @@ impl Wal {
         next_entry: Option<EntryData>,
     ) -> Result<LogPosition, WalError> {
         let log: RaftGroupLogStore<()> = self.untyped_log(target.group, target.replica)?;
-        let (vote, mut last) = log.vote_and_last_position();
+        let RaftLogSummary { vote, mut last, .. } = log.summary();
         if last.map_or(0, |last| last.index) < known.index {
             // A snapshot was installed, but the entries it replaces have not been purged yet.
             log.purge_upto(known)?;
@@ -73,7 +73,7 @@ impl Wal {
         members: BTreeMap<u64, ReplicaHostBroker>,
     ) -> Result<(), WalError> {
         let log: RaftGroupLogStore<()> = self.untyped_log(target.group, target.replica)?;
-        if let (_, Some(last)) = log.vote_and_last_position() {
+        if let Some(last) = log.summary().last {
             return Err(WalError::Failed {
                 reason: format!("the group is already initialized: its log ends at {last:?}"),
             });

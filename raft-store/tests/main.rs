@@ -9,6 +9,7 @@
 mod common;
 mod corruption;
 mod crash;
+mod missing_data;
 mod openraft_suite;
 mod resource_exhaustion;
 #[path = "common/sim.rs"]

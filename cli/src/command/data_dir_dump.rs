@@ -71,7 +71,7 @@ kind! {
 pub(crate) fn run(context: &CommandContext, command: DataDirDumpCommand) -> Result<(), CommandFailure> {
     let DataDirDumpCommand::Dump { directory, keys_file, full, records, topic, group } = command;
     context.out.exit_if_field_help(if records { &super::consume::RECORDS } else { &FILES })?;
-    let _lock = lock(&OsDisk::new(), &directory)?;
+    let _lock = lock(&OsDisk::new(), &directory, records)?;
     let disk = open_disk(&directory, keys_file)?;
     let mut dump = DataDirDumper { disk: &disk, root: &directory, full, group, rows: Vec::new() };
     if records {
@@ -87,10 +87,11 @@ pub(crate) fn run(context: &CommandContext, command: DataDirDumpCommand) -> Resu
 }
 
 /// Locks the data directory so that no broker can start on it during the dump. Fails if the directory is in
-/// use.
-fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, CommandFailure> {
+/// use. If `only_records` is set, replica directories suffice, as in a quarantine directory.
+fn lock(disk: &OsDisk, root: &Path, only_records: bool) -> Result<Option<Box<dyn DiskLock>>, CommandFailure> {
     let root_display = root.display();
-    if !disk.exists(&data_dir_layout::meta_properties(root)) {
+    let has_records = only_records && disk.exists(&data_dir_layout::groups_dir(root));
+    if !has_records && !disk.exists(&data_dir_layout::meta_properties(root)) {
         let message = format!("{root_display} is not a broker data directory");
         return Err(CommandFailure::Api(
             ApiError::new(ErrorCode::InvalidDataDirectory, message)

@@ -130,6 +130,8 @@ facts! {
         carries_alone: Option<u64>,
         /// Whether other brokers could host this broker's replicas if it does not return.
         replaceable: Option<bool>,
+        /// Whether the broker stopped because its leader lacks entries that the broker has committed.
+        has_conflict: Option<bool>,
         /// When other brokers automatically start rebuilding its replicas, as Unix time in milliseconds.
         replaced_ms: Option<i64>,
         /// The broker's disk usage.

@@ -11,7 +11,7 @@
 - explain: cluster
   expect: broker-down
   state: threatened
-  says: [Broker 3 is down (since 00:10 UTC)., No data is lost, "If one more broker fails, 203 partitions reject writes", No spare broker can host the affected replicas]
+  says: [Broker 3 is down (since 00:10 UTC)., Reads and writes continue, "If one more broker fails, 203 partitions reject writes", No spare broker can host the affected replicas]
   facts:
     brokers:
       1: { carries_alone: 203 }
@@ -610,3 +610,9 @@
 
 - { explain: group ahead, expect: nobody-reads, also: [], facts: *lost_object }
 - { explain: queue jobs, expect: remote-object-unreadable, certainty: likely, also: [], facts: *lost_object }
+
+- explain: cluster
+  expect: log-conflict
+  says: [The cluster has lost acknowledged writes, Do not erase any data directory]
+  facts:
+    brokers: { 1: { presence: down, has_conflict: true, replaceable: false } }

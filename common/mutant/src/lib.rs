@@ -45,6 +45,14 @@ mutants! {
         "the write-ahead log acknowledges a write first and only syncs it before the next write";
     SkipFsync = "skip-fsync", violates "I2 ack before fsync":
         "every 64th write to the write-ahead log is acknowledged without an fsync";
+    WalEndUnchecked = "wal-end-unchecked", violates "I15 missing data":
+        "recovery takes the end of the last existing file for the end of the write-ahead log";
+    RollbackNotWitnessed = "rollback-not-witnessed", violates "I15 missing data":
+        "a broker is accepted although it recovered less of its write-ahead log than it had announced";
+    RevertedLogIgnored = "reverted-log-ignored", violates "I15 missing data":
+        "a follower keeps running although it lacks an entry that it has acknowledged to its leader";
+    ConflictIgnored = "conflict-ignored", violates "I17 the last copy is overwritten":
+        "a follower accepts a leader whose log lacks entries that the follower has committed";
     VoteNotPersisted = "vote-not-persisted", violates "I2 two votes in one term":
         "a vote is granted without being written to the write-ahead log";
     TruncateNotPersisted = "truncate-not-persisted", violates "I2 truncated entries reappear":

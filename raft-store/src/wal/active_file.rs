@@ -25,6 +25,8 @@ pub(super) struct ActiveFile {
     pub(super) salt: u64,
     pub(super) position: u64,
     pub(super) length: u64,
+    /// The length of the file when its header was synced. A file that was created on demand grows later.
+    pub(super) initial_len: u64,
     /// The end of the blocks that were zeroed, or written in an earlier use of the file.
     initialized_end: u64,
     consecutive_small_writes: u32,
@@ -90,6 +92,7 @@ pub(super) fn start_file(
     Ok((
         ActiveFile {
             seq,
+            initial_len: file.len()?,
             file,
             buffered,
             salt,

@@ -1,6 +1,7 @@
 //! The error type of the write-ahead log.
 
 use std::io;
+use std::path::PathBuf;
 
 use disk::DiskError;
 
@@ -79,6 +80,26 @@ pub enum WalError {
     Unrecoverable {
         /// A description of the missing data.
         reason: &'static str,
+    },
+    /// The newest WAL file lacks data that was durable, so the broker may have lost votes and entries (I15).
+    #[error(
+        "{} {problem}, so this broker may have lost writes that it acknowledged. Restore the file, or see \
+         \"Recover a damaged broker\" in docs/durability.md",
+        file.display()
+    )]
+    MissingEnd {
+        /// The newest file of the WAL.
+        file: PathBuf,
+        /// The evidence of the loss.
+        problem: String,
+    },
+    /// An earlier run found that this broker has committed entries that its cluster has lost (I17).
+    #[error("{} records an unresolved conflict: {reason}", marker.display())]
+    Conflict {
+        /// The conflict marker.
+        marker: PathBuf,
+        /// The recorded description of the conflict.
+        reason: String,
     },
     /// The WAL configuration is invalid.
     #[error("invalid WAL configuration: {reason}")]

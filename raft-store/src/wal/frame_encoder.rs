@@ -1,10 +1,10 @@
 //! Encodes requests into the frames of the next write, preserving the request order within each group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::memory_len;
+use disk::{locked, memory_len};
 use mutant::Mutant;
 
 use super::file_format::{self, BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
@@ -73,9 +73,6 @@ pub(super) struct FrameEncoder {
     /// groups lost frames if the previous write is corrupt.
     previous_first_lsn: u64,
     previous_groups: Option<BTreeSet<u64>>,
-    /// Recently written groups that may have an unwritten commit index. It is written with the next
-    /// durability marker.
-    recent_groups: BTreeMap<u64, Arc<WalGroup>>,
     /// Events to send to the observer once the write is durable.
     pending_events: Vec<WalEvent>,
 }
@@ -91,7 +88,6 @@ impl FrameEncoder {
             next_lsn,
             previous_first_lsn: 0,
             previous_groups: Some(BTreeSet::new()),
-            recent_groups: BTreeMap::new(),
             pending_events: Vec::new(),
         }
     }
@@ -125,9 +121,7 @@ impl FrameEncoder {
         for op in ops().filter(|op| !is_trailing(op)).chain(ops().filter(is_trailing)) {
             self.put_op(op, &mut entries, &mut groups);
         }
-        if requests.is_empty() {
-            self.put_pending_commit_hints(&mut groups);
-        }
+        self.put_pending_commit_hints(&mut groups);
         let frames = memory_len(self.next_lsn - first_lsn) - 1;
         self.put_pad();
         EncodedRequestBatch { requests, first_lsn, frames, entries, groups }
@@ -170,7 +164,6 @@ impl FrameEncoder {
                     // during the next recovery.
                     return;
                 }
-                self.put_commit_hint(group, groups);
                 let offset = self.buf.len() as u64;
                 let flags = file_format::entry_flags(*kind, *relocated);
                 let group_index_term = [group.group, *index, *term];
@@ -198,7 +191,7 @@ impl FrameEncoder {
                     offset,
                     relocated: *relocated,
                 });
-                self.track_group(group, groups);
+                groups.insert(group.group);
             }
             WalOp::Vote { .. } if mutant::is_active(Mutant::VoteNotPersisted) => {}
             WalOp::Vote { group, vote } => self.put_vote(group, vote, groups),
@@ -210,7 +203,7 @@ impl FrameEncoder {
                     Bytes::new(),
                 ));
                 self.defer_event(|| WalEvent::TruncateDurable { owner: group.owner(), from: *from });
-                self.track_group(group, groups);
+                groups.insert(group.group);
             }
             WalOp::Purge { group, upto } => {
                 self.put_frame(UnencodedFrame::new(
@@ -218,7 +211,7 @@ impl FrameEncoder {
                     [group.group, upto.index, upto.term],
                     Bytes::new(),
                 ));
-                self.track_group(group, groups);
+                groups.insert(group.group);
             }
             WalOp::Create { group } => self.put_create(group, groups),
             WalOp::Delete { group } => self.put_delete(group, groups),
@@ -236,7 +229,7 @@ impl FrameEncoder {
         );
         self.put_frame(UnencodedFrame::new(FrameKind::Vote, [group.group, 0, vote.leader_id.term], body));
         self.defer_event(|| WalEvent::VoteDurable { owner: group.owner(), vote: *vote });
-        self.track_group(group, groups);
+        groups.insert(group.group);
     }
 
     fn put_create(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
@@ -247,7 +240,7 @@ impl FrameEncoder {
         self.put_frame(UnencodedFrame::new(FrameKind::GroupCreate, [group.group, 0, 0], body));
         group.lock().created_lsn = lsn;
         self.defer_event(|| WalEvent::Created { owner: group.owner() });
-        self.track_group(group, groups);
+        groups.insert(group.group);
     }
 
     fn put_delete(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
@@ -256,31 +249,6 @@ impl FrameEncoder {
         self.shared.emit(|| WalEvent::Deleting { owner: group.owner() });
         self.defer_event(|| WalEvent::Deleted { owner: group.owner() });
         groups.insert(group.group);
-        self.recent_groups.remove(&group.group);
-    }
-
-    fn track_group(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
-        if groups.insert(group.group) {
-            self.recent_groups.insert(group.group, Arc::clone(group));
-        }
-    }
-
-    /// Encodes a `Committed` frame if the group's commit index is newer than the one recorded in the WAL.
-    fn put_commit_hint(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
-        let committed = {
-            let mut state = group.lock();
-            if !state.committed_dirty || state.deleted {
-                return;
-            }
-            state.committed_dirty = false;
-            state.committed
-        };
-        if let Some(upto) = committed {
-            let group_index_term = [group.group, upto.index, upto.term];
-            self.put_frame(UnencodedFrame::new(FrameKind::Committed, group_index_term, Bytes::new()));
-            self.defer_event(|| WalEvent::CommittedDurable { owner: group.owner(), upto });
-            groups.insert(group.group);
-        }
     }
 
     /// Queues an event to be emitted once the write is durable.
@@ -301,14 +269,19 @@ impl FrameEncoder {
         }
     }
 
-    /// Encodes the commit indexes of recently written groups, as many as fit into one write. The rest are
-    /// written with the next durability marker.
+    /// Encodes the commit indexes that have advanced, as many as fit into one write. The rest wait for the next
+    /// write.
     fn put_pending_commit_hints(&mut self, groups: &mut BTreeSet<u64>) {
-        let limit = self.shared.config.file_bytes / 2;
-        while (self.buf.len() as u64) < limit
-            && let Some((_, group)) = self.recent_groups.pop_first()
-        {
-            self.put_commit_hint(&group, groups);
+        while (self.buf.len() as u64) < self.shared.config.file_bytes / 2 {
+            let Some((_, group)) = locked(&self.shared.pending_commit_hints).pop_first() else { return };
+            let committed =
+                Some(group.lock()).filter(|state| !state.deleted).and_then(|state| state.committed);
+            if let Some(upto) = committed {
+                let group_index_term = [group.group, upto.index, upto.term];
+                self.put_frame(UnencodedFrame::new(FrameKind::Committed, group_index_term, Bytes::new()));
+                self.defer_event(|| WalEvent::CommittedDurable { owner: group.owner(), upto });
+                groups.insert(group.group);
+            }
         }
     }
 

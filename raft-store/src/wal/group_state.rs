@@ -64,8 +64,6 @@ pub(crate) struct WalGroupState {
     pub(crate) purged: Option<LogPosition>,
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogPosition>,
-    /// Whether `committed` is newer than the commit index recorded in the WAL.
-    pub(crate) committed_dirty: bool,
     pub(crate) flush_mark: Option<ReplicaFlushPosition>,
     /// The LSN of the group's `GroupCreate` frame, or 0 until that frame is written.
     pub(crate) created_lsn: u64,

@@ -18,6 +18,8 @@
 mod active_file;
 mod checkpoint_writer;
 mod config;
+mod conflict_marker;
+mod end_marker;
 mod entry_reader;
 mod entry_relocation;
 pub(crate) mod error;
@@ -41,7 +43,7 @@ mod writer_loop;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use disk::{BlockingIoRunner, Disk};
@@ -127,7 +129,8 @@ impl Wal {
     /// writer is driven.
     ///
     /// # Errors
-    /// [`WalError::Unrecoverable`] if votes would be lost, [`WalError::Config`], or [`WalError::Disk`].
+    /// [`WalError::Unrecoverable`] or [`WalError::MissingEnd`] if votes would be lost, [`WalError::Conflict`],
+    /// [`WalError::Config`], or [`WalError::Disk`].
     pub fn open(
         disk: Arc<dyn Disk>,
         io: BlockingIoRunner,
@@ -136,9 +139,15 @@ impl Wal {
         random: impl FnMut() -> u64 + Send + 'static,
     ) -> Result<(Self, WalWriter, WalRecoveryResult), WalError> {
         config.validate()?;
+        conflict_marker::ensure_no_conflict(&*disk, root)?;
         let recovered = recovery::recover(&disk, root, &config)?;
         let files = WalFiles::new(Arc::clone(&disk), root.to_path_buf(), &config);
+        let recovered_lsn = recovered.resume.next_lsn - 1;
         let shared = Arc::new(WalShared {
+            markers_enabled: AtomicBool::new(disk.exists(&data_dir_layout::wal_end_marker(root))),
+            pending_commit_hints: Mutex::new(recovered.pending_commit_hints),
+            recovered_lsn,
+            acknowledged_lsn: AtomicU64::new(if config.fsync { recovered_lsn } else { 0 }),
             root: root.to_path_buf(),
             disk,
             io,
@@ -158,6 +167,27 @@ impl Wal {
         let writer = WalWriter::start(&shared, recovered.resume, Box::new(random))?;
         shared.replenish_spare_files();
         Ok((Self { shared }, writer, recovery))
+    }
+
+    /// Allows the end marker and the conflict marker to be written, which older versions do not maintain. A data
+    /// directory that has an end marker needs no such call.
+    pub fn enable_markers(&self) {
+        if !self.shared.markers_enabled.swap(true, Ordering::Relaxed) {
+            self.shared.wake_writer();
+        }
+    }
+
+    /// Returns the last LSN that recovery found.
+    #[must_use]
+    pub fn recovered_lsn(&self) -> u64 {
+        self.shared.recovered_lsn
+    }
+
+    /// Returns an LSN that covers every completed request, and that every later recovery of an intact disk
+    /// reaches. Returns 0 if fsync is disabled.
+    #[must_use]
+    pub fn acknowledged_lsn(&self) -> u64 {
+        self.shared.acknowledged_lsn.load(Ordering::Relaxed)
     }
 
     /// Durably creates the log of a group. Does nothing if this replica already has a log.

@@ -13,6 +13,9 @@
 //! higher LSN, because a file is only started once everything before it is durable. If the frame's header is
 //! valid or can be repaired, it identifies the affected group. Otherwise the group list in the next
 //! `WriteStart` frame is used. If that is also missing, all groups are marked as corrupt.
+//!
+//! No frame can prove that the end of the log is missing. Recovery therefore compares that end with the
+//! [end marker](super::end_marker) and the checkpoint, and fails if either is ahead (I15).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,8 +23,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::{Disk, DiskError, OpenOptions, memory_len};
+use mutant::Mutant;
 
 use super::config::WalConfig;
+use super::end_marker::{DurableWalEnd, StoredEndMarker};
 use super::error::WalError;
 use super::file_format::{BLOCK_SIZE, FileHeader};
 use super::file_manager::LiveFile;
@@ -45,6 +50,8 @@ pub(super) struct WriterResumeState {
 /// The internal state that [`recover`] rebuilds from disk.
 pub(super) struct RecoveredState {
     pub(super) groups: BTreeMap<u64, Arc<WalGroup>>,
+    /// The groups whose commit index may be stored only in the end marker.
+    pub(super) pending_commit_hints: BTreeMap<u64, Arc<WalGroup>>,
     pub(super) checkpoints: RetainedCheckpoints,
     pub(super) resume: WriterResumeState,
     pub(super) next_append_id: u64,
@@ -81,6 +88,37 @@ pub(super) fn recover(
     let mut replay = WalReplayState::new(base, config, report);
     let headers = read_headers(disk, root, &needed)?;
     replay.find_start(base, &headers)?;
+    resume.files = replay_files(&**disk, root, &headers, &mut replay)?;
+    let marker = StoredEndMarker::load(&**disk, root)?;
+    let newest_file = needed.last().copied().unwrap_or(0);
+    // Without fsync, a checkpoint can reach the disk before the frames that it covers.
+    let checkpointed = base.filter(|_| config.fsync).map(|base| DurableWalEnd {
+        file: newest_file,
+        file_len: 0,
+        lsn: base.lsn,
+    });
+    for expected in [marker.end, checkpointed].into_iter().flatten() {
+        check_end(&**disk, root, expected, newest_file, replay.next_lsn - 1)?;
+    }
+    marker.commit_hints.iter().for_each(|(owner, upto)| replay.apply_commit_hint(*owner, *upto));
+    if let Some((seq, LiveFile { bytes, .. })) = resume.files.last().filter(|_| config.fsync) {
+        rewrite_last_write(&**disk, root, *seq, replay.last_write_offset..*bytes)?;
+    }
+    resume.next_lsn = replay.next_lsn;
+    let (groups, next_append_id, report) = replay.finish();
+    let hinted = marker.commit_hints.iter().filter_map(|(owner, _)| groups.get(&owner.group));
+    let pending_commit_hints = hinted.map(|group| (group.group, Arc::clone(group))).collect();
+    Ok(RecoveredState { groups, pending_commit_hints, checkpoints, resume, next_append_id, report })
+}
+
+/// Replays the files in order, and returns the extent of each.
+fn replay_files(
+    disk: &dyn Disk,
+    root: &Path,
+    headers: &[(u64, Option<FileHeader>)],
+    replay: &mut WalReplayState,
+) -> Result<Vec<(u64, LiveFile)>, DiskError> {
+    let mut files = Vec::new();
     let mut buffer = Vec::new();
     for (index, (seq, header)) in headers.iter().enumerate() {
         let next_file_lsn =
@@ -100,15 +138,38 @@ pub(super) fn recover(
         };
         replay.report.files += 1;
         replay.report.bytes += bytes as u64;
-        resume.files.push((*seq, LiveFile::new(first_lsn, bytes as u64)));
+        files.push((*seq, LiveFile::new(first_lsn, bytes as u64)));
         buffer = scanner.into_buffer();
     }
-    if let Some((seq, LiveFile { bytes, .. })) = resume.files.last().filter(|_| config.fsync) {
-        rewrite_last_write(&**disk, root, *seq, replay.last_write_offset..*bytes)?;
+    Ok(files)
+}
+
+/// Fails unless the replayed log, which ends at `last_lsn` in `newest_file`, reaches a position that was durable.
+fn check_end(
+    disk: &dyn Disk,
+    root: &Path,
+    expected: DurableWalEnd,
+    newest_file: u64,
+    last_lsn: u64,
+) -> Result<(), WalError> {
+    if mutant::is_active(Mutant::WalEndUnchecked) || mutant::is_active(Mutant::CorruptionAsTornTail) {
+        return Ok(());
     }
-    resume.next_lsn = replay.next_lsn;
-    let (groups, next_append_id, report) = replay.finish();
-    Ok(RecoveredState { groups, checkpoints, resume, next_append_id, report })
+    let file = data_dir_layout::wal_file(root, expected.file);
+    let problem = if newest_file < expected.file {
+        "is missing".to_owned()
+    } else if last_lsn < expected.lsn {
+        format!("ends at log sequence number {last_lsn}, but the log was durable up to {}", expected.lsn)
+    } else if newest_file == expected.file
+        && expected.file_len > 0
+        && disk.open(&file, OpenOptions::default())?.len()? < expected.file_len
+    {
+        // After a power failure, the marker's LSN can be too old to show the truncation.
+        "is truncated".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(WalError::MissingEnd { file, problem })
 }
 
 /// Makes the last write of the newest file durable. It may not be durable yet: the previous process may have

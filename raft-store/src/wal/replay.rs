@@ -18,6 +18,7 @@ use super::recovery_result::RecoveryReport;
 use crate::checkpoint_format::{CheckpointedGroupState, WalCheckpoint};
 use crate::raft_type_codec;
 use crate::types::LogPosition;
+use crate::wal_event_observer::GroupReplicaId;
 
 /// A range of lost LSNs that has not been attributed to any group yet.
 struct LsnGap {
@@ -340,6 +341,15 @@ impl WalReplayState {
         group.insert(frame, slot);
         self.cache_bytes_left -= cost;
         Ok(())
+    }
+
+    /// Applies a commit index from the end marker.
+    pub(super) fn apply_commit_hint(&mut self, owner: GroupReplicaId, upto: LogPosition) {
+        if let Some(group) =
+            self.groups.get_mut(&owner.group).filter(|group| group.base.replica == owner.replica)
+        {
+            group.advance_purged_or_committed(FrameKind::Committed, upto);
+        }
     }
 
     pub(super) fn finish(mut self) -> (BTreeMap<u64, Arc<WalGroup>>, u64, RecoveryReport) {

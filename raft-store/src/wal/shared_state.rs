@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use disk::{BlockingIoRunner, Disk, DiskError, locked};
@@ -37,11 +37,41 @@ pub(crate) struct WalShared {
     pub(super) append_id_counter: AtomicU64,
     pub(super) groups: Mutex<BTreeMap<u64, Arc<WalGroup>>>,
     pub(super) checkpoints: tokio::sync::Mutex<RetainedCheckpoints>,
+    /// The groups whose commit index is newer than the one in the WAL. The next write includes it.
+    pub(super) pending_commit_hints: Mutex<BTreeMap<u64, Arc<WalGroup>>>,
+    /// Whether the end marker and the conflict marker may be written.
+    pub(super) markers_enabled: AtomicBool,
+    /// The last LSN that recovery found.
+    pub(super) recovered_lsn: u64,
+    /// The last LSN of the newest durable write that had requests, or 0 if fsync is disabled.
+    pub(super) acknowledged_lsn: AtomicU64,
 }
 
 impl WalShared {
     pub(crate) fn lock_groups(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<WalGroup>>> {
         locked(&self.groups)
+    }
+
+    pub(super) fn has_markers(&self) -> bool {
+        self.markers_enabled.load(Ordering::Relaxed)
+    }
+
+    /// Has the writer store a group's commit index soon. After a crash, the stored index keeps a leader that
+    /// lacks those entries from overwriting them (I17).
+    pub(crate) fn schedule_commit_hint(&self, group: &Arc<WalGroup>) {
+        locked(&self.pending_commit_hints).insert(group.group, Arc::clone(group));
+        if self.has_markers() && self.config.fsync {
+            self.wake_writer();
+        }
+    }
+
+    /// Ensures that the writer takes another step, unless the WAL is closed.
+    pub(super) fn wake_writer(&self) {
+        if self.queue.is_empty() {
+            drop(
+                self.queue.push([WalRequest { op: WalOp::Barrier, completion: CompletionNotifier::Ignore }]),
+            );
+        }
     }
 
     /// Emits an event to the observer.

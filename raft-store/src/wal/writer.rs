@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use disk::{DiskError, DiskFile};
+use disk::{DiskError, DiskFile, locked};
 use mutant::Mutant;
 use tokio::time::Instant;
 
 use super::active_file::{ActiveFile, start_file};
 use super::config::DirectIoMode;
+use super::end_marker::{DurableWalEnd, EndMarkerWriter, MAX_COMMIT_HINTS};
 use super::error::WalError;
 use super::file_format::BLOCK_SIZE;
 use super::frame_encoder::{EncodedEntry, EncodedRequestBatch, FrameEncoder};
@@ -73,6 +74,8 @@ pub struct WalWriter {
     random: Box<dyn FnMut() -> u64 + Send>,
     encoder: FrameEncoder,
     active: ActiveFile,
+    /// `None` until the end marker durably names the active file.
+    end_marker: Option<EndMarkerWriter>,
     direct: bool,
     /// All frames up to this LSN are durable. It does not advance if fsync is disabled.
     durable_lsn: u64,
@@ -116,6 +119,7 @@ impl WalWriter {
             random,
             encoder: FrameEncoder::new(shared, resume.next_lsn),
             active,
+            end_marker: None,
             direct,
             durable_lsn: resume.next_lsn - 1,
             marker_pending: false,
@@ -140,6 +144,9 @@ impl WalWriter {
             Some(write) => write,
             None => match self.next_batch(wait) {
                 Ok(requests) if needs_no_write(&requests) => {
+                    if let Err(error) = self.store_commit_hints() {
+                        return self.fail(&error, requests);
+                    }
                     self.complete(requests);
                     return WriterStepOutcome::Idle;
                 }
@@ -162,14 +169,48 @@ impl WalWriter {
                 self.stalled_write = Some(write);
                 WriterStepOutcome::Stalled
             }
-            Err(error) => {
-                self.failed = true;
-                let failure = self.shared.fail(&error);
-                for request in write.requests {
-                    request.completion.complete(Err(&failure));
-                }
-                WriterStepOutcome::Failed
-            }
+            Err(error) => self.fail(&error, write.requests),
+        }
+    }
+
+    fn fail(&mut self, error: &DiskError, requests: Vec<WalRequest>) -> WriterStepOutcome {
+        self.failed = true;
+        let failure = self.shared.fail(error);
+        for request in requests {
+            request.completion.complete(Err(&failure));
+        }
+        WriterStepOutcome::Failed
+    }
+
+    /// Stores the pending commit indexes in the end marker, because no write is due that could include them.
+    fn store_commit_hints(&mut self) -> Result<(), DiskError> {
+        let groups: Vec<_> = locked(&self.shared.pending_commit_hints).values().cloned().collect();
+        // A durability marker carries the indexes that do not fit.
+        self.marker_pending |= groups.len() > MAX_COMMIT_HINTS;
+        let hints: Vec<_> =
+            groups.iter().filter_map(|group| Some((group.owner(), group.lock().committed?))).collect();
+        self.update_end_marker(|marker, _| marker.write_commit_hints(&hints))
+    }
+
+    /// Calls `update` with the end marker and the current end of the WAL, if the marker is in use.
+    fn update_end_marker(
+        &mut self,
+        update: impl FnOnce(&EndMarkerWriter, DurableWalEnd) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        let shared = &self.shared;
+        if !shared.config.fsync || !shared.has_markers() {
+            return Ok(());
+        }
+        let lsn = shared.acknowledged_lsn.load(Ordering::Relaxed);
+        let end = DurableWalEnd { file: self.active.seq, file_len: self.active.initial_len, lsn };
+        let marker = self
+            .end_marker
+            .take()
+            .map_or_else(|| EndMarkerWriter::open(&*shared.disk, &shared.root, end), Ok);
+        match marker.and_then(|marker| update(self.end_marker.insert(marker), end)) {
+            // The writes that free space must succeed. The marker stays valid, and the next write retries.
+            Err(error) if error.is_resource_exhausted() => Ok(()),
+            result => result,
         }
     }
 
@@ -239,6 +280,10 @@ impl WalWriter {
         self.write_and_sync()?;
         let duration = started_at.elapsed();
         self.encoder.emit_durable_events(self.active.seq);
+        if self.shared.config.fsync && !write.requests.is_empty() {
+            self.shared.acknowledged_lsn.store(self.durable_lsn, Ordering::Relaxed);
+            self.update_end_marker(EndMarkerWriter::write_end)?;
+        }
         self.record_locations(self.active.position - bytes, std::mem::take(&mut write.entries));
         self.evict();
         let (frames, requests) = (write.frames, write.requests.len());
@@ -322,6 +367,7 @@ impl WalWriter {
         let salt = (self.random)();
         let (active, direct) = start_file(&self.shared, self.active.seq + 1, first_lsn, self.direct, salt)?;
         self.active = active;
+        self.end_marker = None;
         self.direct = direct;
         self.shared.replenish_spare_files();
         self.shared.update_metrics_and_budget();

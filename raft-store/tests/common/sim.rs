@@ -99,6 +99,9 @@ pub fn sim_config() -> WalConfig {
 impl WalHarness {
     pub fn open(disk: &FaultyDisk, seed: u64) -> Result<(Self, WalRecoveryResult), WalError> {
         let (wal, writer, recovery) = open(Arc::new(disk.clone()), Path::new(ROOT), sim_config(), seed)?;
+        if seed.is_multiple_of(2) {
+            wal.enable_markers();
+        }
         let sim = Self {
             disk: disk.clone(),
             wal,

@@ -124,11 +124,13 @@ features! {
     SCHEMA_CONFIG_FLAGS = 13, "the schema registry stores the options `normalize` and `validateFields`";
     TIERED_STORAGE = 13, "tiered storage, which keeps old records in an object store";
 
-    LOST_DATA_DETECTION = 14, "a broker detects missing, truncated and outdated files before it votes";
     /// Older brokers would apply the command that exceeds the limit.
     TRANSACTION_GROUP_LIMIT = 14, "group names count toward the size limit of a transaction's offsets";
     /// Leaders propose `partition::Command::AppendWithChecksums`, and internal writes carry a checksum of their source.
     CONTENT_CHECKSUMS = 14, "a producer's batch is a duplicate only if its records are the same";
+    /// The data directory gets an end marker for the WAL, heartbeats carry the durable end of the WAL, and metadata
+    /// snapshots list their terms.
+    LOST_DATA_DETECTION = crate::raft::LOST_DATA_DETECTION_LEVEL, "a broker detects missing, truncated and outdated files before it votes";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -260,6 +260,9 @@ impl SharedMetadataContext {
         self.groups.peers().incarnations().add_removed(image.removed_brokers.keys().copied());
         self.groups.peers().set_brokers(directory);
         self.groups.peers().set_feature_level(image.feature_level);
+        if image.feature_level >= feature_level::LOST_DATA_DETECTION {
+            self.wal.enable_markers();
+        }
         // The leader notices a failure first. The other brokers then confirm it with the short timeout.
         for broker in image.brokers.values().filter(|broker| broker.fenced) {
             self.groups.peers().monitor_closely(broker.id);

@@ -15,6 +15,7 @@ use uuid::Uuid;
 use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::active_groups::ActiveGroups;
+use super::append_validator::AppendValidator;
 use super::boxed_state_machine::{BoxedStateMachine, RaftHandle};
 use super::election_scheduler::ElectionScheduler;
 use super::error::RaftGroupError;
@@ -100,11 +101,12 @@ impl RaftGroups {
         };
         let (trigger_tx, trigger_rx) = mpsc::channel(TRIGGER_QUEUE_CAPACITY);
         let links = PeerTransportState::new(env.clone(), identity, config, Arc::new(reserve), trigger_tx);
+        links.wal_witness.set_local_wal(wal.clone());
         let tasks = &links.tasks;
         tasks.spawn("peer-listener", 0, acceptor::listen(links.clone(), listener));
         tasks.spawn("peer-silence", 0, links.run_failure_detector());
         tasks.spawn("elections", 0, ElectionScheduler::new(links.clone(), trigger_rx).run());
-        tasks.spawn("wal-watch", 0, watch_wal(links.clone(), wal.watch_failure()));
+        tasks.spawn("wal-watch", 0, watch_wal(links.clone(), wal.clone()));
         let (guard, stop) = (UnregisterGuard(links.clone()), tasks.token());
         tasks.spawn("peer-unregister", 0, async move {
             stop.cancelled().await;
@@ -154,6 +156,7 @@ impl RaftGroups {
         if snapshots.check_space(REAPPLIED_BYTES).is_err() {
             log = log.without_committed();
         }
+        let validator = AppendValidator { fenced, log: log.clone(), peers: self.0.links.state.clone() };
         let stopped = |reason: String| RaftGroupError::Stopped { group, reason };
         let config = profile.config().map_err(|error| stopped(error.to_string()))?;
         let links = self.0.links.clone();
@@ -182,8 +185,7 @@ impl RaftGroups {
             snapshot_lock: tokio::sync::Mutex::default(),
             probe,
             last_transfer: Mutex::default(),
-            fatal: self.0.links.env.fatal.clone(),
-            fenced,
+            validator,
         });
         if !self.0.links.groups.insert(group.0, running.clone()) {
             running.stop().await;
@@ -449,11 +451,12 @@ async fn report_leadership(
     }
 }
 
-/// Stops the broker if the WAL fails (I3).
-async fn watch_wal(links: Arc<PeerTransportState>, mut failed: watch::Receiver<Option<String>>) {
-    let stop = links.tasks.token();
+/// Stops the broker if the WAL fails (I3), or if a leader contradicts its committed entries (I17).
+async fn watch_wal(links: Arc<PeerTransportState>, wal: Wal) {
+    let (stop, mut failed) = (links.tasks.token(), wal.watch_failure());
     tokio::select! {
         () = stop.cancelled() => {}
+        () = links.conflicts.stop_on_conflict(&wal, &links.env.fatal) => {}
         Ok(reason) = failed.wait_for(Option::is_some) => {
             let reason = reason.clone().unwrap_or_default();
             links.env.fatal.stop(format!("the write-ahead log failed: {reason}"));

@@ -1,6 +1,7 @@
 //! Consensus: the Raft groups, the broker-to-broker transport that they share, and peer failure detection.
 
 mod active_groups;
+mod append_validator;
 mod boxed_state_machine;
 pub(crate) mod clock;
 mod election_scheduler;
@@ -11,6 +12,7 @@ mod group_manager;
 mod group_status;
 mod leader_claim;
 mod leadership_confirmation;
+mod log_conflicts;
 mod openraft_config;
 mod peer;
 mod running_group;
@@ -32,9 +34,12 @@ pub use peer::Peers;
 pub use peer::advertised_listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
 pub use peer::failure_detector::{PeerHealth, PeerLiveness};
 pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSION};
+pub(crate) use peer::incarnation_check::OldCopyEvidence;
 pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeerAddresses};
 pub use peer::peer_registry::{MAX_RPC_BYTES, PeerService};
-pub(crate) use peer::state::{BrokerRemovedError, SLOW_HEARTBEATS_LEVEL, UnsupportedFeatureLevel};
+pub(crate) use peer::state::{
+    BrokerRemovedError, LOST_DATA_DETECTION_LEVEL, SLOW_HEARTBEATS_LEVEL, UnsupportedFeatureLevel,
+};
 pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
 pub use snapshot_transfer::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
 pub use type_erased_value::TypeErasedValue;

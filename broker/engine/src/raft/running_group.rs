@@ -23,19 +23,19 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
+use super::append_validator::AppendValidator;
 use super::boxed_state_machine::RaftHandle;
-use super::fenced_replicas::FencedReplicas;
 use super::follower_apply_batching::FollowerApplyBatcher;
 use super::group_status::{RaftGroupStatus, RaftMember, RaftRole};
 use super::leader_claim::LeaderClaim;
 use super::openraft_config::TypeConfig;
-use super::safety_violation_check::{self, CommittedLogIdAndVote};
+use super::peer::incarnation_check::OldCopyEvidence;
 use super::snapshot_transfer::{SnapshotExchange, SnapshotRangeFetcher};
 use super::transport::raft_message_codec::{
     AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
     VoteResponseBody,
 };
-use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter, TaskScope};
+use crate::runtime::{InternalBrokerEvent, ReplicaEventReporter, TaskScope};
 
 /// Timeout for stopping a group.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,9 +90,7 @@ pub(crate) struct RunningGroup {
     pub(crate) probe: ReplicaEventReporter,
     /// The most recent leadership transfer.
     pub(crate) last_transfer: Mutex<Option<PendingLeadershipTransfer>>,
-    pub(crate) fatal: FatalShutdown,
-    /// Replicas whose messages are rejected.
-    pub(crate) fenced: FencedReplicas,
+    pub(crate) validator: AppendValidator,
 }
 
 /// A leadership transfer in which this leader asked a successor to start an election. From then on, openraft
@@ -108,39 +106,6 @@ impl RunningGroup {
     fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<TypeConfig>) -> T) -> T {
         // Hold the borrow only briefly, because it blocks the group.
         read(&self.metrics.borrow_watched())
-    }
-
-    /// Returns a validator that checks each append before it reaches openraft, which assumes that committed
-    /// entries never change.
-    fn validator(&self) -> AppendValidator {
-        let (metrics, fatal) = (self.metrics.clone(), self.fatal.clone());
-        AppendValidator { group: self.group, fenced: self.fenced, metrics, fatal }
-    }
-}
-
-/// Rejects fenced leaders, and stops the broker if an append conflicts with locally committed entries.
-struct AppendValidator {
-    group: u64,
-    fenced: FencedReplicas,
-    metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
-    fatal: FatalShutdown,
-}
-
-impl AppendValidator {
-    /// Validates a request from the leader that was elected with `vote`.
-    fn check(
-        &self,
-        vote: &Vote,
-        find_violation: impl FnOnce(CommittedLogIdAndVote) -> Option<String>,
-    ) -> Result<(), String> {
-        self.fenced.check(vote.leader_id.voted_for)?;
-        let state = {
-            let current = self.metrics.borrow_watched();
-            CommittedLogIdAndVote { committed: current.local_committed, vote: current.vote }
-        };
-        let Some(reason) = find_violation(state) else { return Ok(()) };
-        self.fatal.stop(safety_violation_check::violation_message(self.group, &reason));
-        Err(reason)
     }
 }
 
@@ -335,7 +300,7 @@ impl RunningGroup {
         body: VoteRequestBody,
         pre_vote: bool,
     ) -> Result<VoteResponseBody, String> {
-        self.fenced.check(body.vote.leader_id.voted_for)?;
+        self.validator.fenced.check(body.vote.leader_id.voted_for)?;
         let mut request = VoteRequest::new(body.vote, body.last_log_id);
         request.leadership_transfer = body.leadership_transfer;
         let response =
@@ -351,20 +316,33 @@ impl RunningGroup {
         })
     }
 
-    pub(crate) async fn append_once(
+    /// Handles a Raft heartbeat. Its previous log ID is the last entry that this replica has acknowledged to the
+    /// leader, so a conflict proves that the replica has lost durable data (I15).
+    pub(crate) async fn handle_heartbeat(
         &self,
-        append: AppendRequestBody,
+        heartbeat: AppendRequestBody,
     ) -> Result<Result<(), AppendRejection>, String> {
-        self.validator().check(&append.vote, |state| state.find_violation(&append))?;
-        to_append_result(self.raft.append_entries(to_raft_request(append)).await)
+        self.validator.check_append(&heartbeat)?;
+        let result = to_append_result(self.raft.append_entries(to_raft_request(heartbeat)).await)?;
+        if result == Err(AppendRejection::Conflict) && !mutant::is_active(Mutant::RevertedLogIgnored) {
+            tracing::error!(raft_group = self.group, "this replica lacks entries that it has acknowledged");
+            self.validator.peers.incarnations.mark_old_copy(OldCopyEvidence::LostWrites);
+        }
+        Ok(result)
+    }
+
+    /// On a leader: returns true if the member has acknowledged the entry `id`.
+    pub(crate) fn has_matched(&self, member: u64, id: LogId) -> bool {
+        self.with_metrics(|metrics| {
+            metrics.replication.as_ref().and_then(|matched| *matched.get(&member)?) >= Some(id)
+        })
     }
 
     pub(crate) fn append_session(&self) -> FollowerAppendStream {
         let (requests, queue) = mpsc::channel(APPEND_QUEUE_CAPACITY);
-        let validator = self.validator();
-        let is_valid = move |append: &AppendRequestBody| {
-            std::future::ready(validator.check(&append.vote, |state| state.find_violation(append)).is_ok())
-        };
+        let validator = self.validator.clone();
+        let is_valid =
+            move |append: &AppendRequestBody| std::future::ready(validator.check_append(append).is_ok());
         let appends = ReceiverStream::new(queue).take_while(is_valid);
         let (mut batcher, replica) = (FollowerApplyBatcher::new(), self.snapshots.clone());
         let stream = self.raft.stream_append(appends.map(move |mut append| {
@@ -388,7 +366,7 @@ impl RunningGroup {
 
     /// Handles a request to take over leadership. Returns true if this replica starts an election.
     pub(crate) async fn handle_transfer(&self, transfer: TransferLeaderRequestBody) -> Result<bool, String> {
-        self.fenced.check(transfer.from.leader_id.voted_for)?;
+        self.validator.fenced.check(transfer.from.leader_id.voted_for)?;
         let request = TransferLeaderRequest::new(transfer.from, transfer.to, transfer.last_log_id);
         let response = self.raft.handle_transfer_leader(request).await.map_err(|fatal| fatal.to_string())?;
         Ok(response.is_ok())
@@ -400,16 +378,17 @@ impl RunningGroup {
         offer: SnapshotOffer,
         puller: SnapshotRangeFetcher,
     ) -> Result<Vote, String> {
-        let last = offer.meta.last_log_id.as_ref();
-        self.validator().check(&offer.vote, |state| state.find_entry_violation(last?))?;
+        self.validator.check_snapshot(&offer, |_| None)?;
         // Concurrent transfers would write the same files, and installing one snapshot would remove files
         // that the other needs. If the leader offers again, the first transfer ends soon, because its range
         // requests time out or fail when their link closes.
         let Ok(_guard) = self.snapshot_lock.try_lock() else {
             return Err("an earlier snapshot is still being received".to_owned());
         };
-        let received = self.snapshots.receive(from, offer.meta.clone(), offer.manifest, puller).await;
+        let received = self.snapshots.receive(from, offer.meta.clone(), offer.manifest.clone(), puller).await;
         let snapshot = received.map_err(|error| error.to_string())?;
+        self.validator
+            .check_snapshot(&offer, |committed| self.snapshots.find_divergence(&snapshot, committed))?;
         if let Some(last) = offer.meta.last_log_id {
             truncate_conflicting(&self.raft, offer.vote, last).await;
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use raft_store::LogPosition;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::openraft_config::SnapshotMeta;
@@ -39,6 +40,12 @@ pub trait SnapshotExchange: Send + Sync + 'static {
     /// On the follower: returns true if committed entries may be applied later, because no reader waits for them.
     fn can_delay_apply(&self) -> bool {
         false
+    }
+
+    /// On the follower: returns a description of the conflict if a received snapshot does not continue the local
+    /// log, which is committed up to `committed`.
+    fn find_divergence(&self, _snapshot: &TypeErasedValue, _committed: LogPosition) -> Option<String> {
+        None
     }
 
     /// On the follower: pulls the missing data, makes it durable, and returns the snapshot data for the state

@@ -16,7 +16,24 @@ pub(super) fn diagnose_cluster(facts: &Facts) -> RuleFindings {
         unavailable: count(ReplicationStatus::NoMajority) + count(ReplicationStatus::Leaderless),
         under_min_isr: count(ReplicationStatus::UnderMinIsr),
     };
-    outage_findings(facts, &down, &impact)
+    let mut findings = outage_findings(facts, &down, &impact);
+    let conflicting = conflicting_brokers(facts, &down);
+    if !conflicting.is_empty() {
+        let text = format!(
+            "{} down with acknowledged writes that the other brokers have lost",
+            brokers_are(&conflicting)
+        );
+        findings
+            .causes
+            .insert(0, Cause::new(Code::LogConflict, text).with_next_command("altair-cli broker list"));
+    }
+    findings
+}
+
+fn conflicting_brokers(facts: &Facts, down: &[u32]) -> Vec<u32> {
+    let has_conflict =
+        |id: &u32| facts.brokers.get(id).is_some_and(|broker| broker.has_conflict == Some(true));
+    down.iter().copied().filter(has_conflict).collect()
 }
 
 /// Diagnoses an outage as far as it affects the given partitions.
@@ -74,7 +91,17 @@ pub(super) fn is_unavailable(facts: &Facts, partition: &str) -> bool {
 
 fn outage_findings(facts: &Facts, down: &[u32], impact: &OutageImpact) -> RuleFindings {
     let Some(cause) = outage_cause(facts, down, impact) else { return RuleFindings::default() };
-    RuleFindings { lines: summary_lines(facts, down, impact), causes: vec![cause], ..RuleFindings::default() }
+    let lines = match conflicting_brokers(facts, down).as_slice() {
+        [] => summary_lines(facts, down, impact),
+        conflicting => vec![
+            format!(
+                "The cluster has lost acknowledged writes, and {} down to keep a copy.",
+                brokers_are(conflicting)
+            ),
+            "Do not erase any data directory. See \"Resolve a conflict\" in docs/durability.md.".to_owned(),
+        ],
+    };
+    RuleFindings { lines, causes: vec![cause], ..RuleFindings::default() }
 }
 
 /// The number of partitions that an outage affects.
@@ -162,7 +189,7 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
         0 if facts.undecided.is_some() => {
             "Reads and writes continue, but topic changes and leader updates are blocked.".to_owned()
         }
-        0 => "No data is lost, and reads and writes continue.".to_owned(),
+        0 => "Reads and writes continue.".to_owned(),
         _ if !single_replica.is_empty() && down.is_empty() => format!(
             "{} had no other replica. If the disk was replaced, use altair-cli partition recover.",
             format_list(&single_replica)

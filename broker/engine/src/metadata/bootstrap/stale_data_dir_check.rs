@@ -7,8 +7,8 @@
 //! broker that finds itself on an old copy marks the directory and restarts. The old directory is then
 //! quarantined and replaced by an empty one.
 //!
-//! Two cases cannot be detected: a start that ended before it was registered, and a copy that was made after
-//! the last start.
+//! Starts cannot reveal a copy that was made after the last registered start. Peers detect such a copy by the
+//! end of its WAL, provided that they have kept running, and the broker then reacts in the same way.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataImage, RegisteredBrokerStart};
 use crate::metadata::replication::pending_leader_requests::PendingCommand;
 use crate::metadata::shared_context::{SharedMetadataContext, identity_write_error};
-use crate::raft::{LocalIdentity, RegisteredIncarnations, TypeConfig};
+use crate::raft::{LocalIdentity, OldCopyEvidence, RegisteredIncarnations, TypeConfig};
 
 /// Interval at which a running broker records a new start. Machines are typically rolled back by hours or
 /// days, rarely by less. Each new start costs one small file write and one metadata log entry.
@@ -99,9 +99,11 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
     loop {
         let image = images.borrow_and_update().clone();
         core.groups.peers().incarnations().add_registered(registered_starts(&image));
-        let missing = *outdated.borrow_and_update();
-        if let Some(start) = missing.or_else(|| missing_start(&core, &image)) {
-            return handle_old_copy(&core, &image, start).await;
+        let reported = *outdated.borrow_and_update();
+        if let Some(evidence) =
+            reported.or_else(|| missing_start(&core, &image).map(OldCopyEvidence::MissingStart))
+        {
+            return handle_old_copy(&core, &image, evidence).await;
         }
         if let Err(reason) = register_or_renew(&core, &image, &mut schedule).await {
             return core.env.fatal.stop(reason);
@@ -193,12 +195,12 @@ async fn register(core: &SharedMetadataContext, identity: &LocalIdentity) {
 
 /// Stops or restarts the broker because it runs on an old copy of its data directory, which must no longer be
 /// used.
-async fn handle_old_copy(core: &SharedMetadataContext, image: &MetadataImage, missing: BrokerStart) {
+async fn handle_old_copy(core: &SharedMetadataContext, image: &MetadataImage, evidence: OldCopyEvidence) {
     // Do this before writing anything: from now on, this broker's votes and acknowledgements must not count.
-    core.groups.peers().incarnations().mark_old_copy(missing);
+    core.groups.peers().incarnations().mark_old_copy(evidence);
     let newest = core.identity.borrow().incarnations.newest();
     let was_registered = own_start_entry(core, image).is_some_and(|entry| Some(entry.start()) == newest);
-    if was_registered {
+    if was_registered && let OldCopyEvidence::MissingStart(missing) = evidence {
         // This directory was the current one until now. Either a later start happened on a copy, or the
         // machine was rolled back while it was running.
         return core.env.fatal.stop(format!(

@@ -19,6 +19,7 @@ use wire::ids::BrokerId;
 
 use crate::group::{GroupCommand, TOTAL_GROUP_BYTES_MAX};
 use crate::metadata::command::{Command, CommandReplies, decode_commands};
+use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::storage::snapshot_format::AppliedMetadataState;
 use crate::metadata::storage::snapshot_store::{
@@ -177,6 +178,9 @@ impl MetadataRaftStateMachine {
         assert_eq!(index, next, "entries must be applied in order without gaps");
         self.applied.state.advance_version(index);
         self.applied.last = Some(position);
+        if self.applied.state.image().feature_level >= feature_level::LOST_DATA_DETECTION {
+            self.applied.terms.record(position);
+        }
         self.probe.emit(|of| InternalBrokerEvent::Applied { replica: of, position, end: 0 });
         let mut replies = CommandReplies { index, results: Vec::new() };
         match entry.payload {
@@ -358,6 +362,17 @@ impl SnapshotExchange for MetadataSnapshotTransfer {
         offer.put_u64_le(data.bytes.len() as u64);
         offer.put_u32_le(crc32c::crc32c(&data.bytes));
         offer.freeze()
+    }
+
+    fn find_divergence(&self, snapshot: &TypeErasedValue, committed: LogPosition) -> Option<String> {
+        let (snapshot, index): (&EncodedMetadataSnapshot, _) = (snapshot.downcast_ref(), committed.index);
+        let term = AppliedMetadataState::decode_term_history(&snapshot.bytes)?.term_at(index)?;
+        (index <= snapshot.index && term != committed.term).then(|| {
+            format!(
+                "entry {index} has term {} locally, but term {term} in the leader's snapshot",
+                committed.term
+            )
+        })
     }
 
     fn receive(

@@ -52,6 +52,8 @@ pub(crate) const MIXED_GROUP: u8 = 20;
 pub(crate) const CLAIMS: u8 = 21;
 /// Envelope kind of the snapshot section with the state of tiered storage.
 pub(crate) const REMOTE_STORAGE: u8 = 22;
+/// Envelope kind of the snapshot section with the terms of the applied entries.
+pub(crate) const TERM_HISTORY: u8 = 23;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -5,3 +5,4 @@ pub(crate) mod log_compaction;
 pub(crate) mod snapshot_format;
 pub mod snapshot_store;
 pub mod tagged_fields;
+mod term_history;

@@ -17,6 +17,7 @@ use wire::ids::{BrokerId, GroupId, ReplicaId, TopicId};
 
 use super::codec::{self, MetadataDecodeError};
 use super::tagged_fields::TaggedFields;
+use super::term_history::TermHistory;
 use crate::metadata::claim::Claim;
 use crate::metadata::command::SerializedQueue;
 use crate::metadata::image::{
@@ -66,6 +67,7 @@ pub(crate) struct AppliedMetadataState {
     pub(crate) state: MetadataState,
     pub(crate) last: Option<LogPosition>,
     pub(crate) membership: StoredMembership,
+    pub(crate) terms: TermHistory,
 }
 
 impl AppliedMetadataState {
@@ -135,7 +137,16 @@ impl AppliedMetadataState {
         if image.remote_storage != Arc::default() {
             codec::append(codec::REMOTE_STORAGE, &*image.remote_storage, &mut bytes)?;
         }
+        if self.terms != TermHistory::default() {
+            codec::append(codec::TERM_HISTORY, &self.terms, &mut bytes)?;
+        }
         Ok(bytes)
+    }
+
+    /// Decodes only the term history of a snapshot. Returns `None` if the snapshot has none or is invalid.
+    pub(crate) fn decode_term_history(mut bytes: &[u8]) -> Option<TermHistory> {
+        let mut parts = std::iter::from_fn(|| codec::take_part(&mut bytes).ok());
+        parts.find(|part| part.kind == codec::TERM_HISTORY)?.decode().ok()
     }
 
     /// Decodes a snapshot.
@@ -216,6 +227,7 @@ fn partition_count(topic: &Topic) -> u32 {
 struct SnapshotDecoder {
     image: MetadataImage,
     consumer_groups: GroupsSnapshotDecoder,
+    terms: TermHistory,
     /// Tagged fields, by the key of the broker, topic or group that they belong to.
     tagged_fields: BTreeMap<Vec<u8>, TaggedFields>,
 }
@@ -265,6 +277,7 @@ impl SnapshotDecoder {
                     .extend(claims.into_iter().map(|claim| (claim.resource.clone(), claim)));
             }
             codec::REMOTE_STORAGE => image.remote_storage = Arc::new(part.decode()?),
+            codec::TERM_HISTORY => self.terms = part.decode()?,
             codec::MIXED_GROUP => self.consumer_groups.decode_mixed_part(part)?,
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,
             codec::TRANSACTIONS => {
@@ -326,8 +339,12 @@ impl SnapshotDecoder {
         (image.version, image.feature_level) = (last.index, cluster.feature_level);
         (image.cluster_id, image.cluster_name) = (cluster.cluster_id, cluster.name);
         let state = MetadataState::from_image(self.image, cluster.counters);
-        let mut applied =
-            AppliedMetadataState { state, last: Some(last), membership: StoredMembership::default() };
+        let mut applied = AppliedMetadataState {
+            state,
+            last: Some(last),
+            membership: StoredMembership::default(),
+            terms: self.terms,
+        };
         applied.set_membership(membership);
         Ok(applied)
     }

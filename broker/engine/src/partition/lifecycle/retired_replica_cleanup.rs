@@ -5,11 +5,14 @@
 //! first, so that the next start can identify their owner.
 //!
 //! **Invariant (I11):** nothing is removed unless the image names it. Files without a marker are left alone.
+//!
+//! **Invariant (I17):** a replica that an unclean recovery fenced may have records that the survivor lacked. Its
+//! files are quarantined instead.
 
 use std::path::Path;
 
 use disk::{Disk, DiskError, OpenOptions, locked};
-use raft_store::data_dir_layout;
+use raft_store::{data_dir_layout, quarantine_replica};
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
 use crate::metadata::image::MetadataImage;
@@ -42,7 +45,11 @@ pub(crate) async fn remove_files(shared: &PartitionManagerContext, image: &Metad
         locked(&shared.retired).extract_if(.., |retired| is_removable(retired)).collect();
     for retired in removable {
         let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
-        match shared.env.io.run(move || remove_replica_files(disk.as_ref(), &root, retired)).await {
+        let is_fenced = image.fenced_replicas(retired.group).contains(retired.replica)
+            && !image.purged.contains_key(&retired.topic);
+        match shared.env.io.run(move || remove_replica_files(disk.as_ref(), &root, retired, is_fenced)).await
+        {
+            Ok(()) if is_fenced => {}
             Ok(()) => {
                 tracing::info!(raft_group = %retired.group, replica = %retired.replica, "deleted replica files")
             }
@@ -83,10 +90,24 @@ fn write_marker(disk: &dyn Disk, root: &Path, retired: RetiredReplica) -> Result
     }
 }
 
-fn remove_replica_files(disk: &dyn Disk, root: &Path, retired: RetiredReplica) -> Result<(), DiskError> {
+fn remove_replica_files(
+    disk: &dyn Disk,
+    root: &Path,
+    retired: RetiredReplica,
+    is_fenced: bool,
+) -> Result<(), DiskError> {
     let dir = data_dir_layout::group_dir(root, retired.group.0, retired.replica.0);
     let Some(shard) = dir.parent().filter(|shard| disk.exists(shard)) else { return Ok(()) };
-    disk.remove_dir_all(&dir)?;
+    if is_fenced && disk.exists(&dir) {
+        let quarantine_dir = quarantine_replica(disk, root, retired.group.0, retired.replica.0)?;
+        tracing::warn!(
+            raft_group = %retired.group,
+            quarantine_dir = %quarantine_dir.display(),
+            "quarantined a replica that an unclean recovery excluded; it may have records that the partition lost"
+        );
+    } else {
+        disk.remove_dir_all(&dir)?;
+    }
     disk.sync_dir(shard)?;
     match disk.remove(&data_dir_layout::retired_marker(
         root,

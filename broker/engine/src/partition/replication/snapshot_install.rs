@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use disk::{BlockingIoRunner, Disk};
 use mutant::Mutant;
-use partition_log::{LogConfig, LogError, PeerSegmentInstaller, discard_incoming};
+use partition_log::{LogConfig, LogError, PartitionLog, PeerSegmentInstaller, discard_incoming};
 use raft_store::{LogId, LogPosition, ReplicaFlushPosition, Wal, WalError};
 use wire::ids::Offset;
 
@@ -40,7 +40,10 @@ pub(crate) async fn install(
     let files = log.files.clone();
     let _files = files.lock().await;
     log.ensure_no_fatal_error()?;
-    check_history(log, &manifest)?;
+    // The replica may have applied more entries since it received the snapshot.
+    if let Some(reason) = find_divergence(&log.lock().log, &manifest) {
+        return Err(io::Error::other(reason));
+    }
     let mut local_manifest = ReplicaStateManifest::clone(&manifest);
     log.reader().assign_local_generations(&mut local_manifest.state);
     let manifest = Arc::new(local_manifest);
@@ -79,18 +82,19 @@ pub(crate) async fn install(
     Ok(())
 }
 
-/// Rejects a snapshot that is newer than the local state but has fewer records. Such a snapshot comes from a
-/// divergent history, because a broker was started from an old copy of its data. The local data is left
-/// unchanged.
-fn check_history(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> io::Result<()> {
-    let (committed_end, end) = (log.last_stable_offset.get(), manifest.state.next_offset);
-    if committed_end <= end {
-        return Ok(());
+/// Returns a description of the conflict if a newer snapshot lacks the last local record. Such a snapshot comes
+/// from a divergent history, because a majority has lost data (I17).
+pub(crate) fn find_divergence(local: &PartitionLog, manifest: &ReplicaStateManifest) -> Option<String> {
+    let (last, end) = (Offset(local.next_offset().0.checked_sub(1)?), manifest.state.next_offset);
+    if end <= last {
+        return Some(format!(
+            "offset {last} is committed locally, but the leader's snapshot ends before offset {end}"
+        ));
     }
-    Err(io::Error::other(format!(
-        "snapshot diverges from the local log: records are committed locally up to offset \
-             {committed_end}, but the leader's log ends at {end}"
-    )))
+    let (local_epoch, epoch) = (local.epochs().epoch_at(last)?, manifest.state.epochs.epoch_at(last)?);
+    (local_epoch != epoch).then(|| {
+        format!("offset {last} has leader epoch {local_epoch} locally, but {epoch} in the leader's snapshot")
+    })
 }
 
 /// Writes the state file and the checkpoint that references it, then removes the journal. Returns the

@@ -19,10 +19,12 @@ use disk::{BlockingIoRunner, Disk, DiskError, locked};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use partition_log::{IncomingSegmentWriter, LogError, LogReader, SegmentInfo, prune_incoming};
+use raft_store::LogPosition;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, Offset, ReplicaId};
 
 use super::segment_copy_throttle::SegmentCopyThrottle;
+use super::snapshot_install;
 use crate::metadata::{Metadata, feature_level};
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::storage::disk_guard::SnapshotSpaceReservation;
@@ -135,6 +137,13 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
 
     fn can_delay_apply(&self) -> bool {
         !self.log.high_watermark.has_waiters() && !self.log.last_stable_offset.has_waiters()
+    }
+
+    fn find_divergence(&self, snapshot: &TypeErasedValue, _committed: LogPosition) -> Option<String> {
+        let (manifest, local): (&Arc<ReplicaStateManifest>, _) = (snapshot.downcast_ref(), self.log.lock());
+        // openraft ignores a snapshot that the replica has already passed.
+        snapshot_install::find_divergence(&local.log, manifest)
+            .filter(|_| manifest.last_applied > local.applied)
     }
 
     fn receive(

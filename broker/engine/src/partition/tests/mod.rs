@@ -9,6 +9,7 @@ mod key_index_lag;
 mod lost_disk;
 mod lost_majority;
 mod resource_exhaustion;
+mod rolled_back_disk;
 mod scripted_store;
 mod snapshot_faults;
 mod stale_data_dir;

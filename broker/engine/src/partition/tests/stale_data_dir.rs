@@ -18,7 +18,7 @@ use super::lost_disk::is_fully_replicated;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::config::TopicConfig;
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     // Keeps hard links, like a copy made by an operator.
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }

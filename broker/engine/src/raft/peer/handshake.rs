@@ -65,6 +65,8 @@ pub struct LocalIdentity {
 /// |      … |     … | name and address of each listener, as strings     |
 /// |      … |     1 | 1 if the broker rejects writes                    |
 /// |      … |    16 | recovery epoch: number and token                  |
+/// |      … |     8 | last LSN that the sender's WAL recovery found; a broker below level 14 omits this and the next field |
+/// |      … |    32 | the receiver's last announced WAL end: directory ID, process ID, LSN; omitted if unknown |
 ///
 /// Integers are little-endian. A string is at most 1024 bytes long.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +77,21 @@ pub struct Hello {
     pub process_id: u64,
     /// The receiver's last registered incarnation, as known to the sender.
     pub receiver_incarnation: Option<RegisteredIncarnation>,
+    /// The last LSN that the sender found in its WAL when its process started.
+    pub recovered_lsn: Option<u64>,
+    /// The durable end of the receiver's WAL, as the receiver last announced it to the sender.
+    pub receiver_wal_end: Option<WitnessedWalEnd>,
+}
+
+/// A position up to which a broker has announced that its WAL is durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WitnessedWalEnd {
+    /// ID of the broker's data directory.
+    pub directory_id: Uuid,
+    /// ID of the process that announced the position.
+    pub process_id: u64,
+    /// The last durable LSN.
+    pub lsn: u64,
 }
 
 /// A registered incarnation (broker start) of a specific data directory.
@@ -160,6 +177,14 @@ impl Hello {
         out.put_u8(u8::from(self.rejects_writes));
         out.put_u64_le(self.recovery_epoch.number);
         out.put_u64_le(self.recovery_epoch.token);
+        if let Some(recovered_lsn) = self.recovered_lsn {
+            out.put_u64_le(recovered_lsn);
+            if let Some(end) = self.receiver_wal_end {
+                out.put_slice(end.directory_id.as_bytes());
+                out.put_u64_le(end.process_id);
+                out.put_u64_le(end.lsn);
+            }
+        }
         out.freeze()
     }
 
@@ -210,20 +235,21 @@ impl Hello {
             recovery_epoch: RecoveryEpoch::default(),
         };
         let receiver_incarnation =
-            if bytes.is_empty() { None } else { decode_extended_fields(&mut identity, bytes)? };
-        Ok(Self { identity, process_id, receiver_incarnation })
+            if bytes.is_empty() { None } else { decode_extended_fields(&mut identity, &mut bytes)? };
+        let (recovered_lsn, receiver_wal_end) = (bytes.try_get_u64_le().ok(), get_wal_end(&mut bytes));
+        Ok(Self { identity, process_id, receiver_incarnation, recovered_lsn, receiver_wal_end })
     }
 }
 
-/// Decodes the feature level and all later fields into `identity`. Returns the receiver's last known
+/// Decodes the fields from the feature level to the recovery epoch into `identity`. Returns the receiver's last known
 /// incarnation.
 fn decode_extended_fields(
     identity: &mut LocalIdentity,
-    mut bytes: &[u8],
+    bytes: &mut &[u8],
 ) -> Result<Option<RegisteredIncarnation>, HelloDecodeError> {
     let truncated = |_| HelloDecodeError::Malformed("truncated message");
     identity.feature_level = bytes.try_get_u32_le().map_err(truncated)?;
-    identity.cluster_name = get_string(&mut bytes)?;
+    identity.cluster_name = get_string(bytes)?;
     let first = bytes.try_get_u64_le().map_err(truncated)?;
     let count = bytes.try_get_u16_le().map_err(truncated)?;
     let tokens: Result<Vec<u64>, _> = (0..count).map(|_| bytes.try_get_u64_le()).collect();
@@ -235,13 +261,21 @@ fn decode_extended_fields(
     identity.low_on_disk = bytes.try_get_u8().map_err(truncated)? == 1;
     let mut listeners = Vec::new();
     for _ in 0..bytes.try_get_u16_le().map_err(truncated)? {
-        listeners.push((get_string(&mut bytes)?, get_string(&mut bytes)?));
+        listeners.push((get_string(bytes)?, get_string(bytes)?));
     }
     identity.listeners = listeners.into_iter().collect();
     identity.rejects_writes = bytes.try_get_u8().map_err(truncated)? == 1;
     let number = bytes.try_get_u64_le().map_err(truncated)?;
     identity.recovery_epoch = RecoveryEpoch { number, token: bytes.try_get_u64_le().map_err(truncated)? };
     Ok((start.number > 0).then_some(RegisteredIncarnation { directory_id, start }))
+}
+
+fn get_wal_end(bytes: &mut &[u8]) -> Option<WitnessedWalEnd> {
+    Some(WitnessedWalEnd {
+        directory_id: Uuid::from_u128(bytes.try_get_u128().ok()?),
+        process_id: bytes.try_get_u64_le().ok()?,
+        lsn: bytes.try_get_u64_le().ok()?,
+    })
 }
 
 fn put_string(out: &mut BytesMut, text: &str) {
@@ -297,7 +331,13 @@ pub(crate) mod tests {
         };
         let start = BrokerStart { number: 2, token: 0xc };
         let receiver_incarnation = Some(RegisteredIncarnation { directory_id: Uuid::from_u128(0x33), start });
-        Hello { identity, process_id: 0x0102, receiver_incarnation }
+        Hello {
+            identity,
+            process_id: 0x0102,
+            receiver_incarnation,
+            recovered_lsn: None,
+            receiver_wal_end: None,
+        }
     }
 
     #[test]
@@ -319,6 +359,19 @@ pub(crate) mod tests {
         .concat();
         assert_eq!(hello().encode(), golden);
         assert_eq!(Hello::decode(&golden), Ok(hello()));
+
+        let end = super::WitnessedWalEnd { directory_id: Uuid::from_u128(0x44), process_id: 5, lsn: 6 };
+        let with_wal_ends = Hello { recovered_lsn: Some(4), receiver_wal_end: Some(end), ..hello() };
+        let golden = [
+            &golden[..],
+            &4_u64.to_le_bytes(),
+            &0x44_u128.to_be_bytes(),
+            &5_u64.to_le_bytes(),
+            &6_u64.to_le_bytes(),
+        ]
+        .concat();
+        assert_eq!(with_wal_ends.encode(), golden);
+        assert_eq!(Hello::decode(&golden), Ok(with_wal_ends));
     }
 
     #[test]

@@ -76,6 +76,15 @@ impl TrustedPeerAddresses {
     }
 }
 
+/// The proof that this broker runs on an old copy of its data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OldCopyEvidence {
+    /// The directory lacks this registered incarnation.
+    MissingStart(BrokerStart),
+    /// The WAL lacks writes that the broker has announced or acknowledged to a peer.
+    LostWrites,
+}
+
 /// The last registered incarnation of each data directory.
 pub type RegisteredIncarnations = BTreeMap<(BrokerId, Uuid), BrokerStart>;
 
@@ -88,8 +97,8 @@ pub(crate) struct KnownIncarnations {
     trusted_peers: Mutex<TrustedPeerAddresses>,
     /// Incremented whenever peers must be revalidated.
     version: AtomicU64,
-    /// A registered incarnation that is missing from this broker's own data directory.
-    missing_incarnation: watch::Sender<Option<BrokerStart>>,
+    /// Set once this broker's own data directory is known to be an old copy.
+    old_copy: watch::Sender<Option<OldCopyEvidence>>,
     /// A recovery epoch that is later than this broker's own.
     later_epoch: watch::Sender<Option<RecoveryEpoch>>,
 }
@@ -155,15 +164,29 @@ impl KnownIncarnations {
     }
 
     /// Records that this broker's own directory is an old copy.
-    pub(crate) fn mark_old_copy(&self, missing: BrokerStart) {
-        if self.missing_incarnation.send_if_modified(|known| known.replace(missing).is_none()) {
+    pub(crate) fn mark_old_copy(&self, evidence: OldCopyEvidence) {
+        if self.old_copy.send_if_modified(|known| known.is_none() && known.replace(evidence).is_none()) {
             self.version.fetch_add(1, Ordering::Release);
         }
     }
 
+    /// Records that this broker's own directory is an old copy, or fails if the reporting peer is not trusted.
+    pub(crate) fn accept_old_copy_report(
+        &self,
+        evidence: OldCopyEvidence,
+        reporter: &Hello,
+        dialed_addr: Option<&str>,
+    ) -> Result<(), OutdatedDataDirReason> {
+        if !self.is_trusted(|trusted_peers| trusted_peers.can_report_old_copy(dialed_addr)) {
+            return Err(OutdatedDataDirReason::UntrustedClaim(reporter.broker_id));
+        }
+        self.mark_old_copy(evidence);
+        Ok(())
+    }
+
     /// Subscribes to the discovery that this broker's own data directory is an old copy.
-    pub(crate) fn subscribe_old_copy(&self) -> watch::Receiver<Option<BrokerStart>> {
-        self.missing_incarnation.subscribe()
+    pub(crate) fn subscribe_old_copy(&self) -> watch::Receiver<Option<OldCopyEvidence>> {
+        self.old_copy.subscribe()
     }
 
     /// Subscribes to the discovery that the cluster is in a later recovery epoch than this broker.
@@ -211,12 +234,9 @@ impl KnownIncarnations {
         self.validate_epoch(local, remote, dialed_addr)?;
         let reported = remote.receiver_incarnation.filter(|known| known.directory_id == local.directory_id);
         if let Some(known) = reported.filter(|known| local.incarnations.is_missing(known.start)) {
-            if !self.is_trusted(|trusted_peers| trusted_peers.can_report_old_copy(dialed_addr)) {
-                return Err(OutdatedDataDirReason::UntrustedClaim(remote.broker_id));
-            }
-            self.mark_old_copy(known.start);
+            self.accept_old_copy_report(OldCopyEvidence::MissingStart(known.start), remote, dialed_addr)?;
         }
-        if self.missing_incarnation.borrow().is_some() {
+        if self.old_copy.borrow().is_some() {
             return Err(OutdatedDataDirReason::OldCopy(local.broker_id));
         }
         let last = self.last_incarnation(remote.broker_id, remote.directory_id);
@@ -330,7 +350,7 @@ mod tests {
         );
         peer.receiver_incarnation = known(missing);
         assert!(incarnations.validate(&local, &peer, SEED).is_err());
-        assert_eq!(*incarnations.subscribe_old_copy().borrow(), Some(missing));
+        assert_eq!(*incarnations.subscribe_old_copy().borrow(), Some(OldCopyEvidence::MissingStart(missing)));
         peer.receiver_incarnation = None;
         assert!(incarnations.validate(&local, &peer, SEED).is_err());
     }

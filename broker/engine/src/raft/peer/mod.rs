@@ -8,6 +8,7 @@ pub(crate) mod incarnation_check;
 pub(crate) mod partner_table;
 pub(crate) mod peer_registry;
 pub(crate) mod state;
+mod wal_witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -149,6 +150,12 @@ impl Peers {
     #[must_use]
     pub fn foreign_peers(&self) -> BTreeSet<BrokerId> {
         self.0.foreign_peers()
+    }
+
+    /// Returns the brokers that stopped because they have committed entries that their leader lacks.
+    #[must_use]
+    pub fn conflicting_peers(&self) -> BTreeSet<BrokerId> {
+        self.0.conflicts.peers()
     }
 
     /// Returns the health of every peer.

@@ -45,7 +45,7 @@ pub trait PeerService: Send + Sync + 'static {
 
 /// State shared by the inbound sessions, the Raft groups and the election scheduler.
 pub(crate) struct PeerTransportState {
-    state: Arc<SharedPeerContext>,
+    pub(crate) state: Arc<SharedPeerContext>,
     pub(crate) groups: RunningGroupTable,
     pub(crate) reserve_wal: ReserveWalSpaceFn,
     services: Mutex<BTreeMap<u8, Arc<dyn PeerService>>>,
@@ -119,6 +119,7 @@ impl PeerTransportState {
             }
             self.failure_detector.remove_peer(broker);
             self.time.remove_peer(broker);
+            self.conflicts.record_peer(broker, false);
         }
         let local_id = self.local_id();
         broker_ids

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use disk::locked;
+use raft_store::Wal;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use uuid::Uuid;
@@ -17,8 +18,10 @@ use wire::ids::BrokerId;
 
 use super::failure_detector::{BrokerIdInUse, FailureDetector, PeerLiveness, SLOW_HEARTBEAT_FACTOR};
 use super::handshake::{Hello, LocalIdentity};
-use super::incarnation_check::{KnownIncarnations, OutdatedDataDirReason};
+use super::incarnation_check::{KnownIncarnations, OldCopyEvidence, OutdatedDataDirReason};
+use super::wal_witness::WalWitness;
 use crate::raft::clock::cluster_time::{CLOCK_PAYLOAD_BYTES, ClusterTime};
+use crate::raft::log_conflicts::LogConflicts;
 use crate::runtime::{Env, TaskScope};
 use rejected_peers::RejectedPeers;
 
@@ -28,6 +31,8 @@ const METADATA_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The feature level from which heartbeats state whether their sender accepts slow heartbeats.
 pub(crate) const SLOW_HEARTBEATS_LEVEL: u32 = 12;
+/// The feature level from which heartbeats carry the durable end of the sender's WAL, and announce conflicts.
+pub(crate) const LOST_DATA_DETECTION_LEVEL: u32 = 14;
 
 /// Session number of a broker's link to itself, which the failure detector never ends.
 const LOOPBACK_SESSION: u64 = 0;
@@ -89,6 +94,8 @@ pub(crate) struct SharedPeerContext {
     pub(crate) failure_detector: FailureDetector,
     pub(crate) time: ClusterTime,
     pub(crate) incarnations: KnownIncarnations,
+    pub(crate) wal_witness: WalWitness,
+    pub(crate) conflicts: LogConflicts,
     /// The cluster's feature level, as far as this broker knows it.
     feature_level: AtomicU32,
     /// True while this broker may have missed metadata changes that affect its partitions.
@@ -121,6 +128,8 @@ impl SharedPeerContext {
             config,
             identity,
             incarnations: KnownIncarnations::default(),
+            wal_witness: WalWitness::default(),
+            conflicts: LogConflicts::default(),
             feature_level: AtomicU32::default(),
             awaiting_metadata: AtomicBool::new(false),
             addresses: Mutex::default(),
@@ -137,12 +146,19 @@ impl SharedPeerContext {
     }
 
     /// Builds this broker's handshake message. If the receiver's data directory is known, the message
-    /// includes that directory's last registered incarnation.
+    /// includes that directory's last registered incarnation and last announced WAL end.
     pub(crate) fn hello_to(&self, directory: Option<(BrokerId, Uuid)>) -> Hello {
         let identity = self.identity.borrow().as_ref().clone();
         let receiver_incarnation = directory
             .and_then(|(broker, directory_id)| self.incarnations.last_incarnation(broker, directory_id));
-        Hello { identity, process_id: self.process_id, receiver_incarnation }
+        let recovered_lsn =
+            self.recovered_lsn().filter(|_| identity.feature_level >= LOST_DATA_DETECTION_LEVEL);
+        let receiver_wal_end = directory.and_then(|(broker, _)| self.wal_witness.witnessed_end(broker));
+        Hello { identity, process_id: self.process_id, receiver_incarnation, recovered_lsn, receiver_wal_end }
+    }
+
+    fn recovered_lsn(&self) -> Option<u64> {
+        self.wal_witness.local_wal().map(Wal::recovered_lsn)
     }
 
     /// Returns the broker's ID paired with its data directory ID from the metadata image.
@@ -241,10 +257,23 @@ impl SharedPeerContext {
     ) -> Result<(), OutdatedDataDirReason> {
         let local = self.identity.borrow();
         if local.broker_id == remote.broker_id {
-            Ok(())
-        } else {
-            self.incarnations.validate(&local, remote, dialed_addr)
+            return Ok(());
         }
+        self.incarnations.validate(&local, remote, dialed_addr)?;
+        let local_end = remote.receiver_wal_end;
+        if local_end
+            .is_some_and(|end| end.proves_rollback(local.directory_id, self.process_id, self.recovered_lsn()))
+        {
+            self.incarnations.accept_old_copy_report(OldCopyEvidence::LostWrites, remote, dialed_addr)?;
+            return Err(OutdatedDataDirReason::OldCopy(local.broker_id));
+        }
+        let remote_end = self.wal_witness.witnessed_end(remote.broker_id);
+        if remote_end.is_some_and(|end| {
+            end.proves_rollback(remote.directory_id, remote.process_id, remote.recovered_lsn)
+        }) {
+            return Err(OutdatedDataDirReason::OldCopy(remote.broker_id));
+        }
+        Ok(())
     }
 
     /// Accepts a peer's handshake and returns its session number. Nothing in `hello` may take effect before
@@ -275,11 +304,21 @@ impl SharedPeerContext {
     /// |---|---|---|
     /// | 0 | 9 | the sender's clock, see [`ClusterTime::heartbeat_payload`] |
     /// | 9 | 1 | 1 if the sender accepts slow heartbeats, otherwise 0; absent below [`SLOW_HEARTBEATS_LEVEL`] |
+    /// | 10 | 8 | the sender's process ID; this and the later fields are absent below [`LOST_DATA_DETECTION_LEVEL`] |
+    /// | 18 | 8 | the LSN up to which the sender's WAL is durable |
+    /// | 26 | 1 | 1 if a leader's log conflicts with the sender's committed entries, otherwise 0 |
     pub(crate) fn heartbeat_body(&self, broker: BrokerId) -> Vec<Bytes> {
         let mut body = vec![self.time.heartbeat_payload()];
         if self.supports_slow_heartbeats() {
             let needs_fast = self.failure_detector.subscribe_pace(broker).borrow().needs_fast;
             body.push(Bytes::from_static(if needs_fast { &[0] } else { &[1] }));
+        }
+        if self.feature_level.load(Ordering::Relaxed) >= LOST_DATA_DETECTION_LEVEL {
+            let lsn = self.wal_witness.local_wal().map_or(0, Wal::acknowledged_lsn);
+            let has_conflict = u8::from(self.conflicts.has_local());
+            body.push(
+                [&self.process_id.to_le_bytes()[..], &lsn.to_le_bytes(), &[has_conflict]].concat().into(),
+            );
         }
         body
     }
@@ -296,6 +335,19 @@ impl SharedPeerContext {
             // Until this broker announces its own support, the peer expects fast heartbeats.
             let accepts_slow = payload.get(CLOCK_PAYLOAD_BYTES).filter(|_| self.supports_slow_heartbeats());
             self.failure_detector.record_heartbeat(broker, accepts_slow.map(|byte| *byte == 1));
+            self.observe_wal_state(broker, payload.get(CLOCK_PAYLOAD_BYTES + 1..).unwrap_or_default());
+        }
+    }
+
+    /// Records the fields of a heartbeat that describe the sender's WAL, if the heartbeat has them.
+    fn observe_wal_state(&self, broker: BrokerId, mut fields: &[u8]) {
+        if let (Ok(process_id), Ok(lsn), Ok(has_conflict)) =
+            (fields.try_get_u64_le(), fields.try_get_u64_le(), fields.try_get_u8())
+            && let Some(sender) =
+                self.failure_detector.hello(broker).filter(|hello| hello.process_id == process_id)
+        {
+            self.wal_witness.record(&sender, lsn);
+            self.conflicts.record_peer(broker, has_conflict == 1);
         }
     }
 

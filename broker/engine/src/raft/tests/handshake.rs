@@ -126,7 +126,10 @@ async fn old_copy_at_an_unknown_address_is_detected_through_a_seed() {
     });
     let rejected = peers.call_addr(&broker1.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
     assert!(matches!(rejected, Err(PeerRpcError::Rejected(_))), "{rejected:?}");
-    assert_eq!(*peers.incarnations().subscribe_old_copy().borrow(), Some(last));
+    assert_eq!(
+        *peers.incarnations().subscribe_old_copy().borrow(),
+        Some(crate::raft::OldCopyEvidence::MissingStart(last))
+    );
     assert_eq!(
         broker1.groups.peers().liveness(BrokerId(2)),
         PeerLiveness::Dead,

@@ -289,7 +289,7 @@ impl InboundSession {
             }
             FrameKind::Append => {
                 let append = AppendRequestBody::decode(body).map_err(malformed)?;
-                Ok(encode_append_reply(&running.append_once(append).await?))
+                Ok(encode_append_reply(&running.handle_heartbeat(append).await?))
             }
             FrameKind::Transfer => {
                 let transfer = TransferLeaderRequestBody::decode(body).map_err(malformed)?;

@@ -108,6 +108,30 @@ impl RaftMemberRpcClient {
             && self.links.groups.get(self.group).is_some_and(|running| !running.is_voter(self.target))
     }
 
+    /// Fails if an intact follower cannot report a conflict at `prev_log_id`. openraft must not see such a
+    /// response: it would keep the follower's match index, and send snapshots without end.
+    fn check_conflict(&self, prev_log_id: Option<LogId>) -> Result<(), RPCError<TypeConfig>> {
+        let Some(prev_log_id) = prev_log_id else {
+            let reason = "follower reported a conflict for an append without a previous log ID";
+            return Err(RPCError::Network(NetworkError::from_string(reason)));
+        };
+        if !self.is_heartbeat {
+            let running = self.links.groups.get(self.group);
+            let Some(running) = running.filter(|running| running.has_matched(self.target, prev_log_id))
+            else {
+                return Ok(());
+            };
+            // Only a heartbeat proves the loss to the follower, whose broker then rebuilds its replicas.
+            self.links.tasks.spawn(
+                "reverted-follower",
+                self.group,
+                async move { running.send_heartbeat().await },
+            );
+        }
+        let error = PeerRpcError::Rejected("follower has lost entries that it acknowledged".to_owned());
+        Err(RPCError::Unreachable(Unreachable::new(&error)))
+    }
+
     fn to_rpc_error(&self, error: PeerRpcError, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
         match error {
             PeerRpcError::Timeout(_) => {
@@ -416,9 +440,8 @@ where
             reply.map_err(|error| self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout))?;
         let response =
             decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        if response.is_conflict() && prev_log_id.is_none() {
-            let reason = "follower reported a conflict for an append without a previous log ID";
-            return Err(RPCError::Network(NetworkError::from_string(reason)));
+        if response.is_conflict() {
+            self.client.check_conflict(prev_log_id)?;
         }
         Ok(response.into_stream_result(prev_log_id, last_log_id))
     }

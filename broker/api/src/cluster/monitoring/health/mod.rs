@@ -18,6 +18,7 @@ use engine::raft::{ClockUncertainty, PeerLiveness, format_skew};
 use engine::runtime::{memory_limit, memory_used};
 use futures::future::BoxFuture;
 use prometheus_client::encoding::text::encode;
+use raft_store::data_dir_layout;
 use serde_json::json;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
@@ -460,6 +461,7 @@ impl Api {
             .filter(|(_, peer)| peer.liveness == PeerLiveness::Dead)
             .map(|(broker, _)| broker.0)
             .collect();
+        let conflicting: Vec<u32> = peers.conflicting_peers().iter().map(|broker| broker.0).collect();
         let suspect = health.values().filter(|peer| peer.liveness == PeerLiveness::Suspect).count();
         let joining = self.access.deps().metadata.joining_brokers();
         let ids: Vec<u32> = joining.iter().map(|broker| broker.0).collect();
@@ -471,6 +473,7 @@ impl Api {
             "known": health.len(),
             "suspect": suspect,
             "dead": dead,
+            "conflicting": conflicting,
             "joining": ids,
             "strangers": foreign_peers.iter().map(|broker| broker.0).collect::<Vec<u32>>(),
             "silent_ms": u64::try_from(silent_ms).unwrap_or(u64::MAX),
@@ -486,6 +489,12 @@ impl Api {
             .degrade_if(!dead.is_empty(), HealthLevel::Degraded, || format!("brokers {dead:?} are down"))
             .degrade_if(!joining.is_empty(), HealthLevel::Degraded, || {
                 joining.into_iter().map(not_joined_message).collect::<Vec<_>>().join("; ")
+            })
+            .degrade_if(!conflicting.is_empty(), HealthLevel::Unhealthy, || {
+                format!(
+                    "brokers {conflicting:?} stopped because of a conflict: they have acknowledged writes that the \
+                     cluster has lost, so do not erase their data (see docs/durability.md)"
+                )
             })
     }
 }
@@ -526,7 +535,9 @@ fn wal_health(parts: &ApiDependencies, recent: LastMinuteCounterDeltas) -> Compo
 
 async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
     let (disk, dir) = (parts.env.disk.clone(), parts.config.storage.data_dir.clone());
-    let space = parts.env.io.run(move || disk.space(&dir)).await;
+    let inspect = move || (disk.space(&dir), disk.list(&data_dir_layout::quarantine_dir(&dir)));
+    let (space, quarantined) = parts.env.io.run(inspect).await;
+    let quarantined: Vec<String> = quarantined.into_iter().flatten().map(|entry| entry.name).collect();
     let problem = parts.partitions.rejection_reason();
     let storage = &parts.config.storage;
     let reserve = FreeSpaceReserve {
@@ -534,9 +545,11 @@ async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
         percent: u64::from(storage.reject_free_percent),
     };
     match space {
-        Ok(space) => ComponentHealth::new(json!({ "free_bytes": space.free, "total_bytes": space.total }))
-            .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
-            .degrade_if(problem.is_some(), HealthLevel::Unhealthy, || problem.unwrap_or_default()),
+        Ok(space) => ComponentHealth::new(
+            json!({ "free_bytes": space.free, "total_bytes": space.total, "quarantined": quarantined }),
+        )
+        .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
+        .degrade_if(problem.is_some(), HealthLevel::Unhealthy, || problem.unwrap_or_default()),
         Err(error) => {
             ComponentHealth::new(json!({})).degrade_if(true, HealthLevel::Unhealthy, || error.to_string())
         }

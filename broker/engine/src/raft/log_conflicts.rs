@@ -1,0 +1,72 @@
+//! Stops a broker whose committed entries conflict with a leader's log, and tracks the peers that did so.
+//!
+//! **Invariant (I17):** after the first conflict, no group on this broker accepts an append or a snapshot. The
+//! other groups may hold last copies too, without being able to prove it.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use disk::locked;
+use raft_store::Wal;
+use tokio::sync::watch;
+use wire::ids::BrokerId;
+
+use crate::runtime::FatalShutdown;
+
+/// How long the broker announces a conflict in its heartbeats before it stops. This covers a reconnection and a
+/// slow heartbeat.
+const ANNOUNCEMENT_PERIOD: Duration = Duration::from_millis(2_500);
+
+/// The conflicts that this broker knows about.
+#[derive(Default)]
+pub(crate) struct LogConflicts {
+    /// The description of this broker's first conflict.
+    local: watch::Sender<Option<String>>,
+    /// The peers whose last heartbeat announced a conflict.
+    peers: Mutex<BTreeSet<BrokerId>>,
+}
+
+impl LogConflicts {
+    /// Reports that the leader of `group` contradicts this broker's committed entries.
+    pub(crate) fn report_local(&self, group: u64, reason: &str) {
+        let message = format!(
+            "raft group {group} conflicts with entries committed on this broker: {reason}. A majority of the \
+             group's brokers has lost acknowledged writes, possibly because an old copy of a data directory \
+             was restored. This broker may have the only copy of those writes, so do not erase its data \
+             directory. See \"Resolve a conflict\" in docs/durability.md"
+        );
+        self.local.send_if_modified(|local| local.is_none() && local.replace(message).is_none());
+    }
+
+    pub(crate) fn has_local(&self) -> bool {
+        self.local.borrow().is_some()
+    }
+
+    /// Records whether a peer's heartbeat announced a conflict.
+    pub(crate) fn record_peer(&self, broker: BrokerId, has_conflict: bool) {
+        if !has_conflict {
+            locked(&self.peers).remove(&broker);
+        } else if locked(&self.peers).insert(broker) {
+            tracing::error!(%broker, "a broker has acknowledged writes that its leader lacks, and stops to keep them; see its log");
+        }
+    }
+
+    pub(crate) fn peers(&self) -> BTreeSet<BrokerId> {
+        locked(&self.peers).clone()
+    }
+
+    /// Waits for a local conflict, records it in the data directory, and stops the broker.
+    pub(crate) async fn stop_on_conflict(&self, wal: &Wal, fatal: &FatalShutdown) {
+        let message =
+            self.local.subscribe().wait_for(Option::is_some).await.ok().and_then(|local| local.clone());
+        let Some(message) = message else { return };
+        tracing::error!("{message}");
+        if let Err(error) = wal.record_conflict(message.clone()).await {
+            tracing::error!(%error, "failed to record the conflict in the data directory; do not restart this broker");
+            fatal.stop_on_failed_sync(&error);
+        }
+        tokio::time::sleep(ANNOUNCEMENT_PERIOD).await;
+        fatal.stop(message);
+    }
+}
