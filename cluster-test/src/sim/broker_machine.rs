@@ -80,6 +80,8 @@ pub(super) struct MachineState {
     disk_full: bool,
     /// True once the disk has been replaced with an empty one.
     pub(super) disk_replaced: bool,
+    /// True if the broker starts with `storage.fsync=false`.
+    pub(super) skips_fsync: bool,
     /// Cancelled to shut the broker down gracefully.
     pub(super) stop: CancellationToken,
     /// The mirror layer of the most recently started broker.
@@ -130,6 +132,7 @@ impl SimBrokerMachine {
             disk_faulted: false,
             disk_full: false,
             disk_replaced: false,
+            skips_fsync: false,
             stop: CancellationToken::new(),
             mirrors: Weak::new(),
         };
@@ -215,6 +218,7 @@ impl SimBrokerMachine {
         config.http.advertise = format!("{}:{HTTP_PORT}", self.name);
         config.peer.advertise = format!("{}:{PEER_PORT}", self.name);
         config.storage.data_dir = DATA_DIR.into();
+        config.storage.fsync = !self.state().skips_fsync;
         if self.is_encrypted() {
             config.encryption.keys = SecretText::new(encrypted_brokers::key_source(self.state().boot_number));
         }

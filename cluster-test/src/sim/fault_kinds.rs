@@ -62,6 +62,10 @@ kinds! {
     BitRot = "bit_rot",
     /// Bits are flipped in the written part of one broker's WAL while it is down.
     WalRot = "wal_rot",
+    /// One of a broker's files is deleted, emptied or truncated while the broker is down.
+    LostFile = "lost_file",
+    /// One broker restarts from a snapshot of its disk that is only seconds old.
+    DiskSnapshot = "disk_snapshot",
     /// One broker restarts with an empty disk.
     Wipe = "wipe",
     /// One broker restarts from an old copy of its disk.

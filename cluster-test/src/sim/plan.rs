@@ -123,7 +123,9 @@ const FORCED_FAULT_WEIGHT: u64 = 6;
 
 /// Fault kinds that are selected with their own random generator, each with the salt for its seed. This keeps
 /// them from changing the other choices of existing seeds.
-const INDEPENDENT_KINDS: [(FaultKind, u64); 4] = [
+const INDEPENDENT_KINDS: [(FaultKind, u64); 6] = [
+    (FaultKind::LostFile, 0x1057),
+    (FaultKind::DiskSnapshot, 0x54A9),
     (FaultKind::Orders, 0x0DE5),
     (FaultKind::LateBeats, 0x1A7E),
     (FaultKind::Compact, 0x0C0C),
@@ -238,9 +240,11 @@ impl FaultPlan {
     /// faults in which brokers lose their disks or leave the cluster, because the cluster then forgets their
     /// earlier incarnations.
     fn maybe_enable_clone(&mut self, forced: &[FaultKind]) {
-        use FaultKind::{BitRot, CopyBeside, OldCopy, Orders, WalRot, Wipe};
+        use FaultKind::{BitRot, CopyBeside, DiskSnapshot, LostFile, OldCopy, Orders, WalRot, Wipe};
         if forced.contains(&CopyBeside) {
-            self.kinds.retain(|kind, _| ![BitRot, OldCopy, Orders, WalRot, Wipe].contains(kind));
+            self.kinds.retain(|kind, _| {
+                ![BitRot, DiskSnapshot, LostFile, OldCopy, Orders, WalRot, Wipe].contains(kind)
+            });
             self.kinds.insert(CopyBeside, FORCED_FAULT_WEIGHT);
         }
     }
@@ -316,6 +320,16 @@ impl SimPlan {
             .filter(|_| config.random_faults && random.range(0..3) > 0);
         let forced = config.forced_faults.iter().filter(|kind| FaultKind::TIERED.contains(kind));
         self.faults.store_kinds = selected.chain(forced).copied().collect();
+    }
+
+    /// Returns true if the run ends with a rollback that no peer has witnessed. That needs exactly three metadata
+    /// voters, and a bucket's checker would report the lost entries.
+    pub(super) fn ends_with_unwitnessed_rollback(&self) -> bool {
+        let has_fault = |kind| self.faults.kinds.contains_key(&kind);
+        has_fault(FaultKind::DiskSnapshot)
+            && self.nodes == 3
+            && !has_fault(FaultKind::Orders)
+            && self.remote_storage.is_none()
     }
 
     /// Returns true if most brokers are neither metadata voters nor replicas of any given partition.

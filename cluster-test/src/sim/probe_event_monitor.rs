@@ -67,6 +67,10 @@ struct MonitorInner {
 struct MonitorState {
     invariants: InvariantChecker,
     violation: Option<String>,
+    /// True once the run breaks the invariants on purpose.
+    is_stopped: bool,
+    /// The number of new entries that each broker has made durable.
+    stored_entries: BTreeMap<u32, u64>,
     /// Brokers whose durable data has been corrupted.
     corrupted_brokers: BTreeSet<u32>,
     /// The WAL file of the newest durable entry, by broker.
@@ -117,6 +121,9 @@ impl ProbeEventMonitor {
         }
         let time = Duration::from_nanos(self.0.clock.now_ns());
         let mut state = self.state();
+        if state.is_stopped {
+            return;
+        }
         if let InternalBrokerEvent::Wal(WalEvent::Deleted { owner }) = event
             && self.bucket().state().checker.is_group_deleted(owner.group)
         {
@@ -128,7 +135,8 @@ impl ProbeEventMonitor {
         if let (Err(message), None) = (result, &state.violation) {
             state.violation = Some(message);
         }
-        if let InternalBrokerEvent::Wal(WalEvent::EntryDurable { file, .. }) = event {
+        if let InternalBrokerEvent::Wal(WalEvent::EntryDurable { file, relocated, .. }) = event {
+            *state.stored_entries.entry(broker).or_default() += u64::from(!relocated);
             state.wal_files.insert(broker, *file);
         }
         if let InternalBrokerEvent::BecameLeader { replica, .. }
@@ -173,6 +181,16 @@ impl ProbeEventMonitor {
     /// Returns the first invariant violation, if any.
     pub(super) fn violation(&self) -> Option<String> {
         self.state().violation.clone().or_else(|| self.bucket().state().checker.violation.clone())
+    }
+
+    /// Ignores all further events.
+    pub(super) fn stop_checking(&self) {
+        self.state().is_stopped = true;
+    }
+
+    /// Returns the number of new entries that a broker has made durable during the run.
+    pub(super) fn stored_entries(&self, broker: u32) -> u64 {
+        self.state().stored_entries.get(&broker).copied().unwrap_or(0)
     }
 
     /// Arms a trap.

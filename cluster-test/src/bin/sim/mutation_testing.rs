@@ -37,6 +37,10 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         Mutant::VoteNotPersisted | Mutant::ResumeAsLeader => vec![FaultKind::Kill, FaultKind::AtVote],
         Mutant::TruncateNotPersisted => vec![FaultKind::AtTruncate],
         Mutant::BadCrcAccepted | Mutant::CorruptionAsTornTail => vec![FaultKind::WalRot],
+        Mutant::WalEndUnchecked => vec![FaultKind::LostFile],
+        Mutant::RollbackNotWitnessed | Mutant::RevertedLogIgnored | Mutant::ConflictIgnored => {
+            vec![FaultKind::DiskSnapshot]
+        }
         Mutant::FsyncErrorRetried => vec![FaultKind::FsyncError],
         Mutant::InstallWithoutCheckpoint => vec![FaultKind::Wipe, FaultKind::AtInstall],
         Mutant::ReplicaIdReused => vec![FaultKind::Wipe],

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::super::broker_machine::{BrokerPhase, ExitReason, SimBrokerMachine};
 use super::super::world::{CrashKind, World};
-use super::disk_helpers::{DiskCopyState, DiskImage, wipe_disk};
+use super::disk_helpers::{DiskCopyState, DiskImage};
 use super::{FaultFollowUpAction, FaultInjectionOutcome, Nemesis};
 
 /// Time within which a broker's new incarnation is registered once all brokers can reach each other.
@@ -45,14 +45,8 @@ impl Nemesis {
             return;
         }
         world.crash(machine, CrashKind::Kill);
-        wipe_disk(world, machine);
-        match image.restore(&machine.disk) {
-            Ok(()) => self.victim_copy = DiskCopyState::InUse,
-            Err(error) => {
-                self.violations.push(format!("failed to restore a copy to a healthy disk: {error}"))
-            }
-        }
-        world.trace.record(format_args!("disk of {} rolled back to an old copy", machine.name));
+        self.violations.extend(image.replace_disk(world, machine).err());
+        self.victim_copy = DiskCopyState::InUse;
         self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
     }
 

@@ -1,4 +1,4 @@
-//! Disk faults: high latency, I/O errors, a full disk, corruption and wiping.
+//! Disk faults: high latency, I/O errors, a full disk, corruption, lost files and wiping.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +7,7 @@ use disk::{Disk, OpenOptions};
 use raft_store::data_dir_layout;
 
 use super::super::broker_machine::{BrokerPhase, DATA_DIR, SimBrokerMachine};
+use super::super::random::pick;
 use super::super::world::{CrashKind, World};
 use super::disk_helpers::{DiskCopyState, wipe_disk};
 use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
@@ -88,6 +89,41 @@ impl Nemesis {
             return Ok(FaultInjectionOutcome::skipped("the newest WAL file is missing or empty"));
         };
         Ok(self.flip_bits(world, &machine, &[(path, written_len)]))
+    }
+
+    /// Deletes, empties or truncates one file of the victim. Half of the time, that is its newest WAL file.
+    pub(super) fn lose_file(&mut self, world: &mut World) -> InjectResult {
+        let (machine, root) = (world.machine(self.plan.victim), Path::new(DATA_DIR));
+        // Losing the end marker together with the end of the WAL is outside the fault model.
+        if world.monitor.has_only_replica(machine.id)
+            || !machine.disk.exists(&data_dir_layout::wal_end_marker(root))
+        {
+            return Err("the victim has the only replica of a partition, or no end marker".to_owned());
+        }
+        self.stop_victim(world, &machine)?;
+        self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
+        let mut files = list_files(&machine, root);
+        if let Some(newest) =
+            world.monitor.newest_wal_file(machine.id).filter(|_| self.random.range(0..2) == 0)
+        {
+            files.retain(|(path, _)| *path == data_dir_layout::wal_file(root, newest));
+        }
+        let index = usize::try_from(self.random.range(0..files.len().max(1) as u64)).unwrap_or(0);
+        let (path, len) = files.get(index).ok_or("the newest WAL file was released")?;
+        let shorter = self.random.range(0..written_len(&machine, path).unwrap_or(*len));
+        let new_len = pick(&self.random, &[None, Some(0), Some(shorter)]);
+        self.victim_corrupted = true;
+        world.monitor.on_disk_corrupted(machine.id);
+        let disk = &machine.disk;
+        match new_len {
+            None => disk.remove(path).and_then(|()| disk.sync_dir(path.parent().unwrap_or(root))),
+            Some(len) => disk
+                .open(path, OpenOptions { write: true, ..OpenOptions::default() })
+                .and_then(|file| file.set_len(len).and_then(|()| file.sync_data())),
+        }
+        .map_err(|error| error.to_string())?;
+        let damage = new_len.map_or_else(|| "deleted".to_owned(), |len| format!("truncated to {len} bytes"));
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("{} {damage}", path.display())))
     }
 
     /// Flips a few random bits on the disk of a stopped broker. `files` lists the candidate paths with their

@@ -54,6 +54,14 @@ impl DiskImage {
         Ok(())
     }
 
+    /// Replaces the contents of a stopped machine's disk with this copy.
+    pub(super) fn replace_disk(self, world: &World, machine: &SimBrokerMachine) -> Result<(), String> {
+        wipe_disk(world, machine);
+        world.trace.record(format_args!("disk of {} rolled back to an old copy", machine.name));
+        self.restore(&machine.disk)
+            .map_err(|error| format!("failed to restore a copy to a healthy disk: {error}"))
+    }
+
     pub(super) fn restore(self, disk: &FaultyDisk) -> Result<(), DiskError> {
         for directory in &self.directories {
             disk.create_dir_all(directory)?;

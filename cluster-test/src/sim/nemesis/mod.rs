@@ -10,8 +10,10 @@ mod disk_faults;
 mod disk_helpers;
 mod machine_faults;
 mod network;
+mod snapshot_rollback;
 mod store_faults;
 mod trigger_point_faults;
+mod unwitnessed_rollbacks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,6 +22,8 @@ use std::time::Duration;
 
 use disk_helpers::{DiskCopyState, DiskImage};
 use engine::runtime::Random;
+use snapshot_rollback::SnapshotRollback;
+pub(super) use unwitnessed_rollbacks::check_unwitnessed_rollback;
 use verify::history::{FaultOutcome, HistoryRecorder};
 
 use super::broker_machine::{BrokerPhase, ExitReason, SimBrokerMachine};
@@ -111,6 +115,8 @@ pub(super) struct Nemesis {
     victim_corrupted: bool,
     /// The state of the saved copy of the victim's disk.
     victim_copy: DiskCopyState,
+    /// The rollback to a recent snapshot that is in progress.
+    snapshot_rollback: Option<SnapshotRollback>,
     /// Saved copies of all disks for a cloned cluster, ordered by broker ID.
     clone_images: Vec<DiskImage>,
     injected_count: u64,
@@ -136,6 +142,7 @@ impl Nemesis {
             pending_starts: BTreeSet::new(),
             victim_corrupted: false,
             victim_copy: DiskCopyState::Absent,
+            snapshot_rollback: None,
             clone_images: Vec::new(),
             injected_count: 0,
             violations: Vec::new(),
@@ -150,6 +157,9 @@ impl Nemesis {
     /// Performs all work that is due: reverts expired faults, restarts brokers that exited, and injects the
     /// next fault.
     pub(super) fn poll(&mut self, world: &mut World) {
+        if self.snapshot_rollback.is_some() {
+            return self.poll_active_faults(world);
+        }
         let mean_interval = self.plan.mean_interval;
         self.poll_with(world, mean_interval, Self::choose_fault);
         self.poll_store_faults(world);
@@ -195,6 +205,7 @@ impl Nemesis {
                 self.handle_exit(world, &machine, &exit);
             }
         }
+        self.poll_snapshot_rollback(world);
         self.check_clones(world);
     }
 
@@ -205,6 +216,7 @@ impl Nemesis {
         if matches!(self.victim_copy, DiskCopyState::Saved(_)) {
             self.victim_copy = DiskCopyState::Absent;
         }
+        self.snapshot_rollback.take_if(|step| !matches!(step, SnapshotRollback::AwaitingDetection { .. }));
         self.clone_images.clear();
         self.apply_triggered_traps(world);
         while let Some(((_, _), action)) = self.scheduled.pop_first() {
@@ -257,6 +269,8 @@ impl Nemesis {
             FaultKind::DiskFull => self.disk_full(world),
             FaultKind::BitRot => self.bit_rot(world),
             FaultKind::WalRot => self.wal_rot(world),
+            FaultKind::LostFile => self.lose_file(world),
+            FaultKind::DiskSnapshot => self.take_disk_snapshot(world),
             FaultKind::Wipe => self.wipe(world),
             FaultKind::OldCopy => self.save_disk_for_rollback(world),
             FaultKind::CopyBeside => self.save_disks_for_clone(world),
