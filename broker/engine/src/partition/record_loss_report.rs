@@ -17,7 +17,7 @@ impl Replica {
     /// proposes the removal: afterwards a consumer could reset its offset and commit first.
     pub(crate) async fn report_lost_records(&self, log_start: Offset) {
         let (metadata, partition, time_ms) =
-            (&self.core().metadata, self.topic_partition(), self.core().now_ms());
+            (&self.core().metadata, self.topic_partition(), self.core().cluster_time_ms());
         let image = metadata.image();
         if image.feature_level < feature_level::GROUP_LOSSES || metadata.quorum().lost_for.is_some() {
             return;

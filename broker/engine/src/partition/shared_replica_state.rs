@@ -95,9 +95,15 @@ impl SharedReplicaState {
         format!("{}/{}", self.topic_name.load(), self.partition)
     }
 
-    /// Returns the cluster time for new entries, in Unix milliseconds.
+    /// Returns the cluster time for new entries, in Unix milliseconds. It does not follow clocks that are set back,
+    /// so it may only be compared with the times of other entries.
     pub(crate) fn now_ms(&self) -> i64 {
         self.groups.peers().time().for_append()
+    }
+
+    /// Returns the cluster time that deadlines and the metadata use, in Unix milliseconds.
+    pub(crate) fn cluster_time_ms(&self) -> i64 {
+        self.groups.peers().time().now_ms()
     }
 
     pub(crate) fn is_leader(&self) -> bool {

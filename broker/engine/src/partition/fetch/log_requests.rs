@@ -61,12 +61,13 @@ impl Replica {
 
     /// Returns the approximate time at which the cluster appended a record, in Unix milliseconds. The
     /// producer's timestamp `producer_ms` is used unless it lies outside the recorded range of append times.
+    /// The result is comparable with the current cluster time, also after the clocks were set back.
     #[must_use]
     pub fn append_time_ms(&self, offset: Offset, producer_ms: i64) -> i64 {
-        match self.core().log.lock().log.append_time_at(offset) {
-            Some(range) if !(range.first_ms..=range.last_ms).contains(&producer_ms) => range.last_ms,
-            _ => producer_ms,
-        }
+        let Some(range) = self.core().log.lock().log.append_time_at(offset) else { return producer_ms };
+        let lead_ms = self.core().groups.peers().time().append_lead_ms();
+        let [first_ms, last_ms] = [range.first_ms, range.last_ms].map(|ms| ms.saturating_sub(lead_ms));
+        if (first_ms..=last_ms).contains(&producer_ms) { producer_ms } else { last_ms }
     }
 
     /// Returns the state of all known producers.

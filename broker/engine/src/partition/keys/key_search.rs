@@ -52,7 +52,7 @@ impl KeySearch {
     pub(super) fn new(core: &SharedReplicaState) -> Self {
         // Read this first, so that the indexed prefix does not extend beyond `end`.
         let indexed = core.indexed.borrow().clone().filter(|indexed| !indexed.index.has_failed());
-        let now_ms = core.now_ms();
+        let now_ms = core.cluster_time_ms();
         let inner = core.log.lock();
         let unindexed_start =
             indexed.as_ref().map_or(Offset(0), |indexed| indexed.end).max(inner.log.log_start());

@@ -308,6 +308,13 @@ impl ClusterTime {
         reading.median.later.max(reading.trusted_ms)
     }
 
+    /// How far append times are ahead of [`ClusterTime::now_ms`]. Zero except after the clocks were set back.
+    #[must_use]
+    pub fn append_lead_ms(&self) -> i64 {
+        let reading = self.reading();
+        reading.trusted_ms.saturating_sub(reading.median.later).max(0)
+    }
+
     /// Returns the time to use for age-based deletion, as Unix time in milliseconds.
     ///
     /// # Errors

@@ -194,13 +194,14 @@ impl Api {
         };
         let now = (self.access.now_ms(), Instant::now());
         let image = self.access.deps().metadata.image();
+        let append_lead_ms = self.access.deps().groups.peers().time().append_lead_ms();
         let has_key_index =
             image.topic_by_id(replica.topic_partition().topic).is_some_and(|topic| topic.has_key_index());
         Partition {
             written: Some(self.0.traffic.records_per_minute(replica.group())),
             writes: (times.entries > 0).then_some(writes),
             cold_reads: replica.cold_reads(),
-            transaction: blocking_transaction(&image, replica),
+            transaction: blocking_transaction(&image, replica, append_lead_ms),
             key_index_behind: has_key_index && replica.is_indexing(),
             misplaced_keys: replica.indexed_misplaced_keys(),
             readers: replica.readers.all().iter().map(|entry| reader(entry, now)).collect(),
@@ -210,7 +211,11 @@ impl Api {
 }
 
 /// The open transaction that holds back the partition's last stable offset.
-fn blocking_transaction(image: &MetadataImage, replica: &Replica) -> Option<Transaction> {
+fn blocking_transaction(
+    image: &MetadataImage,
+    replica: &Replica,
+    append_lead_ms: i64,
+) -> Option<Transaction> {
     let written = replica.open_transactions().into_iter().filter_map(|(_, open)| Some((open.first?, open)));
     let (first, open) = written.min_by_key(|(first, _)| *first)?;
     let mut unfinished = image.transactions.open().chain(image.transactions.ending());
@@ -222,7 +227,7 @@ fn blocking_transaction(image: &MetadataImage, replica: &Replica) -> Option<Tran
             .cloned()
             .unwrap_or_default(),
         number: open.number,
-        since_ms: open.opened_ms,
+        since_ms: open.opened_ms.saturating_sub(append_lead_ms),
         timeout_ms: entry.map(|(_, transaction)| transaction.timeout_ms.into()),
         first,
         blocked: replica.readable_end(Isolation::Uncommitted).0.saturating_sub(first),
