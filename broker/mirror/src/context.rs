@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Api, DEFAULT_METADATA_TIMEOUT, Mirror, MirrorChange, MirrorId, MirrorSpec, MirrorTopicState,
+    Api, DEFAULT_METADATA_TIMEOUT, Mirror, MirrorChange, MirrorId, MirrorSpec, MirrorState, MirrorTopicState,
     PartitionCopyState, PartitionRoutingScope, RequestContext, SourceKind,
 };
 use engine::metadata::image::{MetadataImage, Topic};
+use engine::metadata::mirror::MirrorFence;
 use engine::runtime::{Env, Random};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, ready};
@@ -140,8 +141,13 @@ impl MirrorContext {
         topics.collect()
     }
 
-    /// Returns the context for a request to this cluster. Fails once the mirror no longer copies, so that a
-    /// slow task does not overwrite what clients did after a promotion.
+    /// Returns the fence for the writes that are prepared in `state`.
+    pub(crate) fn fence(&self, state: MirrorState) -> MirrorFence {
+        MirrorFence { mirror: self.id, state }
+    }
+
+    /// Returns the context for a request to this cluster. Fails once the mirror no longer copies. The local image
+    /// may be stale, so a write must also run in the scope of a [`MirrorContext::fence`].
     pub(crate) fn local_request(&self) -> Result<RequestContext, ApiError> {
         if !self.mirror()?.state.is_copying() {
             return Err(not_ready("the mirror is no longer copying"));

@@ -34,15 +34,8 @@ pub(crate) async fn run(context: &MirrorContext) {
             }
         };
         let work = async {
-            match current {
-                Some((MirrorState::Active, attempt)) => {
-                    join(unseal(context, attempt).boxed(), keep_in_sync(context).boxed()).await;
-                }
-                Some((MirrorState::Paused, attempt)) => unseal(context, attempt).boxed().await,
-                Some((MirrorState::Switching { attempt, force }, _)) => {
-                    switchover::run(context, attempt, force).boxed().await
-                }
-                Some((MirrorState::Promoted, _)) | None => {}
+            if let Some((state, cancelled_attempt)) = current {
+                context.fence(state).scope(run_state(context, state, cancelled_attempt)).await;
             }
             std::future::pending::<()>().await;
         };
@@ -51,6 +44,17 @@ pub(crate) async fn run(context: &MirrorContext) {
             () = changed => context.progress.set_warnings(Vec::new()),
             () = work => {}
         }
+    }
+}
+
+async fn run_state(context: &MirrorContext, state: MirrorState, cancelled_attempt: Option<u64>) {
+    match state {
+        MirrorState::Active => {
+            join(unseal(context, cancelled_attempt).boxed(), keep_in_sync(context).boxed()).await;
+        }
+        MirrorState::Paused => unseal(context, cancelled_attempt).boxed().await,
+        MirrorState::Switching { attempt, force } => switchover::run(context, attempt, force).boxed().await,
+        MirrorState::Promoted => {}
     }
 }
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use api::{
-    MirrorChange, PartitionAckProgress, PauseQueueRequest, PushSettingsUpdate, PutQueueRequest,
-    QueueDefinition, QueueSettingsUpdate, SEALED_PAUSE_REASON, SetAckProgressRequest,
+    MirrorChange, PauseQueueRequest, PushSettingsUpdate, PutQueueRequest, QueueDefinition,
+    QueueSettingsUpdate, SEALED_PAUSE_REASON,
 };
 use client::{Client, ClientError};
 use engine::queue::{QueueId, QueueOrigin};
@@ -17,10 +17,9 @@ use wire::pb;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::context::{MirrorContext, PartitionStates, call_source, group_error, run_all};
-
-/// Maximum number of acknowledged offsets in one request.
-const MAX_ACKS_PER_REQUEST: u64 = 100_000;
+use crate::context::{
+    MirrorContext, PartitionStates, call_source, group_error, local_deadline, not_ready, run_all,
+};
 
 /// The settings that were last copied, by queue.
 pub(crate) type CopiedSettings = BTreeMap<String, Option<pb::QueueSettings>>;
@@ -133,46 +132,28 @@ async fn copy_progress(
     states: &PartitionStates,
 ) -> Result<(), ApiError> {
     let name = queue.name.as_str();
+    // The copy is read first, so that the source can lack one of its acknowledgements only after a reset.
+    let copy = context.image().queues.get(&GroupId(name.to_owned())).cloned();
+    let copy = copy.ok_or_else(|| not_ready("the queue does not exist in this cluster yet"))?;
+    let local = context.api.queues.partition_progress(&copy, local_deadline()).await;
     let (admin, request) = (client.queues(), pb::QueueProgressRequest { name: name.to_owned() });
     let source = call_source(admin.progress(request).map_err(ClientError::into_api)).await?;
     let (origin, deadline) =
         (origin_from_proto(context, queue, &source, states), context.local_request()?.deadline);
     context.api.queues.set_queue_origin(name.to_owned(), origin, deadline).await?;
-    let local = context.api.queues.queue_progress(&context.local_request()?, name.to_owned()).await;
     let local: BTreeMap<_, _> =
         local.into_iter().flatten().map(|progress| (progress.topic_partition.clone(), progress)).collect();
     let mut requests = Vec::new();
-    for pb::PartitionProgress { topic, partition, floor, done, unfinished } in source.partitions {
-        let topic_partition = TopicPartition { topic, partition: PartitionIndex(partition) };
+    for progress in source.partitions {
+        let topic_partition =
+            TopicPartition { topic: progress.topic.clone(), partition: PartitionIndex(progress.partition) };
         if !states.0.contains_key(&topic_partition) {
             continue;
         }
         let local = local.get(&topic_partition);
         requests.push(async move {
-            let state = states.get(&topic_partition)?;
-            let floor = floor.max(state.log_start.0).min(state.end.0);
-            let ranges =
-                done.as_chunks::<2>().0.iter().map(|[first, end]| (floor.max(*first), state.end.0.min(*end)));
-            let acked: Vec<_> = ranges.filter(|(first, end)| first < end).collect();
-            let mut unfinished = api::UnfinishedRecords::from(unfinished.unwrap_or_default());
-            unfinished.retries.retain(|(offset, _)| (floor..state.end.0).contains(offset));
-            if local.is_some_and(|local| {
-                local.floor == floor && local.acked == acked && local.unfinished.retries == unfinished.retries
-            }) {
-                return Ok(());
-            }
-            for (index, acked) in split_ranges(&acked).into_iter().enumerate() {
-                let unfinished = std::mem::take(&mut unfinished);
-                let progress = PartitionAckProgress {
-                    topic_partition: topic_partition.clone(),
-                    floor,
-                    acked,
-                    unfinished,
-                };
-                let request = SetAckProgressRequest { name: name.to_owned(), progress, add: index > 0 };
-                context.api.queues.set_queue_progress(&context.local_request()?, request).await?;
-            }
-            Ok(())
+            let end = states.get(&topic_partition)?.end.0;
+            context.api.queues.copy_queue_progress((context.id, name), local, progress, end).await
         });
     }
     run_all(requests).await
@@ -206,36 +187,4 @@ fn origin_from_proto(
     }
     origin.expired_ends.retain(|topic, ends| !ends.is_empty() && image.topic_by_id(*topic).is_some());
     origin
-}
-
-/// Splits offset ranges into at least one list, each with at most [`MAX_ACKS_PER_REQUEST`] offsets.
-fn split_ranges(ranges: &[(u64, u64)]) -> Vec<Vec<(u64, u64)>> {
-    let (mut lists, mut current, mut remaining) = (Vec::new(), Vec::new(), MAX_ACKS_PER_REQUEST);
-    for &(mut first, end) in ranges {
-        while first < end {
-            if remaining == 0 {
-                lists.push(std::mem::take(&mut current));
-                remaining = MAX_ACKS_PER_REQUEST;
-            }
-            let count = remaining.min(end - first);
-            current.push((first, first + count));
-            (first, remaining) = (first + count, remaining - count);
-        }
-    }
-    lists.push(current);
-    lists
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn acknowledged_ranges_are_split_to_fit_requests() {
-        assert_eq!(split_ranges(&[]), [vec![]]);
-        assert_eq!(
-            split_ranges(&[(1, 5), (10, 150_000)]),
-            [vec![(1, 5), (10, 100_006)], vec![(100_006, 150_000)]]
-        );
-    }
 }

@@ -34,8 +34,8 @@ pub(crate) async fn catch_up(context: &MirrorContext) -> Result<(), ApiError> {
     let mut conflicts = context.schemas.lock().await;
     if conflicts.last_id < required {
         let source = SourceRegistry::read(&altair.client).await?;
-        let imported =
-            source.import_versions(context).await.map_err(|error| prefix_error("the schemas", error))?;
+        let import = context.fence(context.mirror()?.state).scope(source.import_versions(context));
+        let imported = import.await.map_err(|error| prefix_error("the schemas", error))?;
         *conflicts = SchemaConflicts { last_id: required, ..imported };
     }
     Ok(())

@@ -4,11 +4,13 @@
 //! [`scripted_log::ScriptedPartition::visible`], the shared model of the records that consumers may see. A feature that changes
 //! what a log can contain adds a row; a feature that reads logs adds a column.
 
+mod clock_correction;
 mod delivery_checks;
 mod mirror_admin;
 mod mirror_checks;
 mod mirror_cluster;
 mod mirror_copied_state;
+mod mirror_fencing;
 mod mirror_operator;
 mod mirror_read_only;
 mod mirrored_copy;

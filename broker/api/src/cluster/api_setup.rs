@@ -132,6 +132,7 @@ mod tests {
             "50 Bulk Vec<u8>",
             "55 Bulk DescribeQuorumRequest",
             "76 Control ListQueueMembersRequest",
+            "77 Bulk CopyAcksRequest",
         ];
         let handlers = PeerHandlers::new(register);
         let rows = handlers.methods().map(|(number, connection, request)| {

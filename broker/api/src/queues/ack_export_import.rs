@@ -2,10 +2,12 @@
 //! position in another cluster.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use engine::metadata::feature_level;
+use engine::partition::Replica;
 use engine::queue::{QueueDefinition, QueueOrigin};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -13,13 +15,14 @@ use wire::ids::TopicPartition;
 
 use crate::queues::unfinished_records::{MAX_RETRIES, UnfinishedRecords};
 use crate::queues::{AdminAckStateChange, QueueLayer, QueueReportOptions};
+use crate::routing::peer_rpc::PEER_RPC_TIMEOUT;
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
 /// Maximum number of offsets that one request can acknowledge.
 const MAX_ACKED_OFFSETS: u64 = 100_000;
 /// Maximum number of offsets in one ack state change.
-const ACK_CHUNK_SIZE: usize = 10_000;
+pub(super) const ACK_CHUNK_SIZE: usize = 10_000;
 
 /// The records of one partition that a queue has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,13 +62,24 @@ impl QueueLayer {
         let deadline = context.deadline;
         self.access.run_admitted(self.access.admit(context, Operation::QueueProgress, &[&name]), async move {
             let queue = self.find_user_queue(&name, deadline).await?;
+            self.partition_progress(&queue, deadline).await.into_iter().collect()
+        })
+    }
+
+    /// Like [`QueueLayer::queue_progress`], without authorization and with a result for each partition.
+    pub fn partition_progress<'a>(
+        &'a self,
+        queue: &'a QueueDefinition,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Vec<Result<PartitionAckProgress, ApiError>>> {
+        Box::pin(async move {
             let image = self.access.deps().metadata.image();
             let query = QueueReportOptions {
                 with_acked: true,
                 with_unfinished: true,
                 ..QueueReportOptions::default()
             };
-            let mut reports = self.leader_reports(&image, &queue, &query, deadline).await;
+            let mut reports = self.leader_reports(&image, queue, &query, deadline).await;
             let (mut all_unfinished, mut remaining) = (BTreeMap::new(), MAX_RETRIES);
             for report in &mut reports {
                 all_unfinished.append(&mut report.unfinished);
@@ -77,21 +91,45 @@ impl QueueLayer {
                 for partition in &topic.partitions {
                     let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
                     let initialized = statuses.remove(&tp).filter(|(status, _)| status.is_initialized);
-                    let (status, acked) = initialized
-                        .ok_or_else(|| replica_lookup::redirect_to_leader(&image, topic, partition))?;
+                    let Some((status, acked)) = initialized else {
+                        progress.push(Err(replica_lookup::redirect_to_leader(&image, topic, partition)));
+                        continue;
+                    };
                     let mut unfinished = all_unfinished.remove(&tp).unwrap_or_default();
                     unfinished.retries.truncate(remaining);
                     remaining -= unfinished.retries.len();
-                    progress.push(PartitionAckProgress {
+                    progress.push(Ok(PartitionAckProgress {
                         topic_partition: tp,
                         floor: status.floor,
                         acked: acked.iter().collect(),
                         unfinished,
-                    });
+                    }));
                 }
             }
-            Ok(progress)
+            progress
         })
+    }
+
+    /// Returns the queue's partitions that this broker leads, once they have applied all committed entries. A new or
+    /// deposed leader could otherwise export outdated progress, which looks like a reset of the queue.
+    pub(super) async fn confirm_led_partitions(
+        &self,
+        queue: &QueueDefinition,
+    ) -> BTreeMap<TopicPartition, Arc<Replica>> {
+        let (image, deadline) = (self.access.deps().metadata.image(), Instant::now() + PEER_RPC_TIMEOUT / 2);
+        let mut checks = Vec::new();
+        for topic in image.covered_topics(&queue.settings.topics) {
+            for partition in &topic.partitions {
+                let replica = self.routing.replica(&image, topic, partition.index).ok();
+                let Some(replica) = replica.filter(|replica| replica.is_leader()) else { continue };
+                let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
+                checks.push(async move {
+                    replica.read_index(deadline).await.ok()?;
+                    Some((tp, replica))
+                });
+            }
+        }
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     /// Sets the acknowledged records of a queue in one partition. This invalidates outstanding leases in that

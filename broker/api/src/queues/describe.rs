@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
-use wire::ids::{BrokerId, Offset, TopicIdPartition, TopicPartition};
+use wire::ids::{BrokerId, Offset, TopicPartition};
 
 use crate::groups::OffsetRangeQuery;
 use crate::queues::QueueLayer;
@@ -221,6 +221,10 @@ impl QueueLayer {
         let endpoint = self.registry.pusher().and_then(|pusher| pusher.report(queue));
         let mut report = LeaderQueueReport { endpoint, ..LeaderQueueReport::default() };
         let Some(task) = self.registry.task_handle(queue.id) else { return report };
+        let confirmed = match query.with_unfinished {
+            true => self.confirm_led_partitions(queue).await,
+            false => BTreeMap::new(),
+        };
         let (reply, response) = oneshot::channel();
         if task.send(QueueCommand::GetStatus(query.with_acked, reply)).await
             && let Ok((partitions, dead, discarded)) = response.await
@@ -228,15 +232,13 @@ impl QueueLayer {
             (report.partitions, report.dead_lettered, report.discarded) = (partitions, dead, discarded);
         }
         if query.with_unfinished {
-            let (image, mut remaining) =
-                (self.access.deps().metadata.image(), unfinished_records::MAX_RETRIES);
+            let mut remaining = unfinished_records::MAX_RETRIES;
             // A partition is reported completely or not at all.
             report.partitions.retain(|tp, _| {
-                let Some(topic) = image.topic(&tp.topic) else { return false };
-                let Ok(replica) = self.routing.replica(&image, topic, tp.partition) else { return false };
-                let id = TopicIdPartition { topic: topic.id, partition: tp.partition };
+                let Some(replica) = confirmed.get(tp) else { return false };
+                let id = replica.topic_partition();
                 let unfinished =
-                    unfinished_records::export(queue, (id, &*replica), remaining, self.access.now_ms());
+                    unfinished_records::export(queue, (id, replica), remaining, self.access.now_ms());
                 remaining -= unfinished.retries.len();
                 report.unfinished.insert(tp.clone(), unfinished);
                 true

@@ -9,6 +9,7 @@
 //! leads, and serves waiting workers in FIFO order. Webhook delivery and the release of delayed records act
 //! as ordinary workers.
 
+mod ack_copy;
 mod ack_export_import;
 mod admin;
 mod dead_letters;

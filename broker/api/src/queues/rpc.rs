@@ -52,6 +52,7 @@ struct KnownMembersResponse {
 }
 
 pub(crate) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
+    super::ack_copy::register(handlers);
     handlers.add(RECEIVE, |api, request| async move {
         let queue = find_queue(&api, &request.queue)?;
         let records = api.receive_local(queue.id, &receive_from_proto(request)).await?;

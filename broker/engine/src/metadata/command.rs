@@ -17,7 +17,7 @@ use super::command_error::MetadataCommandError;
 use super::group_config::GroupConfig;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
-use super::mirror::MirrorCommand;
+use super::mirror::{MirrorCommand, MirrorFence};
 use super::remote_storage::RemoteStorageCommand;
 use super::secret_text::SecretText;
 use super::storage::codec;
@@ -397,6 +397,8 @@ pub enum Command {
     ReleaseResources(ClaimBatch),
     /// Changes the cluster-wide state of tiered storage. Requires feature level 13.
     RemoteStorage(RemoteStorageCommand),
+    /// A write of a mirror, which is applied only if the fence still admits it. Requires feature level 14.
+    Fenced(MirrorFence, Box<Self>),
 }
 
 /// An atomic, conditional update of a group's settings and its queue.
@@ -539,13 +541,18 @@ impl Command {
         }
     }
 
+    /// Returns the command without its [`MirrorFence`].
+    pub(crate) fn without_fence(&self) -> &Self {
+        if let Self::Fenced(_, command) = self { command } else { self }
+    }
+
     /// Returns true if proposing the command again after an attempt with an unknown outcome leads to the same
     /// state.
     ///
     /// Commands that change settings are not retry-safe, because another client may have changed the setting
     /// between the two attempts.
     pub fn is_retry_safe(&self) -> bool {
-        match self {
+        match self.without_fence() {
             Self::AlterTopic { .. } | Self::ChangeTopic(_) | Self::SetDraining { .. } => false,
             Self::Group { command, .. } => command.is_retry_safe(),
             Self::Mirror { command, .. } => command.is_retry_safe(),

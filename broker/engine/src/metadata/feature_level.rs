@@ -131,6 +131,8 @@ features! {
     /// The data directory gets an end marker for the WAL, heartbeats carry the durable end of the WAL, and metadata
     /// snapshots list their terms.
     LOST_DATA_DETECTION = crate::raft::LOST_DATA_DETECTION_LEVEL, "a broker detects missing, truncated and outdated files before it votes";
+    /// Adds [`Command::Fenced`] and [`crate::queue::AckChange::Copy`].
+    MIRROR_FENCING = 14, "a delayed write of a mirror has no effect after a switchover or failover";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -28,7 +28,9 @@ use super::coordinator::classic::group_table::SharedClassicGroupTable;
 use super::coordinator::group_change_watchers;
 use super::coordinator::group_change_watchers::WatchedGroups;
 use super::coordinator::heartbeat_forwarding;
+use super::feature_level::MIRROR_FENCING;
 use super::image::MetadataImage;
+use super::mirror::MirrorFence;
 use super::quorum_reachability::QuorumReachability;
 use super::replication::forwarded_batches;
 use super::replication::pending_leader_requests::{
@@ -250,6 +252,12 @@ impl Metadata {
         deadline: Instant,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<AppliedCommandReply, ApiError> {
+        let command = match MirrorFence::current() {
+            Some(fence) if self.image().feature_level >= MIRROR_FENCING => {
+                Command::Fenced(fence, Box::new(command))
+            }
+            _ => command,
+        };
         let (mut pending, reply) = PendingCommand::new(command, deadline);
         if let Some(permit) = permit {
             pending = pending.with_permit(permit);

@@ -6,6 +6,7 @@
 use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
+use super::ack_copy::AckCopy;
 use super::settings::QueueId;
 
 /// Envelope kind of the ack changes in a log entry.
@@ -45,6 +46,8 @@ pub enum AckChange {
     Seek(u64),
     /// Removes the ack state because the queue was deleted or no longer reads this topic.
     Close,
+    /// Applies progress that a mirror has copied. Requires feature level 14.
+    Copy(AckCopy),
 }
 
 /// Encodes the ack changes of one log entry.

@@ -8,6 +8,7 @@ use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
 use super::ack_change::{AckChange, RecordRetryState};
+use super::ack_copy::{AckCopy, ack_checksum};
 use super::offset_ranges::OffsetRanges;
 use super::settings::QueueId;
 
@@ -43,6 +44,35 @@ impl AckState {
     #[must_use]
     pub fn backlog_until(&self, end: u64) -> u64 {
         end.saturating_sub(self.floor).saturating_sub(self.done.count())
+    }
+
+    /// The [`ack_checksum`] of the acknowledgements.
+    #[must_use]
+    pub fn checksum(&self) -> u32 {
+        ack_checksum(self.floor, self.done.iter())
+    }
+
+    fn seek(&mut self, floor: u64) {
+        let seeks = self.seeks.saturating_add(1);
+        *self = Self { metadata_version: self.metadata_version, seeks, floor, ..Self::default() };
+    }
+
+    fn store_retries(&mut self, records: &[(u64, RecordRetryState)]) {
+        for (offset, retry) in records {
+            if !self.is_acked(*offset) {
+                self.retries.insert(*offset, *retry);
+            }
+        }
+    }
+
+    fn apply_copy(&mut self, copy: &AckCopy) {
+        match copy.replaces {
+            Some(checksum) if checksum != self.checksum() => return,
+            Some(_) => self.seek(0),
+            None => self.retries.clear(),
+        }
+        self.acknowledge(&copy.acked);
+        self.store_retries(&copy.retries);
     }
 
     fn acknowledge(&mut self, ranges: &[(u64, u64)]) {
@@ -142,22 +172,9 @@ impl QueueAckStates {
         match change {
             AckChange::Open { .. } => {}
             AckChange::Done(ranges) => state.acknowledge(ranges),
-            AckChange::Retry(records) => {
-                for (offset, retry) in records {
-                    if !state.is_acked(*offset) {
-                        state.retries.insert(*offset, *retry);
-                    }
-                }
-            }
-            AckChange::Seek(start_offset) => {
-                let seeks = state.seeks.saturating_add(1);
-                *state = AckState {
-                    metadata_version: state.metadata_version,
-                    seeks,
-                    floor: *start_offset,
-                    ..AckState::default()
-                };
-            }
+            AckChange::Retry(records) => state.store_retries(records),
+            AckChange::Seek(start_offset) => state.seek(*start_offset),
+            AckChange::Copy(copy) => state.apply_copy(copy),
             AckChange::Close => {
                 self.0.remove(&queue);
             }

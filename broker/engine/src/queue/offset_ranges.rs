@@ -74,6 +74,12 @@ impl OffsetRanges {
         self.range_end(offset).is_some()
     }
 
+    /// True if all offsets in `first..end` are in the set.
+    #[must_use]
+    pub fn covers(&self, (first, end): (u64, u64)) -> bool {
+        self.range_end(first).unwrap_or(first) >= end
+    }
+
     /// Removes all offsets below `floor`.
     pub fn remove_below(&mut self, floor: u64) {
         let straddling_end = self.range_end(floor);

@@ -313,18 +313,25 @@ fn ack_changes_match_golden_bytes() {
         )]),
         AckChange::Seek(1),
         AckChange::Close,
+        AckChange::Copy(super::AckCopy {
+            generation: 9,
+            replaces: Some(8),
+            acked: vec![(0, 7)],
+            retries: Vec::new(),
+        }),
     ];
     let changes: Vec<_> = changes.into_iter().map(|change| (QueueId(Uuid::nil()), change)).collect();
     let bytes = encode_changes(&changes).unwrap();
     let id = [&[16u8][..], &[0; 16]].concat();
-    let bodies: [&[u8]; 5] = [
+    let bodies: [&[u8]; 6] = [
         &[0, 7, 251, 44, 1],
         &[1, 1, 251, 44, 1, 251, 46, 1],
         &[2, 1, 251, 47, 1, 2, 1, 10, 1],
         &[3, 1],
         &[4],
+        &[5, 9, 1, 8, 1, 0, 7, 0],
     ];
-    let golden = bodies.iter().fold(vec![5], |all, body| [all, id.clone(), body.to_vec()].concat());
+    let golden = bodies.iter().fold(vec![6], |all, body| [all, id.clone(), body.to_vec()].concat());
     assert_eq!(bytes[12..], golden);
     assert_eq!(decode_changes(&bytes).unwrap(), changes);
 }

@@ -28,6 +28,9 @@ pub enum MirrorError {
         /// The role of the topic.
         role: TopicRole,
     },
+    /// The mirror changed after it had prepared a write.
+    #[error("the mirror was promoted, paused or changed during the copy")]
+    Fenced,
 }
 
 impl TopicRole {
@@ -49,6 +52,7 @@ impl From<MirrorError> for ApiError {
         let role = match error {
             MirrorError::Unknown => return Self::new(ErrorCode::UnknownMirror, message),
             MirrorError::Conflict { hint, .. } => return Self::new(ErrorCode::Conflict, message).hint(hint),
+            MirrorError::Fenced => return Self::new(ErrorCode::NotReady, message),
             MirrorError::ReadOnly { role, .. } => role,
         };
         let (reason, hint) = match role {

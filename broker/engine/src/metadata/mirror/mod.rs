@@ -6,6 +6,7 @@
 mod command;
 mod definition;
 mod error;
+mod fence;
 mod registry;
 
 pub use command::{MirrorChange, MirrorCommand, NewCopy};
@@ -14,6 +15,7 @@ pub use definition::{
     SaslMechanism, SourceCredentials, SourceKind,
 };
 pub use error::MirrorError;
+pub use fence::MirrorFence;
 pub use registry::{MirrorRegistry, SealToken, TopicMirrorState, TopicOrigin, TopicRole};
 
 /// Maximum number of mirrors in a cluster.

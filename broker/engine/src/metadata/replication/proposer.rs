@@ -132,7 +132,7 @@ fn drop_expired(batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
 /// coordinator that forwarded one would overwrite what its successor has committed since.
 fn drop_unfenced_commits(batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
     let (unfenced, rest): (Vec<_>, Vec<_>) = batch.into_iter().partition(|pending| {
-        matches!(&pending.command, Command::Group { command: GroupCommand::CommitAsKafka(commit), .. }
+        matches!(pending.command.without_fence(), Command::Group { command: GroupCommand::CommitAsKafka(commit), .. }
             if matches!(commit.committer, CommitterIdentity::NonMember))
     });
     for pending in unfenced {
@@ -218,7 +218,7 @@ pub(crate) async fn propose_local(
         // Brokers act on every change except offset commits, so learners must receive it without delay.
         let is_urgent = !chunk
             .iter()
-            .all(|command| matches!(command, Command::Group { command, .. } if command.is_commit()));
+            .all(|command| matches!(command.without_fence(), Command::Group { command, .. } if command.is_commit()));
         let expedite = || {
             if is_urgent {
                 core.groups.peers().expedite_metadata(None);

@@ -68,7 +68,7 @@ impl ChangedImageSections {
     const ALL: Self = Self { topology: true, groups: true };
 
     fn record(&mut self, command: &Command) {
-        match command {
+        match command.without_fence() {
             Command::Group { command, .. } if command.is_commit() => {}
             Command::Transaction { .. } | Command::RecordMarkers(_) | Command::Schema(_) => {}
             Command::Group { .. } => self.groups = true,

@@ -4,15 +4,18 @@ use uuid::Uuid;
 use wire::ids::{GroupId, PartitionIndex, ProducerId, TopicId, TopicIdPartition};
 
 use super::test_fixture::{MetadataFixture, new_topic};
-use crate::group::Subscription;
+use crate::group::{GroupCommand, Subscription};
 use crate::metadata::claim::{ClaimBatch, ClaimKind};
 use crate::metadata::command::{Command, SerializedQueue};
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::mirror::{
-    Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, MirrorState, NewCopy, SealToken, TopicOrigin,
-    TopicRole,
+    Mirror, MirrorChange, MirrorCommand, MirrorError, MirrorFence, MirrorId, MirrorSpec, MirrorState,
+    NewCopy, SealToken, TopicOrigin, TopicRole,
 };
+use crate::metadata::storage::codec;
 use crate::queue::{QueueDefinition, QueueId, QueueSettings};
+use crate::schema::SchemaCommand;
 
 const MIRROR: MirrorId = MirrorId(Uuid::from_u128(9));
 const ORDERS: TopicId = TopicId(Uuid::from_u128(1));
@@ -217,4 +220,40 @@ fn stopped_topic_keeps_its_checkpoints_once_all_brokers_do() {
             kept
         );
     }
+}
+
+fn fenced(command: Command) -> Command {
+    Command::Fenced(MirrorFence { mirror: MIRROR, state: MirrorState::Active }, Box::new(command))
+}
+
+#[test]
+fn write_is_fenced_once_the_mirror_changes_state_or_releases_the_resource() {
+    let offsets = GroupCommand::DeleteOffsets {
+        partitions: vec![TopicIdPartition { topic: ORDERS, partition: PartitionIndex(0) }],
+    };
+    let offsets = Command::Group { id: GroupId("g".into()), command: offsets };
+    let remove_all = MirrorChange::Update(Box::default());
+    for (write, release) in [
+        (Command::AlterTopic { id: ORDERS, set: Vec::new(), reset: Vec::new() }, remove_all.clone()),
+        (Command::Schema(SchemaCommand::ReserveIds(5)), remove_all.clone()),
+        (offsets.clone(), remove_all),
+        (offsets, MirrorChange::ExcludeGroups(["g".to_owned()].into())),
+        (Command::UpdateSecurity(Vec::new()), MirrorChange::CopyUsers(false)),
+    ] {
+        let (switch, delete) =
+            (MirrorChange::BeginSwitchover { force: false }, MirrorChange::Delete { delete_topics: true });
+        for event in [release, MirrorChange::Failover, MirrorChange::SetPaused(true), switch, delete] {
+            let (mut cluster, rejection) = (target(), Err(MetadataCommandError::Mirror(MirrorError::Fenced)));
+            cluster.apply_ok(change(MirrorChange::CopyUsers(true)));
+            assert_ne!(cluster.apply(fenced(write.clone())), rejection, "{write:?}");
+            cluster.apply_ok(change(event.clone()));
+            assert_eq!(cluster.apply(fenced(write.clone())), rejection, "{write:?} after {event:?}");
+        }
+    }
+}
+
+#[test]
+fn fenced_command_has_a_stable_encoding() {
+    let bytes = codec::encode(codec::COMMANDS, &fenced(Command::RaiseLevel { level: 14 })).unwrap();
+    assert_eq!(bytes[12..], [&[46, 16][..], &[0; 15], &[9, 0, 18, 14]].concat());
 }

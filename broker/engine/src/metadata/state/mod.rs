@@ -9,6 +9,7 @@ pub mod claims;
 mod cluster_membership;
 mod groups;
 mod jobs;
+mod mirror_fence;
 mod mirrors;
 mod queues;
 mod reassignments;
@@ -208,6 +209,7 @@ impl MetadataState {
             Command::Transaction { id, command } => self.apply_transaction_command(id, command),
             Command::Schema(command) => self.apply_schema_command(index, command),
             Command::Mirror { command, time_ms } => self.apply_mirror_command(command, *time_ms),
+            Command::Fenced(fence, command) => self.apply_fenced(index, *fence, command),
             Command::RecordMarkers(written_markers) => Ok(self.record_written_markers(written_markers)),
         }
     }

@@ -33,7 +33,7 @@ use crate::partition::storage::disk_guard::ExhaustedResource;
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::partition::transaction::state::{TransactionChange, decode_transaction_changes};
-use crate::queue::decode_changes;
+use crate::queue::{AckChange, decode_changes};
 use crate::raft::{SnapshotMeta, TypeConfig, TypeErasedValue};
 use crate::runtime::{InternalBrokerEvent, format_error_chain};
 
@@ -312,16 +312,20 @@ fn apply_command(
             inner.transactions.prune_aborted(inner.compaction.completed_by_all);
             Ok(EntryApplyReply::default())
         }
-        Command::Queues { changes, .. } => {
-            for (queue, change) in decode_changes(&changes)? {
-                inner.ack_states.apply(queue, &change);
-            }
-            Ok(EntryApplyReply::default())
-        }
+        Command::Queues { changes, .. } => apply_ack_changes(inner, &changes),
         Command::Transactions { time_ms, changes } => {
             apply_transaction_changes(inner, epoch, &changes, time_ms)
         }
     }
+}
+
+fn apply_ack_changes(inner: &mut AppliedReplicaState, changes: &[u8]) -> Result<EntryApplyReply, ApplyError> {
+    for (queue, change) in decode_changes(changes)? {
+        if !matches!(&change, AckChange::Copy(copy) if !inner.write_mode.accepts_copy(copy.generation)) {
+            inner.ack_states.apply(queue, &change);
+        }
+    }
+    Ok(EntryApplyReply::default())
 }
 
 fn apply_log_start(
@@ -354,7 +358,7 @@ fn apply_tiering_change(
 /// Returns the result that rejects a `Copy` command, or `None` if the command may be applied.
 fn check_copy(inner: &AppliedReplicaState, generation: u64, offset: Offset) -> Option<BatchOutcome> {
     let (state, end) = (inner.write_mode, inner.end());
-    if state.mode != WriteMode::Mirroring || state.generation != generation {
+    if !state.accepts_copy(generation) {
         return Some(BatchOutcome::ReadOnly { mode: state.mode });
     }
     (end != offset).then_some(BatchOutcome::LogEndMismatch { end })

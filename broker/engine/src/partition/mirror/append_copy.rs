@@ -42,7 +42,10 @@ impl Replica {
     }
 
     /// Proposes the write mode that the topic's role requires, unless the partition has it.
-    pub(crate) async fn sync_write_mode(&self, deadline: Instant) -> Result<(), ApiError> {
+    ///
+    /// # Errors
+    /// `NotLeader` or `OutcomeUnknown`.
+    pub async fn sync_write_mode(&self, deadline: Instant) -> Result<(), ApiError> {
         let core = self.core();
         let required =
             core.metadata.image().mirrors.topic(core.topic).map(|state| (state.role, state.generation));

@@ -79,6 +79,11 @@ impl WriteModeState {
         (self.mode, self.generation) = (mode, generation);
     }
 
+    /// True if the partition accepts the writes that a mirror has prepared under `generation`.
+    pub(crate) fn accepts_copy(&self, generation: u64) -> bool {
+        self.mode == WriteMode::Mirroring && self.generation == generation
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let numbers = [self.generation, self.copied_end.0, self.lost_records].map(u64::to_le_bytes);
         [&[self.mode as u8, u8::from(self.has_copied)][..], numbers.as_flattened()].concat()

@@ -7,6 +7,7 @@ use super::*;
 use crate::metadata::feature_level;
 use crate::metadata::mirror::{Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, TopicOrigin};
 use crate::partition::{BatchOutcome, Replica, WriteMode};
+use crate::queue::{AckChange, AckCopy, QueueId, ack_checksum};
 
 const MIRROR: MirrorId = MirrorId(Uuid::from_u128(9));
 
@@ -109,4 +110,31 @@ async fn delayed_entries_of_another_write_mode_have_no_effect() {
     assert_eq!(replica.write_mode_status().state.copied_end, Offset(2));
     assert_eq!(values(&read_all(&replica).await), expected_values(0..3));
     broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delayed_copy_of_queue_progress_has_no_effect() {
+    let broker = start_with_topic(&FaultyDisk::without_crashes()).await;
+    start_mirroring(&broker).await;
+    let (replica, queue) = (broker.replica().unwrap(), QueueId(Uuid::nil()));
+    let generation = replica.write_mode_status().state.generation;
+    let floor_after = async |change| {
+        replica.propose_ack_changes(&[(queue, change)], test_deadline()).await.unwrap();
+        replica.with_ack_state(queue, |state| state.floor).unwrap()
+    };
+    let step = |floor, replaced_floor: Option<u64>| {
+        let replaces = replaced_floor.map(|floor| ack_checksum(floor, std::iter::empty()));
+        AckChange::Copy(AckCopy { generation, replaces, acked: vec![(0, floor)], retries: Vec::new() })
+    };
+    floor_after(AckChange::Open { metadata_version: 0, start_offset: 0 }).await;
+    assert_eq!(floor_after(step(5, None)).await, 5);
+    assert_eq!(floor_after(step(3, None)).await, 5);
+    assert_eq!(floor_after(step(2, Some(3))).await, 5, "the reset is older than the last copy");
+    assert_eq!(floor_after(step(2, Some(5))).await, 2);
+    propose(&broker, MirrorCommand::Change(MIRROR, MirrorChange::Failover), WriteMode::Writable).await;
+    assert_eq!(floor_after(step(0, Some(2))).await, 2, "the partition is promoted");
+    let delete = MirrorChange::Delete { delete_topics: false };
+    propose(&broker, MirrorCommand::Change(MIRROR, delete), WriteMode::Writable).await;
+    start_mirroring(&broker).await;
+    assert_eq!(floor_after(step(9, None)).await, 2, "the partition belongs to a later mirror");
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use engine::partition::Replica;
-use engine::queue::{OffsetRanges, QueueDefinition, RecordRetryState};
+use engine::queue::{AckChange, OffsetRanges, QueueDefinition, RecordRetryState};
 use tokio::sync::{mpsc, oneshot};
 use wire::api_error::ApiError;
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
@@ -31,6 +31,8 @@ pub(crate) enum QueueCommand {
     GetStatus(bool, oneshot::Sender<(QueueStatusByPartition, u64, u64)>),
     /// Resets the queue to an offset in one partition, with the retry state of later records.
     Seek(TopicPartition, u64, Vec<(u64, RecordRetryState)>, ItemResultsSender),
+    /// Writes the changes of a mirror as one entry, provided that the queue is paused.
+    Copy(TopicIdPartition, Vec<AckChange>, ItemResultsSender),
     /// Acknowledges these offsets without a lease, even if a worker holds them.
     ForceAck(TopicPartition, Vec<u64>, ItemResultsSender),
     /// Parks a leased record until this deleted topic is restored or purged.

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use engine::queue::{AckState, Filter, OffsetRanges, QueueDefinition, QueueDispatcher};
+use engine::queue::{AckChange, AckState, Filter, OffsetRanges, QueueDefinition, QueueDispatcher};
 use mutant::Mutant;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::TopicPartition;
+use wire::ids::{TopicIdPartition, TopicPartition};
 
 use super::QueueTask;
 use crate::queues::lease_token::LeaseToken;
@@ -48,9 +48,10 @@ impl QueueTask {
                 let Some(partition) = self.find_partition(&tp) else {
                     return response.complete(Err(not_leader_error()));
                 };
-                partition.outbox.seek = Some((offset, retries));
+                partition.outbox.overrides = vec![AckChange::Seek(offset), AckChange::Retry(retries)];
                 partition.outbox.responses.push(response);
             }
+            QueueCommand::Copy(id, changes, reply) => self.buffer_copy(id, changes, reply),
             QueueCommand::ForceAck(tp, offsets, reply) => {
                 let response =
                     PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
@@ -88,6 +89,21 @@ impl QueueTask {
             QueueCommand::SetPartitions(led) => self.set_partitions(led),
             QueueCommand::UpdateSettings(queue) => self.update_settings(queue),
         }
+    }
+
+    /// A promotion resumes the queue before the partition has changed its write mode. Requiring a paused queue
+    /// orders every copy before the first delivery.
+    fn buffer_copy(&mut self, id: TopicIdPartition, changes: Vec<AckChange>, reply: ItemResultsSender) {
+        let response = PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
+        let Some(partition) = self.partitions.get_mut(&id) else {
+            return response.complete(Err(not_leader_error()));
+        };
+        if self.queue.settings.paused.is_none() || !partition.outbox.overrides.is_empty() {
+            let message = "the queue is not paused, or an earlier change of its progress is pending";
+            return response.complete(Err(ApiError::new(ErrorCode::NotReady, message)));
+        }
+        partition.outbox.overrides = changes;
+        partition.outbox.responses.push(response);
     }
 
     /// Processes pending cancellations of delayed records. A record that is ready, is leased or has had a

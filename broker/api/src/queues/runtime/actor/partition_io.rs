@@ -244,10 +244,10 @@ pub(crate) fn flush_outbox(
         retry.due_ms = retry.due_ms.saturating_sub(time.unconfirmed_ms).max(0);
     }
     let changes: Vec<_> = outbox.changes().into_iter().map(|change| (queue, change)).collect();
-    let has_seek = outbox.seek.is_some();
+    let has_overrides = !outbox.overrides.is_empty();
     let written = InFlightAckStateWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };
-    if has_seek {
-        // The dispatcher is recreated from the ack state after the seek.
+    if has_overrides {
+        // The dispatcher is recreated from the ack state after the write.
         let error = ApiError::new(
             ErrorCode::LeaseLost,
             "the queue's offsets were reset while the request was in progress",

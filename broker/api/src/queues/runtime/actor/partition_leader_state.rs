@@ -141,15 +141,15 @@ pub(crate) struct PartitionOpsInFlight {
 pub(crate) struct BufferedAckChanges {
     pub(crate) acked: OffsetRanges,
     pub(crate) retries: BTreeMap<u64, RecordRetryState>,
-    /// The offset to reset to, and the retry state after the reset.
-    pub(crate) seek: Option<(u64, Vec<(u64, RecordRetryState)>)>,
+    /// The changes of a seek or of a mirror, after which the dispatcher is recreated.
+    pub(crate) overrides: Vec<AckChange>,
     /// Responses to complete once these changes are written.
     pub(crate) responses: Vec<PendingItemResult>,
 }
 
 impl BufferedAckChanges {
     pub(crate) fn is_empty(&self) -> bool {
-        self.acked.is_empty() && self.retries.is_empty() && self.seek.is_none()
+        self.acked.is_empty() && self.retries.is_empty() && self.overrides.is_empty()
     }
 
     /// The buffered changes, ordered so that applying them has the same effect as their original order.
@@ -165,10 +165,7 @@ impl BufferedAckChanges {
         if !self.acked.is_empty() {
             changes.push(AckChange::Done(self.acked.iter().collect()));
         }
-        if let Some((offset, retries)) = &self.seek {
-            changes.push(AckChange::Seek(*offset));
-            changes.extend((!retries.is_empty()).then(|| AckChange::Retry(retries.clone())));
-        }
+        changes.extend_from_slice(&self.overrides);
         changes
     }
 
