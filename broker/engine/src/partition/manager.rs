@@ -33,7 +33,7 @@ const MAX_CONCURRENT_TRANSFERS: usize = 32;
 
 /// Manages the partition replicas on this broker. Cheap to clone.
 #[derive(Clone)]
-pub struct PartitionManager(Arc<PartitionManagerContext>);
+pub struct PartitionManager(pub(super) Arc<PartitionManagerContext>);
 
 impl PartitionManager {
     /// Starts to run the replicas that the metadata image assigns to this broker.

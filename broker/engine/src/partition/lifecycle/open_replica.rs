@@ -231,11 +231,13 @@ async fn recover_mark(
         None => {
             let disk = shared.env.disk.clone();
             let stale = shared.env.io.run(move || has_state_files(disk.as_ref(), &dir)).await;
-            match stale.map_err(|error| ReplicaOpenError::Failed(error.to_string()))? {
-                true => Err(ReplicaOpenError::Corrupt(
-                    "the replica's files exist, but the WAL has no record of the replica".to_owned(),
-                )),
-                false => verify_new_replica(shared, local).await.map(|()| None),
+            let has_files = stale.map_err(|error| ReplicaOpenError::Failed(error.to_string()))?;
+            let reason = "the replica's files exist, but the WAL has no record of the replica";
+            // A crash during the removal of a replica also leaves its files, and an image that still lists it.
+            match (has_files, verify_new_replica(shared, local).await) {
+                (true, Ok(())) => Err(ReplicaOpenError::Corrupt(reason.to_owned())),
+                (true, Err(error)) => Err(ReplicaOpenError::Failed(format!("{reason}; {error}"))),
+                (false, verified) => verified.map(|()| None),
             }
         }
     }

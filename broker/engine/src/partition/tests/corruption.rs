@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use disk::faulty::FaultyDisk;
+use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use disk::{Disk, OpenOptions};
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
@@ -13,9 +14,10 @@ use super::harness::{
     TEST_TIMEOUT, TOPIC, TestBroker, TestBrokerSpec, batch, cluster_specs, expected_values, produce,
     produce_to_leader, read_all, start, start_all, values, wait_for_leader, wait_until,
 };
-use super::start_with_topic;
+use super::{start_single_broker, start_with_topic};
 use crate::metadata::command::Command;
 use crate::metadata::topic::config::TopicConfig;
+use crate::partition::lifecycle::open_replica::{ReplicaOpenError, open};
 use crate::partition::replication::snapshot_install::install;
 use crate::partition::{Acks, Replica};
 
@@ -266,5 +268,39 @@ async fn snapshot_behind_committed_offset_is_rejected() {
     let result = install(&core.log, broker.groups.wal(), &core.io, &core.disk_wait, manifest).await;
     assert!(result.unwrap_err().to_string().contains("committed locally"));
     assert_eq!(values(&read_all(&replica).await), expected_values(0..4));
+    broker.stop().await;
+}
+
+// The commit index is not synced, so a restarted broker can begin with an image from before the purge.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn half_removed_replica_in_a_stale_image_is_not_corrupt() {
+    let disk = FaultyDisk::without_crashes();
+    let broker = start_with_topic(&disk).await;
+    let replica = broker.replica().unwrap();
+    produce(&replica, batch(0, 1, None), Acks::All).await.unwrap();
+    broker.partitions.flush_now(true).await.unwrap();
+    let stale = broker.metadata.image().local_replicas(broker.metadata.broker_id()).remove(0);
+    let (dir, was_tried) = (replica.core().log.env.identity.dir.clone(), Arc::new(AtomicBool::new(false)));
+    let tried = was_tried.clone();
+    disk.set_hook(move |op| {
+        let is_removal = op.kind == OpKind::Remove && op.path == dir;
+        tried.fetch_or(is_removal, Ordering::Relaxed);
+        if is_removal { FaultAction::Fail } else { FaultAction::Proceed }
+    });
+    for command in [
+        Command::DeleteTopic { id: TOPIC, time_ms: replica.core().now_ms() },
+        Command::PurgeTopic { id: TOPIC },
+    ] {
+        broker.metadata.propose(command, TEST_TIMEOUT).await.unwrap();
+    }
+    wait_until("the removal is interrupted", || was_tried.load(Ordering::Relaxed)).await;
+    broker.kill().await;
+
+    let broker = start_single_broker(&disk).await;
+    let error = Box::pin(open(&broker.partitions.0, &stale)).await.err();
+    assert!(
+        matches!(&error, Some(ReplicaOpenError::Failed(reason)) if reason.contains("files exist")),
+        "{error:?}"
+    );
     broker.stop().await;
 }
