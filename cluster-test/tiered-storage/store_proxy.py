@@ -131,11 +131,13 @@ class ProxyConnection(BaseHTTPRequestHandler):
             held.finished.set()
         if (self.command, response.status) == ("GET", 200):
             self.server.downloads.append(key)
-        self.respond(response.status, content)
+        self.respond(response.status, content, response.getheader("etag"))
 
-    def respond(self, status: int, content: bytes) -> None:
+    def respond(self, status: int, content: bytes, etag: str | None = None) -> None:
         """Send a response."""
         self.send_response_only(status)
+        if etag:
+            self.send_header("etag", etag)
         self.send_header("content-length", str(len(content)))
         self.end_headers()
         self.wfile.write(content)

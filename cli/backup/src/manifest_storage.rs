@@ -151,7 +151,7 @@ pub(crate) async fn check_files_exist(
         Err(ApiError::new(ErrorCode::Conflict, message)
             .reason(
                 "two runs of the same backup were active at the same time, and one of them deleted old \
-                 restore points",
+                 restore points, or the store has lost the file",
             )
             .hint("run the backup again, with only one run active at a time"))
     });
@@ -185,7 +185,16 @@ pub(crate) async fn save_run(
     })?;
     let name = ManifestName::new(run.moment_ms, name_checksum(store, crc32c::crc32c(&content)));
     let file = format!("{}/{name}", file_naming::runs_dir(backup));
-    store.put(file.clone(), Bytes::from(content)).await?;
+    let content = Bytes::from(content);
+    store.put(file.clone(), content.clone()).await?;
+    // The caller may delete all older runs next (I17).
+    if store.get(&file).await? != Some(content) {
+        return Err(ApiError::new(
+            ErrorCode::BackupStore,
+            format!("cannot write {file} at {}", store.location()),
+        )
+        .reason("the store reported success without storing it"));
+    }
     // A concurrent prune that started before the manifest was written may have deleted some of its files.
     if let Err(error) = check_files_exist(store, backup, &run).await {
         if error.code == ErrorCode::Conflict {
@@ -255,6 +264,28 @@ mod tests {
         let (name, id) = (topic.to_owned(), topic.to_owned());
         let topics = vec![TopicBackup { name, id, partitions: vec![partition], ..TopicBackup::default() }];
         RunManifest { moment_ms, topics, ..RunManifest::default() }
+    }
+
+    #[tokio::test]
+    async fn run_fails_if_the_store_drops_its_manifest() {
+        let objects = Arc::new(MemoryStore::default());
+        let store = BackupStore::new(objects.clone(), None);
+        objects.inject_after("put nightly/runs", "remove nightly/runs");
+        let error = save_run(&store, "nightly", run(&store, "orders", 1_000).await).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::BackupStore, "{error:?}");
+    }
+
+    #[tokio::test]
+    async fn files_of_a_run_are_kept_while_its_manifest_is_unreadable() {
+        let store = BackupStore::new(Arc::new(MemoryStore::default()), None);
+        let save = async |topic, ms| save_run(&store, "nightly", run(&store, topic, ms).await).await.unwrap();
+        save("expired", 1_000).await;
+        let (unreadable, newest) = (save("orders", 8_000).await, save("bills", 9_000).await);
+        store.put(unreadable.file, "Down for maintenance".into()).await.unwrap();
+        assert_eq!(prune(&store, "nightly", &newest, 5_000).await.unwrap(), 1);
+        check_files_exist(&store, "nightly", &unreadable.run).await.unwrap();
+        assert_eq!(prune(&store, "nightly", &newest, 10).await.unwrap(), 1);
+        check_files_exist(&store, "nightly", &unreadable.run).await.unwrap_err();
     }
 
     /// Goal: when two runs are concurrent, one of them detects that files were pruned. Method: inject the

@@ -15,7 +15,8 @@ use crate::store::BackupStore;
 ///
 /// Manifests are deleted before their record files, so no manifest references a missing file. Files beyond
 /// the end of the newest run are kept, because they may belong to a run in progress. While a remaining
-/// run needs a key that the store lacks, its references are unknown, so only manifests are deleted.
+/// run is unreadable or needs a key that the store lacks, its references are unknown, so only manifests are
+/// deleted (I17).
 ///
 /// # Errors
 /// `BackupStore`, or `Conflict` if a concurrent run needs a deleted file. That run checks its files after
@@ -38,8 +39,8 @@ pub(crate) async fn prune(
     for name in &names {
         store.remove(format!("{}/{name}", file_naming::runs_dir(backup))).await?;
     }
-    let (runs, key_errors) = manifest_storage::list_runs(store, backup).await?;
-    if !key_errors.is_empty() {
+    let (runs, _) = manifest_storage::list_runs(store, backup).await?;
+    if runs.len() < manifest_storage::manifest_names(store, backup).await?.len() {
         return Ok(names.len());
     }
     let (mut seen_manifests, mut referenced, mut schema_files) =

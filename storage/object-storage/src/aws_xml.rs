@@ -47,6 +47,14 @@ pub(crate) fn parse_error_body(body: &[u8], secrets: &[&str]) -> (String, String
     (sanitized("Code"), sanitized("Message"))
 }
 
+/// Returns true if a body begins like an error document or a web page.
+pub(crate) fn is_markup(body: &[u8]) -> bool {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start();
+    let starts_with =
+        |tag: &str| body.get(..tag.len()).is_some_and(|start| start.eq_ignore_ascii_case(tag.as_bytes()));
+    ["<?xml ", "<error", "<!doctype", "<html>", "<html "].into_iter().any(starts_with)
+}
+
 /// Returns the contents of all XML elements with this name. They must not be nested in each other.
 pub(crate) fn xml_elements<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t str> {
     let (begin, end) = (format!("<{name}>"), format!("</{name}>"));

@@ -21,7 +21,7 @@ pub(crate) fn serve(
             let length = body.len();
             let _ = write!(
                 stream,
-                "HTTP/1.1 {status} Mock\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+                "HTTP/1.1 {status} Mock\r\netag: 1\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
             );
         }
     });

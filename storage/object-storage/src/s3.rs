@@ -2,6 +2,9 @@
 //!
 //! It uses only operations that all such servers support: get, put, delete and list. Objects are small, so
 //! multipart uploads are not needed. Every request is idempotent and can be retried. Redirects are not followed.
+//!
+//! Status 200 alone proves nothing: S3 can send an error document with it, and a gateway can send its own page.
+//! Neither is mistaken for an object, because Altair stores no XML or HTML.
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -21,7 +24,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::aws_credential_provider::CredentialProvider;
-use crate::aws_xml::{S3ListObjectsPage, parse_error_body};
+use crate::aws_xml::{S3ListObjectsPage, is_markup, parse_error_body};
 use crate::http_client::{HttpAttemptError, HttpClient, redact_url};
 use crate::options::{StoreOptions, TIMED_OUT};
 use crate::sigv4::{UnsignedRequest, percent_encode, signed_headers, system_time_ms};
@@ -123,13 +126,13 @@ impl S3Store {
         })
     }
 
-    /// Sends a request and retries transient errors. Returns the response body, or `None` if the object does
+    /// Sends a request and retries transient errors. Returns the response, or `None` if the object does
     /// not exist.
     async fn send_with_retries(
         &self,
         operation: &str,
         request: S3Request<'_>,
-    ) -> Result<Option<Bytes>, StoreError> {
+    ) -> Result<Option<Response<Bytes>>, StoreError> {
         let result = self.options.within_deadline(self.retry(operation, &request).boxed()).await;
         result.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(|reason| self.failure(operation, reason))
     }
@@ -138,7 +141,11 @@ impl S3Store {
         StoreError::Failed { what: format!("cannot {operation} at {}", self.location()), reason }
     }
 
-    async fn retry(&self, operation: &str, request: &S3Request<'_>) -> Result<Option<Bytes>, String> {
+    async fn retry(
+        &self,
+        operation: &str,
+        request: &S3Request<'_>,
+    ) -> Result<Option<Response<Bytes>>, String> {
         let (mut backoff, mut attempt) = (MIN_RETRY_BACKOFF, 0_u32);
         let (mut responses, mut last_response) = (self.responses.load(Ordering::Relaxed), Instant::now());
         loop {
@@ -167,7 +174,10 @@ impl S3Store {
     /// Sends a request, and sends it again without its checksum if the server may have rejected that.
     ///
     /// Servers reject checksums in many ways. Checksums are turned off only once the same request has succeeded without one.
-    async fn try_request(&self, request: &S3Request<'_>) -> Result<Option<Bytes>, HttpAttemptError> {
+    async fn try_request(
+        &self,
+        request: &S3Request<'_>,
+    ) -> Result<Option<Response<Bytes>>, HttpAttemptError> {
         let accepts_checksums = self.accepts_checksums.get().copied();
         if request.body.is_empty() || accepts_checksums.is_some() {
             return self.send(request, !request.body.is_empty() && accepts_checksums == Some(true)).await;
@@ -189,7 +199,7 @@ impl S3Store {
         &self,
         s3_request: &S3Request<'_>,
         has_checksum: bool,
-    ) -> Result<Option<Bytes>, HttpAttemptError> {
+    ) -> Result<Option<Response<Bytes>>, HttpAttemptError> {
         let path = match s3_request.key {
             // An empty key addresses the bucket itself.
             "" => format!("{}/", self.path),
@@ -221,11 +231,16 @@ impl S3Store {
         })?;
         let response = self.http.exchange(request).await?;
         self.responses.fetch_add(1, Ordering::Relaxed);
-        if response.status().is_success() {
-            return Ok(Some(response.into_body()));
+        if response.status().is_success() && s3_request.accepts_body(response.body()) {
+            return Ok(Some(response));
         }
         let token = credentials.as_ref().and_then(|credentials| credentials.token.as_deref());
         let (code, message) = parse_error_body(response.body(), token.as_slice());
+        if response.status().is_success() {
+            let detail = if code.is_empty() { "an unexpected body" } else { &code };
+            let reason = format!("{} with {detail} {message}", response.status());
+            return Err(HttpAttemptError::transient(reason.trim_end()));
+        }
         // Status 404 alone can also mean a missing bucket, or a proxy that has no route to the server.
         if code == "NoSuchKey" && s3_request.method != "PUT" {
             return Ok(None);
@@ -284,7 +299,7 @@ impl S3Store {
             query.push(format!("prefix={}", percent_encode(&prefix, false)));
             let request = S3Request { query: query.join("&"), ..S3Request::new("GET", "") };
             let page = self.send_with_retries("list", request).await?.unwrap_or_default();
-            let page = S3ListObjectsPage::parse(&String::from_utf8_lossy(&page))
+            let page = S3ListObjectsPage::parse(&String::from_utf8_lossy(page.body()))
                 // A server that ignores the token would return its first page forever.
                 .filter(|page| token.is_none() || page.continuation_token != token)
                 .ok_or_else(|| {
@@ -316,6 +331,15 @@ impl<'a> S3Request<'a> {
     fn new(method: &'static str, key: &'a str) -> Self {
         Self { method, key, query: String::new(), body: Bytes::new(), body_sha256: digest(&SHA256, b"") }
     }
+
+    /// Returns true if a successful response to this request can have this body.
+    fn accepts_body(&self, body: &[u8]) -> bool {
+        match (self.method, self.key) {
+            ("GET", "") => String::from_utf8_lossy(body).contains("<ListBucketResult"),
+            ("DELETE", _) => body.trim_ascii().is_empty(),
+            _ => !is_markup(body),
+        }
+    }
 }
 
 /// Varies a backoff by up to a quarter, so that throttled requests are not retried together.
@@ -340,8 +364,18 @@ impl ObjectStore for S3Store {
             // Hashing takes milliseconds, which would delay the other tasks of this thread.
             let hashed = tokio::task::spawn_blocking(move || (digest(&SHA256, &content), content)).await;
             let (body_sha256, body) = hashed.map_err(|error| self.failure(&operation, error.to_string()))?;
-            let request = S3Request { body, body_sha256, ..S3Request::new("PUT", &key) };
-            self.send_with_retries(&operation, request).await.map(drop)
+            let request = S3Request { body: body.clone(), body_sha256, ..S3Request::new("PUT", &key) };
+            let response = self.send_with_retries(&operation, request).await?.unwrap_or_default();
+            if response.headers().contains_key(http::header::ETAG) && response.body().is_empty() {
+                return Ok(());
+            }
+            // The response is not that of S3, but a proxy may only have removed the header.
+            match self.send_with_retries(&operation, S3Request::new("GET", &key)).await? {
+                Some(stored) if *stored.body() == body => Ok(()),
+                _ => {
+                    Err(self.failure(&operation, "the server reported success without storing it".to_owned()))
+                }
+            }
         }
         .boxed()
     }
@@ -350,7 +384,9 @@ impl ObjectStore for S3Store {
         async move {
             let key = format!("{}{name}", self.key_prefix);
             let found = self.send_with_retries(&format!("read {name}"), S3Request::new("GET", &key)).await?;
-            found.ok_or_else(|| StoreError::Missing(format!("{}/{name}", self.location())))
+            found
+                .map(Response::into_body)
+                .ok_or_else(|| StoreError::Missing(format!("{}/{name}", self.location())))
         }
         .boxed()
     }

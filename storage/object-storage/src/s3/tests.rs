@@ -144,6 +144,31 @@ async fn only_no_such_key_means_a_missing_object() {
 }
 
 #[tokio::test]
+async fn error_document_or_page_with_status_200_fails_every_operation() {
+    for (body, expected) in [
+        ("\n <?xml version=\"1.0\"?><Error><Code>InternalError</Code></Error>", "200 OK with InternalError"),
+        ("<Error><Code>NoSuchKey</Code></Error>", "200 OK with NoSuchKey"),
+        ("<!DOCTYPE html><p>Down for maintenance", "200 OK with an unexpected body"),
+    ] {
+        let (url, requests) = serve(move |_| (200, body.to_owned()));
+        let options = StoreOptions { max_attempts: 2, ..StoreOptions::BROKER };
+        assert_every_operation_fails(&open_with(&url, options), expected).await;
+        assert_eq!(requests.try_iter().count(), 10, "each operation is retried");
+    }
+}
+
+#[tokio::test]
+async fn put_without_an_etag_succeeds_only_if_the_object_can_be_read_back() {
+    for (stored, is_success) in [("abc", true), ("ab", false), ("", false)] {
+        let response =
+            |body: &str| format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        let bucket =
+            open_with(&serve_one_connection(vec![response(""), response(stored)]), StoreOptions::BROKER);
+        assert_eq!(bucket.put("a".into(), "abc".into()).await.is_ok(), is_success, "{stored}");
+    }
+}
+
+#[tokio::test]
 async fn only_transient_errors_use_all_attempts() {
     for (status, code, attempts) in [
         (500, "InternalError", 2),
