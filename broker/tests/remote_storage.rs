@@ -1,5 +1,7 @@
 //! Tests how a cluster configures, identifies, encrypts and empties its remote storage.
 
+mod quarantine;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -46,6 +48,8 @@ impl BrokerMachine {
         let mut env = support::environment(self.disk.clone(), Clock::system(), Arc::new(TcpNet));
         env.remote_store = Some(store.clone());
         env.remote_tuning.probe_interval = Duration::from_millis(250);
+        env.remote_tuning.upload_check_interval = Duration::from_millis(50);
+        env.remote_tuning.chunk_bytes = 1;
         Box::pin(support::start_in(frontends(&config), config, env)).await.unwrap()
     }
 }
@@ -233,7 +237,7 @@ async fn one_encrypted_broker_makes_all_uploads_encrypted() {
     let (copy, marker) = (Arc::new(MemoryStore::default()), object_names(&store).await.pop().unwrap());
     copy.put(marker, "".into()).await.unwrap();
     let second = encrypted.start("s3://a", &copy).await;
-    poll_until(async || copy.count("get"), |probes| *probes >= 2).await;
+    poll_until(async || copy.count("get"), |probes| *probes >= 3).await;
     for end in [2, 3] {
         produce(&first, "secret").await;
         wait_for_local_start(&first, end).await;

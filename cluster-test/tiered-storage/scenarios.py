@@ -128,16 +128,19 @@ def kill_before_local_deletion(topic: TieredTopic) -> None:
 
 
 def check_cleanup(topic: TieredTopic) -> None:
-    """Move the log start into the second segment. Only the objects of listed segments remain."""
+    """Move the log start into the second segment. Only complete segments that have not expired remain."""
     start, admin = len(TWO_CHUNKS) + 1, AdminClient(topic.client_settings())
     for deletion in admin.delete_records([TopicPartition(topic.name, 0, start)]).values():
         deletion.result()
-    wait_until(
-        "only listed chunks remain",
-        lambda: sum(topic.chunks().values()) == topic.status().get("remote_bytes"),
-    )
-    indexes = {os.path.dirname(key) + "/index" for key in topic.chunks()}
-    wait_until("only listed indexes remain", lambda: topic.objects().keys() - topic.chunks() == indexes)
+
+    def is_clean() -> bool:
+        keys = topic.objects().keys()
+        return all(
+            {f"{segment}/000000", f"{segment}/index"} <= keys and int(segment.split("-")[-2]) > start
+            for segment in map(os.path.dirname, keys)
+        )
+
+    wait_until("incomplete and expired segments are deleted", is_clean)
     topic.cluster.restart()
     topic.check_kafka(start)
 

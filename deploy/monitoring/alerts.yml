@@ -196,3 +196,11 @@ groups:
           summary: Broker {{ $labels.instance }} has found a missing or corrupt object in remote storage
           runbook: docs/troubleshooting.md#remote-storage-fails
           explain: altair-cli explain
+      - alert: AltairRemoteSegmentsQuarantined
+        expr: max by (cluster) (altair_remote_quarantined_partitions) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Remote storage has records that the cluster lacks, so no objects are deleted
+          runbook: docs/troubleshooting.md#remote-storage-fails
+          explain: altair-cli explain

@@ -166,6 +166,7 @@ pub use schemas::{
     SchemaDefinition, SchemaLayer, SchemaPage, SchemaTextForm, SchemaVersion, ScopeSettings,
     SubjectDescription, VersionQuery, parse_guid,
 };
+pub use topics::quarantined_segments::{QuarantinedChunk, QuarantinedSegment};
 pub use topics::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
     DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicLayer,

@@ -230,6 +230,13 @@ pub async fn call_operation(
             .transfer_leader(context, TransferLeaderRequest { topic_partition: sample_partition(), to: None })
             .await
             .map(drop),
+        Operation::ListQuarantinedSegments => api.topics.list_quarantined_segments(context).await.map(drop),
+        Operation::ReadQuarantinedSegment => {
+            api.topics.read_quarantined_segment(context, String::new(), 0).await.map(drop)
+        }
+        Operation::DiscardQuarantinedSegment => {
+            api.topics.discard_quarantined_segment(context, String::new()).await.map(drop)
+        }
         Operation::RecoverCluster => {
             let request = RecoverClusterRequest { dry_run: true, ..Default::default() };
             api.recover_cluster(context, request).await.map(drop)

@@ -293,7 +293,15 @@ async fn recover(
         };
         let request = context.log_request("Admin/RecoverPartition", request);
         let admin = &admin;
-        async move { (topic, partition, admin.recover_partition(request).await) }
+        async move {
+            let response = admin.recover_partition(request).await;
+            if let Some(response) = response.as_ref().ok().filter(|response| !response.needless) {
+                let warning =
+                    Box::pin(remote_records_warning(context, &topic, partition, response.end_offset)).await;
+                stderr_messages::warn(warning.as_slice());
+            }
+            (topic, partition, response)
+        }
     };
     let mut responses =
         futures::stream::iter(partitions.into_iter().map(send_request)).buffered(MAX_CONCURRENT_RECOVERIES);
@@ -325,6 +333,32 @@ async fn recover(
         context.out.show(CommandOutput::list(&RECOVERIES, rows).note(next))?;
     }
     last_error.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// Returns a warning if remote storage has, or may have, records beyond the `end` of the surviving replica.
+async fn remote_records_warning(
+    context: &CommandContext,
+    topic: &str,
+    index: u32,
+    end: u64,
+) -> Option<String> {
+    let (admin, name) = (context.client().ok()?.admin(), format!("{topic}/{index}"));
+    let described = admin.describe_topics(pb::DescribeTopicsRequest { names: vec![topic.to_owned()] }).await;
+    described.ok()?.topics.first()?.config.get("remote_storage_enable").filter(|value| *value == "true")?;
+    let request = pb::ExplainRequest { kind: "partition".to_owned(), name: name.clone(), with_facts: true };
+    let response = admin.explain(context.log_request("Admin/Explain", request)).await.unwrap_or_default();
+    let facts = diagnostics::Facts::from_json(&response.facts).unwrap_or_default();
+    match facts.remote_storage_ends.get(&name) {
+        Some(stored_end) if *stored_end <= end => None,
+        Some(stored_end) => Some(format!(
+            "remote storage has offsets {end} to {} of {name}; segments that the recovered partition lacks are \
+             kept in quarantine, where you can read them (see docs/tiered-storage.md)",
+            stored_end - 1
+        )),
+        None => {
+            Some(format!("cannot check whether remote storage has records of {name} from offset {end} on"))
+        }
+    }
 }
 
 /// Formats a recovery result as a table row and as descriptive text.

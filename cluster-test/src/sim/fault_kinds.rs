@@ -114,16 +114,22 @@ kinds! {
     StoreCorruption = "store_corruption",
     /// A broker fails at a step of an upload, a local deletion or a cleanup.
     AtUpload = "at_upload",
+    /// Remote storage acknowledges every object, but stores only two thirds of them.
+    StoreLostWrites = "store_lost_writes",
+    /// After the final checks, all brokers are lost except one that lacks the newest remote segments of a topic.
+    UncleanRecovery = "unclean_recovery",
 }
 
 impl FaultKind {
     /// The kinds that need tiered storage.
-    pub(super) const TIERED: [Self; 6] = [
+    pub(super) const TIERED: [Self; 8] = [
         Self::StoreSlow,
         Self::StoreHang,
         Self::StoreOutage,
         Self::StoreErrors,
         Self::StoreCorruption,
         Self::AtUpload,
+        Self::StoreLostWrites,
+        Self::UncleanRecovery,
     ];
 }

@@ -108,6 +108,9 @@ impl ProbeEventMonitor {
     }
 
     fn on_event(&self, broker: u32, boot_number: u64, disk: &FaultyDisk, event: &InternalBrokerEvent) {
+        if self.state().is_stopped {
+            return;
+        }
         if let InternalBrokerEvent::RemoteLogApplied { replica, index, log_start, local_start, remote } =
             event
         {
@@ -121,9 +124,6 @@ impl ProbeEventMonitor {
         }
         let time = Duration::from_nanos(self.0.clock.now_ns());
         let mut state = self.state();
-        if state.is_stopped {
-            return;
-        }
         if let InternalBrokerEvent::Wal(WalEvent::Deleted { owner }) = event
             && self.bucket().state().checker.is_group_deleted(owner.group)
         {

@@ -15,6 +15,7 @@ use super::broker_machine::{BrokerPhase, DATA_DIR, SimBrokerMachine};
 use super::client_machine_tasks::ClientContext;
 use super::encrypted_brokers;
 use super::nemesis::{Nemesis, check_unwitnessed_rollback};
+use super::optional_workloads::unclean_recovery;
 use super::plan::{InitialPartitionState, SimPlan};
 use super::run_phase_signals::RunPhaseSignals;
 use super::run_types::{SeedReport, SimConfig};
@@ -172,6 +173,11 @@ impl SimRun {
         let missing = bucket.state().checker.find_missing_count();
         if let Some(name) = missing.filter(|_| !self.has_violation()) {
             self.fail_liveness(format!("the tiered run had no {name}"));
+        }
+        if !self.has_violation()
+            && let Err(error) = unclean_recovery::run_if_planned(&mut self.world)
+        {
+            self.signals.report_violation(format!("unclean recovery: {error:#}"));
         }
         Ok(())
     }

@@ -66,6 +66,8 @@ facts! {
         tiered_topics: BTreeSet<String>,
         /// The partitions that cannot upload to or read from remote storage, by name.
         tiering_problems: BTreeMap<String, TieringProblem>,
+        /// The end offset of the segments that remote storage holds for the partition being diagnosed, by name.
+        remote_storage_ends: BTreeMap<String, u64>,
         /// Descriptions of the facts that could not be gathered.
         unknown: Vec<String>,
     }
@@ -148,6 +150,8 @@ facts! {
         key_source_problem: Option<String>,
         /// Why the broker cannot use remote storage, if it cannot.
         remote_storage_problem: Option<String>,
+        /// The number of partitions for which the broker sees quarantined segments in remote storage.
+        quarantined_remote_partitions: u64,
         /// Bytes produced to the broker during the last minute.
         bytes_in: Option<u64>,
         /// The number of replicas that the broker hosts and its limit, if it is near or above that limit.

@@ -595,6 +595,14 @@
 
 - { explain: partition events/2, expect: remote-segment-limit, also: [], facts: *no_uploads }
 
+- explain: cluster
+  expect: remote-segments-quarantined
+  says: [quarantined segments of 2 partitions]
+  facts:
+    brokers:
+      "1": { quarantined_remote_partitions: 2 }
+      "2": { quarantined_remote_partitions: 1 }
+
 - explain: group replay
   expect: remote-object-unreadable
   says: [a/index is missing]

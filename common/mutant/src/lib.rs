@@ -194,6 +194,14 @@ mutants! {
         "a remote segment is added although it does not start at the remote end offset";
     AbandonedUploadKept = "abandoned-upload-kept", violates "tiered storage: only listed objects remain":
         "the cleanup removes expired segments, but not uploads that were never committed";
+    UploadNotVerified = "upload-not-verified", violates "tiered storage: every listed object exists":
+        "an upload is committed without checking that the store has its objects";
+    LostSegmentDeleted = "lost-segment-deleted", violates "I17 the last copy is deleted":
+        "a remote segment that ends beyond the leader's log is deleted as an abandoned upload";
+    DivergedSegmentIgnored = "diverged-segment-ignored", violates "I17 the last copy is not reported":
+        "an unlisted remote segment counts as a duplicate although the log has other records at its offsets";
+    QuarantineIgnored = "quarantine-ignored", violates "I17 the last copy is deleted":
+        "expired objects are deleted while remote storage has quarantined segments";
 }
 
 /// Returns true if the mutant is active in this process.

@@ -22,7 +22,7 @@ mod segment_index;
 mod segment_writer;
 
 pub use download_cache::TaskSpawner;
-pub use object_encoding::{EncodedObject, ObjectError, SealingKey, decode_object};
+pub use object_encoding::{EncodedObject, ObjectError, SealingKey, decode_object, decrypt_object};
 pub use object_names::{SegmentName, is_segment_object, partition_dir, topic_dir};
 pub use read_error::{PendingDownload, RemoteReadError};
 pub use reader::time_lookup::TimeLookup;

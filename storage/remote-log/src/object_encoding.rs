@@ -41,6 +41,19 @@ pub(crate) fn encode_object(
     (EncodedObject { name, content }, crc)
 }
 
+/// Decrypts an object if it is sealed. The caller must validate the result, because a sealed object with a corrupt
+/// header is returned as it is.
+///
+/// # Errors
+/// [`ObjectError`].
+pub fn decrypt_object(name: &str, stored: Bytes, keys: Option<&RootKeys>) -> Result<Bytes, ObjectError> {
+    match sealed::key_id(&stored) {
+        Ok(id) => Ok(sealed::unseal(keys.ok_or(ObjectError::MissingKey(id))?, name, stored.into())?.into()),
+        Err(ObjectError::Corrupt(_)) => Ok(stored),
+        Err(error) => Err(error),
+    }
+}
+
 /// Decrypts an object if it is sealed, and verifies that the plaintext has the CRC-32C `crc`.
 ///
 /// # Errors
@@ -51,12 +64,7 @@ pub fn decode_object(
     crc: u32,
     keys: Option<&RootKeys>,
 ) -> Result<Bytes, ObjectError> {
-    let plaintext = match sealed::key_id(&stored) {
-        Ok(id) => sealed::unseal(keys.ok_or(ObjectError::MissingKey(id))?, name, stored.into())?.into(),
-        // A sealed object with a corrupt header fails the check below.
-        Err(ObjectError::Corrupt(_)) => stored,
-        Err(error) => return Err(error),
-    };
+    let plaintext = decrypt_object(name, stored, keys)?;
     if crc32c::crc32c(&plaintext) == crc {
         Ok(plaintext)
     } else {

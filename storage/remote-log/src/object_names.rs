@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use partition_log::RemoteSegment;
+use partition_log::{RemoteSegment, RemoteSegmentList};
 use wire::ids::{Offset, TopicId};
 
 const INDEX_FILE: &str = "index";
@@ -28,6 +28,12 @@ impl SegmentName {
         let mut field = |radix| u64::from_str_radix(fields.next()?, radix).ok();
         let name = Self { base: Offset(field(10)?), next: Offset(field(10)?), upload_id: field(16)? };
         (name.to_string() == dir_name).then_some(name)
+    }
+
+    /// Returns true if the list has this upload.
+    #[must_use]
+    pub fn is_in(&self, list: &RemoteSegmentList) -> bool {
+        list.find(self.base).is_some_and(|segment| Self::from(segment) == *self)
     }
 
     /// Returns the directory of the segment's objects.

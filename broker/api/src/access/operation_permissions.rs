@@ -91,6 +91,12 @@ operations! {
     RecoverPartition: Alter Cluster,
     /// Force the recovery of a cluster that has lost the majority of its metadata voters.
     RecoverCluster: Alter Cluster,
+    /// List the quarantined segments in remote storage.
+    ListQuarantinedSegments: Describe Cluster,
+    /// Read a quarantined segment. If its topic exists, this also requires the permission to read the topic.
+    ReadQuarantinedSegment: Alter Cluster,
+    /// Delete a quarantined segment.
+    DiscardQuarantinedSegment: Alter Cluster,
     /// List all brokers.
     ListBrokers: Describe Cluster,
     /// Describe one broker.

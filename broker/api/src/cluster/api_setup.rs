@@ -85,6 +85,7 @@ fn register(handlers: &mut PeerHandlers<Api>) {
     handlers.nest(topics::data_loss_estimate::register, |api| api.topics.clone());
     handlers.nest(topics::key_placement::register, |api| api.topics.clone());
     handlers.nest(topics::remote_location::register, |api| api.topics.clone());
+    handlers.nest(topics::quarantined_segments::register, |api| api.topics.clone());
     handlers.nest(records::key_listing::rpc::register, |api| api.records.clone());
     handlers.nest(records::rpc::register, |api| api.records.clone());
     handlers.nest(groups::offset_range_rpc::register, |api| api.groups.clone());

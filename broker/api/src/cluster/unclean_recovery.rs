@@ -6,6 +6,7 @@
 //! exactly once.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use engine::config::ReplicationConfig;
 use engine::metadata::command::Command;
@@ -14,7 +15,7 @@ use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate, feature_level
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{BrokerId, LeaderEpoch, Offset, ReplicaId, TopicPartition};
+use wire::ids::{BrokerId, LeaderEpoch, Offset, ReplicaId, TopicIdPartition, TopicPartition};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::replica_lookup;
@@ -22,6 +23,8 @@ use crate::{Api, DescribePartitionsRequest, Operation, ReplicaDescription, Reque
 
 /// Retry delay suggested to the client while a replica is still starting, in milliseconds.
 const REPLICA_STARTING_RETRY_MS: u32 = 200;
+/// How long a recovery waits for remote storage, without which it must also work.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to recover a partition that has lost a majority of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +95,7 @@ impl Api {
                 };
                 let replicas =
                     self.collect_replicas(&vec![(&**topic, &**partition)], &describe_request, deadline).await;
-                let plan = match plan_partition_recovery(
+                let mut plan = match plan_partition_recovery(
                     &image,
                     partition,
                     &replicas,
@@ -101,6 +104,10 @@ impl Api {
                     Err(RecoveryRejection::NotNeeded(_)) if if_needed => return Ok(None),
                     plan => plan?,
                 };
+                if topic.is_tiered() {
+                    let id = TopicIdPartition { topic: topic.id, partition: partition.index };
+                    self.correct_loss_estimate(id, &mut plan.outcome).await;
+                }
                 if dry_run {
                     return Ok(Some(plan.outcome));
                 }
@@ -119,6 +126,22 @@ impl Api {
                 Ok(Some(PartitionRecoveryOutcome { epoch: epoch.await, ..plan.outcome }))
             },
         )
+    }
+
+    /// Withdraws an estimate that remote storage contradicts. The estimate relies on the leader and the ISR in the
+    /// metadata, which are outdated if the metadata was recovered too.
+    async fn correct_loss_estimate(
+        &self,
+        partition: TopicIdPartition,
+        outcome: &mut PartitionRecoveryOutcome,
+    ) {
+        let listing = Box::pin(self.access.deps().partitions.remote_storage().stored_end(partition));
+        if let Ok(Ok(stored_end)) = tokio::time::timeout(LISTING_TIMEOUT, listing).await
+            && stored_end > outcome.end
+            && !matches!(outcome.loss, RecoveryLossEstimate::AtLeast { .. })
+        {
+            outcome.loss = RecoveryLossEstimate::Unknown;
+        }
     }
 
     /// Recovers the cluster after a majority of the metadata voters was lost permanently. The surviving

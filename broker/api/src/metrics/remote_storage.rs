@@ -13,6 +13,7 @@ pub(crate) struct RemoteStorageMetrics {
     pub(crate) upload_lag_bytes: Gauge,
     pub(crate) cache_bytes: Gauge,
     unavailable: Gauge,
+    quarantined_partitions: Gauge,
     pub(crate) stalled_partitions: Gauge,
     pub(crate) unreadable_partitions: Gauge,
     read_bytes: Counter,
@@ -53,6 +54,11 @@ impl RemoteStorageMetrics {
                 "Partitions in which a read found a missing or corrupt object",
                 &self.unreadable_partitions,
             ),
+            (
+                "altair_remote_quarantined_partitions",
+                "Partitions of the cluster that have quarantined segments in remote storage",
+                &self.quarantined_partitions,
+            ),
         ];
         for (name, help, gauge) in gauges {
             registry.register(name, help, gauge.clone());
@@ -69,6 +75,7 @@ impl RemoteStorageMetrics {
 
     pub(crate) fn set_status(&self, status: &RemoteStorageStatus) {
         self.unavailable.set(status.problem.is_some().into());
+        self.quarantined_partitions.set(i64::try_from(status.quarantined_partitions).unwrap_or(i64::MAX));
         self.read_bytes.inner().fetch_max(status.read_bytes_total, Ordering::Relaxed);
         self.uploaded_bytes.inner().fetch_max(status.uploaded_bytes_total, Ordering::Relaxed);
         self.errors.inner().fetch_max(status.errors_total, Ordering::Relaxed);

@@ -7,6 +7,7 @@ pub(crate) mod key_order;
 pub(crate) mod key_placement;
 mod layer;
 mod plan_copy;
+pub(crate) mod quarantined_segments;
 pub(crate) mod read_only_checks;
 pub(crate) mod remote_location;
 mod resolve_settings;

@@ -56,6 +56,7 @@ pub use produce::batch_checksums::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_
 pub use produce::batch_result::{BatchOutcome, EntryApplyReply, is_sequence_conflict};
 pub use produce::produce_types::{Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt};
 pub use remote::connection::{RemoteAccess, RemoteStorage, RemoteStorageStatus};
+pub use remote::quarantine::RemoteSegmentId;
 pub use remote::read_failure::RemoteReadFailure;
 pub use remote::reads::slow_download_error;
 pub use remote::upload_status::UploadStatus;

@@ -18,6 +18,8 @@ pub struct RemoteStorageTuning {
     pub probe_interval: Duration,
     /// Interval at which a leader looks for abandoned uploads.
     pub cleanup_interval: Duration,
+    /// How long another leader's incomplete upload must stay unchanged before it counts as abandoned.
+    pub upload_grace_period: Duration,
     /// Interval at which an idle leader looks for segments to upload or delete.
     pub upload_check_interval: Duration,
 }
@@ -31,6 +33,7 @@ impl Default for RemoteStorageTuning {
             poll_wait: Duration::from_millis(500),
             probe_interval: Duration::from_secs(10),
             cleanup_interval: Duration::from_secs(24 * 3600),
+            upload_grace_period: Duration::from_secs(60),
             upload_check_interval: Duration::from_secs(1),
         }
     }

@@ -19,6 +19,7 @@ mod login_session;
 mod mirrors;
 mod monitoring;
 mod produce;
+mod quarantined_segments;
 mod queue_receive_settle;
 mod queues;
 mod quotas;
@@ -61,6 +62,7 @@ fn operations() -> Vec<RestOperation> {
         ("Diagnostics", monitoring::operations()),
         ("Cluster", reassignment_jobs::operations()),
         ("Cluster", upgrade::operations()),
+        ("Cluster", quarantined_segments::operations()),
         ("Cluster", error_code_catalog::operations()),
         ("Security", login_session::operations()),
         ("Security", encryption::operations()),

@@ -80,6 +80,10 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
             vec![FaultKind::StoreSlow, FaultKind::AtUpload]
         }
         Mutant::AbandonedUploadKept => vec![FaultKind::StoreErrors, FaultKind::AtUpload],
+        Mutant::UploadNotVerified => vec![FaultKind::StoreLostWrites],
+        Mutant::LostSegmentDeleted | Mutant::DivergedSegmentIgnored | Mutant::QuarantineIgnored => {
+            vec![FaultKind::UncleanRecovery]
+        }
         _ => vec![FaultKind::Kill, FaultKind::PowerOne],
     }
 }

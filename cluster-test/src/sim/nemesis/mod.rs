@@ -305,7 +305,9 @@ impl Nemesis {
             | FaultKind::StoreHang
             | FaultKind::StoreOutage
             | FaultKind::StoreErrors
+            | FaultKind::StoreLostWrites
             | FaultKind::StoreCorruption => self.degrade_store(world, kind),
+            FaultKind::UncleanRecovery => Err("it follows the final checks".to_owned()),
             FaultKind::AtTruncate => self.isolate_until_truncation(world),
         }
         .unwrap_or_else(FaultInjectionOutcome::skipped)

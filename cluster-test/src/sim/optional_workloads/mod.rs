@@ -7,6 +7,7 @@ mod share_groups;
 mod share_session;
 mod tiered_storage;
 mod tiered_topic;
+pub(super) mod unclean_recovery;
 mod workload_client;
 
 use std::time::Duration;

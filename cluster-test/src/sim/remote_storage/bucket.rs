@@ -76,7 +76,7 @@ impl SimBucket {
         state.faults.iter().rfind(|fault| fault.broker.is_none_or(|id| id == broker)).map(|fault| fault.kind)
     }
 
-    pub(super) fn list(&self, dir: &str) -> Vec<FileEntry> {
+    pub(in crate::sim) fn list(&self, dir: &str) -> Vec<FileEntry> {
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         let state = self.state();
         let entries = state.objects.range(prefix.clone()..).map_while(|(name, content)| {

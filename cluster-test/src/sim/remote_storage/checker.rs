@@ -19,7 +19,7 @@ const REQUIRED_COUNTS: [&str; 4] = ["uploads", "local_deletions", "remote_reads"
 pub(in crate::sim) struct RemoteLogState {
     pub(in crate::sim) log_start: u64,
     pub(in crate::sim) local_start: u64,
-    segments: Vec<SegmentName>,
+    pub(in crate::sim) segments: Vec<SegmentName>,
 }
 
 #[derive(Debug, Default)]
@@ -29,11 +29,13 @@ struct PartitionHistory {
     /// The state after each entry that changed it, by Raft index.
     states: BTreeMap<u64, RemoteLogState>,
     /// Empty until the first upload is committed.
+    partition_dir: String,
     topic_id: String,
 }
 
 #[derive(Debug, Default)]
 struct UploadAttempt {
+    partition_dir: String,
     topic_id: String,
     /// The objects that the broker has sent, and whether each is in the bucket.
     objects: BTreeMap<String, bool>,
@@ -128,6 +130,7 @@ impl RemoteLogChecker {
         history.states.insert(index, state.clone());
         if let Some(upload) = state.segments.last().and_then(|segment| self.uploads.get(segment)) {
             history.topic_id.clone_from(&upload.topic_id);
+            history.partition_dir.clone_from(&upload.partition_dir);
         }
         if let Err(violation) = state.check() {
             self.fail(format!("{violation} in group {group} after entry {index}"));
@@ -171,6 +174,7 @@ impl RemoteLogChecker {
         let Some((topic_id, segment)) = parse_object_name(name) else { return };
         let upload = self.uploads.entry(segment).or_default();
         upload.topic_id = topic_id.to_owned();
+        upload.partition_dir = name.rsplitn(3, '/').last().unwrap_or_default().to_owned();
         upload.objects.entry(name.to_owned()).or_default();
         let has_marker =
             content.windows(PLAINTEXT_MARKER.len()).any(|bytes| bytes == PLAINTEXT_MARKER.as_bytes());
@@ -206,14 +210,29 @@ impl RemoteLogChecker {
         }
     }
 
-    /// Returns true for the cluster's marker, and for the objects that an existing topic lists.
+    /// Returns true for the cluster's marker, and for the objects that an existing topic lists or may keep.
     pub(super) fn is_needed(&self, name: &str) -> bool {
         match parse_object_name(name) {
             Some((topic_id, segment)) => {
-                self.listed.contains(&segment) && !self.deleted_topics.contains(topic_id)
+                (self.listed.contains(&segment) || self.is_unexpired_duplicate(&segment))
+                    && !self.deleted_topics.contains(topic_id)
             }
             None => name.contains("/marker"),
         }
+    }
+
+    /// A leader keeps another leader's complete upload until its records expire.
+    fn is_unexpired_duplicate(&self, segment: &SegmentName) -> bool {
+        let Some(upload) = self.uploads.get(segment) else { return false };
+        let history = self.partitions.values().find(|history| history.partition_dir == upload.partition_dir);
+        let state = history.and_then(|history| history.states.values().next_back());
+        upload.objects.get(&segment.index_object(&upload.partition_dir)) == Some(&true)
+            && state.is_some_and(|state| state.log_start < segment.next.0)
+    }
+
+    /// From now on, requires only that the segments which this topic lists now are never removed.
+    pub(in crate::sim) fn protect_only(&mut self, topic_id: &str) {
+        self.listed = self.committed_state(topic_id).unwrap_or_default().segments.into_iter().collect();
     }
 
     /// Returns the committed state of a topic with one partition, or `None` before its first upload.

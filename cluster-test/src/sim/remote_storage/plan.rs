@@ -50,6 +50,7 @@ impl RemoteStoragePlan {
             request_timeout: Duration::from_millis(REQUEST_TIMEOUT_MS),
             probe_interval: Duration::from_millis(REQUEST_TIMEOUT_MS),
             cleanup_interval: self.cleanup_interval,
+            upload_grace_period: Duration::from_millis(REQUEST_TIMEOUT_MS),
             upload_check_interval: Duration::from_millis(250),
             ..RemoteStorageTuning::default()
         }

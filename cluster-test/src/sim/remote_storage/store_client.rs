@@ -81,7 +81,10 @@ impl SimStoreClient {
 
     async fn write(&self, name: &str, content: Option<Bytes>) -> Result<(), StoreError> {
         let plan = self.plan_request();
-        if let Some(delay) = plan.write_delay {
+        let loses_writes = self.bucket.fault_for(self.broker) == Some(FaultKind::StoreLostWrites);
+        if loses_writes && content.is_some() && self.random.range(0..3) == 0 {
+            self.bucket.state().checker.count("lost_writes");
+        } else if let Some(delay) = plan.write_delay {
             if plan.response != ResponseKind::Success {
                 self.bucket.state().checker.count("unconfirmed_writes");
             }

@@ -21,6 +21,19 @@ pub(super) fn broker_cause(facts: &Facts, ids: &BTreeSet<u32>) -> Option<Cause> 
     Some(Cause::new(Code::RemoteStorageUnavailable, text).effects(effects))
 }
 
+/// Returns a cause if any broker sees quarantined segments.
+pub(super) fn quarantine_cause(facts: &Facts) -> Option<Cause> {
+    let counts = facts.brokers.values().map(|broker| broker.quarantined_remote_partitions);
+    let count = counts.max().filter(|count| *count > 0)?;
+    let noun = if count == 1 { "partition" } else { "partitions" };
+    let text = format!("remote storage has quarantined segments of {count} {noun}");
+    let effects = [
+        "they hold records from a copy of the cluster, or from before a restore or an unclean recovery",
+        "no objects are deleted until you discard them; GET /api/v1/quarantined-segments lists them",
+    ];
+    Some(Cause::new(Code::RemoteSegmentsQuarantined, text).effects(effects.map(str::to_owned).to_vec()))
+}
+
 /// Returns the causes of failed uploads and reads in the selected partitions, which keep serving local records.
 pub(super) fn partition_causes(facts: &Facts, is_selected: &dyn Fn(&str) -> bool) -> Vec<Cause> {
     let uploads = [

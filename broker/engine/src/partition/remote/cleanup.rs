@@ -15,8 +15,12 @@
 //! The result holds forever, so a DELETE may arrive late or from a deposed leader. No step relies on the remote
 //! end, the topic's settings or a clock. Names that a broker would not write are never deleted.
 //!
-//! Listing a long history takes many requests. The leader lists the partition only when its term begins, once
-//! more after PUTs that timed out have had time to arrive, and then daily.
+//! These steps show only that this partition does not need the upload. To protect the records of a copy of the
+//! cluster, and those that a recovery has lost (I17), the leader lists the partition before each deletion, has
+//! `unknown_segments` classify what it finds, and deletes nothing while the `quarantine` holds a segment.
+//!
+//! Listing a long history takes many requests. Otherwise the leader therefore lists the partition only when its
+//! term begins, once more after PUTs that timed out have had time to arrive, when the topic is deleted, and daily.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,12 +31,14 @@ use futures::future::{join_all, try_join_all};
 use mutant::Mutant;
 use openraft::async_runtime::WatchReceiver as _;
 use partition_log::RemoteSegmentList;
-use remote_log::{SegmentName, is_segment_object};
+use remote_log::SegmentName;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::ids::Offset;
 
 use super::connection::RemoteAccess;
 use super::leader_context::{PROPOSE_TIMEOUT, TieredLeaderContext};
+use super::unknown_segments::{UnlistedSegment, classify};
 use crate::partition::replica::Replica;
 
 /// How long after its start an abandoned PUT is expected to take effect at most, in request timeouts.
@@ -48,6 +54,8 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
         last_listing: None,
         late_puts_until: Instant::now() + leader.request_timeout() * LATE_PUT_TIMEOUTS,
         fenced: BTreeMap::new(),
+        inherited_end: None,
+        is_topic_deleted: false,
     };
     let max_backoff = (leader.request_timeout() * 10).min(leader.remote.env.remote_tuning.cleanup_interval);
     let mut failures = 0_u32;
@@ -72,17 +80,30 @@ struct ObjectCleanup<'a> {
     last_listing: Option<Instant>,
     late_puts_until: Instant,
     /// The uploads that can never be listed, each with a Raft index at or after its fence.
-    fenced: BTreeMap<SegmentName, u64>,
+    fenced: BTreeMap<SegmentName, (u64, UnlistedSegment)>,
+    /// The log end offset when the term began, once a quorum has confirmed it.
+    inherited_end: Option<Offset>,
+    is_topic_deleted: bool,
 }
 
 impl ObjectCleanup<'_> {
     async fn run_pass(&mut self) -> Result<(), ApiError> {
-        if self.leader.replica.core().deleted.load(Ordering::Relaxed) {
-            return Ok(());
+        let replica = &self.leader.replica;
+        if self.inherited_end.is_none() {
+            replica.read_index(Instant::now() + PROPOSE_TIMEOUT).await?;
+        }
+        let inherited_end =
+            *self.inherited_end.get_or_insert_with(|| replica.core().log.reader().next_offset());
+        let was_deleted = self.is_topic_deleted;
+        self.is_topic_deleted = replica.core().deleted.load(Ordering::Relaxed);
+        let deletable = self.deletable();
+        if !deletable.is_empty() || was_deleted != self.is_topic_deleted {
+            self.last_listing = None;
         }
         let found = self.list_if_due().await?;
         self.fence_unlisted(found).await.inspect_err(|_| self.last_listing = None)?;
-        self.delete_fenced().await
+        self.classify_unknown(inherited_end).await?;
+        self.delete(deletable).await
     }
 
     async fn list_if_due(&mut self) -> Result<Vec<SegmentName>, ApiError> {
@@ -94,56 +115,82 @@ impl ObjectCleanup<'_> {
         }
         let _permit = leader.limits.cleanup_requests.acquire().await;
         let access = leader.remote.for_writing().await?;
-        let dirs = leader.request(access.store.list_dirs(leader.partition_dir(&access))).await?;
+        let found = leader.remote.list_segments(&access, leader.replica.topic_partition()).await?;
         self.last_listing = Some(now);
-        Ok(dirs.iter().filter_map(|dir| SegmentName::parse(dir)).collect())
+        Ok(found)
     }
 
-    async fn fence_unlisted(&mut self, mut candidates: Vec<SegmentName>) -> Result<(), ApiError> {
+    async fn fence_unlisted(&mut self, found: Vec<SegmentName>) -> Result<(), ApiError> {
         let leader = self.leader;
         let mut recent_uploads = leader.recent_uploads.lock().await;
         let list = leader.replica.remote_segments();
-        if recent_uploads.iter().any(|name| !is_listed(&list, name)) {
+        if recent_uploads.iter().any(|name| !name.is_in(&list)) {
             self.late_puts_until = Instant::now() + leader.request_timeout() * LATE_PUT_TIMEOUTS;
         }
-        candidates.append(&mut recent_uploads);
         // Segments leave the list only at its front.
-        candidates.extend(
-            self.previous_list
-                .segments()
-                .iter()
-                .map(SegmentName::from)
-                .take_while(|name| !is_listed(&list, name)),
-        );
-        candidates.retain(|name| !is_listed(&list, name) && !self.fenced.contains_key(name));
+        let previous = self.previous_list.segments().iter().map(SegmentName::from);
+        let obsolete = previous.take_while(|name| !name.is_in(&list)).chain(recent_uploads.drain(..));
+        let mut candidates: BTreeMap<_, _> =
+            found.into_iter().map(|name| (name, UnlistedSegment::Unknown)).collect();
+        candidates.extend(obsolete.map(|name| (name, UnlistedSegment::Obsolete)));
+        candidates.retain(|name, _| !name.is_in(&list) && !self.fenced.contains_key(name));
         self.previous_list = list;
         if !candidates.is_empty() {
             let list = leader.replica.fence_uploads(Instant::now() + PROPOSE_TIMEOUT).await?;
             let index = leader.replica.core().log.applied_index();
-            self.fenced.extend(
-                candidates.into_iter().filter(|name| !is_listed(&list, name)).map(|name| (name, index)),
-            );
+            candidates.retain(|name, _| !name.is_in(&list));
+            self.fenced.extend(candidates.into_iter().map(|(name, kind)| (name, (index, kind))));
         }
         Ok(())
     }
 
-    async fn delete_fenced(&mut self) -> Result<(), ApiError> {
-        let (leader, names) = (self.leader, self.deletable());
-        if names.is_empty() {
+    async fn classify_unknown(&mut self, inherited_end: Offset) -> Result<(), ApiError> {
+        let unknown: Vec<_> = self
+            .fenced
+            .iter()
+            .filter(|(_, (_, kind))| *kind == UnlistedSegment::Unknown)
+            .map(|(name, (fence, _))| (*name, *fence))
+            .collect();
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let access = self.leader.remote.for_writing().await?;
+        // The newest segments are the most likely to need the quarantine.
+        for (name, fence) in unknown.into_iter().rev() {
+            match classify(self.leader, &access, name, inherited_end).boxed().await? {
+                Some(kind) => self.fenced.insert(name, (fence, kind)),
+                None => self.fenced.remove(&name),
+            };
+        }
+        Ok(())
+    }
+
+    async fn delete(&mut self, segments: Vec<(SegmentName, Option<usize>)>) -> Result<(), ApiError> {
+        let leader = self.leader;
+        if segments.is_empty() {
             return Ok(());
         }
         let permit = leader.limits.cleanup_requests.acquire().await;
         let access = leader.remote.for_writing().await?;
+        if leader.remote.check_quarantine(&access).await? {
+            return Ok(());
+        }
         drop(permit);
         let mut outcome = Ok(());
-        for group in names.chunks(CONCURRENT_DELETES) {
-            let deletions: Vec<_> = group.iter().map(|name| delete_segment(leader, &access, *name)).collect();
+        for group in segments.chunks(CONCURRENT_DELETES) {
+            let deletions: Vec<_> = group
+                .iter()
+                .map(|(name, objects)| delete_segment(leader, &access, *name, *objects))
+                .collect();
             let (results, count_before) = (join_all(deletions).await, self.fenced.len());
-            for (name, result) in group.iter().zip(results) {
-                if result.is_ok() {
-                    self.fenced.remove(name);
+            for ((name, _), result) in group.iter().zip(results) {
+                match result {
+                    Ok(true) => _ = self.fenced.remove(name),
+                    Ok(false) => {
+                        _ = self.fenced.entry(*name).and_modify(|(_, kind)| *kind = UnlistedSegment::Unknown)
+                    }
+                    Err(error) => outcome = outcome.and(Err(error)),
                 }
-                outcome = outcome.and(result);
             }
             // An outage ends the pass, but one object that cannot be deleted does not.
             if self.fenced.len() == count_before {
@@ -153,19 +200,25 @@ impl ObjectCleanup<'_> {
         outcome
     }
 
-    fn deletable(&self) -> Vec<SegmentName> {
-        let (log_start, replicated) =
-            (self.leader.replica.log_start(), index_on_all_replicas(&self.leader.replica));
-        let deletable = self.fenced.iter().filter(|(name, fence)| {
-            name.next <= log_start
-                || (Some(**fence) <= replicated && !mutant::is_active(Mutant::AbandonedUploadKept))
+    /// Returns the segments to delete. An incomplete one comes with the number of objects that it must still have.
+    fn deletable(&self) -> Vec<(SegmentName, Option<usize>)> {
+        let TieredLeaderContext { replica, remote, .. } = self.leader;
+        if self.is_topic_deleted || remote.is_deletion_suspended() {
+            return Vec::new();
+        }
+        let (log_start, replicated) = (replica.log_start(), index_on_all_replicas(replica));
+        let deletable = self.fenced.iter().filter_map(|(name, (fence, kind))| match *kind {
+            UnlistedSegment::Unknown => None,
+            _ if name.next <= log_start => Some((*name, None)),
+            _ if Some(*fence) > replicated || mutant::is_active(Mutant::AbandonedUploadKept) => None,
+            UnlistedSegment::Obsolete => Some((*name, None)),
+            UnlistedSegment::Incomplete { objects, since } => (since.elapsed()
+                >= remote.env.remote_tuning.upload_grace_period)
+                .then_some((*name, Some(objects))),
+            UnlistedSegment::Duplicate => None,
         });
-        deletable.map(|(name, _)| *name).collect()
+        deletable.collect()
     }
-}
-
-fn is_listed(list: &RemoteSegmentList, name: &SegmentName) -> bool {
-    list.find(name.base).is_some_and(|segment| SegmentName::from(segment) == *name)
 }
 
 /// Returns the last Raft index that every voter and learner is known to have.
@@ -181,23 +234,27 @@ fn index_on_all_replicas(replica: &Replica) -> Option<u64> {
         .flatten()
 }
 
+/// Returns false, and deletes nothing, if the segment does not have the expected number of objects.
 pub(super) async fn delete_segment(
     leader: &TieredLeaderContext,
     access: &RemoteAccess,
     name: SegmentName,
-) -> Result<(), ApiError> {
-    let dir = name.dir(&leader.partition_dir(access));
+    expected_objects: Option<usize>,
+) -> Result<bool, ApiError> {
     let permit = leader.limits.cleanup_requests.acquire().await;
-    let mut files = leader.request(access.store.list_files(dir.clone())).await?;
+    let objects = leader.remote.list_objects(access, leader.segment_id(name)).await?;
     drop(permit);
-    files.retain(|file| is_segment_object(&file.name));
-    for group in files.chunks(CONCURRENT_DELETES) {
+    if expected_objects.is_some_and(|expected| expected != objects.len()) {
+        return Ok(false);
+    }
+    // The index is in the first group, so that the next leader finds an interrupted deletion incomplete.
+    for group in objects.rchunks(CONCURRENT_DELETES) {
         let deletions: Vec<_> =
-            group.iter().map(|file| delete_object(leader, access, format!("{dir}/{}", file.name))).collect();
+            group.iter().map(|object| delete_object(leader, access, object.clone())).collect();
         try_join_all(deletions).await?;
     }
-    tracing::debug!(partition = %leader.replica.name(), segment = %name, "deleted a remote segment");
-    Ok(())
+    tracing::info!(partition = %leader.replica.name(), segment = %name, "deleted a remote segment");
+    Ok(true)
 }
 
 async fn delete_object(
@@ -206,5 +263,5 @@ async fn delete_object(
     name: String,
 ) -> Result<(), ApiError> {
     let _permit = leader.limits.cleanup_requests.acquire().await;
-    leader.request(access.store.remove(name)).await
+    leader.remote.request(access.store.remove(name)).await
 }

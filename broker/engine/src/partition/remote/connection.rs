@@ -40,7 +40,7 @@ pub struct RemoteStorage {
     reader: OnceLock<RemoteLogReader>,
     /// The number of keys in the metadata when they were last parsed, and the result.
     parsed_keys: Mutex<(usize, Option<RootKeys>)>,
-    status: Mutex<RemoteStorageStatus>,
+    pub(super) status: Mutex<RemoteStorageStatus>,
 }
 
 /// What is needed to read or write the cluster's objects.
@@ -59,6 +59,8 @@ pub struct RemoteAccess {
 pub struct RemoteStorageStatus {
     /// Why the latest probe failed, or `None` if it succeeded.
     pub problem: Option<String>,
+    /// Number of partitions in the cluster that have quarantined segments.
+    pub quarantined_partitions: u64,
     /// Number of errors.
     pub errors_total: u64,
     /// Number of bytes downloaded.
@@ -175,8 +177,19 @@ impl RemoteStorage {
             format!("remote_storage.url is {} instead of {url}", self.url())
         } else {
             let store = self.for_reading()?.store;
-            match with_timeout(self.env.remote_tuning.probe_interval, store.get(name.clone())).await {
+            let get = |name| with_timeout(self.env.remote_tuning.probe_interval, store.get(name));
+            match get(name.clone()).await {
                 Err(StoreError::Missing(_)) => format!("the marker object {url}/{name} does not exist"),
+                // An operator may have recreated the marker, or a gateway may respond to every request alike.
+                Ok(content) if content != MARKER_CONTENT => {
+                    return match get(format!("{name}-absent")).await {
+                        Err(StoreError::Missing(_)) => Ok(()),
+                        Err(error) => Err(unavailable(error)),
+                        Ok(_) => {
+                            Err(unavailable(format!("{url} returns content for objects that do not exist")))
+                        }
+                    };
+                }
                 result => return result.map(drop).map_err(unavailable),
             }
         };
@@ -241,6 +254,15 @@ impl RemoteStorage {
         self.metadata.propose(Command::RemoteStorage(command), PROPOSAL_TIMEOUT).await.map(drop)
     }
 
+    /// Runs a request to the store with a deadline, and counts its failure.
+    pub(super) async fn request<T>(
+        &self,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, ApiError> {
+        let result = with_timeout(self.env.remote_tuning.request_timeout, request).await;
+        result.inspect_err(|error| self.record_error(error)).map_err(unavailable)
+    }
+
     /// Logs and counts a failed request.
     pub fn record_error(&self, error: &dyn Display) {
         tracing::debug!(%error, "a request to remote storage failed");
@@ -286,11 +308,9 @@ impl RemoteStorage {
 
     async fn probe(&self) -> Result<(), ApiError> {
         if self.metadata.image().remote_location_in_use().is_some() {
-            return self.verify().await.map(drop);
+            self.verify().await?;
         }
-        let RemoteAccess { store, cluster, .. } = self.for_reading()?;
-        let listing = store.list_dirs(cluster.to_string());
-        with_timeout(self.env.remote_tuning.probe_interval, listing).await.map(drop).map_err(unavailable)
+        self.check_quarantine(&self.for_reading()?).await.map(drop)
     }
 }
 

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use disk::locked;
-use object_storage::StoreError;
 use remote_log::{CHUNK_BYTES, SegmentName};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::connection::{RemoteAccess, RemoteStorage, unavailable, with_timeout};
+use super::connection::{RemoteAccess, RemoteStorage};
+use super::quarantine::RemoteSegmentId;
 use crate::partition::replica::Replica;
 use crate::partition::replication::segment_copy_throttle::SegmentCopyThrottle;
 use crate::queue::Backoff;
@@ -23,6 +23,8 @@ const MAX_CONCURRENT_SEGMENTS: usize = 16;
 const MAX_CONCURRENT_CLEANUP_REQUESTS: usize = 32;
 /// Minimum interval between a broker's warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The bits that all upload IDs of one term share.
+const PREFIX_MASK: u64 = u64::MAX << 32;
 
 /// The limits that all partitions of a broker share. The semaphores are fair, and are never closed.
 pub(super) struct BrokerWriteLimits {
@@ -59,25 +61,33 @@ pub(super) struct TieredLeaderContext {
     pub limits: Arc<BrokerWriteLimits>,
     /// The uploads since the last cleanup pass. Locked during an upload, because a fence would invalidate it.
     pub recent_uploads: tokio::sync::Mutex<Vec<SegmentName>>,
+    /// A random number that identifies the uploads of this term.
+    pub upload_id_prefix: u64,
 }
 
 impl TieredLeaderContext {
     pub(super) fn partition_dir(&self, access: &RemoteAccess) -> String {
-        let core = self.replica.core();
-        remote_log::partition_dir(access.cluster, core.topic, core.partition.0)
+        access.partition_dir(self.replica.topic_partition())
     }
 
     pub(super) fn request_timeout(&self) -> Duration {
         self.remote.env.remote_tuning.request_timeout
     }
 
-    /// Runs a request to the store with a deadline, and counts its failure.
-    pub(super) async fn request<T>(
-        &self,
-        request: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, ApiError> {
-        let result = with_timeout(self.request_timeout(), request).await;
-        result.inspect_err(|error| self.remote.record_error(error)).map_err(unavailable)
+    /// Returns the ID of a new upload. The time separates clones of a running machine, whose random numbers are equal.
+    pub(super) fn new_upload_id(&self) -> u64 {
+        let env = &self.remote.env;
+        let suffix = env.random.u64() ^ env.clock.now_ms().cast_unsigned();
+        (self.upload_id_prefix & PREFIX_MASK) | (suffix & !PREFIX_MASK)
+    }
+
+    /// Returns true if the upload began in this term.
+    pub(super) fn has_uploaded(&self, name: SegmentName) -> bool {
+        (name.upload_id ^ self.upload_id_prefix) & PREFIX_MASK == 0
+    }
+
+    pub(super) fn segment_id(&self, name: SegmentName) -> RemoteSegmentId {
+        RemoteSegmentId { partition: self.replica.topic_partition(), name }
     }
 
     /// Waits after `failures` consecutive failures: 200 ms after the first by default, and never more than `max`.

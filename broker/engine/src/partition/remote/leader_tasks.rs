@@ -32,8 +32,9 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
                 continue;
             }
             let (remote, limits) = (shared.remote.clone(), limits.clone());
-            let recent_uploads = tokio::sync::Mutex::default();
-            let leader = Arc::new(TieredLeaderContext { replica, remote, limits, recent_uploads });
+            let (recent_uploads, upload_id_prefix) = (tokio::sync::Mutex::default(), shared.env.random.u64());
+            let leader =
+                Arc::new(TieredLeaderContext { replica, remote, limits, recent_uploads, upload_id_prefix });
             running.insert(leader.replica.group(), Arc::downgrade(&leader));
             shared.tasks.spawn_until_stopped("remote-leader", run_for_term(leader));
         }

@@ -1,4 +1,4 @@
-//! Deletes the objects of purged topics. Runs on the metadata leader.
+//! Deletes the objects of purged topics, and quarantines those of unknown topics. Runs on the metadata leader.
 //!
 //! **Why this is safe (I11):** only a committed purge puts a topic on the list, a purge cannot be undone, and topic
 //! IDs are never reused. Even a deposed leader with a stale image therefore deletes nothing that is needed.
@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use object_storage::{ObjectStore, StoreError};
 use tokio::time::Instant;
+use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
 use super::connection::{RemoteAccess, RemoteStorage, with_timeout};
@@ -26,11 +27,12 @@ const MAX_CONCURRENT_DELETES: usize = 16;
 pub(crate) async fn run(remote: Arc<RemoteStorage>) {
     let tuning = remote.env.remote_tuning;
     let mut empty_since: BTreeMap<TopicId, Instant> = BTreeMap::new();
+    let mut next_scan = Instant::now();
     loop {
         tokio::time::sleep(tuning.probe_interval).await;
         let started = Instant::now();
-        let empty = sweep(&remote).await.unwrap_or_else(|error| {
-            remote.record_error(&error);
+        let empty = sweep(&remote, &mut next_scan).boxed().await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "failed to check remote storage for deleted and unknown topics");
             Vec::new()
         });
         let with_time =
@@ -53,14 +55,23 @@ pub(crate) async fn run(remote: Arc<RemoteStorage>) {
 }
 
 /// Deletes the objects of all purged topics. Returns the topics that had none.
-async fn sweep(remote: &RemoteStorage) -> Result<Vec<TopicId>, StoreError> {
+async fn sweep(remote: &RemoteStorage, next_scan: &mut Instant) -> Result<Vec<TopicId>, ApiError> {
     let (state, mut empty) = (remote.metadata.image().remote_storage.clone(), Vec::new());
-    if state.purged_topics.is_empty() || !remote.metadata.is_leader() {
+    let is_scan_due = state.location.is_some() && *next_scan <= Instant::now();
+    if (state.purged_topics.is_empty() && !is_scan_due) || !remote.metadata.is_leader() {
         return Ok(empty);
     }
-    let Ok(RemoteAccess { store, cluster, .. }) = remote.for_writing().await else { return Ok(empty) };
-    let timeout = remote.env.remote_tuning.request_timeout;
-    let existing = with_timeout(timeout, store.list_dirs(cluster.to_string())).await?;
+    let (access, tuning) = (remote.for_writing().await?, remote.env.remote_tuning);
+    let (RemoteAccess { store, cluster, .. }, timeout) = (access.clone(), tuning.request_timeout);
+    let existing = remote.request(store.list_dirs(cluster.to_string())).await?;
+    let has_objects = state.purged_topics.iter().any(|topic| existing.contains(&topic.to_string()));
+    if is_scan_due || (has_objects && !remote.is_deletion_suspended()) {
+        remote.quarantine_unknown_partitions(&access).await?;
+        *next_scan = Instant::now() + tuning.cleanup_interval;
+    }
+    if has_objects && remote.check_quarantine(&access).await? {
+        return Ok(empty);
+    }
     for &topic in &state.purged_topics {
         if !existing.contains(&topic.to_string()) {
             empty.push(topic);

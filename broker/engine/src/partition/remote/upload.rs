@@ -1,9 +1,10 @@
 //! Uploads the closed segments of a partition: the chunks, then the index, then the command that lists the segment.
 //!
-//! **Invariant:** a segment is proposed only after the store has acknowledged all its objects, and with the
+//! **Invariant:** a segment is proposed only after the store has shown that it has all its objects, and with the
 //! revision that the list had before the first of them was written. An upload can be dropped at any point: it
 //! leaves only unlisted objects, which `cleanup` deletes.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::cleanup;
-use super::connection::RemoteAccess;
+use super::connection::{RemoteAccess, unavailable};
 use super::leader_context::{PROPOSE_TIMEOUT, TieredLeaderContext};
 use super::upload_status::{UploadScope, UploadStatus};
 use crate::partition::replica::Replica;
@@ -74,7 +75,7 @@ async fn upload_next(leader: &TieredLeaderContext) -> Result<(), ApiError> {
     let access = leader.remote.for_writing().await?;
     let mut recent_uploads = leader.recent_uploads.lock().await;
     let Some(range) = replica.next_upload() else { return Ok(()) };
-    let upload_id = leader.remote.env.random.u64();
+    let upload_id = leader.new_upload_id();
     let name = SegmentName { base: range.offsets.start, next: range.offsets.end, upload_id };
     recent_uploads.push(name);
     recent_uploads.truncate(MAX_RECENT_UPLOADS);
@@ -85,7 +86,7 @@ async fn upload_next(leader: &TieredLeaderContext) -> Result<(), ApiError> {
         stored = upload.store_objects() => stored?,
     };
     if mutant::is_active(Mutant::CleanupDeletesActiveUpload) {
-        cleanup::delete_segment(leader, &upload.access, name).await?;
+        cleanup::delete_segment(leader, &upload.access, name, None).await?;
     }
     if !replica.add_remote_segment(upload.range.revision, segment, Instant::now() + PROPOSE_TIMEOUT).await? {
         return Err(log_changed_error());
@@ -106,6 +107,8 @@ struct SegmentUpload<'a> {
     reader: Arc<LogReader>,
     /// Used by one blocking thread at a time.
     writer: Arc<Mutex<SegmentWriter>>,
+    /// The sizes of the objects that the store has acknowledged, by name.
+    acknowledged: Mutex<BTreeMap<String, u64>>,
 }
 
 impl<'a> SegmentUpload<'a> {
@@ -120,7 +123,14 @@ impl<'a> SegmentUpload<'a> {
             SealingKey { key: keys.first().clone(), random: Arc::new(move || random.bytes()) }
         });
         let writer = Arc::new(Mutex::new(SegmentWriter::new(leader.partition_dir(&access), name, key)));
-        Self { leader, access, range, reader: leader.replica.core().log.reader(), writer }
+        Self {
+            leader,
+            access,
+            range,
+            reader: leader.replica.core().log.reader(),
+            writer,
+            acknowledged: Mutex::default(),
+        }
     }
 
     /// Returns when uploads are switched off, the topic is deleted, or the segment cannot be committed any more.
@@ -140,7 +150,33 @@ impl<'a> SegmentUpload<'a> {
         }
         let (index, segment) = locked(&self.writer).finish(self.range.append_times);
         self.put(index).await?;
+        if !mutant::is_active(Mutant::UploadNotVerified) {
+            self.verify(SegmentName::from(&segment)).await?;
+        }
         Ok(segment)
+    }
+
+    /// Fails unless the store has every object that it has acknowledged, because they will be the only copy (I17).
+    async fn verify(&self, name: SegmentName) -> Result<(), ApiError> {
+        let (remote, store) = (&self.leader.remote, &self.access.store);
+        let dir = name.dir(&self.leader.partition_dir(&self.access));
+        let files = remote.request(store.list_files(dir.clone())).await?;
+        let listed: BTreeMap<_, _> =
+            files.iter().map(|file| (format!("{dir}/{}", file.name), file.bytes)).collect();
+        let acknowledged = std::mem::take(&mut *locked(&self.acknowledged));
+        for (object, bytes) in acknowledged {
+            // In some stores, listings lag behind writes.
+            if listed.get(&object) != Some(&bytes) {
+                let _permit = self.leader.limits.chunks.acquire().await;
+                let problem = match remote.request(store.get(object.clone())).await {
+                    Ok(stored) if stored.len() as u64 == bytes => continue,
+                    Ok(stored) => format!("{object} has {} of {bytes} bytes", stored.len()),
+                    Err(error) => error.message,
+                };
+                return Err(unavailable(format!("remote storage acknowledged an upload, but {problem}")));
+            }
+        }
+        Ok(())
     }
 
     fn store_chunks(&self) -> BoxFuture<'_, Result<(), ApiError>> {
@@ -181,7 +217,7 @@ impl<'a> SegmentUpload<'a> {
         loop {
             leader.limits.throttle.acquire(bytes).await;
             let put = self.access.store.put(object.name.clone(), object.content.clone());
-            let Err(error) = leader.request(put).await else { break };
+            let Err(error) = leader.remote.request(put).await else { break };
             failures += 1;
             if failures == MAX_PUT_ATTEMPTS {
                 return Err(error);
@@ -191,6 +227,7 @@ impl<'a> SegmentUpload<'a> {
         }
         leader.replica.upload_stall.clear(UploadScope::Request);
         leader.remote.record_upload(bytes);
+        locked(&self.acknowledged).insert(object.name, bytes);
         Ok(())
     }
 }

@@ -12,6 +12,8 @@ use object_storage::{FileEntry, MemoryStore, ObjectStore, StoreError};
 pub(super) enum RequestFault {
     Fail,
     Hang,
+    /// The request succeeds, but for another name.
+    Misdirect,
 }
 
 type FaultRule = Box<dyn FnMut(&str, &str) -> Option<RequestFault> + Send>;
@@ -59,6 +61,7 @@ impl ScriptedStore {
         locked(&self.requests).push((operation, name.clone()));
         match fault {
             None => Ok(name),
+            Some(RequestFault::Misdirect) => Ok("elsewhere".to_owned()),
             Some(RequestFault::Fail) => Err(StoreError::Failed { what: name, reason: "injected".into() }),
             Some(RequestFault::Hang) => {
                 let _counted = self.hanging.clone();

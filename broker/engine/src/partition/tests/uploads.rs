@@ -44,6 +44,7 @@ impl UploadTestCluster {
             request_timeout,
             cleanup_interval,
             upload_check_interval,
+            upload_grace_period: Duration::ZERO,
             ..Default::default()
         };
         let (store, mut brokers) = (Arc::new(ScriptedStore::default()), Vec::new());
@@ -205,7 +206,7 @@ async fn late_put_is_deleted_and_its_late_proposal_has_no_effect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn expiry_and_disabling_delete_only_their_objects_without_listing_the_partition() {
+async fn expiry_and_disabling_delete_only_their_objects() {
     let cluster = UploadTestCluster::start(1, NEVER, NEVER).await;
     let (replica, store, dir) = (cluster.fill(3).await, &cluster.store, &cluster.dir);
     store.insert(format!("{dir}/copy/index"));
@@ -226,7 +227,6 @@ async fn expiry_and_disabling_delete_only_their_objects_without_listing_the_part
     // The remote end has moved back.
     cluster.set_tiered(true).await;
     assert_eq!(cluster.download(&cluster.wait_for_segments(1).await[0]).await.len(), 5);
-    assert_eq!(store.requests("list_dirs", dir).len(), 1);
     cluster.stop().await;
 }
 
@@ -270,5 +270,62 @@ async fn upload_of_a_deposed_leader_is_cancelled_and_kept_until_every_replica_ha
     cluster.brokers.push(restarted);
     cluster.wait_until_deleted(abandoned).await;
     assert_eq!(cluster.download(&segment).await.len(), 10);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upload_is_not_committed_if_the_store_drops_an_acknowledged_object() {
+    for dropped in ["/000003", "/index"] {
+        let cluster = UploadTestCluster::start(1, SHORT_TIMEOUT, NEVER).await;
+        let replica = cluster.fill(1).await;
+        cluster.store.set_rule(move |operation, name| {
+            (operation == "put" && name.ends_with(dropped)).then_some(RequestFault::Misdirect)
+        });
+        cluster.set_tiered(true).await;
+        let has_failed = || replica.upload_status().last_error.is_some_and(|error| error.contains(dropped));
+        wait_until("the upload ends", || has_failed() || !replica.remote_segments().is_empty()).await;
+        assert!(replica.remote_segments().is_empty());
+        cluster.store.set_rule(|_, _| None);
+        assert_eq!(cluster.download(&cluster.wait_for_segments(1).await[0]).await.len(), 10);
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recreated_marker_is_accepted_unless_every_name_has_content() {
+    let cluster = UploadTestCluster::start(1, NEVER, NEVER).await;
+    let (remote, store) = (cluster.brokers[0].partitions.remote_storage(), &cluster.store);
+    store.insert(store.files("").remove(0));
+    assert!(remote.for_writing().await.is_ok());
+    store.insert("elsewhere".to_owned());
+    store.set_rule(|_, _| Some(RequestFault::Misdirect));
+    assert!(remote.for_writing().await.is_err_and(|error| error.message.contains("do not exist")));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_upload_that_completes_before_its_deletion_is_kept_until_it_expires() {
+    let cluster = UploadTestCluster::start(1, NEVER, NEVER).await;
+    let (replica, store, dir) = (cluster.fill(0).await, &cluster.store, &cluster.dir);
+    let batches = replica.fetch(Offset(0), 1).await.unwrap().batches;
+    let [running, abandoned] =
+        [1, 2].map(|upload_id| SegmentName { base: Offset(0), next: Offset(1), upload_id });
+    for name in [running, abandoned] {
+        store.put(name.chunk_object(dir, 0), batches[0].clone()).await.unwrap();
+    }
+    // The index arrives while the leader compares the chunk with its log.
+    let (uploader, chunk, index) = (store.clone(), running.chunk_object(dir, 0), running.index_object(dir));
+    store.set_rule(move |operation, name| {
+        if operation == "get" && name == chunk {
+            uploader.insert(index.clone());
+        }
+        None
+    });
+    cluster.set_tiered(true).await;
+    cluster.wait_until_deleted(abandoned).await;
+    wait_until("the upload is compared again", || store.requests("get", &running.dir(dir)).len() == 2).await;
+    assert_eq!(store.files(&running.dir(dir)).len(), 2);
+    replica.delete_before(Some(Offset(1)), test_deadline()).await.unwrap();
+    cluster.wait_until_deleted(running).await;
     cluster.stop().await;
 }

@@ -13,7 +13,7 @@ use engine::metadata::image::MetadataImage;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
+use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicIdPartition, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
 use super::local_broker_facts::FactsPartitionSelection;
@@ -25,6 +25,8 @@ use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, Requ
 
 /// Timeout for each round of requests.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for listing a partition's segments in remote storage.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of groups described in one request.
 const MAX_GROUPS_PER_REQUEST: usize = 1_000;
 const MAX_EXAMINED_QUEUES: usize = 200;
@@ -46,11 +48,12 @@ impl Api {
         let statuses = self
             .collect_broker_statuses(&image, if is_confirmed { image.version } else { 0 }, round_deadline())
             .await;
-        let (groups, queues, rejected_delayed, mirrored_topics) = tokio::join!(
+        let (groups, queues, rejected_delayed, mirrored_topics, stored_ends) = tokio::join!(
             self.group_facts(&image, subject, round_deadline()),
             self.queue_facts(&image, subject, round_deadline()),
             self.rejected_delayed_facts(subject, round_deadline()),
-            self.mirrored_topic_facts(&image, subject, round_deadline())
+            self.mirrored_topic_facts(&image, subject, round_deadline()),
+            self.stored_end_fact(&image, subject, deadline.min(Instant::now() + LISTING_TIMEOUT))
         );
         let mut requested = subject_partitions(&image, subject);
         requested.extend(partitions_in_transactions(&image, subject, &queues, self.access.now_ms()));
@@ -72,6 +75,7 @@ impl Api {
         let query = build_facts_query(&groups, requested, subject.kind == SubjectKind::Cluster);
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
         facts.mirrored_topics = mirrored_topics;
+        facts.remote_storage_ends.extend(stored_ends);
         facts.growth_suspended_topics = suspended_topics(&image);
         facts.tiered_topics =
             image.live_topics().filter(|topic| topic.is_tiered()).map(|topic| topic.name.clone()).collect();
@@ -85,6 +89,23 @@ impl Api {
             unknown: vec![format!("failed to merge the diagnostic data from the brokers: {error}")],
             ..Facts::empty_at(self.access.now_ms())
         })
+    }
+
+    /// If the subject is a tiered partition, returns its name and the end of its segments in remote storage.
+    async fn stored_end_fact(
+        &self,
+        image: &MetadataImage,
+        subject: &DiagnosisSubject,
+        deadline: Instant,
+    ) -> Option<(String, u64)> {
+        let remote = self.access.deps().partitions.remote_storage();
+        let (topic, index) =
+            subject.name.rsplit_once('/').filter(|_| subject.kind == SubjectKind::Partition)?;
+        let topic =
+            image.topic(topic).filter(|topic| topic.is_tiered() && remote.status().problem.is_none())?;
+        let partition = TopicIdPartition { topic: topic.id, partition: PartitionIndex(index.parse().ok()?) };
+        let end = timeout_at(deadline, Box::pin(remote.stored_end(partition))).await.ok()?.ok()?;
+        Some((subject.name.clone(), end.0))
     }
 
     /// Requests facts from every reachable broker about itself and the partitions that it leads.

@@ -67,6 +67,7 @@ impl Api {
         }
         if let Some(tiering) = self.tiering_report() {
             broker.remote_storage_problem = tiering.storage.problem;
+            broker.quarantined_remote_partitions = tiering.storage.quarantined_partitions;
             facts.tiering_problems = tiering.problems.into_iter().take(MAX_TIERING_PROBLEMS).collect();
         }
         facts.brokers.insert(self.access.broker_id.0, broker);

@@ -1,0 +1,167 @@
+//! Unclean recovery with tiered storage. It loses acknowledged records, so it follows the final checks of a run.
+//!
+//! A broker misses some records of a tiered topic, which reach the bucket. All other brokers are then lost. The
+//! segments with those records must be quarantined, and no segment of the topic may be removed, although the
+//! survivor writes other records at the same offsets, restarts, and deletes its records.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use client::{NewTopic, ProducerRecord};
+use tokio::time::sleep;
+use wire::pb;
+
+use super::workload_client::{WorkloadClient, retry};
+use crate::sim::broker_machine::BrokerPhase;
+use crate::sim::client_machine_tasks::client_config;
+use crate::sim::fault_kinds::FaultKind;
+use crate::sim::kafka_client::delete_records;
+use crate::sim::random::pick;
+use crate::sim::remote_storage::{ActiveStoreFault, SimBucket};
+use crate::sim::sim_cluster::SimCluster;
+use crate::sim::world::{CrashKind, World};
+
+const TOPIC: &str = "tiered.recovered";
+const WORKER: u32 = 400_000;
+/// How long the recovered leader gets to delete objects wrongly, in simulated time.
+const CLEANUP_PERIOD: Duration = Duration::from_secs(5);
+
+/// Runs the scenario if the seed has the fault. Fails if a step fails.
+pub(in crate::sim) fn run_if_planned(world: &mut World) -> Result<()> {
+    if !world.plan.faults.store_kinds.contains(&FaultKind::UncleanRecovery) {
+        return Ok(());
+    }
+    let bucket = world.monitor.bucket().clone();
+    let (topic_id, survivor) = run_step(world, "create", create_topic)?;
+    let shared_end = run_step(world, "write-shared", write_remote_records)?;
+    let machine = world.machine(survivor);
+    world.crash(&machine, CrashKind::Kill);
+    let lost_end = run_step(world, "write-lost", write_remote_records)?;
+
+    world.monitor.stop_checking();
+    bucket.state().checker.protect_only(&topic_id);
+    for lost in world.machines.clone().iter().filter(|lost| lost.id != survivor) {
+        world.crash(lost, CrashKind::Kill);
+    }
+    // In an outage, the log grows past the lost segments before any leader sees them.
+    if world.plan.seed % 2 == 1 {
+        let outage = ActiveStoreFault { kind: FaultKind::StoreOutage, broker: None, ends_at: Duration::MAX };
+        bucket.state().faults.push(outage);
+    }
+    world.start(&machine);
+    run_step(world, "recover", async move |client, _| recover(client, lost_end).await)?;
+    world.start(&machine);
+    bucket.state().faults.clear();
+
+    let mut lost = bucket.state().checker.committed_state(&topic_id).unwrap_or_default().segments;
+    lost.retain(|segment| segment.next.0 > shared_end);
+    run_step(world, "expire", async move |_, bucket| {
+        for segment in lost {
+            let mark = format!("/quarantine/{topic_id}_0/{segment}");
+            let find_mark = || bucket.list("").into_iter().find(|file| file.name.ends_with(&mark));
+            retry(async || find_mark().with_context(|| format!("lost-segments-reported: no {mark}"))).await?;
+        }
+        retry(async || {
+            ensure!(delete_records(survivor, TOPIC, 0, lost_end).await?, "failed to delete the records");
+            Ok(())
+        })
+        .await?;
+        sleep(CLEANUP_PERIOD).await;
+        bucket.state().checker.count("unclean_recoveries");
+        Ok(())
+    })
+}
+
+/// Runs `step` on a new client machine, and restarts the brokers that exit meanwhile.
+fn run_step<T: 'static>(
+    world: &mut World,
+    name: &str,
+    step: impl AsyncFnOnce(&WorkloadClient, &SimBucket) -> Result<T> + 'static,
+) -> Result<T> {
+    world.trace.record(format_args!("unclean recovery: {name}"));
+    let worker = WORKER + u32::try_from(world.elapsed().as_millis())?;
+    let config = client_config(&world.plan, &world.clock, SimCluster::Original, worker);
+    let (outcome, bucket) = (Rc::new(RefCell::new(None)), world.monitor.bucket().clone());
+    let sender = outcome.clone();
+    world.sim.client(format!("recovery-{name}"), async move {
+        let result = Box::pin(step(&WorkloadClient::new(config)?, &bucket)).await;
+        sender.replace(Some(result));
+        Ok(())
+    });
+    loop {
+        if let Some(result) = outcome.take() {
+            return result.context(name.to_owned());
+        }
+        ensure!(world.monitor.violation().is_none(), "{name} violated an invariant");
+        for machine in world.machines.clone() {
+            if matches!(machine.phase(), BrokerPhase::Exited(_)) {
+                world.start(&machine);
+            }
+        }
+        world.step()?;
+    }
+}
+
+/// Returns the topic's ID and the broker of one of its replicas.
+async fn create_topic(client: &WorkloadClient, _: &SimBucket) -> Result<(String, u32)> {
+    let topic = NewTopic::new(TOPIC).partitions(1).config("min_insync_replicas", 1);
+    client
+        .create_topic(topic.config("remote_storage_enable", true).config("local_retention_ms", 500))
+        .await?;
+    retry(async || {
+        let topic =
+            client.sdk.admin().metadata(vec![TOPIC.to_owned()]).await?.topics.pop().unwrap_or_default();
+        let partition = topic.partitions.first().context("the topic is unknown")?;
+        Ok((topic.topic_id.clone(), pick(&client.random, &partition.replicas)))
+    })
+    .await
+}
+
+/// Writes a record, and returns the offset after it.
+async fn write(client: &WorkloadClient) -> Result<u64> {
+    let record = ProducerRecord::new(TOPIC, client.random.u64().to_string()).partition(0);
+    retry(async || Ok(client.write(record.clone()).await?.offset.context("the receipt has no offset")? + 1))
+        .await
+}
+
+/// Writes records, waits until they are only in the bucket, and returns the log end offset.
+async fn write_remote_records(client: &WorkloadClient, bucket: &SimBucket) -> Result<u64> {
+    write(client).await?;
+    let end = write(client).await?;
+    let topic_id = retry(async || Ok(client.sdk.admin().topic(TOPIC).await?.id)).await?;
+    retry(async || {
+        let state = bucket.state().checker.committed_state(&topic_id).unwrap_or_default();
+        ensure!(state.local_start >= end, "the records stay local: {state}");
+        Ok(end)
+    })
+    .await
+}
+
+/// Recovers the metadata and the partition, and then writes up to `lost_end`.
+async fn recover(client: &WorkloadClient, lost_end: u64) -> Result<()> {
+    let admin = client.sdk.admin();
+    retry(async || {
+        // The metadata needs no recovery after an earlier attempt, or if the survivor was its only voter.
+        if let Ok(plan) =
+            admin.recover_cluster(pb::RecoverClusterRequest { dry_run: true, ..Default::default() }).await
+        {
+            admin
+                .recover_cluster(pb::RecoverClusterRequest {
+                    gone: plan.gone,
+                    accepts_loss: true,
+                    dry_run: false,
+                })
+                .await?;
+        }
+        let topic = TOPIC.to_owned();
+        let request =
+            pb::RecoverPartitionRequest { topic, accepts_loss: true, if_needed: true, ..Default::default() };
+        Ok(admin.recover_partition(request).await?)
+    })
+    .await?;
+    sleep(CLEANUP_PERIOD).await;
+    while write(client).await? < lost_end {}
+    Ok(())
+}
