@@ -71,7 +71,7 @@ impl AppendValidator {
         // replace them only after the metadata group, which usually shares a conflict, has found none.
         let may_truncate =
             local.last > local.committed && local.last.is_some_and(|last| last.term < vote.leader_id.term);
-        if may_truncate && self.log.group() != RaftGroupId::METADATA.0 && self.peers.is_awaiting_metadata() {
+        if may_truncate && self.log.group() != RaftGroupId::METADATA.0 && self.peers.delays_truncation() {
             return Err("the broker has not rejoined its cluster yet".to_owned());
         }
         Ok(())

@@ -90,6 +90,12 @@ fn check_directory(
     if !root.exists() {
         return ok(format!("{path} does not exist yet; the broker will create it"));
     }
+    if disk.exists(&data_dir_layout::conflict_marker(root)) {
+        return problem(
+            format!("{path} has acknowledged writes that the cluster has lost, so the broker will not start"),
+            "keep the directory, and see \"Resolve a conflict\" in docs/durability.md",
+        );
+    }
     match NodeIdentity::load(disk, root) {
         Ok(Some(identity)) if identity.broker_id != id => problem(
             format!("{path} belongs to broker {}, but node.id is {id}", identity.broker_id),
@@ -286,6 +292,8 @@ mod tests {
         assert_eq!(finding_for(&config).severity, Severity::Ok);
         std::fs::write(data_dir_layout::meta_properties(dir.path()), "format=2\n").unwrap();
         assert!(finding_for(&config).message.contains("corrupt"), "{:?}", finding_for(&config));
+        std::fs::write(data_dir_layout::conflict_marker(dir.path()), "").unwrap();
+        assert!(finding_for(&config).message.contains("cluster has lost"), "{:?}", finding_for(&config));
     }
 
     #[test]

@@ -5,7 +5,7 @@ mod rejected_peers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -100,6 +100,8 @@ pub(crate) struct SharedPeerContext {
     feature_level: AtomicU32,
     /// True while this broker may have missed metadata changes that affect its partitions.
     awaiting_metadata: AtomicBool,
+    /// When a partition first delayed a truncation because the broker was awaiting metadata.
+    truncation_delayed_at: OnceLock<Instant>,
     addresses: Mutex<AddressBook>,
     rejections: RejectedPeers,
 }
@@ -132,6 +134,7 @@ impl SharedPeerContext {
             conflicts: LogConflicts::default(),
             feature_level: AtomicU32::default(),
             awaiting_metadata: AtomicBool::new(false),
+            truncation_delayed_at: OnceLock::new(),
             addresses: Mutex::default(),
             rejections: RejectedPeers::default(),
         }
@@ -180,6 +183,13 @@ impl SharedPeerContext {
     /// fenced.
     pub(crate) fn is_awaiting_metadata(&self) -> bool {
         self.awaiting_metadata.load(Ordering::Relaxed) && self.started_at.elapsed() < METADATA_WAIT_TIMEOUT
+    }
+
+    /// Returns true while local partition replicas must not truncate their logs. The timeout starts with the first
+    /// call, so that a slow startup does not use it up.
+    pub(crate) fn delays_truncation(&self) -> bool {
+        self.awaiting_metadata.load(Ordering::Relaxed)
+            && self.truncation_delayed_at.get_or_init(Instant::now).elapsed() < METADATA_WAIT_TIMEOUT
     }
 
     /// Checks whether a peer is accepted. `dialed_addr` is the address that this broker connected to, or

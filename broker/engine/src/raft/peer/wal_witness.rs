@@ -1,4 +1,4 @@
-//! Detects a broker whose disk was rolled back, however recent the snapshot of the disk is.
+//! Detects a broker whose disk was rolled back to a snapshot from before its last heartbeat.
 //!
 //! Every heartbeat says how far the sender's WAL is durable, and the receiver remembers that as a witness. The
 //! handshake of a restarted broker says where its recovered WAL ended. A broker that recovered less than a peer
