@@ -32,7 +32,7 @@ use crate::sso_client::SsoClient;
 use crate::tls_cert_reloading;
 use crate::{jwks_refresh, trace_export};
 use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, RunningFrontend, UnboundFrontend};
-use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, feature_level};
+use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, MetadataStartError, feature_level};
 use engine::partition::{PartitionManager, PartitionManagerArgs, RemoteStorage};
 use engine::raft::{ClusterTime, LocalIdentity, PeerHeartbeatConfig, RaftGroups, read_last_time};
 use engine::runtime::{
@@ -84,6 +84,16 @@ impl BrokerStartError {
         message: impl Into<String>,
     ) -> impl FnOnce(E) -> Self {
         move |cause| Self { source: Some(cause.into()), ..Self::new(code, message) }
+    }
+}
+
+impl From<MetadataStartError> for BrokerStartError {
+    fn from(error: MetadataStartError) -> Self {
+        let is_storage_fault =
+            matches!(error, MetadataStartError::Snapshot(_) | MetadataStartError::MissingSnapshot { .. });
+        Self::wrap(is_storage_fault.then_some(ErrorCode::StorageFault), "cannot start the metadata group")(
+            error,
+        )
     }
 }
 
@@ -243,8 +253,7 @@ impl Node {
             identity: local,
             node: identity,
         })
-        .await
-        .map_err(BrokerStartError::wrap(None, "cannot start the metadata group"))?;
+        .await?;
         if let Some(encryption) = &encryption {
             encryption.follow_feature_level(&metadata);
         }

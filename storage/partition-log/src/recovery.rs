@@ -14,7 +14,6 @@ use crate::log_start_floor_file::{StartOffsetFloor, limit_floor, read_floor};
 use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
 use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
 use crate::segment_append_times;
-use crate::segment_data_file::SegmentDataFile;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::tail_cache::TailCache;
@@ -94,9 +93,12 @@ pub(crate) fn open(
     let last_generation = state.segments.iter().map(|segment| segment.generation).max().unwrap_or_default();
     let append_time_index = AppendTimeIndex::open(&persisted_times, &state.segments, state.next_offset.0);
     let mut report = LogRecoveryReport::default();
+    // A log that has lost a file is left unchanged, because its other files may be the last copy (I17).
+    let check = |info: &SegmentInfo| check_segment_files(&log_dir.for_generation(info.generation), info);
+    let stored = state.segments.iter().map(check).collect::<Result<_, _>>()?;
     remove_unreferenced(&log_dir, &state, &mut report)?;
     limit_floor(&*log_dir.disk, dir, floor, state.next_offset.0)?;
-    let (segments, active) = open_segments(&log_dir, &state, &config, &mut report)?;
+    let (segments, active) = open_segments(&log_dir, &state, stored, &config, &mut report)?;
     let view = ReaderVisibleLogState {
         segments,
         log_start: state.log_start.0,
@@ -180,28 +182,25 @@ type OpenedSegments = (BTreeMap<u64, Arc<Segment>>, Option<Arc<Segment>>);
 fn open_segments(
     log_dir: &LogDirContext,
     state: &LogStateSnapshot,
+    stored: Vec<StoredSegmentSize>,
     config: &LogConfig,
     report: &mut LogRecoveryReport,
 ) -> Result<OpenedSegments, LogError> {
-    let mut segments = BTreeMap::new();
-    let Some((last, sealed)) = state.segments.split_last() else { return Ok((segments, None)) };
-    for info in sealed {
-        let segment = open_sealed(&log_dir.for_generation(info.generation), info, config, report)?;
-        segments.insert(info.base.0, Arc::new(segment));
-    }
-    if last.generation > 0 {
+    let (mut segments, mut active) = (BTreeMap::new(), None);
+    for (index, (info, stored)) in state.segments.iter().zip(stored).enumerate() {
+        let log_dir = log_dir.for_generation(info.generation);
         // A compacted segment is never appended to, so the next batch starts a new segment.
-        let segment = open_sealed(&log_dir.for_generation(last.generation), last, config, report)?;
-        segments.insert(last.base.0, Arc::new(segment));
-        return Ok((segments, None));
+        let segment = if index + 1 < state.segments.len() || info.generation > 0 {
+            Arc::new(open_sealed(&log_dir, info, stored.wal_bytes, config, report)?)
+        } else {
+            report.bytes_truncated += stored.len.saturating_sub(info.len);
+            let (segment, rebuilt) = Segment::reopen(log_dir, info, config.index_interval_bytes)?;
+            report.segments_rescanned += usize::from(rebuilt);
+            active.insert(Arc::new(segment)).clone()
+        };
+        segments.insert(info.base.0, segment);
     }
-    let file_len = open_complete_file(log_dir, last)?.len()?;
-    report.bytes_truncated += file_len.saturating_sub(last.len);
-    let (active, rebuilt) = Segment::reopen(log_dir.clone(), last, config.index_interval_bytes)?;
-    report.segments_rescanned += usize::from(rebuilt);
-    let active = Arc::new(active);
-    segments.insert(last.base.0, active.clone());
-    Ok((segments, Some(active)))
+    Ok((segments, active))
 }
 
 /// Opens a sealed segment. If its `.sealed` file matches the state, it is used without a scan, because reads
@@ -209,10 +208,10 @@ fn open_segments(
 fn open_sealed(
     log_dir: &LogDirContext,
     info: &SegmentInfo,
+    wal_bytes: BTreeMap<u64, u64>,
     config: &LogConfig,
     report: &mut LogRecoveryReport,
 ) -> Result<Segment, LogError> {
-    let wal_bytes = open_complete_file(log_dir, info)?.wal_bytes();
     let path = segment_file(&log_dir.dir, info.base.0, "sealed");
     let footer = sealed_segment_footer::read(&*log_dir.disk, &path)?;
     if let Some(found) = footer.filter(|found| has_same_content(found, info)) {
@@ -256,10 +255,20 @@ pub(crate) fn reseal(
     Ok(info)
 }
 
-/// Opens a segment's log file, and fails if it is missing or shorter than `info` says.
-fn open_complete_file(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<Arc<SegmentDataFile>, LogError> {
+/// The size of a segment on disk, including bytes that the restored state does not cover.
+struct StoredSegmentSize {
+    len: u64,
+    /// The number of its bytes in each WAL file.
+    wal_bytes: BTreeMap<u64, u64>,
+}
+
+/// Fails if a file with a segment's records is missing or shorter than `info` says.
+fn check_segment_files(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<StoredSegmentSize, LogError> {
     match log_dir.open_log(info.base.0, disk::OpenOptions::default()) {
-        Ok(file) if file.len()? >= info.len => Ok(file),
+        Ok(file) if file.len()? >= info.len => {
+            file.check_extents(info)?;
+            Ok(StoredSegmentSize { len: file.len()?, wal_bytes: file.wal_bytes() })
+        }
         Ok(_) if log_dir.disk.has_corrupt_header(&segment_file(&log_dir.dir, info.base.0, "log")) => {
             let reason = "every copy of the log file's encryption header is corrupt";
             Err(LogError::Unrestorable { segment: info.base, reason })

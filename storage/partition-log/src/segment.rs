@@ -144,11 +144,11 @@ impl Segment {
         let base = info.base.0;
         let file = log_dir
             .open_log(base, OpenOptions { write: true, long_lived: true, ..OpenOptions::default() })?;
-        file.set_len(info.len)?;
         let (index, rebuilt) = match load_index(&log_dir, info)? {
             Some(index) => (index, false),
             None => (rebuild_index(file.clone(), info, index_interval)?, true),
         };
+        file.set_len(info.len)?;
         let index_written = if rebuilt { 0 } else { index.len() };
         let growing = file.clone();
         let kind = SegmentKind::Growing { file: growing, index, index_written, writeback_end: info.len };
@@ -438,7 +438,7 @@ impl Segment {
         let file = growing.or_else(|| opened.map(|open| open.file.clone()));
         let (Some(file), Some(remaining)) = (file, limit.checked_sub(position)) else { return Ok(None) };
         let mut buf = vec![0; memory_len(remaining).min(len)];
-        file.read_exact_at(&mut buf, position)?;
+        file.read_exact_at(&mut buf, position).map_err(|error| self.to_read_error(error))?;
         Ok(Some(Bytes::from(buf)))
     }
 
@@ -501,7 +501,8 @@ impl Segment {
             return Ok(None);
         }
         let info = self.info();
-        let file = self.log_dir.open_log(self.base, OpenOptions::default())?;
+        let opened = self.log_dir.open_log(self.base, OpenOptions::default());
+        let file = opened.map_err(|error| self.to_read_error(error))?;
         let index = match load_index(&self.log_dir, &info)? {
             Some(index) => index,
             None => {
@@ -519,6 +520,21 @@ impl Segment {
         let open = Arc::new(OpenSegment { file, index });
         self.log_dir.cache.put(self.cache_key, open.clone());
         Ok(Some(open))
+    }
+
+    /// Treats missing bytes like corrupt ones (I15).
+    fn to_read_error(&self, error: DiskError) -> LogError {
+        match error {
+            DiskError::NotFound { .. } | DiskError::ShortRead { .. } => {
+                let base = Offset(self.base);
+                LogError::Corrupt {
+                    segment: base,
+                    offset: base,
+                    reason: "the log file is missing or too short",
+                }
+            }
+            other => other.into(),
+        }
     }
 
     /// Writes the index files of a sealed segment, and its footer, because the original index may have had

@@ -14,6 +14,8 @@
 //! therefore releases a WAL file by copying the bytes into the hole, syncing them and removing the link. The
 //! table does not change.
 
+mod extent_check;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};

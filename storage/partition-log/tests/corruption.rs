@@ -1,5 +1,7 @@
-//! Corruption tests: flips one bit anywhere in a segment. Reads must either report the corruption or return
-//! the correct bytes.
+//! Corruption tests: flips bits in a log's files, truncates them and deletes them. Reads must either report the
+//! corruption or return the correct bytes.
+
+use std::path::{Path, PathBuf};
 
 use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
@@ -27,7 +29,7 @@ fn populated_log() -> (LogTestHarness, PartitionLog, ReferenceLogModel) {
     (host, log, model)
 }
 
-fn files(host: &LogTestHarness, suffix: &str) -> Vec<(std::path::PathBuf, u64)> {
+fn files(host: &LogTestHarness, suffix: &str) -> Vec<(PathBuf, u64)> {
     let entries = host.disk.list(&host.dir).unwrap();
     let matching = entries.into_iter().filter(|entry| entry.name.ends_with(suffix));
     matching.map(|entry| (host.dir.join(&entry.name), entry.len)).collect()
@@ -132,5 +134,82 @@ fn rebuilt_index_of_a_sealed_segment_is_saved() {
         let (log, _) = host.open().unwrap();
         let found = log.reader().read(Offset(0), log.next_offset(), 1, false).unwrap();
         assert_eq!(found, ReadOutcome::Data(model.read(0, model.next_offset(), 1).unwrap().into()));
+    }
+}
+
+/// Returns the path and length of every file below `dir`.
+fn list_recursively(host: &LogTestHarness, dir: &Path) -> Vec<(PathBuf, u64)> {
+    let entries = host.disk.list(dir).unwrap().into_iter();
+    entries
+        .flat_map(|entry| match entry.is_dir {
+            true => list_recursively(host, &dir.join(&entry.name)),
+            false => vec![(dir.join(&entry.name), entry.len)],
+        })
+        .collect()
+}
+
+fn truncate(host: &LogTestHarness, path: &Path, len: u64) {
+    host.disk
+        .open(path, OpenOptions { write: true, ..OpenOptions::default() })
+        .unwrap()
+        .set_len(len)
+        .unwrap();
+}
+
+fn assert_open_fails_and_keeps_all_files(host: &LogTestHarness) {
+    let before = list_recursively(host, &host.dir);
+    let result = host.open().map(|(_, report)| report);
+    assert!(matches!(result, Err(LogError::Unrestorable { .. } | LogError::Corrupt { .. })), "{result:?}");
+    assert_eq!(list_recursively(host, &host.dir), before);
+}
+
+#[test]
+fn log_with_a_missing_segment_keeps_its_unflushed_segments() {
+    let (host, mut log, _) = populated_log();
+    for _ in 0..3 {
+        append(&mut log, &BatchSpec { epoch: 9, timestamps: vec![20], value_len: 1000 }).unwrap();
+    }
+    drop(log);
+    host.disk.remove(&files(&host, ".log")[0].0).unwrap();
+    assert_open_fails_and_keeps_all_files(&host);
+}
+
+#[test]
+fn log_with_lost_extents_does_not_open_and_keeps_its_wal_files() {
+    let damages: [fn(&LogTestHarness, &Path); 4] = [
+        |host, dir| host.disk.remove(&dir.join("table")).unwrap(),
+        |host, dir| truncate(host, &dir.join("table"), 0),
+        |host, dir| assert!(host.disk.flip_bit(&dir.join("table"), 50, 0)),
+        |host, dir| truncate(host, &dir.join("00000000000000000000"), 100),
+    ];
+    for damage in damages {
+        let host = LogTestHarness::with_wal(FaultyDisk::new(1), small_config(0));
+        host.prepare().unwrap();
+        let (mut log, _) = host.open().unwrap();
+        let input = BatchSpec { epoch: 1, timestamps: vec![1], value_len: 100 };
+        for _ in 0..3 {
+            host.append(&mut log, &input).unwrap();
+            host.flush(&mut log).unwrap();
+        }
+        // This batch gives the log file its full length.
+        append(&mut log, &input).unwrap();
+        host.flush(&mut log).unwrap();
+        drop(log);
+        damage(&host, &files(&host, ".extents")[0].0);
+        assert_open_fails_and_keeps_all_files(&host);
+    }
+}
+
+#[test]
+fn segment_that_is_deleted_or_truncated_in_an_open_log_is_corrupt() {
+    let damages: [fn(&LogTestHarness, &Path); 2] =
+        [|host, path| host.disk.remove(path).unwrap(), |host, path| truncate(host, path, 10)];
+    for damage in damages {
+        let (host, ..) = populated_log();
+        let (log, _) = host.open().unwrap();
+        damage(&host, &files(&host, ".log")[0].0);
+        assert!(matches!(read_all(&log), Err(LogError::Corrupt { .. })));
+        let copied = log.reader().read_segment_range(Offset(0), 0, 0, 100);
+        assert!(matches!(copied, Err(LogError::Corrupt { .. })), "{copied:?}");
     }
 }

@@ -85,6 +85,15 @@ pub enum MetadataStartError {
     /// The snapshots on disk cannot be used.
     #[error(transparent)]
     Snapshot(#[from] SnapshotLoadError),
+    /// The newest usable snapshot ends before the start of the metadata log.
+    #[error(
+        "the metadata snapshot that covers the log up to index {purged} is missing or corrupt; nothing was \
+         deleted: restore it, or see \"Recover a damaged broker\" in docs/durability.md"
+    )]
+    MissingSnapshot {
+        /// The index of the last entry that was purged from the log.
+        purged: u64,
+    },
     /// The metadata in the data directory belongs to a different cluster than the directory itself.
     #[error(
         "the data directory contains files from different clusters: meta.properties belongs to cluster \
@@ -105,6 +114,16 @@ pub enum MetadataStartError {
     /// The broker could not enter its cluster's recovery epoch.
     #[error(transparent)]
     RecoveryEpoch(#[from] RecoveryEpochError),
+}
+
+/// Fails if entries are missing between the snapshot and the metadata log (I15).
+fn require_contiguous_log(wal: &Wal, snapshot: LogPosition) -> Result<(), MetadataStartError> {
+    match wal.group_state(RaftGroupId::METADATA.0).and_then(|log| log.purged) {
+        Some(purged) if purged.index > snapshot.index => {
+            Err(MetadataStartError::MissingSnapshot { purged: purged.index })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A handle to the cluster metadata. Cheap to clone.
@@ -139,6 +158,7 @@ impl Metadata {
             return Err(MetadataStartError::WrongCluster { directory, state });
         }
         let applied = LogPosition { term: shared.applied_term(), index: image.borrow().version };
+        require_contiguous_log(&wal, shared.snapshot_position().unwrap_or_default())?;
         recovery_epoch::complete_recovery(&env, &wal, &root, &mut node, applied).await?;
         let acceptor = open_acceptor_state(&env, &root, node.cluster_id.is_some()).await?;
         let open = OpenGroupSpec {

@@ -360,6 +360,10 @@ fn load_manifest(
             ReplicaOpenError::Corrupt(format_error_chain(&error))
         }
     })?;
+    if manifest.last_applied.map(|last| last.index) != Some(mark.state_index) {
+        let reason = format!("state file {} is outdated: it does not match the checkpoint", mark.state_index);
+        return Err(ReplicaOpenError::Corrupt(reason));
+    }
     let cut = RecoveryPoint { segment_base: Offset(mark.segment_base), synced_len: mark.synced_len };
     Ok((Arc::new(manifest), cut))
 }
