@@ -405,6 +405,6 @@ fn describe_data_loss(response: &pb::RecoverPartitionResponse) -> String {
             format_duration_ms(response.recent_ms)
         ),
         "entries" => format!("the records of {} or more", pluralize(response.missing_entries, "write")),
-        _ => "unknown: this replica was lagging behind the others".to_owned(),
+        _ => "unknown: this replica may have lagged behind the others".to_owned(),
     }
 }

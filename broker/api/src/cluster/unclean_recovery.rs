@@ -95,11 +95,14 @@ impl Api {
                 };
                 let replicas =
                     self.collect_replicas(&vec![(&**topic, &**partition)], &describe_request, deadline).await;
+                let is_metadata_recovered =
+                    self.access.deps().groups.peers().local_hello().recovery_epoch.number > 0;
                 let mut plan = match plan_partition_recovery(
                     &image,
                     partition,
                     &replicas,
                     &self.access.deps().config.replica,
+                    is_metadata_recovered,
                 ) {
                     Err(RecoveryRejection::NotNeeded(_)) if if_needed => return Ok(None),
                     plan => plan?,
@@ -129,7 +132,7 @@ impl Api {
     }
 
     /// Withdraws an estimate that remote storage contradicts. The estimate relies on the leader and the ISR in the
-    /// metadata, which are outdated if the metadata was recovered too.
+    /// metadata, which are outdated if the lost brokers could not report a change.
     async fn correct_loss_estimate(
         &self,
         partition: TopicIdPartition,
@@ -201,11 +204,13 @@ impl From<RecoveryRejection> for ApiError {
 }
 
 /// Chooses the surviving replica and estimates the data loss, based on the state that the replicas report.
+/// Metadata that has been through an unclean recovery may lack later leaders and ISR changes.
 fn plan_partition_recovery(
     image: &MetadataImage,
     partition: &Partition,
     replicas: &[ReplicaDescription],
     limits: &ReplicationConfig,
+    is_metadata_recovered: bool,
 ) -> Result<UncleanRecoveryPlan, RecoveryRejection> {
     let name = replicas.first().map_or_else(String::new, |replica| replica.topic_partition.to_string());
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
@@ -267,7 +272,8 @@ fn plan_partition_recovery(
     let loss = if voters.len() - live_voters < majority {
         // Every acknowledged record is on a majority of the replicas, so at least one survivor has it.
         RecoveryLossEstimate::Nothing
-    } else if partition.leader == Some(survivor.id)
+    } else if !is_metadata_recovered
+        && partition.leader == Some(survivor.id)
         && survivor.raft.last_term >= u64::from(partition.leader_epoch.0)
     {
         RecoveryLossEstimate::Nothing
@@ -275,7 +281,7 @@ fn plan_partition_recovery(
         RecoveryLossEstimate::AtLeast {
             entries: survivor.raft.leader_commit_index - survivor.raft.last_log_index,
         }
-    } else if partition.isr.contains(&survivor.id) {
+    } else if !is_metadata_recovered && partition.isr.contains(&survivor.id) {
         RecoveryLossEstimate::Recent { ms: limits.lag_max_ms }
     } else {
         RecoveryLossEstimate::Unknown
@@ -404,6 +410,7 @@ mod tests {
             &image.topic("t").unwrap().partitions[0],
             replicas,
             &ReplicationConfig::default(),
+            false,
         )
     }
 
@@ -477,6 +484,31 @@ mod tests {
             RecoveryLossEstimate::Unknown,
             "the survivor was not in the ISR"
         );
+    }
+
+    #[test]
+    fn recovered_metadata_does_not_prove_that_nothing_was_lost() {
+        let mut cluster = cluster();
+        let group = cluster.state.image().topic("t").unwrap().partitions[0].group;
+        let report = LeaderReport { group, replica: ReplicaId(1), epoch: LeaderEpoch(4) };
+        cluster.apply_ok(Command::ReportLeaders(vec![report]));
+        let replicas = [
+            running_replica(&cluster, 1, 4, 9),
+            unreachable_replica(&cluster, 2),
+            unreachable_replica(&cluster, 3),
+        ];
+        let (image, limits) = (cluster.state.image(), ReplicationConfig::default());
+        let losses = [false, true].map(|is_recovered| {
+            let plan = plan_partition_recovery(
+                image,
+                image.group(group).unwrap().1,
+                &replicas,
+                &limits,
+                is_recovered,
+            );
+            plan.unwrap().outcome.loss
+        });
+        assert_eq!(losses, [RecoveryLossEstimate::Nothing, RecoveryLossEstimate::Unknown]);
     }
 
     #[test]
