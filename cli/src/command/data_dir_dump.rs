@@ -440,14 +440,14 @@ mod tests {
     fn lock_rejects_directory_in_use_and_invalid_directory() {
         let (dir, _) = data_dir();
         let disk = OsDisk::new();
-        let lock_error_code = |root: &Path| match lock(&disk, root) {
+        let lock_error_code = |root: &Path| match lock(&disk, root, false) {
             Err(CommandFailure::Api(error)) => error.code,
             _ => panic!("expected the lock to be rejected"),
         };
         let held = disk.lock(&data_dir_layout::lock_file(dir.path())).unwrap();
         assert_eq!(lock_error_code(dir.path()), ErrorCode::DirectoryLocked);
         drop(held);
-        assert!(lock(&disk, dir.path()).unwrap().is_some());
+        assert!(lock(&disk, dir.path(), false).unwrap().is_some());
         assert_eq!(lock_error_code(&dir.path().join("none")), ErrorCode::InvalidDataDirectory);
     }
 }
