@@ -17,7 +17,7 @@ from isolated_cluster import (
     isolated_cluster,
     require,
 )
-from workload import TOPICS, Workload
+from workload import TOPICS, WRITTEN_TOPICS, Workload
 
 LEADER, FOLLOWER, BEHIND = BROKERS
 # Background tasks write these files, so the build waits for them. They do not limit the kinds.
@@ -84,6 +84,13 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         # Only two brokers have the next rounds: one in their segments, and one in their WALs.
         cluster.stop(signal.SIGTERM, BEHIND)
         write_and_flush(cluster, workload)
+        # A restart begins a new WAL file, so that the newest one is not the only one.
+        cluster.stop(signal.SIGKILL, FOLLOWER)
+        cluster.start(FOLLOWER)
+        eventually(
+            lambda: require(cluster.send(FOLLOWER, "/health/ready")[0] == 200, "the follower is not ready")
+        )
+        eventually(lambda: cluster.require_leader(LEADER, WRITTEN_TOPICS))
         save({})
         workload.write_round(cluster)
         save({"behind": FOLLOWER})

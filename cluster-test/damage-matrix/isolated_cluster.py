@@ -19,7 +19,7 @@ Document = dict[str, Any]
 T = TypeVar("T")
 
 BROKERS = (1, 2, 3)
-TIMEOUT_SECS = 120
+TIMEOUT_SECS = 180
 PASSWORD = "only-for-this-test"
 CLONE_NEWNET = 0x40000000
 
