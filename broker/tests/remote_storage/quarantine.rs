@@ -174,6 +174,27 @@ async fn restored_cluster_reads_and_discards_the_segments_of_an_unknown_topic() 
 }
 
 #[tokio::test]
+async fn corrupt_batch_hides_no_record_and_stray_object_is_no_mark() {
+    let (original, copy, store) = original_and_copy().await;
+    let shared = object_names(&store).await;
+    upload_and_stop(original.start(URL, &store).await, "b", 2).await;
+    let is_new_chunk = |name: &String| !shared.contains(name) && !name.ends_with("index");
+    let chunk = object_names(&store).await.into_iter().find(is_new_chunk).unwrap();
+    let batch = store.get(chunk.clone()).await.unwrap();
+    store.put(chunk.clone(), [&batch[..], &batch[..20]].concat().into()).await.unwrap();
+    let cluster = chunk.split('/').next().unwrap();
+    store.put(format!("{cluster}/quarantine/stray/object"), "".into()).await.unwrap();
+
+    let broker = copy.start(URL, &store).await;
+    let (ids, records) = wait_for_quarantine(&broker, 1).await;
+    let (_, page) = get(http(&broker), &format!("{SEGMENTS}/{}/messages", ids[0])).await;
+    assert_eq!((&records[0]["value"], page["errors"].as_array().unwrap().len()), (&json!("b"), 1));
+    discard(&broker, &ids[0]).await;
+    wait_for_report(&broker, false).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn recovery_dry_run_reports_the_remote_records_that_the_survivor_lacks() {
     let ([one, two], store) = (BrokerMachine::pair(), Arc::<MemoryStore>::default());
     let (first, second) = (one.start(URL, &store).await, two.start(URL, &store).await);

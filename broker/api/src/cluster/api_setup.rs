@@ -130,6 +130,7 @@ mod tests {
             "40 Control EncryptionStatusRequest",
             "41 Control EncryptionStatusRequest",
             "42 Control CheckMarkerRequest",
+            "43 Control String",
             "50 Bulk Vec<u8>",
             "55 Bulk DescribeQuorumRequest",
             "76 Control ListQueueMembersRequest",

@@ -95,6 +95,7 @@ impl TopicLayer {
         id: String,
     ) -> BoxFuture<'_, Result<bool, ApiError>> {
         let admitted = self.access.admit(context, Operation::DiscardQuarantinedSegment, &[CLUSTER_RESOURCE]);
+        let admitted = admitted.map(|audit| audit.with_resources(&self.access, [id.clone()]));
         self.access.run_admitted(admitted, async move {
             let (segment, image) = (parse_id(&id)?, self.access.deps().metadata.image());
             let partition = image.partition(segment.partition.topic, segment.partition.partition);

@@ -1,11 +1,12 @@
 //! REST operations that list, read and discard the quarantined segments in remote storage.
 
 use api::{QuarantinedChunk, QuarantinedSegment};
+use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Serialize;
 use wire::api_error::ApiError;
 use wire::limits::INFLATED_BYTES_MAX;
-use wire::record::{Marker, decode_records, read_marker, split_batches};
+use wire::record::{BatchHeader, Marker, decode_records, read_marker, split_batches};
 
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
@@ -61,6 +62,8 @@ struct QuarantinedMessagePage {
     messages: Vec<QuarantinedMessage>,
     /// The `cursor` of the next page, or null after the last page.
     next_cursor: Option<usize>,
+    /// One error for each corrupt batch that the page omits.
+    errors: Vec<String>,
 }
 
 /// A record or a transaction marker.
@@ -94,39 +97,51 @@ async fn read(req: RestRequest) -> Result<JsonResponse<QuarantinedMessagePage>, 
     let cursor = usize::try_from(req.query.number("cursor").unwrap_or(0)).unwrap_or(usize::MAX);
     let (id, position) = (req.path_param("id"), cursor / CURSORS_PER_CHUNK);
     let chunk = req.api.topics.read_quarantined_segment(&req.context, id, position).await?;
-    Ok(decode_page(chunk, cursor)?.into())
+    Ok(decode_page(chunk, cursor).into())
 }
 
-fn decode_page(chunk: QuarantinedChunk, cursor: usize) -> Result<QuarantinedMessagePage, ApiError> {
-    let (mut messages, mut bytes, skipped) = (Vec::new(), 0, cursor % CURSORS_PER_CHUNK);
+fn decode_page(chunk: QuarantinedChunk, cursor: usize) -> QuarantinedMessagePage {
+    let (mut bytes, skipped) = (0, cursor % CURSORS_PER_CHUNK);
+    let next_cursor = chunk.has_more.then(|| cursor - skipped + CURSORS_PER_CHUNK);
+    let mut page = QuarantinedMessagePage { messages: Vec::new(), next_cursor, errors: Vec::new() };
     for (position, batch) in split_batches(chunk.batches).skip(skipped).enumerate() {
         if bytes >= PAGE_BYTES {
-            return Ok(QuarantinedMessagePage { messages, next_cursor: Some(cursor + position) });
+            page.next_cursor = Some(cursor + position);
+            break;
         }
-        let (header, batch) = batch?;
-        let marker = header.is_control().then(|| read_marker(&batch)).transpose()?;
-        let producer = header.is_transactional().then_some(header.producer_id.cast_unsigned());
-        for record in decode_records(&batch, INFLATED_BYTES_MAX)? {
-            let fields = record.key.iter().chain(&record.value).map(bytes::Bytes::len);
-            let headers = record.headers.iter().map(|(name, value)| name.len() + value.len());
-            bytes += RECORD_OVERHEAD_BYTES + fields.chain(headers).sum::<usize>();
-            messages.push(QuarantinedMessage {
-                offset: record.offset.0,
-                timestamp_ms: record.timestamp_ms,
-                transaction_producer_id: producer,
-                marker: marker.map(|marker| if marker == Marker::Abort { "abort" } else { "commit" }),
-                content: RecordContentDocument::new(
-                    record.key.as_ref(),
-                    record.value.as_ref(),
-                    &record.headers,
-                ),
-            });
-        }
+        let decoded = batch
+            .map_err(ApiError::from)
+            .and_then(|(header, batch)| decode_batch(&header, &batch, &mut page.messages));
+        bytes += decoded.unwrap_or_else(|error| {
+            page.errors.push(error.to_string());
+            RECORD_OVERHEAD_BYTES
+        });
     }
-    Ok(QuarantinedMessagePage {
-        messages,
-        next_cursor: chunk.has_more.then(|| cursor - skipped + CURSORS_PER_CHUNK),
-    })
+    page
+}
+
+/// Appends the records of a batch to `messages`, and returns their approximate size.
+fn decode_batch(
+    header: &BatchHeader,
+    batch: &Bytes,
+    messages: &mut Vec<QuarantinedMessage>,
+) -> Result<usize, ApiError> {
+    let marker = header.is_control().then(|| read_marker(batch)).transpose()?;
+    let producer = header.is_transactional().then_some(header.producer_id.cast_unsigned());
+    let mut bytes = 0;
+    for record in decode_records(batch, INFLATED_BYTES_MAX)? {
+        let fields = record.key.iter().chain(&record.value).map(Bytes::len);
+        let headers = record.headers.iter().map(|(name, value)| name.len() + value.len());
+        bytes += RECORD_OVERHEAD_BYTES + fields.chain(headers).sum::<usize>();
+        messages.push(QuarantinedMessage {
+            offset: record.offset.0,
+            timestamp_ms: record.timestamp_ms,
+            transaction_producer_id: producer,
+            marker: marker.map(|marker| if marker == Marker::Abort { "abort" } else { "commit" }),
+            content: RecordContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
+        });
+    }
+    Ok(bytes)
 }
 
 async fn discard(req: RestRequest) -> Result<JsonResponse<DiscardedSegment>, HttpProblem> {

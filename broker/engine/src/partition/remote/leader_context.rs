@@ -82,7 +82,7 @@ impl TieredLeaderContext {
     }
 
     /// Returns true if the upload began in this term.
-    pub(super) fn has_uploaded(&self, name: SegmentName) -> bool {
+    pub(super) fn began_in_this_term(&self, name: SegmentName) -> bool {
         (name.upload_id ^ self.upload_id_prefix) & PREFIX_MASK == 0
     }
 

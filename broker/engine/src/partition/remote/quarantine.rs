@@ -8,6 +8,7 @@
 //! **Invariant:** while any mark exists, brokers delete no object automatically. The other cluster may also need the
 //! segments that both have in common. Only an operator removes a mark.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -34,6 +35,11 @@ pub struct RemoteSegmentId {
 }
 
 impl RemoteSegmentId {
+    /// Parses the name of a mark, relative to the quarantine's directory.
+    fn from_mark(name: &str) -> Option<Self> {
+        Self::parse(&name.replace('/', "_"))
+    }
+
     /// Parses the text form.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -67,9 +73,11 @@ impl RemoteAccess {
 impl RemoteStorage {
     /// Updates the status from the store. Returns true if a quarantined segment forbids deletions.
     pub(super) async fn check_quarantine(&self, access: &RemoteAccess) -> Result<bool, ApiError> {
-        let listing = access.store.list_dirs(access.quarantine_dir());
+        let listing = access.store.list_files(access.quarantine_dir());
         let listing = with_timeout(self.env.remote_tuning.probe_interval, listing).await;
-        let partitions = listing.map_err(unavailable)?.len() as u64;
+        let marks = listing.map_err(unavailable)?;
+        let segments = marks.iter().filter_map(|mark| RemoteSegmentId::from_mark(&mark.name));
+        let partitions = segments.map(|id| id.partition).collect::<BTreeSet<_>>().len() as u64;
         let previous = std::mem::replace(&mut locked(&self.status).quarantined_partitions, partitions);
         if previous == 0 && partitions > 0 {
             tracing::warn!(partitions, "remote storage has quarantined segments, so no objects are deleted");
@@ -170,7 +178,7 @@ impl RemoteStorage {
     pub async fn quarantined_segments(&self) -> Result<Vec<RemoteSegmentId>, ApiError> {
         let Ok(access) = self.for_reading() else { return Ok(Vec::new()) };
         let marks = self.request(access.store.list_files(access.quarantine_dir())).await?;
-        Ok(marks.iter().filter_map(|mark| RemoteSegmentId::parse(&mark.name.replace('/', "_"))).collect())
+        Ok(marks.iter().filter_map(|mark| RemoteSegmentId::from_mark(&mark.name)).collect())
     }
 
     async fn require_quarantined(&self, id: RemoteSegmentId) -> Result<RemoteAccess, ApiError> {

@@ -38,7 +38,7 @@ pub(super) async fn classify(
     inherited_end: Offset,
 ) -> Result<Option<UnlistedSegment>, ApiError> {
     let log_end = leader.replica.core().log.reader().next_offset();
-    let is_foreign = name.next > if leader.has_uploaded(name) { log_end } else { inherited_end };
+    let is_foreign = name.next > if leader.began_in_this_term(name) { log_end } else { inherited_end };
     let is_obsolete = match is_foreign {
         true => mutant::is_active(Mutant::LostSegmentDeleted),
         false => name.next <= leader.replica.log_start(),

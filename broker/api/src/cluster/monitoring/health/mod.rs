@@ -546,7 +546,7 @@ async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
     };
     match space {
         Ok(space) => ComponentHealth::new(
-            json!({ "free_bytes": space.free, "total_bytes": space.total, "quarantined": quarantined }),
+            json!({ "free_bytes": space.free, "total_bytes": space.total, "quarantine_entries": quarantined }),
         )
         .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
         .degrade_if(problem.is_some(), HealthLevel::Unhealthy, || problem.unwrap_or_default()),
