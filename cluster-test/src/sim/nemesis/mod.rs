@@ -216,7 +216,7 @@ impl Nemesis {
         if matches!(self.victim_copy, DiskCopyState::Saved(_)) {
             self.victim_copy = DiskCopyState::Absent;
         }
-        self.snapshot_rollback.take_if(|step| !matches!(step, SnapshotRollback::AwaitingDetection { .. }));
+        self.snapshot_rollback.take_if(|step| !matches!(step, SnapshotRollback::RolledBack { .. }));
         self.clone_images.clear();
         self.apply_triggered_traps(world);
         while let Some(((_, _), action)) = self.scheduled.pop_first() {

@@ -18,9 +18,9 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The progress of a rollback. `entries` is the number of entries that the victim had stored when the step began.
 #[derive(Debug)]
 pub(super) enum SnapshotRollback {
-    AwaitingWrite { snapshot: DiskImage, entries: u64 },
+    SnapshotTaken { snapshot: DiskImage, entries: u64 },
     AwaitingWitnesses { snapshot: DiskImage, until: Duration },
-    AwaitingDetection { entries: u64, deadline: Duration },
+    RolledBack { entries: u64, deadline: Duration },
 }
 
 impl Nemesis {
@@ -32,7 +32,7 @@ impl Nemesis {
         let victim = world.machine(self.plan.victim);
         let (snapshot, entries) =
             (DiskImage::from_machine(&victim)?, world.monitor.stored_entries(victim.id));
-        self.snapshot_rollback = Some(SnapshotRollback::AwaitingWrite { snapshot, entries });
+        self.snapshot_rollback = Some(SnapshotRollback::SnapshotTaken { snapshot, entries });
         Ok(FaultInjectionOutcome::injected(&victim.name, "disk snapshot taken"))
     }
 
@@ -54,18 +54,16 @@ impl Nemesis {
         let (victim, now) = (world.machine(self.plan.victim), world.elapsed());
         let stored = world.monitor.stored_entries(victim.id);
         self.snapshot_rollback = match step {
-            SnapshotRollback::AwaitingDetection { entries, deadline }
-                if stored > entries || now > deadline =>
-            {
+            SnapshotRollback::RolledBack { entries, deadline } if stored > entries || now > deadline => {
                 self.violations
                     .push(format!("{} took part in the cluster with a rolled-back disk", victim.name));
                 None
             }
-            SnapshotRollback::AwaitingDetection { .. } => {
+            SnapshotRollback::RolledBack { .. } => {
                 matches!(self.victim_copy, DiskCopyState::InUse).then_some(step)
             }
             _ if !self.can_witness_rollback(world) => None,
-            SnapshotRollback::AwaitingWrite { snapshot, entries } if stored > entries => {
+            SnapshotRollback::SnapshotTaken { snapshot, entries } if stored > entries => {
                 Some(SnapshotRollback::AwaitingWitnesses { snapshot, until: now + WITNESS_DELAY })
             }
             SnapshotRollback::AwaitingWitnesses { snapshot, until } if now >= until => {
@@ -73,10 +71,7 @@ impl Nemesis {
                 self.violations.extend(snapshot.replace_disk(world, &victim).err());
                 self.victim_copy = DiskCopyState::InUse;
                 self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(victim.id));
-                Some(SnapshotRollback::AwaitingDetection {
-                    entries: stored,
-                    deadline: now + DETECTION_TIMEOUT,
-                })
+                Some(SnapshotRollback::RolledBack { entries: stored, deadline: now + DETECTION_TIMEOUT })
             }
             step => Some(step),
         };
