@@ -87,10 +87,10 @@ async fn restart_with_binary(
 
 async fn upgrade_phase(client: &Client, release: &Release) -> Result<(String, BTreeSet<u32>)> {
     let status = client.admin().upgrade_status(pb::UpgradeStatusRequest {}).await?;
-    ensure!(
-        status.feature_level == release.level && status.back_to.as_deref() == Some(release.version),
-        "{status:?}"
-    );
+    // A broker of the release can respond too. It knows neither the new features nor its own release name.
+    let is_from_release = status.phase == "rolling" && status.gains.is_empty();
+    let back_to = (!is_from_release).then_some(release.version);
+    ensure!(status.feature_level == release.level && status.back_to.as_deref() == back_to, "{status:?}");
     let is_upgraded = |broker: &&pb::BrokerVersion| broker.feature_level > Some(status.feature_level);
     let upgraded = status.brokers.iter().filter(is_upgraded).map(|broker| broker.id).collect();
     Ok((status.phase, upgraded))
