@@ -135,13 +135,13 @@ async fn copy_progress(
     // The copy is read first, so that the source can lack one of its acknowledgements only after a reset.
     let copy = context.image().queues.get(&GroupId(name.to_owned())).cloned();
     let copy = copy.ok_or_else(|| not_ready("the queue does not exist in this cluster yet"))?;
-    let local = context.api.queues.partition_progress(&copy, local_deadline()).await;
+    let local = context.api.queues.partition_progress(copy, local_deadline()).await;
     let (admin, request) = (client.queues(), pb::QueueProgressRequest { name: name.to_owned() });
     let source = call_source(admin.progress(request).map_err(ClientError::into_api)).await?;
     let (origin, deadline) =
         (origin_from_proto(context, queue, &source, states), context.local_request()?.deadline);
     context.api.queues.set_queue_origin(name.to_owned(), origin, deadline).await?;
-    let local: BTreeMap<_, _> =
+    let mut local: BTreeMap<_, _> =
         local.into_iter().flatten().map(|progress| (progress.topic_partition.clone(), progress)).collect();
     let mut requests = Vec::new();
     for progress in source.partitions {
@@ -150,10 +150,10 @@ async fn copy_progress(
         if !states.0.contains_key(&topic_partition) {
             continue;
         }
-        let local = local.get(&topic_partition);
+        let local = local.remove(&topic_partition);
         requests.push(async move {
             let end = states.get(&topic_partition)?.end.0;
-            context.api.queues.copy_queue_progress((context.id, name), local, progress, end).await
+            context.api.queues.copy_queue_progress((context.id, name.to_owned()), local, progress, end).await
         });
     }
     run_all(requests).await

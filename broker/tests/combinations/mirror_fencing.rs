@@ -50,7 +50,12 @@ async fn interrupted_or_outdated_copy_keeps_the_acknowledgements() {
     let copy = |acked_end| {
         let source =
             pb::PartitionProgress { topic: "jobs".into(), done: vec![1, acked_end], ..Default::default() };
-        target.api().queues.copy_queue_progress((fence.mirror, "work"), Some(&observed), source, 5)
+        target.api().queues.copy_queue_progress(
+            (fence.mirror, "work".into()),
+            Some(observed.clone()),
+            source,
+            5,
+        )
     };
     // A failover can cancel the copy at any of its await points.
     let mut running = copy(4);

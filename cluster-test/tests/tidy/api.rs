@@ -87,6 +87,8 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "create_copy",
     "copy_users",
     "set_queue_origin",
+    "partition_progress",
+    "copy_queue_progress",
     "append_copy",
     "local_partition",
     "local_topic_statuses",
@@ -222,6 +224,7 @@ const PROTOBUF_FREE_PATHS: &[&str] =
     &["broker/api/src/", "broker/engine/src/", "broker/http/src/", "broker/src/"];
 const PEER_RPC_FILES: &[&str] = &[
     "/rpc.rs",
+    "api/src/queues/ack_copy.rs",
     "api/src/queues/proto.rs",
     "api/src/schemas/proto.rs",
     "api/src/routing/peer_rpc.rs",

@@ -4,37 +4,23 @@
 //! of acknowledged records, and a later leader could overwrite them after the evidence has left its log.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use disk::{Disk, DiskError, OpenOptions};
 
-use super::{Wal, WalError};
+use super::WalError;
 use crate::data_dir_layout;
 
 /// Maximum number of bytes that are read from the marker.
 const MAX_REASON_BYTES: usize = 4096;
 
-impl Wal {
-    /// Durably records a conflict, so that the WAL cannot be opened again until an operator removes the marker.
-    /// Does nothing before [`Wal::enable_markers`].
-    ///
-    /// # Errors
-    /// [`DiskError`] if the marker cannot be written.
-    pub async fn record_conflict(&self, reason: String) -> Result<(), DiskError> {
-        if !self.shared.has_markers() {
-            return Ok(());
-        }
-        let shared = Arc::clone(&self.shared);
-        let write = move || {
-            let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-            let file = shared.disk.open(&data_dir_layout::conflict_marker(&shared.root), options)?;
-            // An empty marker has the same effect, and fits on a full disk.
-            shared.disk.sync_dir(&shared.root)?;
-            file.write_at(reason.as_bytes(), 0)?;
-            file.sync_data()
-        };
-        self.shared.io.run(write).await
-    }
+/// Durably creates the marker.
+pub(super) fn write(disk: &dyn Disk, root: &Path, reason: &str) -> Result<(), DiskError> {
+    let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+    let file = disk.open(&data_dir_layout::conflict_marker(root), options)?;
+    // An empty marker has the same effect, and fits on a full disk.
+    disk.sync_dir(root)?;
+    file.write_at(reason.as_bytes(), 0)?;
+    file.sync_data()
 }
 
 /// Fails with the recorded reason if the data directory has a conflict marker.

@@ -46,7 +46,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use disk::{BlockingIoRunner, Disk};
+use disk::{BlockingIoRunner, Disk, DiskError};
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -175,6 +175,19 @@ impl Wal {
         if !self.shared.markers_enabled.swap(true, Ordering::Relaxed) {
             self.shared.wake_writer();
         }
+    }
+
+    /// Durably records a conflict, so that the WAL cannot be opened again until an operator removes the marker.
+    /// Does nothing before [`Wal::enable_markers`].
+    ///
+    /// # Errors
+    /// [`DiskError`] if the marker cannot be written.
+    pub async fn record_conflict(&self, reason: String) -> Result<(), DiskError> {
+        if !self.shared.has_markers() {
+            return Ok(());
+        }
+        let shared = Arc::clone(&self.shared);
+        self.shared.io.run(move || conflict_marker::write(&*shared.disk, &shared.root, &reason)).await
     }
 
     /// Returns the last LSN that recovery found.

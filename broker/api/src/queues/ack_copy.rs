@@ -55,13 +55,13 @@ impl QueueLayer {
     ///
     /// # Errors
     /// `NotReady` if the mirror or the queue has changed meanwhile; `NotLeader`, `NoLeader`, `OutcomeUnknown`.
-    pub fn copy_queue_progress<'a>(
-        &'a self,
-        (mirror, queue): (MirrorId, &'a str),
-        observed: Option<&'a PartitionAckProgress>,
+    pub fn copy_queue_progress(
+        &self,
+        (mirror, queue): (MirrorId, String),
+        observed: Option<PartitionAckProgress>,
         source: pb::PartitionProgress,
         end: u64,
-    ) -> BoxFuture<'a, Result<(), ApiError>> {
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
         Box::pin(async move {
             let image = self.access.deps().metadata.image();
             let topic = self.routing.topic(&image, &source.topic)?;
@@ -69,7 +69,7 @@ impl QueueLayer {
             let role = mirror.and_then(|mirror| image.mirrors.topic(mirror.topics.get(&topic.name)?.local?));
             let generation = role.ok_or(MirrorError::Fenced)?.generation;
             let progress = clamp(&source, 0, end);
-            if observed == Some(&progress) {
+            if observed.as_ref() == Some(&progress) {
                 return Ok(());
             }
             let partition = replica_lookup::partition(topic, PartitionIndex(source.partition))?;
@@ -77,13 +77,13 @@ impl QueueLayer {
                 .leader_broker()
                 .ok_or_else(|| replica_lookup::redirect_to_leader(&image, topic, partition))?;
             let observed = observed.map(|local| ack_checksum(local.floor, local.acked.iter().copied()));
-            let request = CopyAcksRequest { queue: queue.to_owned(), generation, observed, source };
+            let request = CopyAcksRequest { queue, generation, observed, source };
             if leader == self.access.broker_id {
                 return self.copy_acks_local(request).await;
             }
             match self.routing.try_call_peer(leader, COPY_ACKS, &request, PEER_RPC_TIMEOUT).await {
                 Err(PeerRpcError::Rejected(reason)) if reason == UNKNOWN_METHOD_ERROR => {
-                    self.copy_acks_to_older_leader(queue, progress).await
+                    self.copy_acks_to_older_leader(&request.queue, progress).await
                 }
                 result => result.map_err(|error| map_peer_error(leader, &error))?,
             }

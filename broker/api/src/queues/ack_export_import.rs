@@ -62,16 +62,16 @@ impl QueueLayer {
         let deadline = context.deadline;
         self.access.run_admitted(self.access.admit(context, Operation::QueueProgress, &[&name]), async move {
             let queue = self.find_user_queue(&name, deadline).await?;
-            self.partition_progress(&queue, deadline).await.into_iter().collect()
+            self.partition_progress(queue, deadline).await.into_iter().collect()
         })
     }
 
     /// Like [`QueueLayer::queue_progress`], without authorization and with a result for each partition.
-    pub fn partition_progress<'a>(
-        &'a self,
-        queue: &'a QueueDefinition,
+    pub fn partition_progress(
+        &self,
+        queue: Arc<QueueDefinition>,
         deadline: Instant,
-    ) -> BoxFuture<'a, Vec<Result<PartitionAckProgress, ApiError>>> {
+    ) -> BoxFuture<'_, Vec<Result<PartitionAckProgress, ApiError>>> {
         Box::pin(async move {
             let image = self.access.deps().metadata.image();
             let query = QueueReportOptions {
@@ -79,7 +79,7 @@ impl QueueLayer {
                 with_unfinished: true,
                 ..QueueReportOptions::default()
             };
-            let mut reports = self.leader_reports(&image, queue, &query, deadline).await;
+            let mut reports = self.leader_reports(&image, &queue, &query, deadline).await;
             let (mut all_unfinished, mut remaining) = (BTreeMap::new(), MAX_RETRIES);
             for report in &mut reports {
                 all_unfinished.append(&mut report.unfinished);

@@ -7,8 +7,7 @@ use mutant::Mutant;
 use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-use super::ack_change::{AckChange, RecordRetryState};
-use super::ack_copy::{AckCopy, ack_checksum};
+use super::ack_change::{AckChange, AckCopy, RecordRetryState, ack_checksum};
 use super::offset_ranges::OffsetRanges;
 use super::settings::QueueId;
 

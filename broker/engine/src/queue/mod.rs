@@ -12,7 +12,6 @@
 //! **Invariant** (I8): no clock, no randomness, no I/O.
 
 mod ack_change;
-mod ack_copy;
 mod ack_state;
 mod dispatcher;
 mod dispatcher_types;
@@ -26,8 +25,7 @@ mod settings;
 mod tests;
 mod topic_cycle_detection;
 
-pub use ack_change::{AckChange, RecordRetryState, decode_changes, encode_changes};
-pub use ack_copy::{AckCopy, ack_checksum};
+pub use ack_change::{AckChange, AckCopy, RecordRetryState, ack_checksum, decode_changes, encode_changes};
 pub use ack_state::{AckState, QueueAckStates};
 pub use dispatcher::QueueDispatcher;
 pub use dispatcher_types::{

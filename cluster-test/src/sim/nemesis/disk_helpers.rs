@@ -12,6 +12,14 @@ use super::super::world::World;
 /// Capacity in bytes of a disk that is not full.
 const DISK_CAPACITY: u64 = 1 << 40;
 
+/// The progress of a rollback. `entries` is the number of entries that the victim had stored when the step began.
+#[derive(Debug)]
+pub(super) enum SnapshotRollback {
+    SnapshotTaken { snapshot: DiskImage, entries: u64 },
+    AwaitingWitnesses { snapshot: DiskImage, until: Duration },
+    RolledBack { entries: u64, deadline: Duration },
+}
+
 /// A copy of a disk's contents. Hard links become separate files, as with most copying tools.
 #[derive(Debug, Default)]
 pub(super) struct DiskImage {

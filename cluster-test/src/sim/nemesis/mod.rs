@@ -20,9 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use disk_helpers::{DiskCopyState, DiskImage};
+use disk_helpers::{DiskCopyState, DiskImage, SnapshotRollback};
 use engine::runtime::Random;
-use snapshot_rollback::SnapshotRollback;
 pub(super) use unwitnessed_rollbacks::check_unwitnessed_rollback;
 use verify::history::{FaultOutcome, HistoryRecorder};
 

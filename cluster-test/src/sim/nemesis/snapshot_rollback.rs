@@ -7,21 +7,13 @@ use std::time::Duration;
 
 use super::super::broker_machine::BrokerPhase;
 use super::super::world::{CrashKind, World};
-use super::disk_helpers::{DiskCopyState, DiskImage};
+use super::disk_helpers::{DiskCopyState, DiskImage, SnapshotRollback};
 use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
 
 /// Time within which the victim's heartbeats reach all peers, including a reconnection.
 const WITNESS_DELAY: Duration = Duration::from_millis(2_500);
 /// Time within which the victim must restart and detect the rollback.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The progress of a rollback. `entries` is the number of entries that the victim had stored when the step began.
-#[derive(Debug)]
-pub(super) enum SnapshotRollback {
-    SnapshotTaken { snapshot: DiskImage, entries: u64 },
-    AwaitingWitnesses { snapshot: DiskImage, until: Duration },
-    RolledBack { entries: u64, deadline: Duration },
-}
 
 impl Nemesis {
     pub(super) fn take_disk_snapshot(&mut self, world: &World) -> InjectResult {
