@@ -84,6 +84,7 @@ def fail_over(topic: TieredTopic, leader: int) -> None:
     topic.check_kafka()
     topic.cluster.start(leader)
     topic.cluster.wait_for_health()
+    topic.restore_preferred_leader()
     topic.move_to_remote_storage()
 
 

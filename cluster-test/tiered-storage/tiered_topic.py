@@ -50,6 +50,18 @@ class TieredTopic:
         """Make a broker the leader."""
         self.cluster.cli("partition", "transfer-leader", f"{self.name}/0", "--to", str(number))
 
+    def restore_preferred_leader(self) -> None:
+        """Return leadership to the preferred leader now, so that it does not move during a later step."""
+        preferred, path = self.status()["preferred_leader"], f"/api/v1/topics/{self.name}"
+        self.transfer_leader(preferred)
+        wait_until(
+            "every broker names the preferred leader",
+            lambda: all(
+                f'"leader":{preferred},' in self.cluster.get(broker.number, path)[1]
+                for broker in self.cluster.brokers
+            ),
+        )
+
     def replace_broker(self, number: int) -> None:
         """Start a broker whose disk was erased, and wait until its new replica has caught up."""
         self.cluster.start(number)
