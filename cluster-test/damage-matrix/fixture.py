@@ -73,6 +73,7 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         write_and_flush(cluster, workload)
         eventually(lambda: cluster.run("cli", "topic", "compact", "table"))
         save({})
+        eventually(lambda: write_linked_record(cluster, workload))
         write_and_flush(cluster, workload)
         eventually(lambda: require_awaited_files(cluster))
         eventually(lambda: cluster.require_leader(LEADER, TOPICS))
@@ -126,6 +127,14 @@ def write_and_flush(cluster: Cluster, workload: Workload) -> None:
     started = time.time()
     workload.write_round(cluster)
     eventually(require_flush)
+
+
+def write_linked_record(cluster: Cluster, workload: Workload) -> None:
+    """Write a large record, and require a linked WAL file. A replica may copy any one record instead."""
+    workload.write_large_record(cluster)
+    for broker in (LEADER, FOLLOWER):
+        links = cluster.directory.glob(f"{broker}/groups/*/*/*.extents")
+        require(any(links), f"broker {broker} has linked no WAL file")
 
 
 def require_awaited_files(cluster: Cluster) -> None:

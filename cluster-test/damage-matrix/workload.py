@@ -61,8 +61,7 @@ class Workload:
         """Change every kind of state."""
         name = f"round{len(self.rounds)}"
         for part in range(2):
-            large = f"large-{len(self.records['orders'])}-".ljust(20_000, "x")
-            eventually(partial(self.produce, cluster, "orders", [large]))
+            self.write_large_record(cluster)
             eventually(partial(self.produce, cluster, "orders", [f"{name}-orders-{part}"]))
         # The keys of one round overflow the write buffer of the key index.
         for topic, count in {"table": 40, "tiered": 2, "jobs": 4}.items():
@@ -77,6 +76,11 @@ class Workload:
         cluster.create("users", {"name": name, "password": PASSWORD})
         eventually(lambda: self.check_queue(cluster, (f"{name}-jobs-0", f"{name}-jobs-2")))
         self.rounds.append(name)
+
+    def write_large_record(self, cluster: Cluster) -> None:
+        """Write a record that segments can leave in a WAL file."""
+        large = f"large-{len(self.records['orders'])}-".ljust(20_000, "x")
+        eventually(partial(self.produce, cluster, "orders", [large]))
 
     def writes(self, cluster: Cluster, name: str) -> list[Callable[[], None]]:
         """Return independent writes to the partitions and the metadata, which are safe to repeat."""
