@@ -124,6 +124,10 @@ async fn write_needs_one_fsync_and_its_commit_index_survives_a_crash_without_ano
     writer.step(NonBlocking);
     assert_eq!(disk.stats().syncs, syncs + 1);
     assert_eq!(reopen(&disk).unwrap().groups[&1].committed, Some(committed));
+    // A power failure can tear the marker, so recovery has moved the index to the WAL.
+    disk.crash();
+    writable(&disk, &data_dir_layout::wal_end_marker(root())).set_len(0).unwrap();
+    assert_eq!(reopen(&disk).unwrap().groups[&1].committed, Some(committed));
 }
 
 #[tokio::test]

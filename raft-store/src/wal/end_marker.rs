@@ -50,11 +50,14 @@ pub(super) struct StoredEndMarker {
 }
 
 impl StoredEndMarker {
+    /// Reads the marker and syncs it, because the previous process may have left it in the page cache.
     pub(super) fn load(disk: &dyn Disk, root: &Path) -> Result<Self, DiskError> {
-        let file = match disk.open(&data_dir_layout::wal_end_marker(root), OpenOptions::default()) {
+        let options = OpenOptions { write: true, ..OpenOptions::default() };
+        let file = match disk.open(&data_dir_layout::wal_end_marker(root), options) {
             Err(DiskError::NotFound { .. }) => return Ok(Self::default()),
             file => file?,
         };
+        file.sync_data()?;
         let end = read_slot(&*file, SYNCED_END_OFFSET)?.max(read_slot(&*file, LATEST_END_OFFSET)?);
         let hints = read_slot(&*file, COMMIT_HINTS_OFFSET)?.unwrap_or([0; COMMIT_HINT_FIELDS]);
         let hints = hints.as_chunks().0.iter().map(|&[group, replica, term, index]| {

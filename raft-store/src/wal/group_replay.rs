@@ -64,6 +64,11 @@ impl GroupReplayState {
         }
     }
 
+    /// Returns true if a replayed frame has committed this entry, or a later one of its term.
+    pub(super) fn has_committed(&self, entry: LogPosition) -> bool {
+        self.committed_by_term.get(&entry.term) >= Some(&entry)
+    }
+
     /// Builds the group's log from the replayed frames. `used_fallback` is `true` if a newer checkpoint was
     /// corrupt.
     pub(super) fn finish(self, corrupt: bool, used_fallback: bool) -> WalGroup {

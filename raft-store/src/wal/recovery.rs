@@ -89,7 +89,7 @@ pub(super) fn recover(
     let headers = read_headers(disk, root, &needed)?;
     replay.find_start(base, &headers)?;
     resume.files = replay_files(&**disk, root, &headers, &mut replay)?;
-    let marker = StoredEndMarker::load(&**disk, root)?;
+    let mut marker = StoredEndMarker::load(&**disk, root)?;
     let newest_file = needed.last().copied().unwrap_or(0);
     // Without fsync, a checkpoint can reach the disk before the frames that it covers.
     let checkpointed = base.filter(|_| config.fsync).map(|base| DurableWalEnd {
@@ -100,7 +100,7 @@ pub(super) fn recover(
     for expected in [marker.end, checkpointed].into_iter().flatten() {
         check_end(&**disk, root, expected, newest_file, replay.next_lsn - 1)?;
     }
-    marker.commit_hints.iter().for_each(|(owner, upto)| replay.apply_commit_hint(*owner, *upto));
+    marker.commit_hints.retain(|(owner, upto)| replay.apply_commit_hint(*owner, *upto));
     if let Some((seq, LiveFile { bytes, .. })) = resume.files.last().filter(|_| config.fsync) {
         rewrite_last_write(&**disk, root, *seq, replay.last_write_offset..*bytes)?;
     }

@@ -343,13 +343,14 @@ impl WalReplayState {
         Ok(())
     }
 
-    /// Applies a commit index from the end marker.
-    pub(super) fn apply_commit_hint(&mut self, owner: GroupReplicaId, upto: LogPosition) {
-        if let Some(group) =
-            self.groups.get_mut(&owner.group).filter(|group| group.base.replica == owner.replica)
-        {
+    /// Applies a commit index from the end marker. Returns true if the replayed frames lack it.
+    pub(super) fn apply_commit_hint(&mut self, owner: GroupReplicaId, upto: LogPosition) -> bool {
+        let Some(group) = self.groups.get_mut(&owner.group) else { return false };
+        let is_new = group.base.replica == owner.replica && !group.has_committed(upto);
+        if is_new {
             group.advance_purged_or_committed(FrameKind::Committed, upto);
         }
+        is_new
     }
 
     pub(super) fn finish(mut self) -> (BTreeMap<u64, Arc<WalGroup>>, u64, RecoveryReport) {

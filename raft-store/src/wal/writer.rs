@@ -130,8 +130,23 @@ impl WalWriter {
         };
         writer.init_cached_bytes();
         writer.evict();
+        writer.write_recovered_commit_hints()?;
         shared.update_metrics_and_budget();
         Ok(writer)
+    }
+
+    /// Moves the commit indexes of the end marker to the WAL, so that no later recovery finds lower ones.
+    fn write_recovered_commit_hints(&mut self) -> Result<(), DiskError> {
+        if locked(&self.shared.pending_commit_hints).is_empty() {
+            return Ok(());
+        }
+        self.encoder.is_direct = self.direct;
+        let mut write = self.encoder.encode(Vec::new(), self.active.salt, self.durable_lsn);
+        match self.write(&mut write) {
+            Err(error) if error.is_resource_exhausted() => self.stalled_write = Some(write),
+            result => _ = result?,
+        }
+        Ok(())
     }
 
     /// Takes a batch of queued requests, writes them, makes them durable and completes them.
