@@ -231,7 +231,10 @@ impl FailureDetector {
         peer.process_count += u64::from(restarted);
         // Bytes still in transit from the previous process must not count as contact from this one.
         peer.session += u64::from(restarted);
-        peer.hello = Some(hello.clone());
+        // A peer's messages arrive on several connections, so an outdated one can arrive last.
+        if restarted || peer.hello.as_ref().is_none_or(|old| old.identity_version <= hello.identity_version) {
+            peer.hello = Some(hello.clone());
+        }
         peer.liveness = PeerLiveness::Alive;
         peer.record_contact();
         let session = peer.session;
@@ -474,6 +477,17 @@ mod tests {
             }
         }
         panic!("the peer is never declared dead");
+    }
+
+    #[tokio::test]
+    async fn overtaken_handshake_does_not_replace_a_newer_identity() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        let newer = Arc::new(Hello { identity_version: 1, ..Hello::clone(&hello(1)) });
+        for (received, expected) in [(newer.clone(), newer.clone()), (hello(1), newer), (hello(2), hello(2))]
+        {
+            detector.record_handshake(&received, Some("c:3")).unwrap();
+            assert_eq!(detector.hello(PEER), Some(expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]

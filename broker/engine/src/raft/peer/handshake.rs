@@ -65,7 +65,8 @@ pub struct LocalIdentity {
 /// |      … |     … | name and address of each listener, as strings     |
 /// |      … |     1 | 1 if the broker rejects writes                    |
 /// |      … |    16 | recovery epoch: number and token                  |
-/// |      … |     8 | last LSN that the sender's WAL recovery found; a broker below level 14 omits this and the next field |
+/// |      … |     8 | last LSN that the sender's WAL recovery found; a broker below level 14 omits this and the next fields |
+/// |      … |     8 | version of the sender's identity                  |
 /// |      … |    32 | the receiver's last announced WAL end: directory ID, process ID, LSN; omitted if unknown |
 ///
 /// Integers are little-endian. A string is at most 1024 bytes long.
@@ -73,6 +74,8 @@ pub struct LocalIdentity {
 pub struct Hello {
     /// The sender's identity.
     pub identity: LocalIdentity,
+    /// Increases whenever the identity of this process changes. Always 0 from a broker below feature level 14.
+    pub identity_version: u64,
     /// Random ID chosen at process startup. A different value means that the broker restarted.
     pub process_id: u64,
     /// The receiver's last registered incarnation, as known to the sender.
@@ -179,6 +182,7 @@ impl Hello {
         out.put_u64_le(self.recovery_epoch.token);
         if let Some(recovered_lsn) = self.recovered_lsn {
             out.put_u64_le(recovered_lsn);
+            out.put_u64_le(self.identity_version);
             if let Some(end) = self.receiver_wal_end {
                 out.put_slice(end.directory_id.as_bytes());
                 out.put_u64_le(end.process_id);
@@ -236,8 +240,17 @@ impl Hello {
         };
         let receiver_incarnation =
             if bytes.is_empty() { None } else { decode_extended_fields(&mut identity, &mut bytes)? };
-        let (recovered_lsn, receiver_wal_end) = (bytes.try_get_u64_le().ok(), get_wal_end(&mut bytes));
-        Ok(Self { identity, process_id, receiver_incarnation, recovered_lsn, receiver_wal_end })
+        let recovered_lsn = bytes.try_get_u64_le().ok();
+        let identity_version = bytes.try_get_u64_le().unwrap_or(0);
+        let receiver_wal_end = get_wal_end(&mut bytes);
+        Ok(Self {
+            identity,
+            identity_version,
+            process_id,
+            receiver_incarnation,
+            recovered_lsn,
+            receiver_wal_end,
+        })
     }
 }
 
@@ -333,6 +346,7 @@ pub(crate) mod tests {
         let receiver_incarnation = Some(RegisteredIncarnation { directory_id: Uuid::from_u128(0x33), start });
         Hello {
             identity,
+            identity_version: 0,
             process_id: 0x0102,
             receiver_incarnation,
             recovered_lsn: None,
@@ -361,10 +375,12 @@ pub(crate) mod tests {
         assert_eq!(Hello::decode(&golden), Ok(hello()));
 
         let end = super::WitnessedWalEnd { directory_id: Uuid::from_u128(0x44), process_id: 5, lsn: 6 };
-        let with_wal_ends = Hello { recovered_lsn: Some(4), receiver_wal_end: Some(end), ..hello() };
+        let with_wal_ends =
+            Hello { recovered_lsn: Some(4), identity_version: 3, receiver_wal_end: Some(end), ..hello() };
         let golden = [
             &golden[..],
             &4_u64.to_le_bytes(),
+            &3_u64.to_le_bytes(),
             &0x44_u128.to_be_bytes(),
             &5_u64.to_le_bytes(),
             &6_u64.to_le_bytes(),

@@ -89,6 +89,8 @@ pub(crate) struct SharedPeerContext {
     pub(crate) tasks: TaskScope,
     config: PeerHeartbeatConfig,
     identity: watch::Receiver<Arc<LocalIdentity>>,
+    /// The identity in the latest handshake message, and its version.
+    announced_identity: Mutex<(Arc<LocalIdentity>, u64)>,
     process_id: u64,
     started_at: Instant,
     pub(crate) failure_detector: FailureDetector,
@@ -120,7 +122,9 @@ impl SharedPeerContext {
         identity: watch::Receiver<Arc<LocalIdentity>>,
         config: PeerHeartbeatConfig,
     ) -> Self {
+        let announced_identity = Mutex::new((identity.borrow().clone(), 0));
         Self {
+            announced_identity,
             tasks: env.tasks.child("raft"),
             process_id: env.random.nonzero_u64(),
             started_at: Instant::now(),
@@ -151,13 +155,28 @@ impl SharedPeerContext {
     /// Builds this broker's handshake message. If the receiver's data directory is known, the message
     /// includes that directory's last registered incarnation and last announced WAL end.
     pub(crate) fn hello_to(&self, directory: Option<(BrokerId, Uuid)>) -> Hello {
-        let identity = self.identity.borrow().as_ref().clone();
+        let (identity, identity_version) = self.versioned_identity();
         let receiver_incarnation = directory
             .and_then(|(broker, directory_id)| self.incarnations.last_incarnation(broker, directory_id));
         let recovered_lsn =
             self.recovered_lsn().filter(|_| identity.feature_level >= LOST_DATA_DETECTION_LEVEL);
         let receiver_wal_end = directory.and_then(|(broker, _)| self.wal_witness.witnessed_end(broker));
-        Hello { identity, process_id: self.process_id, receiver_incarnation, recovered_lsn, receiver_wal_end }
+        Hello {
+            identity,
+            identity_version,
+            process_id: self.process_id,
+            receiver_incarnation,
+            recovered_lsn,
+            receiver_wal_end,
+        }
+    }
+
+    fn versioned_identity(&self) -> (LocalIdentity, u64) {
+        let current = self.identity.borrow();
+        let (announced, version) = &mut *locked(&self.announced_identity);
+        *version += u64::from(*announced != *current);
+        announced.clone_from(&current);
+        (LocalIdentity::clone(announced), *version)
     }
 
     fn recovered_lsn(&self) -> Option<u64> {
