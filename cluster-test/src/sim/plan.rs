@@ -322,9 +322,9 @@ impl SimPlan {
         self.faults.store_kinds = selected.chain(forced).copied().collect();
     }
 
-    /// Returns true if the run ends with a rollback that no peer has witnessed. That needs exactly three metadata
+    /// Returns true if the run ends with a rollback that only one guard can detect. That needs exactly three metadata
     /// voters, and a bucket's checker would report the lost entries.
-    pub(super) fn ends_with_unwitnessed_rollback(&self) -> bool {
+    pub(super) fn ends_with_rollback_scenario(&self) -> bool {
         let has_fault = |kind| self.faults.kinds.contains_key(&kind);
         has_fault(FaultKind::DiskSnapshot)
             && self.nodes == 3

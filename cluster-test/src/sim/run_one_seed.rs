@@ -14,7 +14,7 @@ use super::broker_logs_to_trace;
 use super::broker_machine::{BrokerPhase, DATA_DIR, SimBrokerMachine};
 use super::client_machine_tasks::ClientContext;
 use super::encrypted_brokers;
-use super::nemesis::{Nemesis, check_unwitnessed_rollback};
+use super::nemesis::{Nemesis, run_rollback_scenario};
 use super::optional_workloads::unclean_recovery;
 use super::plan::{InitialPartitionState, SimPlan};
 use super::run_phase_signals::RunPhaseSignals;
@@ -154,11 +154,11 @@ impl SimRun {
         if self.world.plan.remote_storage.is_some() {
             self.check_bucket()?;
         }
-        if self.world.plan.ends_with_unwitnessed_rollback()
+        if self.world.plan.ends_with_rollback_scenario()
             && !self.has_violation()
-            && let Err(finding) = check_unwitnessed_rollback(&mut self.world)
+            && let Err(finding) = run_rollback_scenario(&mut self.world)
         {
-            self.signals.report_violation(format!("unwitnessed-rollback: {finding:#}"));
+            self.signals.report_violation(format!("rollback-scenario: {finding:#}"));
         }
         Ok(())
     }

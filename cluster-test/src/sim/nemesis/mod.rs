@@ -10,10 +10,10 @@ mod disk_faults;
 mod disk_helpers;
 mod machine_faults;
 mod network;
+mod rollback_scenarios;
 mod snapshot_rollback;
 mod store_faults;
 mod trigger_point_faults;
-mod unwitnessed_rollbacks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use disk_helpers::{DiskCopyState, DiskImage, SnapshotRollback};
 use engine::runtime::Random;
-pub(super) use unwitnessed_rollbacks::check_unwitnessed_rollback;
+pub(super) use rollback_scenarios::run_rollback_scenario;
 use verify::history::{FaultOutcome, HistoryRecorder};
 
 use super::broker_machine::{BrokerPhase, ExitReason, SimBrokerMachine};

@@ -11,7 +11,7 @@ use super::disk_helpers::{DiskCopyState, DiskImage, SnapshotRollback};
 use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
 
 /// Time within which the victim's heartbeats reach all peers, including a reconnection.
-const WITNESS_DELAY: Duration = Duration::from_millis(2_500);
+pub(super) const WITNESS_DELAY: Duration = Duration::from_millis(2_500);
 /// Time within which the victim must restart and detect the rollback.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
 

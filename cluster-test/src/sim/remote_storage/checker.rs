@@ -210,14 +210,14 @@ impl RemoteLogChecker {
         }
     }
 
-    /// Returns true for the cluster's marker, and for the objects that an existing topic lists or may keep.
+    /// Returns true for the markers, and for the objects that an existing topic lists or may keep.
     pub(super) fn is_needed(&self, name: &str) -> bool {
         match parse_object_name(name) {
             Some((topic_id, segment)) => {
                 (self.listed.contains(&segment) || self.is_unexpired_duplicate(&segment))
                     && !self.deleted_topics.contains(topic_id)
             }
-            None => name.contains("/marker"),
+            None => name.contains("/marker-") || name.contains("/process-marker-"),
         }
     }
 
