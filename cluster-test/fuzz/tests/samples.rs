@@ -12,6 +12,7 @@ fn every_fuzz_target_executes_an_input() {
         env!("CARGO_BIN_EXE_fuzz-remote"),
         env!("CARGO_BIN_EXE_fuzz-resources"),
         env!("CARGO_BIN_EXE_fuzz-schema"),
+        env!("CARGO_BIN_EXE_fuzz-storage"),
     ] {
         let output = Command::new(target).arg(sample).output().unwrap();
         let log = String::from_utf8_lossy(&output.stderr);
