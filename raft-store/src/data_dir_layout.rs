@@ -115,6 +115,19 @@ pub fn parse_group_name(name: &str) -> Option<(u64, u64)> {
     Some((parse_hex(group)?, parse_hex(replica)?))
 }
 
+/// Returns the path of the file in which a quarantined replica keeps the record batches of its Raft entries after its
+/// last flush. `flushed_end` is the log end offset at that flush.
+#[must_use]
+pub fn unflushed_batches_file(replica_dir: &Path, flushed_end: u64) -> PathBuf {
+    replica_dir.join(format!("{flushed_end:020}.unflushed"))
+}
+
+/// Returns the offset in the name of an [`unflushed_batches_file`].
+#[must_use]
+pub fn parse_unflushed_batches_name(name: &str) -> Option<u64> {
+    name.strip_suffix(".unflushed")?.parse().ok()
+}
+
 /// Returns the path of the marker file that records that a replica is retired and must never run again.
 #[must_use]
 pub fn retired_marker(root: &Path, group: u64, replica: u64, topic: Uuid) -> PathBuf {

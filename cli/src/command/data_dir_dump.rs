@@ -6,6 +6,7 @@
 mod raft_storage;
 mod records;
 mod segment_scanner;
+mod unflushed_batches;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -120,6 +121,12 @@ fn lock(disk: &OsDisk, root: &Path, only_records: bool) -> Result<Option<Box<dyn
 
 /// Returns the disk that reads the plaintext of the data directory.
 fn open_disk(root: &Path, keys_file: Option<PathBuf>) -> Result<Arc<dyn Disk>, CommandFailure> {
+    // A quarantine entry uses the keyring of its broker, unless it has its own copy.
+    let needs_keyring = keys_file.is_some()
+        && !data_dir_layout::keyring_files(root).iter().any(|file| OsDisk::new().exists(file));
+    let is_owner =
+        |dir: &&Path| needs_keyring && root.parent() == Some(&data_dir_layout::quarantine_dir(dir));
+    let root = root.ancestors().find(is_owner).unwrap_or(root);
     let keys = keys_file.map(|file| KeySource::File(file).load()).transpose();
     keys.and_then(|keys| read_data_dir(Arc::new(OsDisk::new()), root, keys.as_ref())).map_err(|error| match error {
         EncryptionError::Key(message) => CommandFailure::Api(
@@ -149,7 +156,7 @@ struct DataDirDumper<'a> {
 }
 
 /// Identifies the replica that a directory belongs to.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ReplicaDirectoryId {
     group: u64,
     replica: u64,

@@ -9,12 +9,13 @@ use client::ConsumedRecord;
 use partition_log::PartitionName;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{Offset, PartitionIndex};
+use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 use wire::limits::INFLATED_BYTES_MAX;
-use wire::record::{OwnedRecord, decode_records};
+use wire::record::{BatchHeader, OwnedRecord, decode_records, stamp};
 
 use super::segment_scanner::{SegmentScanner, segment_base};
-use super::{DataDirDumper, local_io_failure};
+use super::unflushed_batches::UnflushedBatches;
+use super::{DataDirDumper, ReplicaDirectoryId, local_io_failure};
 use crate::command::record_format::{format_bytes, record_json};
 use crate::exit_codes::CommandFailure;
 use crate::output::{OutputFormat, sanitize_for_stdout};
@@ -38,7 +39,7 @@ impl DataDirDumper<'_> {
             }
         };
         let partitions = self.partitions(topic)?;
-        let width = partitions.iter().map(|(name, _)| name.topic.len()).fold("TOPIC".len(), usize::max);
+        let width = partitions.iter().map(|(name, ..)| name.topic.len()).fold("TOPIC".len(), usize::max);
         let row = |[topic, partition, offset, time, key, value]: [&str; 6]| {
             format!("{topic:<width$}  {partition:>9} {offset:>12}  {time:<24}  {key:<20}  {value}")
         };
@@ -46,8 +47,9 @@ impl DataDirDumper<'_> {
         if !is_json {
             writeln!(out, "{}", row(["TOPIC", "PARTITION", "OFFSET", "TIME", "KEY", "VALUE"]))?;
         }
-        for (name, dir) in &partitions {
-            self.visit_records(name, dir, &mut |record| {
+        let mut logs = self.unflushed_entries(partitions.iter().map(|(_, owner, _)| owner.group));
+        for (name, owner, dir) in &partitions {
+            self.visit_records(name, dir, self.unflushed_batches(*owner, dir, &mut logs)?, &mut |record| {
                 if is_json {
                     let json = record_json(record, None).to_string();
                     return writeln!(out, "{}", sanitize_for_stdout(&json, terminal_escaping::escape_json));
@@ -64,7 +66,10 @@ impl DataDirDumper<'_> {
 
     /// Returns the selected partitions with their directories, sorted by name. A replica that no broker of
     /// this version has opened yet is named after its Raft group.
-    fn partitions(&self, topic: Option<&str>) -> Result<Vec<(PartitionName, PathBuf)>, CommandFailure> {
+    fn partitions(
+        &self,
+        topic: Option<&str>,
+    ) -> Result<Vec<(PartitionName, ReplicaDirectoryId, PathBuf)>, CommandFailure> {
         let mut partitions = Vec::new();
         for (owner, dir) in self.replica_dirs()? {
             let name = PartitionName::load(&**self.disk, &dir).unwrap_or_else(|| PartitionName {
@@ -72,7 +77,7 @@ impl DataDirDumper<'_> {
                 partition: PartitionIndex(0),
             });
             if topic.is_none_or(|topic| topic == name.topic) {
-                partitions.push((name, dir));
+                partitions.push((name, owner, dir));
             }
         }
         if let Some(topic) = topic.filter(|_| partitions.is_empty()) {
@@ -89,44 +94,61 @@ impl DataDirDumper<'_> {
         &self,
         name: &PartitionName,
         dir: &Path,
+        mut unflushed: UnflushedBatches,
         visit: &mut dyn FnMut(&ConsumedRecord) -> io::Result<()>,
     ) -> Result<(), CommandFailure> {
         let (topic, partition) = (Arc::<str>::from(name.topic.as_str()), name.partition.0);
+        let mut visit_batch = |header: &BatchHeader, batch: &[u8], from: u64| {
+            if header.next_offset().0 <= from || header.is_control() {
+                return Ok(());
+            }
+            let records = decode_records(batch, INFLATED_BYTES_MAX).unwrap_or_else(|error| {
+                let offset = header.base_offset;
+                stderr_messages::warn(&[format!(
+                    "{topic}/{partition}: skipped the batch at offset {offset}: {error}"
+                )]);
+                Vec::new()
+            });
+            records.into_iter().filter(|record| record.offset.0 >= from).try_for_each(|record| {
+                let OwnedRecord { offset: Offset(offset), timestamp_ms, key, value, headers } = record;
+                visit(&ConsumedRecord {
+                    topic: topic.clone(),
+                    partition,
+                    offset,
+                    timestamp_ms,
+                    key,
+                    value,
+                    headers,
+                })
+            })
+        };
         let mut next_offset = 0;
         for (base, _, dir) in self.segments(dir)? {
             let file = partition_log::open_segment(self.disk, &dir, Offset(base))
                 .map_err(|error| local_io_failure(&error))?;
-            let warn =
-                |problem: &str| stderr_messages::warn(&[format!("{}: {problem}", file.path().display())]);
             let mut scan =
                 SegmentScanner::new(file.as_ref(), base).map_err(|error| local_io_failure(&error))?;
             while let Some((_, header)) = scan.next_batch().map_err(|error| local_io_failure(&error))? {
-                if header.next_offset().0 <= next_offset || header.is_control() {
-                    continue;
-                }
-                let records = decode_records(scan.batch(), INFLATED_BYTES_MAX).unwrap_or_else(|error| {
-                    warn(&format!("skipped the batch at offset {}: {error}", header.base_offset));
-                    Vec::new()
-                });
-                for OwnedRecord { offset: Offset(offset), timestamp_ms, key, value, headers } in records {
-                    if offset >= next_offset {
-                        let topic = topic.clone();
-                        visit(&ConsumedRecord {
-                            topic,
-                            partition,
-                            offset,
-                            timestamp_ms,
-                            key,
-                            value,
-                            headers,
-                        })?;
-                    }
-                }
-                next_offset = header.next_offset().0;
+                unflushed.remove_through(&header);
+                visit_batch(&header, scan.batch(), next_offset)?;
+                next_offset = next_offset.max(header.next_offset().0);
             }
             if let Some(corruption) = &scan.corruption {
-                warn(corruption);
+                stderr_messages::warn(&[format!("{}: {corruption}", file.path().display())]);
             }
+        }
+        next_offset = next_offset.max(unflushed.flushed_end);
+        if !unflushed.batches.is_empty() {
+            stderr_messages::warn(&[format!(
+                "{topic}/{partition}: the records from offset {next_offset} on come from the write-ahead log. Their \
+                 offsets are estimates, and they can include retries and writes that were never acknowledged"
+            )]);
+        }
+        for (header, batch) in unflushed.batches {
+            let (header, mut batch) = (BatchHeader { base_offset: next_offset, ..header }, batch.to_vec());
+            stamp(&mut batch, Offset(next_offset), LeaderEpoch(0));
+            visit_batch(&header, &batch, next_offset)?;
+            next_offset = header.next_offset().0;
         }
         Ok(())
     }
@@ -151,8 +173,8 @@ impl DataDirDumper<'_> {
 mod tests {
     use disk::{Disk, OsDisk};
     use raft_store::data_dir_layout;
-    use wire::ids::{LeaderEpoch, ProducerId};
-    use wire::record::{Compression, RecordBatchBuilder, marker, stamp};
+    use wire::ids::ProducerId;
+    use wire::record::{Compression, RecordBatchBuilder, marker};
 
     use super::*;
 
@@ -188,14 +210,14 @@ mod tests {
         }
         let dump =
             DataDirDumper { disk: &disk, root: root.path(), full: false, group: None, rows: Vec::new() };
-        let [(name, dir)] = &dump.partitions(None).unwrap()[..] else { panic!("expected one partition") };
+        let [(name, _, dir)] = &dump.partitions(None).unwrap()[..] else { panic!("expected one partition") };
         assert_eq!(name.topic, "(group 17)");
         let mut printed = Vec::new();
         let mut collect = |record: &ConsumedRecord| {
             printed.push(format!("{}={}", record.offset, format_bytes(record.value.as_ref())));
             Ok(())
         };
-        dump.visit_records(name, dir, &mut collect).unwrap();
+        dump.visit_records(name, dir, UnflushedBatches::default(), &mut collect).unwrap();
         assert_eq!(printed, ["0=a", "1=b", "2=c", "9=d"]);
     }
 }
