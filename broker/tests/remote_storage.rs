@@ -72,8 +72,10 @@ async fn wait_for_local_start(broker: &TestBroker, offset: i64) {
     poll_until(async || list_offset(broker, 0, false, EARLIEST_LOCAL).await, |start| *start == offset).await;
 }
 
+/// Omits the process markers, which a probe can write at any time.
 async fn object_names(store: &MemoryStore) -> Vec<String> {
-    store.list_files(String::new()).await.unwrap().into_iter().map(|file| file.name).collect()
+    let names = store.list_files(String::new()).await.unwrap().into_iter().map(|file| file.name);
+    names.filter(|name| !name.contains("/process-marker-")).collect()
 }
 
 #[track_caller]
@@ -207,7 +209,8 @@ async fn read_only_broker_neither_uploads_nor_deletes() {
     broker.stop().await;
 
     machine.config.remote_storage.read_only = true;
-    let (names, broker) = (object_names(&store).await, machine.start("s3://a", &store).await);
+    let (names, puts) = (object_names(&store).await, store.count("put"));
+    let broker = machine.start("s3://a", &store).await;
     assert_eq!(call(http(&broker), "DELETE /api/v1/topics/t", "", "").await.0, 200);
     broker.topic("t", 1).await;
     assert_eq!(enable(&broker).await["config"]["remote_storage_enable"], "true");
@@ -215,7 +218,7 @@ async fn read_only_broker_neither_uploads_nor_deletes() {
     // An upload and a purge become due several times during these probes.
     let probes = store.count("get") + 16;
     poll_until(async || store.count("get"), |count| *count >= probes).await;
-    assert_eq!(object_names(&store).await, names);
+    assert_eq!((object_names(&store).await, store.count("put")), (names, puts));
     broker.stop().await;
 }
 

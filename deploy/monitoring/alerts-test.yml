@@ -35,6 +35,7 @@ tests:
       - { series: 'altair_remote_unavailable{cluster="shop", instance="a"}', values: "0x29 1x121" }
       - { series: 'altair_remote_stalled_partitions{cluster="shop", instance="a"}', values: "0x29 1x121" }
       - { series: 'altair_remote_unreadable_partitions{cluster="shop", instance="a"}', values: "0x29 1x121" }
+      - { series: 'altair_remote_shared{cluster="shop", instance="a"}', values: "0x29 1x121" }
       - { series: 'altair_remote_quarantined_partitions{cluster="shop", instance="a"}', values: "0x29 1x121" }
     alert_rule_test:
       - { eval_time: 30m, alertname: AltairPartitionsLeaderless }
@@ -242,6 +243,15 @@ tests:
           - exp_labels: { cluster: shop, severity: warning }
             exp_annotations:
               summary: Remote storage has records that the cluster lacks, so no objects are deleted
+              runbook: docs/troubleshooting.md#remote-storage-fails
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairRemoteStorageShared }
+      - eval_time: 2h
+        alertname: AltairRemoteStorageShared
+        exp_alerts:
+          - exp_labels: { cluster: shop, severity: warning }
+            exp_annotations:
+              summary: A copy of the cluster has used the same objects, so none are deleted
               runbook: docs/troubleshooting.md#remote-storage-fails
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairRemoteObjectUnreadable }

@@ -204,3 +204,11 @@ groups:
           summary: Remote storage has records that the cluster lacks, so no objects are deleted
           runbook: docs/troubleshooting.md#remote-storage-fails
           explain: altair-cli explain
+      - alert: AltairRemoteStorageShared
+        expr: max by (cluster) (altair_remote_shared) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A copy of the cluster has used the same objects, so none are deleted
+          runbook: docs/troubleshooting.md#remote-storage-fails
+          explain: altair-cli explain

@@ -84,10 +84,10 @@ async fn wait_for_report(broker: &TestBroker, is_reported: bool) {
     .await;
 }
 
-/// Cleanups and purges become due several times during these probes.
+/// Cleanups and purges become due several times during these probes, which outlast the wait for a running copy.
 async fn assert_nothing_is_removed(store: &MemoryStore) {
-    let probes = store.count("get") + 6;
-    poll_until(async || store.count("get"), |count| *count >= probes).await;
+    let target_gets = store.count("get") + 24;
+    poll_until(async || store.count("get"), |count| *count >= target_gets).await;
     assert_eq!(store.count("remove"), 0);
 }
 
@@ -122,6 +122,35 @@ async fn copy_deletes_nothing_although_its_log_grows_expires_and_is_purged() {
     wait_for_report(&broker, false).await;
     assert_eq!(rest_values(&broker, "from=earliest").await, "a b");
     assert_eq!(call(http(&broker), &format!("GET {SEGMENTS}/{}/messages", ids[0]), "", "").await.0, 400);
+    update(&broker, json!({ "retention_ms": "1000" })).await;
+    poll_until(async || object_names(&store).await, |names| names.len() == 1).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn copy_that_purges_a_topic_deletes_nothing_of_an_idle_original() {
+    let (original, mut copy, store) = original_and_copy().await;
+    copy.config.peer.addr = test_support::free_address();
+    let (first, second) = (original.start(URL, &store).await, copy.start(URL, &store).await);
+    assert_eq!(call(http(&second), "DELETE /api/v1/topics/t", "", "").await.0, 200);
+    assert_nothing_is_removed(&store).await;
+    for broker in [&first, &second] {
+        poll_until(async || broker.get("/health").await.1, |health| health.contains("a copy of")).await;
+        assert_mentions(&get(http(broker), "/api/v1/explain/cluster").await.1, "remote-storage-shared");
+    }
+    assert!(first.get("/metrics").await.1.contains("altair_remote_shared 1"));
+    first.stop().await;
+    second.stop().await;
+    // This process never sees the original, like a broker whose counterpart is down.
+    let second = copy.start(URL, &store).await;
+    assert_nothing_is_removed(&store).await;
+    second.stop().await;
+
+    let broker = original.start(URL, &store).await;
+    poll_until(async || broker.get("/health").await.1, |health| health.contains("a copy of")).await;
+    assert_eq!(rest_values(&broker, "from=earliest").await, "a");
+    let mark = object_names(&store).await.into_iter().find(|name| name.ends_with("/running-copy"));
+    store.remove(mark.unwrap()).await.unwrap();
     update(&broker, json!({ "retention_ms": "1000" })).await;
     poll_until(async || object_names(&store).await, |names| names.len() == 1).await;
     broker.stop().await;

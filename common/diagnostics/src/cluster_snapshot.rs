@@ -152,6 +152,8 @@ facts! {
         remote_storage_problem: Option<String>,
         /// The number of partitions for which the broker sees quarantined segments in remote storage.
         quarantined_remote_partitions: u64,
+        /// Whether the broker sees that a copy of the cluster has used the same remote storage.
+        shares_remote_storage: bool,
         /// Bytes produced to the broker during the last minute.
         bytes_in: Option<u64>,
         /// The number of replicas that the broker hosts and its limit, if it is near or above that limit.

@@ -603,6 +603,12 @@
       "1": { quarantined_remote_partitions: 2 }
       "2": { quarantined_remote_partitions: 1 }
 
+- explain: cluster
+  expect: remote-storage-shared
+  says: [copy of the cluster]
+  facts:
+    brokers: { 2: { shares_remote_storage: true } }
+
 - explain: group replay
   expect: remote-object-unreadable
   says: [a/index is missing]

@@ -14,6 +14,7 @@ pub(crate) struct RemoteStorageMetrics {
     pub(crate) cache_bytes: Gauge,
     unavailable: Gauge,
     quarantined_partitions: Gauge,
+    shared: Gauge,
     pub(crate) stalled_partitions: Gauge,
     pub(crate) unreadable_partitions: Gauge,
     read_bytes: Counter,
@@ -59,6 +60,7 @@ impl RemoteStorageMetrics {
                 "Partitions of the cluster that have quarantined segments in remote storage",
                 &self.quarantined_partitions,
             ),
+            ("altair_remote_shared", "1 if a copy of the cluster has used the same objects", &self.shared),
         ];
         for (name, help, gauge) in gauges {
             registry.register(name, help, gauge.clone());
@@ -76,6 +78,7 @@ impl RemoteStorageMetrics {
     pub(crate) fn set_status(&self, status: &RemoteStorageStatus) {
         self.unavailable.set(status.problem.is_some().into());
         self.quarantined_partitions.set(i64::try_from(status.quarantined_partitions).unwrap_or(i64::MAX));
+        self.shared.set(status.is_shared.into());
         self.read_bytes.inner().fetch_max(status.read_bytes_total, Ordering::Relaxed);
         self.uploaded_bytes.inner().fetch_max(status.uploaded_bytes_total, Ordering::Relaxed);
         self.errors.inner().fetch_max(status.errors_total, Ordering::Relaxed);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engine::metadata::feature_level;
 use engine::partition::RemoteSegmentId;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -96,7 +97,12 @@ impl TopicLayer {
     ) -> BoxFuture<'_, Result<bool, ApiError>> {
         let admitted = self.access.admit(context, Operation::DiscardQuarantinedSegment, &[CLUSTER_RESOURCE]);
         let admitted = admitted.map(|audit| audit.with_resources(&self.access, [id.clone()]));
+        let deadline = context.deadline;
         self.access.run_admitted(admitted, async move {
+            let message = "segments cannot be discarded until the cluster upgrade is finalized";
+            self.access
+                .require_feature_level(feature_level::REMOTE_COPY_DETECTION, message, deadline)
+                .await?;
             let (segment, image) = (parse_id(&id)?, self.access.deps().metadata.image());
             let partition = image.partition(segment.partition.topic, segment.partition.partition);
             match partition.and_then(|partition| partition.leader_broker()) {

@@ -133,6 +133,8 @@ features! {
     LOST_DATA_DETECTION = crate::raft::LOST_DATA_DETECTION_LEVEL, "a broker detects missing, truncated and outdated files before it votes";
     /// Adds [`Command::Fenced`] and [`crate::queue::AckChange::Copy`].
     MIRROR_FENCING = 14, "a delayed write of a mirror has no effect after a switchover or failover";
+    /// Remote storage gets quarantine marks and process markers.
+    REMOTE_COPY_DETECTION = 14, "copies of a cluster that share remote storage do not delete each other's objects";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -96,6 +96,7 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
         .merge(slow_requests::diagnose_all(facts));
     findings.causes.extend(tiered_storage::broker_cause(facts, &facts.brokers.keys().copied().collect()));
     findings.causes.extend(tiered_storage::quarantine_cause(facts));
+    findings.causes.extend(tiered_storage::shared_storage_cause(facts));
     // A cause that stops one group or queue only counts as slowing the cluster.
     let top_cause_of = |subject: String, subject_findings: RuleFindings| {
         // An outage is reported once for the whole cluster.

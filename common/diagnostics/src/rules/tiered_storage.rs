@@ -34,6 +34,15 @@ pub(super) fn quarantine_cause(facts: &Facts) -> Option<Cause> {
     Some(Cause::new(Code::RemoteSegmentsQuarantined, text).effects(effects.map(str::to_owned).to_vec()))
 }
 
+/// Returns a cause if any broker sees the mark of a running copy.
+pub(super) fn shared_storage_cause(facts: &Facts) -> Option<Cause> {
+    facts.brokers.values().find(|broker| broker.shares_remote_storage)?;
+    let text = "a copy of the cluster has used the same remote storage".to_owned();
+    let effect =
+        "no objects are deleted until you stop one cluster and delete the object quarantine/running-copy";
+    Some(Cause::new(Code::RemoteStorageShared, text).effects(vec![effect.to_owned()]))
+}
+
 /// Returns the causes of failed uploads and reads in the selected partitions, which keep serving local records.
 pub(super) fn partition_causes(facts: &Facts, is_selected: &dyn Fn(&str) -> bool) -> Vec<Cause> {
     let uploads = [

@@ -17,7 +17,7 @@
 //!
 //! These steps show only that this partition does not need the upload. To protect the records of a copy of the
 //! cluster, and those that a recovery has lost (I17), the leader lists the partition before each deletion, has
-//! `unknown_segments` classify what it finds, and deletes nothing while the `quarantine` holds a segment.
+//! `unknown_segments` classify what it finds, and deletes only if the `deletion_guard` allows it.
 //!
 //! Listing a long history takes many requests. Otherwise the leader therefore lists the partition only when its
 //! term begins, once more after PUTs that timed out have had time to arrive, when the topic is deleted, and daily.
@@ -172,7 +172,7 @@ impl ObjectCleanup<'_> {
         }
         let permit = leader.limits.cleanup_requests.acquire().await;
         let access = leader.remote.for_writing().await?;
-        if leader.remote.check_quarantine(&access).await? {
+        if !leader.remote.may_delete(&access).await? {
             return Ok(());
         }
         drop(permit);

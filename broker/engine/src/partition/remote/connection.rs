@@ -4,6 +4,7 @@
 //! cluster's marker object. A wrong bucket, an unshared directory or a missing mount therefore receives no records.
 //! Reads verify checksums instead, so they continue while the cluster moves to another URL.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::process_marker::ProcessMarker;
 use crate::config::RemoteStorageConfig;
 use crate::metadata::Metadata;
 use crate::metadata::command::Command;
@@ -41,6 +43,9 @@ pub struct RemoteStorage {
     /// The number of keys in the metadata when they were last parsed, and the result.
     parsed_keys: Mutex<(usize, Option<RootKeys>)>,
     pub(super) status: Mutex<RemoteStorageStatus>,
+    pub(super) process_marker: ProcessMarker,
+    /// The object names of the quarantine marks that are not in the store yet.
+    pub(super) unstored_marks: Mutex<BTreeSet<String>>,
 }
 
 /// What is needed to read or write the cluster's objects.
@@ -61,6 +66,8 @@ pub struct RemoteStorageStatus {
     pub problem: Option<String>,
     /// Number of partitions in the cluster that have quarantined segments.
     pub quarantined_partitions: u64,
+    /// True if a broker has detected a running copy of the cluster that uses the same objects.
+    pub is_shared: bool,
     /// Number of errors.
     pub errors_total: u64,
     /// Number of bytes downloaded.
@@ -84,6 +91,8 @@ impl RemoteStorage {
             reader: OnceLock::new(),
             parsed_keys: Mutex::default(),
             status: Mutex::default(),
+            process_marker: ProcessMarker::default(),
+            unstored_marks: Mutex::default(),
             config,
         })
     }
@@ -308,9 +317,9 @@ impl RemoteStorage {
 
     async fn probe(&self) -> Result<(), ApiError> {
         if self.metadata.image().remote_location_in_use().is_some() {
-            self.verify().await?;
+            self.claim_process_marker(&self.verify().await?).await?;
         }
-        self.check_quarantine(&self.for_reading()?).await.map(drop)
+        self.sync_quarantine(&self.for_reading()?).await
     }
 }
 

@@ -2,8 +2,10 @@
 
 mod cleanup;
 pub(crate) mod connection;
+mod deletion_guard;
 mod leader_context;
 pub(crate) mod leader_tasks;
+mod process_marker;
 pub(crate) mod purged_topics;
 pub(crate) mod quarantine;
 pub(crate) mod read_failure;

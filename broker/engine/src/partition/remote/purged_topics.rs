@@ -65,11 +65,12 @@ async fn sweep(remote: &RemoteStorage, next_scan: &mut Instant) -> Result<Vec<To
     let (RemoteAccess { store, cluster, .. }, timeout) = (access.clone(), tuning.request_timeout);
     let existing = remote.request(store.list_dirs(cluster.to_string())).await?;
     let has_objects = state.purged_topics.iter().any(|topic| existing.contains(&topic.to_string()));
-    if is_scan_due || (has_objects && !remote.is_deletion_suspended()) {
+    let is_suspended = remote.is_deletion_suspended();
+    if is_scan_due || (has_objects && !is_suspended) {
         remote.quarantine_unknown_partitions(&access).await?;
         *next_scan = Instant::now() + tuning.cleanup_interval;
     }
-    if has_objects && remote.check_quarantine(&access).await? {
+    if has_objects && (is_suspended || !remote.may_delete(&access).await?) {
         return Ok(empty);
     }
     for &topic in &state.purged_topics {

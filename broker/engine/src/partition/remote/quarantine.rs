@@ -3,17 +3,18 @@
 //!
 //! A segment stays in place, because another cluster may be reading it. The object
 //! `<cluster id>/quarantine/<topic id>_<partition>/<segment>` marks it, so the mark outlives leaders, restores and
-//! the topic, and every cluster that shares the store sees it.
+//! the topic, and every cluster that shares the store sees it. Below feature level 14, a mark exists only in the
+//! memory of the broker that found the segment.
 //!
-//! **Invariant:** while any mark exists, brokers delete no object automatically. The other cluster may also need the
+//! **Invariant:** while a broker sees any mark, it deletes no object automatically. The other cluster may also need the
 //! segments that both have in common. Only an operator removes a mark.
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use disk::locked;
-use mutant::Mutant;
 use remote_log::{SegmentName, decrypt_object, is_segment_object, partition_dir, topic_dir};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -21,9 +22,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId, TopicIdPartition};
 
 use super::connection::{RemoteAccess, RemoteStorage, unavailable, with_timeout};
+use crate::metadata::feature_level;
 use crate::partition::replica::Replica;
 
-const MARK_CONTENT: &[u8] = b"This remote segment is quarantined. See docs/tiered-storage.md.\n";
+const MARK_CONTENT: &[u8] =
+    b"This object stops the deletion of remote segments. See docs/tiered-storage.md.\n";
 
 /// Identifies a remote segment within the cluster. Its text form is `<topic id>_<partition>_<segment>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,9 +38,9 @@ pub struct RemoteSegmentId {
 }
 
 impl RemoteSegmentId {
-    /// Parses the name of a mark, relative to the quarantine's directory.
+    /// Parses the object name of a mark.
     fn from_mark(name: &str) -> Option<Self> {
-        Self::parse(&name.replace('/', "_"))
+        Self::parse(&name.split_once("/quarantine/")?.1.replace('/', "_"))
     }
 
     /// Parses the text form.
@@ -65,32 +68,65 @@ impl RemoteAccess {
         format!("{}/quarantine", self.cluster)
     }
 
+    /// Returns the name of the mark which says that two clusters have used the store at the same time.
+    pub(super) fn running_copy_mark(&self) -> String {
+        format!("{}/running-copy", self.quarantine_dir())
+    }
+
     fn mark(&self, RemoteSegmentId { partition, name }: RemoteSegmentId) -> String {
         format!("{}/{}_{}/{name}", self.quarantine_dir(), partition.topic, partition.partition)
     }
 }
 
 impl RemoteStorage {
-    /// Updates the status from the store. Returns true if a quarantined segment forbids deletions.
-    pub(super) async fn check_quarantine(&self, access: &RemoteAccess) -> Result<bool, ApiError> {
-        let listing = access.store.list_files(access.quarantine_dir());
-        let listing = with_timeout(self.env.remote_tuning.probe_interval, listing).await;
-        let marks = listing.map_err(unavailable)?;
-        let segments = marks.iter().filter_map(|mark| RemoteSegmentId::from_mark(&mark.name));
-        let partitions = segments.map(|id| id.partition).collect::<BTreeSet<_>>().len() as u64;
-        let previous = std::mem::replace(&mut locked(&self.status).quarantined_partitions, partitions);
-        if previous == 0 && partitions > 0 {
-            tracing::warn!(partitions, "remote storage has quarantined segments, so no objects are deleted");
+    /// Updates the status from the marks, and stores this broker's pending marks.
+    pub(super) async fn sync_quarantine(&self, access: &RemoteAccess) -> Result<(), ApiError> {
+        let marks = self.list_marks(access, self.env.remote_tuning.probe_interval).await?;
+        self.update_status(access, &marks);
+        if self.may_store_marks() {
+            let pending = locked(&self.unstored_marks).clone();
+            for mark in pending {
+                self.request(access.store.put(mark.clone(), Bytes::from_static(MARK_CONTENT))).await?;
+                self.request(access.store.get(mark.clone())).await?;
+                locked(&self.unstored_marks).remove(&mark);
+            }
         }
-        Ok(partitions > 0 && !mutant::is_active(Mutant::QuarantineIgnored))
+        Ok(())
     }
 
-    /// Returns true if the latest check found a quarantined segment.
-    pub(super) fn is_deletion_suspended(&self) -> bool {
-        locked(&self.status).quarantined_partitions > 0 && !mutant::is_active(Mutant::QuarantineIgnored)
+    fn update_status(&self, access: &RemoteAccess, marks: &BTreeSet<String>) {
+        let segments = marks.iter().filter_map(|mark| RemoteSegmentId::from_mark(mark));
+        let partitions = segments.map(|id| id.partition).collect::<BTreeSet<_>>().len() as u64;
+        let (mut status, mark) = (locked(&self.status), access.running_copy_mark());
+        if std::mem::replace(&mut status.quarantined_partitions, partitions) == 0 && partitions > 0 {
+            tracing::warn!(partitions, "remote storage has quarantined segments, so no objects are deleted");
+        }
+        if !std::mem::replace(&mut status.is_shared, marks.contains(&mark)) && status.is_shared {
+            tracing::warn!(mark, "a copy of the cluster has used the same objects, so none are deleted");
+        }
+    }
+
+    pub(super) fn may_store_marks(&self) -> bool {
+        self.metadata.image().feature_level >= feature_level::REMOTE_COPY_DETECTION
+    }
+
+    /// Returns the object names of the stored marks and of this broker's pending marks.
+    async fn list_marks(
+        &self,
+        access: &RemoteAccess,
+        timeout: Duration,
+    ) -> Result<BTreeSet<String>, ApiError> {
+        let (dir, mut marks) = (access.quarantine_dir(), locked(&self.unstored_marks).clone());
+        let stored =
+            with_timeout(timeout, access.store.list_files(dir.clone())).await.map_err(unavailable)?;
+        marks.extend(stored.iter().map(|mark| format!("{dir}/{}", mark.name)));
+        Ok(marks)
     }
 
     async fn is_quarantined(&self, access: &RemoteAccess, id: RemoteSegmentId) -> Result<bool, ApiError> {
+        if locked(&self.unstored_marks).contains(&access.mark(id)) {
+            return Ok(true);
+        }
         self.request(async {
             match access.store.get(access.mark(id)).await {
                 Err(object_storage::StoreError::Missing(_)) => Ok(false),
@@ -100,7 +136,7 @@ impl RemoteStorage {
         .await
     }
 
-    /// Marks a segment, and checks that the mark is stored.
+    /// Marks a segment.
     pub(super) async fn quarantine(
         &self,
         access: &RemoteAccess,
@@ -108,10 +144,9 @@ impl RemoteStorage {
         reason: &str,
     ) -> Result<(), ApiError> {
         if !self.is_quarantined(access, id).await? {
-            self.request(access.store.put(access.mark(id), Bytes::from_static(MARK_CONTENT))).await?;
+            locked(&self.unstored_marks).insert(access.mark(id));
             tracing::warn!(segment = %id, reason, "quarantined a remote segment");
-            self.request(access.store.get(access.mark(id))).await?;
-            self.check_quarantine(access).await?;
+            self.sync_quarantine(access).await?;
         }
         Ok(())
     }
@@ -177,14 +212,15 @@ impl RemoteStorage {
     /// `RemoteStorageUnavailable`.
     pub async fn quarantined_segments(&self) -> Result<Vec<RemoteSegmentId>, ApiError> {
         let Ok(access) = self.for_reading() else { return Ok(Vec::new()) };
-        let marks = self.request(access.store.list_files(access.quarantine_dir())).await?;
-        Ok(marks.iter().filter_map(|mark| RemoteSegmentId::from_mark(&mark.name)).collect())
+        let marks = self.list_marks(&access, self.env.remote_tuning.request_timeout).await?;
+        Ok(marks.iter().filter_map(|mark| RemoteSegmentId::from_mark(mark)).collect())
     }
 
     async fn require_quarantined(&self, id: RemoteSegmentId) -> Result<RemoteAccess, ApiError> {
         match self.for_reading() {
             Ok(access) if self.is_quarantined(&access, id).await? => Ok(access),
-            _ => Err(ApiError::new(ErrorCode::InvalidRequest, format!("segment {id} is not quarantined"))),
+            _ => Err(ApiError::new(ErrorCode::InvalidRequest, format!("segment {id} is not quarantined"))
+                .hint("use an ID from the list of quarantined segments")),
         }
     }
 
@@ -233,9 +269,10 @@ impl RemoteStorage {
                 self.request(access.store.remove(object)).await?;
             }
         }
+        locked(&self.unstored_marks).remove(&access.mark(id));
         self.request(access.store.remove(access.mark(id))).await?;
         tracing::info!(segment = %id, deleted = !is_listed, "an operator removed a segment from the quarantine");
-        self.check_quarantine(&access).await?;
+        self.sync_quarantine(&access).await?;
         Ok(!is_listed)
     }
 }

@@ -52,6 +52,8 @@ pub(super) struct TestBrokerSpec {
     pub(super) net: Arc<dyn Net>,
     /// Bytes of the disk to keep free, at most half of it.
     pub(super) reserve: u64,
+    /// The highest feature level that the broker announces.
+    pub(super) feature_level: u32,
 }
 
 pub(super) struct TestBroker {
@@ -84,7 +86,7 @@ fn load_node_identity(env: &Env, root: &Path, id: u32) -> NodeIdentity {
     NodeIdentity::record_start(found, disk, root, id, || env.random.u64()).unwrap()
 }
 
-fn local_identity(node: &NodeIdentity, addr: String) -> LocalIdentity {
+fn local_identity(node: &NodeIdentity, addr: String, feature_level: u32) -> LocalIdentity {
     LocalIdentity {
         broker_id: BrokerId(node.broker_id),
         directory_id: node.incarnation,
@@ -96,7 +98,7 @@ fn local_identity(node: &NodeIdentity, addr: String) -> LocalIdentity {
         peer_addr: addr,
         rack: String::new(),
         version: "0".into(),
-        feature_level: crate::metadata::feature_level::NEWEST,
+        feature_level,
         cluster_name: "altair".into(),
         incarnations: node.starts.clone(),
         low_on_disk: false,
@@ -141,7 +143,7 @@ pub(super) async fn start_with_store(
         })
         .unwrap();
     let thread = drive_in_thread(writer).unwrap();
-    let identity = local_identity(&node, addr);
+    let identity = local_identity(&node, addr, spec.feature_level);
     let (identity_sender, identity) = watch::channel(Arc::new(identity));
     let wal_budget = wal.budget().clone();
     let groups = RaftGroups::start(&env, wal.clone(), identity, listener, PeerHeartbeatConfig::default());
@@ -262,6 +264,7 @@ pub(super) fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<TestBrokerS
             root: PathBuf::from(format!("/b{id}")),
             net: Arc::new(TcpNet),
             reserve: 0,
+            feature_level: crate::metadata::feature_level::NEWEST,
         })
         .collect()
 }

@@ -48,6 +48,7 @@ async fn start_single_broker(disk: &FaultyDisk) -> TestBroker {
         root: PathBuf::from("/data"),
         net: Arc::new(TcpNet),
         reserve: 0,
+        feature_level: crate::metadata::feature_level::NEWEST,
     };
     let broker = start(&spec).await;
     broker.wait_joined().await;

@@ -11,6 +11,7 @@ use super::harness::start_with_store;
 use super::scripted_store::{RequestFault, ScriptedStore};
 use super::*;
 use crate::metadata::command::ChangeTopic;
+use crate::metadata::feature_level;
 use crate::metadata::topic::attributes::TopicAttributesChange;
 use crate::metadata::topic::config::parse_setting;
 use crate::partition::{Replica, UploadStatus};
@@ -33,8 +34,18 @@ struct UploadTestCluster {
 
 impl UploadTestCluster {
     async fn start(size: u32, request_timeout: Duration, cleanup_interval: Duration) -> Self {
+        Self::start_at_level(feature_level::NEWEST, size, request_timeout, cleanup_interval).await
+    }
+
+    async fn start_at_level(
+        level: u32,
+        size: u32,
+        request_timeout: Duration,
+        cleanup_interval: Duration,
+    ) -> Self {
         let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
         specs.retain(|spec| spec.id <= size);
+        specs.iter_mut().for_each(|spec| spec.feature_level = level);
         if size == 1 {
             specs[0].seeds.clear();
         }
@@ -44,6 +55,7 @@ impl UploadTestCluster {
             request_timeout,
             cleanup_interval,
             upload_check_interval,
+            probe_interval: Duration::from_secs(1),
             upload_grace_period: Duration::ZERO,
             ..Default::default()
         };
@@ -327,5 +339,29 @@ async fn unknown_upload_that_completes_before_its_deletion_is_kept_until_it_expi
     assert_eq!(store.files(&running.dir(dir)).len(), 2);
     replica.delete_before(Some(Offset(1)), test_deadline()).await.unwrap();
     cluster.wait_until_deleted(running).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quarantine_mark_is_stored_only_after_the_upgrade_is_finalized() {
+    let level = feature_level::REMOTE_COPY_DETECTION;
+    let mut cluster = UploadTestCluster::start_at_level(level - 1, 1, NEVER, NEVER).await;
+    let lost = SegmentName { base: Offset(50), next: Offset(60), upload_id: 1 };
+    cluster.store.insert(lost.index_object(&cluster.dir));
+    let objects = cluster.store.files("");
+    cluster.set_tiered(true).await;
+    cluster.brokers.remove(0).stop().await;
+    cluster.specs[0].feature_level = level;
+    cluster
+        .brokers
+        .push(start_with_store(&cluster.specs[0], Some(cluster.store.clone()), cluster.tuning).await);
+
+    let remote = cluster.brokers[0].partitions.remote_storage();
+    wait_until("the segment is reported", || remote.status().quarantined_partitions == 1).await;
+    assert_eq!(remote.quarantined_segments().await.unwrap()[0].name, lost);
+    assert_eq!(cluster.store.files(""), objects);
+    cluster.brokers[0].metadata.propose(Command::RaiseLevel { level }, TEST_TIMEOUT).await.unwrap();
+    let has_mark = || cluster.store.files("").iter().any(|name| name.contains("/quarantine/"));
+    wait_until("the mark is stored", has_mark).await;
     cluster.stop().await;
 }

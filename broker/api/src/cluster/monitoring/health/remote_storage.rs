@@ -26,6 +26,10 @@ pub(super) fn remote_storage_health(report: &TieringReport, is_secured: bool) ->
             .then(|| "a partition has too many remote segments".to_owned()),
         (report.storage.quarantined_partitions > 0)
             .then(|| "segments are quarantined, so no objects are deleted".to_owned()),
+        report
+            .storage
+            .is_shared
+            .then(|| "a copy of the cluster has used the same objects, so none are deleted".to_owned()),
     ];
     let message = messages.into_iter().flatten().collect::<Vec<_>>().join("; ");
     let details = json!({
