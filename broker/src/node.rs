@@ -507,7 +507,7 @@ fn lock_data_dir(
             let message = format!(
                 "{} has a write-ahead log but no meta.properties, which identifies the broker. Restore \
                  meta.properties. Alternatively, if other brokers hold replicas of all of this broker's \
-                 data, empty the directory so that this broker replicates the data again",
+                 data, move its contents aside so that this broker replicates the data again",
                 root.display()
             );
             return Err(BrokerStartError::new(Some(ErrorCode::InvalidDataDirectory), message));

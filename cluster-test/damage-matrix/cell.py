@@ -2,10 +2,12 @@
 
 import copy
 import re
+import signal
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from damage import DIRECTORY
@@ -120,10 +122,20 @@ def check_conflict(cluster: Cluster, workload: Workload, intact: int) -> None:
         eventually(lambda: require(intact not in cluster.running(), "the intact broker keeps running"))
     assert "conflict" in cluster.log(intact), "the intact broker logs no conflict"
     eventually(lambda: require("conflict" in cluster.problems(BEHIND), "health reports no conflict"))
+    assert "conflict" in str(cluster.send(BEHIND, "cluster/health")), "the cluster's health has no conflict"
+    # A restarted broker has forgotten the conflict, and must learn of it from its peer.
+    cluster.stop(signal.SIGKILL, FOLLOWER)
+    cluster.start(FOLLOWER)
+    explain = partial(cluster.send, FOLLOWER, "explain/cluster")
+    eventually(lambda: require("log-conflict" in str(explain()), "explain reports no conflict"))
+    # A quarantine entry has no keyring of its own.
+    data_dir = cluster.directory / str(intact)
+    entry = data_dir / "lost+quarantine" / "old-copy"
+    entry.mkdir(parents=True)
+    for name in ("wal", "checkpoint", "groups", "meta.properties"):
+        (data_dir / name).rename(entry / name)
     keys = [f"--keys-file={cluster.keys_file}"] if cluster.keys_file.exists() else []
-    dump = cluster.run(
-        "cli", "log", "dump", cluster.directory / str(intact), "--records", "--output=ndjson", *keys
-    )
+    dump = cluster.run("cli", "log", "dump", entry, "--records", "--output=ndjson", *keys)
     # Most records of `tiered` are in remote storage.
     for topic in workload.records.keys() - {"tiered"}:
         lost = [offset for offset, value in workload.records[topic].items() if f'"{value}"' not in dump]

@@ -17,10 +17,9 @@ const MAX_REASON_BYTES: usize = 4096;
 pub(super) fn write(disk: &dyn Disk, root: &Path, reason: &str) -> Result<(), DiskError> {
     let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
     let file = disk.open(&data_dir_layout::conflict_marker(root), options)?;
-    // An empty marker has the same effect, and fits on a full disk.
     disk.sync_dir(root)?;
-    file.write_at(reason.as_bytes(), 0)?;
-    file.sync_data()
+    // An empty marker has the same effect, and fits on a full disk.
+    if file.write_at(reason.as_bytes(), 0).is_ok() { file.sync_data() } else { Ok(()) }
 }
 
 /// Fails with the recorded reason if the data directory has a conflict marker.
@@ -33,6 +32,9 @@ pub(super) fn ensure_no_conflict(disk: &dyn Disk, root: &Path) -> Result<(), Wal
     let mut reason = vec![0; MAX_REASON_BYTES];
     let len = file.read_at(&mut reason, 0)?;
     reason.truncate(len);
+    if reason.is_empty() {
+        reason.extend(b"do not erase this data directory. See \"Resolve a conflict\" in docs/durability.md");
+    }
     Err(WalError::Conflict {
         marker,
         reason: String::from_utf8_lossy(&reason).replace(char::is_control, " "),

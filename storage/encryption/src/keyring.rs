@@ -131,7 +131,7 @@ impl Keyring {
             [KeyringCopyError::Unusable(first), KeyringCopyError::Unusable(second)] => {
                 EncryptionError::Key(format!(
                     "both copies of the keyring are unusable ({first}; {second}): restore one of them, or, if other \
-                 brokers hold replicas of all its data, empty {root} so that this broker replicates the data again"
+                 brokers hold replicas of all its data, move the contents of {root} aside so that this broker replicates the data again"
                 ))
             }
         })

@@ -106,7 +106,8 @@ impl Api {
             }
             tokio::time::sleep(RETRY_BACKOFF).await;
         };
-        let mut reasons = Vec::new();
+        let mut reasons =
+            Vec::from_iter(self.conflict_reason().map(|reason| (HealthLevel::Unhealthy, reason)));
         if !is_confirmed {
             let cause = quorum
                 .describe_problem()
@@ -158,6 +159,25 @@ impl Api {
             time_ms: self.access.now_ms(),
             stale_for: (!is_confirmed).then(|| quorum.lost_for.unwrap_or_default()),
         }
+    }
+
+    /// Returns the brokers of the cluster that have committed entries which their leader lacks.
+    pub(crate) fn conflicting_brokers(&self) -> BTreeSet<BrokerId> {
+        let deps = self.access.deps();
+        let (image, mut brokers) = (deps.metadata.image(), deps.groups.peers().conflicting_brokers());
+        brokers.retain(|broker| image.broker(*broker).is_some());
+        brokers
+    }
+
+    /// Describes the [`Api::conflicting_brokers`], if there are any.
+    pub(crate) fn conflict_reason(&self) -> Option<String> {
+        let ids: Vec<u32> = self.conflicting_brokers().iter().map(|broker| broker.0).collect();
+        (!ids.is_empty()).then(|| {
+            format!(
+                "brokers {ids:?} have a conflict: they have acknowledged writes that the cluster has lost, so do not \
+                 erase their data (see docs/durability.md)"
+            )
+        })
     }
 
     /// Returns a reason for each broker that is low on disk space and has out-of-sync replicas, but still

@@ -53,9 +53,7 @@ impl AppendValidator {
         find_violation: impl FnOnce(&RaftLogSummary) -> Option<String>,
     ) -> Result<(), String> {
         self.fenced.check(vote.leader_id.voted_for)?;
-        if self.peers.conflicts.has_local() {
-            return Err("the broker is stopping because of a conflict with its committed entries".to_owned());
-        }
+        self.peers.conflicts.ensure_none_local()?;
         let local = self.log.summary();
         // A deposed leader may lack committed entries. openraft rejects it with the newer vote.
         if local.vote.is_some_and(|local| local.leader_id.term > vote.leader_id.term)

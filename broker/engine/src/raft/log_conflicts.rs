@@ -1,7 +1,7 @@
 //! Stops a broker whose committed entries conflict with a leader's log, and tracks the peers that did so.
 //!
-//! **Invariant (I17):** after the first conflict, no group on this broker accepts an append or a snapshot. The
-//! other groups may hold last copies too, without being able to prove it.
+//! **Invariant (I17):** after the first conflict, no group on this broker accepts an append or a snapshot, or
+//! takes part in an election. The other groups may hold last copies too, without being able to prove it.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -17,6 +17,7 @@ use crate::runtime::FatalShutdown;
 /// How long the broker announces a conflict in its heartbeats before it stops. This covers a reconnection and a
 /// slow heartbeat.
 const ANNOUNCEMENT_PERIOD: Duration = Duration::from_millis(2_500);
+const MARKER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The conflicts that this broker knows about.
 #[derive(Default)]
@@ -43,6 +44,14 @@ impl LogConflicts {
         self.local.borrow().is_some()
     }
 
+    /// Fails with the reason for rejecting a Raft request, if this broker has a conflict.
+    pub(crate) fn ensure_none_local(&self) -> Result<(), String> {
+        if self.has_local() {
+            return Err("the broker is stopping because of a conflict with its committed entries".to_owned());
+        }
+        Ok(())
+    }
+
     /// Records whether a peer's heartbeat announced a conflict.
     pub(crate) fn record_peer(&self, broker: BrokerId, has_conflict: bool) {
         if !has_conflict {
@@ -62,9 +71,11 @@ impl LogConflicts {
             self.local.subscribe().wait_for(Option::is_some).await.ok().and_then(|local| local.clone());
         let Some(message) = message else { return };
         tracing::error!("{message}");
-        if let Err(error) = wal.record_conflict(message.clone()).await {
+        // A supervisor would restart a broker that exits without the marker, and it would accept appends again.
+        while let Err(error) = wal.record_conflict(message.clone()).await {
             tracing::error!(%error, "failed to record the conflict in the data directory; do not restart this broker");
             fatal.stop_on_failed_sync(&error);
+            tokio::time::sleep(MARKER_RETRY_INTERVAL).await;
         }
         tokio::time::sleep(ANNOUNCEMENT_PERIOD).await;
         fatal.stop(message);

@@ -18,7 +18,7 @@ mod peer;
 mod running_group;
 mod safety_violation_check;
 mod snapshot_transfer;
-mod transport;
+pub(crate) mod transport;
 mod type_erased_value;
 
 pub(crate) use active_groups::ActiveGroups;

@@ -301,6 +301,7 @@ impl RunningGroup {
         pre_vote: bool,
     ) -> Result<VoteResponseBody, String> {
         self.validator.fenced.check(body.vote.leader_id.voted_for)?;
+        self.validator.peers.conflicts.ensure_none_local()?;
         let mut request = VoteRequest::new(body.vote, body.last_log_id);
         request.leadership_transfer = body.leadership_transfer;
         let response =

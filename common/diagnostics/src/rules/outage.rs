@@ -191,7 +191,8 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
         }
         0 => "Reads and writes continue.".to_owned(),
         _ if !single_replica.is_empty() && down.is_empty() => format!(
-            "{} had no other replica. If the disk was replaced, use altair-cli partition recover.",
+            "{} had no other replica. If the disk was replaced or quarantined, save its records with altair-cli log \
+             dump, and then use altair-cli partition recover.",
             format_list(&single_replica)
         ),
         _ if !single_replica.is_empty() => {
@@ -200,7 +201,7 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
                 format_list(&single_replica)
             )
         }
-        _ => format!("{}; acknowledged records are safe.", unwritable_text(unwritable)),
+        _ => format!("{}.", unwritable_text(unwritable)),
     });
     let alive = || facts.brokers.values().filter(|broker| broker.presence != BrokerLiveness::Down);
     let max_at_risk = alive().filter_map(|broker| broker.carries_alone).max();

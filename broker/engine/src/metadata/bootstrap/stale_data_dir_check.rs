@@ -204,8 +204,9 @@ async fn handle_old_copy(core: &SharedMetadataContext, image: &MetadataImage, ev
         // This directory was the current one until now. Either a later start happened on a copy, or the
         // machine was rolled back while it was running.
         return core.env.fatal.stop(format!(
-            "broker {} was also started on a copy of this data directory (startup number {}): stop one of \
-             the two instances, and delete the data directory of the stopped instance",
+            "broker {} was also started on a copy of this data directory (startup number {}). If both \
+             instances are running, stop one. This directory may have the only copy of acknowledged writes, so do \
+             not erase it. See \"Rolled-back disks\" in docs/durability.md",
             core.broker_id(),
             missing.number
         ));

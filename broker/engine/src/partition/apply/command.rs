@@ -242,6 +242,17 @@ pub enum CommandDecodeError {
 }
 
 impl Command {
+    /// Returns the record batches that the command appends.
+    pub(crate) fn into_batches(self) -> Vec<Bytes> {
+        match self {
+            Self::Append { batches, .. }
+            | Self::AppendWithChecksums { batches, .. }
+            | Self::AppendAt { batches, .. }
+            | Self::Copy { batches, .. } => batches,
+            _ => Vec::new(),
+        }
+    }
+
     /// Encodes the command with a single allocation.
     #[must_use]
     pub fn encode(&self) -> Bytes {

@@ -4,5 +4,6 @@ pub(crate) mod corrupt_replica_replacement;
 pub(crate) mod initial_offset;
 pub(crate) mod open_replica;
 pub(crate) mod reconcile;
+mod replica_quarantine;
 pub(crate) mod retired_replica_cleanup;
 pub(crate) mod unclean_recovery;

@@ -6,24 +6,22 @@
 //!
 //! **Invariant (I11):** nothing is removed unless the image names it. Files without a marker are left alone.
 //!
-//! **Invariant (I17):** a replica that an unclean recovery fenced may have records that the survivor lacked. Its
-//! files are quarantined instead.
+//! **Invariant (I17):** the files of a replica that may have the last copy of records are quarantined instead.
 
+use std::io;
 use std::path::Path;
 
 use disk::{Disk, DiskError, OpenOptions, locked};
 use raft_store::{data_dir_layout, quarantine_replica};
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
+use super::replica_quarantine::{needs_quarantine, save_unflushed_batches};
 use crate::metadata::image::MetadataImage;
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
-use crate::raft::RaftGroupError;
 
 /// Permanently deletes a replica from the WAL. [`remove_files`] deletes its files later.
-pub(crate) async fn retire(
-    shared: &PartitionManagerContext,
-    retired: RetiredReplica,
-) -> Result<(), RaftGroupError> {
+pub(crate) async fn retire(shared: &PartitionManagerContext, retired: RetiredReplica) -> io::Result<()> {
+    save_unflushed_batches(shared, retired).await?;
     let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
     if let Err(error) = shared.env.io.run(move || write_marker(disk.as_ref(), &root, retired)).await {
         shared.env.fatal.stop_on_failed_sync(&error);
@@ -31,7 +29,7 @@ pub(crate) async fn retire(
         tracing::warn!(raft_group = %retired.group, %error, "failed to mark a removed replica for deletion; if the broker restarts, the replica's files \
              stay on disk");
     }
-    shared.groups.delete(retired.group, retired.replica).await?;
+    shared.groups.delete(retired.group, retired.replica).await.map_err(io::Error::other)?;
     locked(&shared.recovered).remove(&retired.group.0);
     locked(&shared.retired).push(retired);
     Ok(())
@@ -45,11 +43,14 @@ pub(crate) async fn remove_files(shared: &PartitionManagerContext, image: &Metad
         locked(&shared.retired).extract_if(.., |retired| is_removable(retired)).collect();
     for retired in removable {
         let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
-        let is_fenced = image.fenced_replicas(retired.group).contains(retired.replica)
-            && !image.purged.contains_key(&retired.topic);
-        match shared.env.io.run(move || remove_replica_files(disk.as_ref(), &root, retired, is_fenced)).await
+        let is_quarantined = needs_quarantine(shared, image, retired);
+        match shared
+            .env
+            .io
+            .run(move || remove_replica_files(disk.as_ref(), &root, retired, is_quarantined))
+            .await
         {
-            Ok(()) if is_fenced => {}
+            Ok(()) if is_quarantined => {}
             Ok(()) => {
                 tracing::info!(raft_group = %retired.group, replica = %retired.replica, "deleted replica files")
             }
@@ -94,16 +95,16 @@ fn remove_replica_files(
     disk: &dyn Disk,
     root: &Path,
     retired: RetiredReplica,
-    is_fenced: bool,
+    is_quarantined: bool,
 ) -> Result<(), DiskError> {
     let dir = data_dir_layout::group_dir(root, retired.group.0, retired.replica.0);
     let Some(shard) = dir.parent().filter(|shard| disk.exists(shard)) else { return Ok(()) };
-    if is_fenced && disk.exists(&dir) {
+    if is_quarantined && disk.exists(&dir) {
         let quarantine_dir = quarantine_replica(disk, root, retired.group.0, retired.replica.0)?;
         tracing::warn!(
             raft_group = %retired.group,
             quarantine_dir = %quarantine_dir.display(),
-            "quarantined a replica that an unclean recovery excluded; it may have records that the partition lost"
+            "quarantined a replica that the cluster has excluded; it may have records that the partition lost"
         );
     } else {
         disk.remove_dir_all(&dir)?;

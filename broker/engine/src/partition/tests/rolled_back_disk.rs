@@ -4,12 +4,14 @@
 use std::ops::Range;
 
 use disk::OsDisk;
+use disk::faulty::{FaultAction, OpKind};
 use raft_store::data_dir_layout;
 
 use super::lost_disk::is_fully_replicated;
 use super::stale_data_dir::copy_dir;
 use super::*;
 use crate::partition::replication::snapshot_install::find_divergence;
+use crate::raft::transport::raft_message_codec::VoteRequestBody;
 
 /// Three brokers whose partition has record 0, and a snapshot of the second broker's disk.
 struct ClusterWithSnapshot {
@@ -110,12 +112,38 @@ async fn intact_broker_keeps_its_records_and_reports_the_conflict() {
 
     let reason = stop_reason(start(&cluster.specs[0]).await).await;
     assert!(reason.contains("conflicts with entries committed on this broker"), "{reason}");
-    assert!(majority.iter().any(|broker| broker.groups.peers().conflicting_peers() == [BrokerId(1)].into()));
+    assert!(
+        majority.iter().any(|broker| broker.groups.peers().conflicting_brokers() == [BrokerId(1)].into())
+    );
     for broker in majority {
         broker.kill().await;
     }
     OsDisk::new().remove(&data_dir_layout::conflict_marker(&cluster.specs[0].root)).unwrap();
     wait_for_records(&[start(&cluster.specs[0]).await], 20).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_with_a_conflict_exits_only_after_it_has_stored_the_marker() {
+    let (disk, marker) = (FaultyDisk::new(1), data_dir_layout::conflict_marker("/data".as_ref()));
+    let (broker, path) = (start_single_broker(&disk).await, marker.clone());
+    broker.groups.wal().enable_markers();
+    // The first attempt cannot open the file, and none can write to it.
+    let first_attempt = std::sync::OnceLock::new();
+    disk.set_hook(move |op| match op.kind {
+        _ if op.path != path => FaultAction::Proceed,
+        _ if first_attempt.set(()).is_ok() => FaultAction::TooManyOpenFiles,
+        OpKind::Write => FaultAction::Full,
+        _ => FaultAction::Proceed,
+    });
+    broker.groups.links().conflicts.report_local(0, "entry 7 differs");
+    assert_eq!(broker.groups.peers().conflicting_brokers(), [BrokerId(1)].into());
+    let group = broker.groups.running_group(wire::ids::RaftGroupId::METADATA).unwrap();
+    let request =
+        VoteRequestBody { vote: raft_store::Vote::new(9, 9), last_log_id: None, leadership_transfer: false };
+    assert!(group.handle_vote(request, true).await.is_err());
+    stop_reason(broker).await;
+    disk.crash();
+    assert!(disk.exists(&marker));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,12 +189,20 @@ async fn metadata_snapshot_of_another_history_is_a_conflict() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_an_unclean_recovery_excluded_is_quarantined() {
-    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
+    let (mut specs, faulty) =
+        (cluster_specs(|| Arc::new(FaultyDisk::without_crashes())), FaultyDisk::without_crashes());
+    specs[1].disk = Arc::new(faulty.clone());
     let brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     write(&brokers, 0..5).await;
     wait_for_records(&brokers, 5).await;
     brokers[1].partitions.flush_now(true).await.unwrap();
+    // The replica cannot flush these records, so they are durable only in the WAL.
+    faulty.set_hook(|op| {
+        if op.path.to_string_lossy().contains("state-") { FaultAction::Full } else { FaultAction::Proceed }
+    });
+    write(&brokers, 5..7).await;
+    wait_for_records(&brokers, 7).await;
     let partition = brokers[0].metadata.image().topic("orders").unwrap().partitions[0].clone();
     let (survivor, excluded) = (brokers[0].replica().unwrap().id(), brokers[1].replica().unwrap().id());
     let known = partition.all_replicas().map(|replica| replica.id).collect();
@@ -179,4 +215,43 @@ async fn replica_that_an_unclean_recovery_excluded_is_quarantined() {
     let quarantine = data_dir_layout::quarantine_dir(root).join("fenced-replicas");
     let files = disk.list(&replica_dir(&quarantine)).unwrap();
     assert!(files.iter().any(|file| file.name.ends_with(".log") && file.len > 0), "{files:?}");
+    let unflushed = files.iter().find(|file| file.name == format!("{:020}.unflushed", 5));
+    assert_eq!(
+        unflushed.map(|file| file.len),
+        Some(2 * batch(5, 1, Some((7, 5))).1.len() as u64),
+        "{files:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_on_a_disk_that_returns_after_its_replacement_is_quarantined() {
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
+    let mut brokers = start_all(&specs).await;
+    brokers[0].create_topic(1, 3, TopicConfig::default()).await;
+    write(&brokers, 0..5).await;
+    wait_for_records(&brokers, 5).await;
+    let (group, replica) = brokers[2].replica().map(|replica| (replica.group(), replica.id())).unwrap();
+    let partition =
+        |broker: &TestBroker| broker.metadata.image().topic("orders").unwrap().partitions[0].clone();
+    let old_disk = std::mem::replace(&mut specs[2].disk, Arc::new(FaultyDisk::without_crashes()));
+    brokers.pop().unwrap().stop().await;
+    brokers.push(start(&specs[2]).await);
+    wait_until("the replica is replaced", || partition(&brokers[0]).replica(replica).is_none()).await;
+    let new_voter = brokers[2].groups.peers().local_hello().metadata_replica;
+    let has_new_voter =
+        || brokers[0].metadata.image().metadata_voters.iter().any(|voter| voter.replica == new_voter);
+    wait_until("the metadata voter is replaced", has_new_voter).await;
+
+    brokers.pop().unwrap().kill().await;
+    wait_until("the broker is fenced", || brokers[0].metadata.image().brokers[&BrokerId(3)].fenced).await;
+    specs[2].disk = old_disk.clone();
+    brokers.push(start(&specs[2]).await);
+    let has_replica =
+        |root: &std::path::Path| old_disk.exists(&data_dir_layout::group_dir(root, group.0, replica.0));
+    wait_until("the old replica is gone", || {
+        assert_eq!(brokers[2].fatal.reason(), None);
+        !has_replica(&specs[2].root)
+    })
+    .await;
+    assert!(has_replica(&data_dir_layout::quarantine_dir(&specs[2].root).join("fenced-replicas")));
 }

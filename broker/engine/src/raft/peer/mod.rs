@@ -152,10 +152,12 @@ impl Peers {
         self.0.foreign_peers()
     }
 
-    /// Returns the brokers that stopped because they have committed entries that their leader lacks.
+    /// Returns the brokers that have committed entries that their leader lacks, which can include this broker.
     #[must_use]
-    pub fn conflicting_peers(&self) -> BTreeSet<BrokerId> {
-        self.0.conflicts.peers()
+    pub fn conflicting_brokers(&self) -> BTreeSet<BrokerId> {
+        let mut brokers = self.0.conflicts.peers();
+        brokers.extend(self.0.conflicts.has_local().then(|| self.local_hello().broker_id));
+        brokers
     }
 
     /// Returns the health of every peer.

@@ -162,6 +162,8 @@ impl RaftMemberRpcClient {
         flags: u8,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let unreachable = |reason| RPCError::Unreachable(Unreachable::new(&std::io::Error::other(reason)));
+        self.links.conflicts.ensure_none_local().map_err(unreachable)?;
         let vote_request = VoteRequestBody {
             vote: request.vote,
             last_log_id: request.last_log_id,

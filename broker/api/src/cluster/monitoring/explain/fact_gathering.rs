@@ -134,11 +134,10 @@ impl Api {
         join_all(requests).await
     }
 
-    /// For each broker that is down, fills in whether a conflict stopped it, when its replicas will be replaced
+    /// For each broker that is down, fills in when its replicas will be replaced
     /// and, if the metadata has not fenced it yet, since when it has been unreachable.
     fn add_downtimes(&self, facts: &mut Facts) {
         let health = self.access.deps().groups.peers().health();
-        let conflicting = self.access.deps().groups.peers().conflicting_peers();
         let replaced_after = i64::try_from(self.access.deps().config.cluster.replace_after).ok();
         for (id, broker) in facts
             .brokers
@@ -148,7 +147,6 @@ impl Api {
             let silent_ms =
                 health.get(&BrokerId(*id)).and_then(|peer| i64::try_from(peer.silence.as_millis()).ok());
             broker.since_ms = broker.since_ms.or_else(|| Some(facts.time_ms - silent_ms?));
-            broker.has_conflict = conflicting.contains(&BrokerId(*id)).then_some(true);
             broker.replaced_ms =
                 broker.since_ms.zip(replaced_after).map(|(since, after)| since.saturating_add(after));
         }

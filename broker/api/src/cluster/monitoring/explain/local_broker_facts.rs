@@ -68,9 +68,13 @@ impl Api {
         if let Some(tiering) = self.tiering_report() {
             broker.remote_storage_problem = tiering.storage.problem;
             broker.quarantined_remote_partitions = tiering.storage.quarantined_partitions;
+            broker.shares_remote_storage = tiering.storage.is_shared;
             facts.tiering_problems = tiering.problems.into_iter().take(MAX_TIERING_PROBLEMS).collect();
         }
         facts.brokers.insert(self.access.broker_id.0, broker);
+        for broker in self.conflicting_brokers() {
+            facts.brokers.entry(broker.0).or_default().has_conflict = Some(true);
+        }
         for (broker, skew_ms) in clock_skews {
             facts.brokers.entry(broker.0).or_default().clock_off_ms = Some(skew_ms);
         }

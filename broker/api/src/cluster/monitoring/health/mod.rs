@@ -461,7 +461,7 @@ impl Api {
             .filter(|(_, peer)| peer.liveness == PeerLiveness::Dead)
             .map(|(broker, _)| broker.0)
             .collect();
-        let conflicting: Vec<u32> = peers.conflicting_peers().iter().map(|broker| broker.0).collect();
+        let conflicting: Vec<u32> = self.conflicting_brokers().iter().map(|broker| broker.0).collect();
         let suspect = health.values().filter(|peer| peer.liveness == PeerLiveness::Suspect).count();
         let joining = self.access.deps().metadata.joining_brokers();
         let ids: Vec<u32> = joining.iter().map(|broker| broker.0).collect();
@@ -491,10 +491,7 @@ impl Api {
                 joining.into_iter().map(not_joined_message).collect::<Vec<_>>().join("; ")
             })
             .degrade_if(!conflicting.is_empty(), HealthLevel::Unhealthy, || {
-                format!(
-                    "brokers {conflicting:?} stopped because of a conflict: they have acknowledged writes that the \
-                     cluster has lost, so do not erase their data (see docs/durability.md)"
-                )
+                self.conflict_reason().unwrap_or_default()
             })
     }
 }
