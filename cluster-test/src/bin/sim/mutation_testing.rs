@@ -56,7 +56,7 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         Mutant::DispatchFromStaleAckState => vec![FaultKind::Isolate, FaultKind::AtVote],
         Mutant::AckStateNotInSnapshot => vec![FaultKind::KillMany, FaultKind::Restart],
         Mutant::DeadLettersRepeat => vec![FaultKind::Transfer, FaultKind::Isolate],
-        Mutant::OrphanDeleted => vec![FaultKind::AtCreate, FaultKind::CreateTopic],
+        Mutant::OrphanDeleted => vec![FaultKind::UncleanRecovery],
         Mutant::TombstoneEarly | Mutant::OldestKept => vec![FaultKind::Compact],
         Mutant::UnindexedIgnored
         | Mutant::AbortedLookedUp
@@ -126,11 +126,13 @@ const fn requires_mirror(mutant: Mutant) -> bool {
 /// did with `--secs 15`. If a change to the code makes that seed pass, the search only takes longer.
 const fn first_seed(mutant: Mutant) -> u64 {
     match mutant {
-        Mutant::SkipFsync => 27,
-        Mutant::UnconfirmedLookup => 12,
-        Mutant::SharedFileRecycled => 11,
-        Mutant::TombstoneEarly => 9,
-        Mutant::BadCrcAccepted | Mutant::StaleRemoteSegmentAccepted => 6,
+        Mutant::SkipFsync => 158,
+        Mutant::SharedFileRecycled => 17,
+        Mutant::UnconfirmedLookup => 15,
+        Mutant::ConflictIgnored => 12,
+        Mutant::TombstoneEarly => 11,
+        Mutant::RevertedLogIgnored => 10,
+        Mutant::BadCrcAccepted | Mutant::StaleRemoteSegmentAccepted | Mutant::WalEndUnchecked => 6,
         Mutant::LostRecordsUncounted => 3,
         _ => 0,
     }

@@ -5,16 +5,19 @@
 //! survivor writes other records at the same offsets, restarts, and deletes its records.
 
 use std::cell::RefCell;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use client::{NewTopic, ProducerRecord};
+use disk::Disk as _;
+use raft_store::data_dir_layout;
 use tokio::time::sleep;
 use wire::pb;
 
 use super::workload_client::{WorkloadClient, retry};
-use crate::sim::broker_machine::BrokerPhase;
+use crate::sim::broker_machine::{BrokerPhase, DATA_DIR};
 use crate::sim::client_machine_tasks::client_config;
 use crate::sim::fault_kinds::FaultKind;
 use crate::sim::kafka_client::delete_records;
@@ -24,9 +27,12 @@ use crate::sim::sim_cluster::SimCluster;
 use crate::sim::world::{CrashKind, World};
 
 const TOPIC: &str = "tiered.recovered";
+const LOST_TOPIC: &str = "lost";
 const WORKER: u32 = 400_000;
 /// How long the recovered leader gets to delete objects wrongly, in simulated time.
 const CLEANUP_PERIOD: Duration = Duration::from_secs(5);
+/// Simulated time within which a running rebalance completes its next move.
+const REBALANCE_PERIOD: Duration = Duration::from_secs(3);
 
 /// Runs the scenario if the seed has the fault. Fails if a step fails.
 pub(in crate::sim) fn run_if_planned(world: &mut World) -> Result<()> {
@@ -39,6 +45,7 @@ pub(in crate::sim) fn run_if_planned(world: &mut World) -> Result<()> {
     let machine = world.machine(survivor);
     world.crash(&machine, CrashKind::Kill);
     let lost_end = run_step(world, "write-lost", write_remote_records)?;
+    run_step(world, "create-lost", create_lost_topic)?;
 
     world.monitor.stop_checking();
     bucket.state().checker.protect_only(&topic_id);
@@ -71,7 +78,40 @@ pub(in crate::sim) fn run_if_planned(world: &mut World) -> Result<()> {
         sleep(CLEANUP_PERIOD).await;
         bucket.state().checker.count("unclean_recoveries");
         Ok(())
-    })
+    })?;
+    check_lost_topic_is_kept(world)
+}
+
+/// Creates a topic that the survivor's metadata lacks, and writes to it.
+async fn create_lost_topic(client: &WorkloadClient, _: &SimBucket) -> Result<()> {
+    // The controller must have fenced the survivor, or it could place the replica there.
+    sleep(REBALANCE_PERIOD).await;
+    let topic = NewTopic::new(LOST_TOPIC).partitions(1).replication_factor(1);
+    client.create_topic(topic.config("min_insync_replicas", 1)).await?;
+    retry(async || Ok(client.write(ProducerRecord::new(LOST_TOPIC, "last copy")).await.map(drop)?)).await
+}
+
+/// Starts the broker that has the lost topic, whose replica is the newest. The broker must keep its files.
+fn check_lost_topic_is_kept(world: &mut World) -> Result<()> {
+    let (root, mut replicas) = (Path::new(DATA_DIR), Vec::new());
+    for machine in &world.machines {
+        let groups = data_dir_layout::groups_dir(root);
+        for shard in machine.disk.list(&groups).unwrap_or_default() {
+            let entries = machine.disk.list(&groups.join(shard.name))?;
+            let ids = entries.iter().filter_map(|entry| data_dir_layout::parse_group_name(&entry.name));
+            replicas.extend(ids.map(|id| (id, machine.id)));
+        }
+    }
+    let ((group, replica), broker) = replicas.into_iter().max().context("no broker has a replica")?;
+    let machine = world.machine(broker);
+    world.start(&machine);
+    run_step(world, "rejoin", async |_, _| {
+        sleep(2 * CLEANUP_PERIOD).await;
+        Ok(())
+    })?;
+    let is_kept = machine.disk.exists(&data_dir_layout::group_dir(root, group, replica));
+    ensure!(is_kept, "lost-topic-kept: {} deleted the only replica of {LOST_TOPIC}", machine.name);
+    Ok(())
 }
 
 /// Runs `step` on a new client machine, and restarts the brokers that exit meanwhile.
@@ -104,17 +144,23 @@ fn run_step<T: 'static>(
     }
 }
 
-/// Returns the topic's ID and the broker of one of its replicas.
+/// Returns the topic's ID and the broker of one of its replicas, once they have stopped moving.
 async fn create_topic(client: &WorkloadClient, _: &SimBucket) -> Result<(String, u32)> {
     let topic = NewTopic::new(TOPIC).partitions(1).config("min_insync_replicas", 1);
     client
         .create_topic(topic.config("remote_storage_enable", true).config("local_retention_ms", 500))
         .await?;
-    retry(async || {
+    let placement = async || {
         let topic =
             client.sdk.admin().metadata(vec![TOPIC.to_owned()]).await?.topics.pop().unwrap_or_default();
-        let partition = topic.partitions.first().context("the topic is unknown")?;
-        Ok((topic.topic_id.clone(), pick(&client.random, &partition.replicas)))
+        let replicas = topic.partitions.first().context("the topic is unknown")?.replicas.clone();
+        anyhow::Ok((topic.topic_id, replicas))
+    };
+    retry(async || {
+        let (topic_id, replicas) = placement().await?;
+        sleep(REBALANCE_PERIOD).await;
+        ensure!(placement().await?.1 == replicas, "a rebalance is moving the replicas");
+        Ok((topic_id, pick(&client.random, &replicas)))
     })
     .await
 }
