@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::faulty::FaultyDisk;
-use disk::{BlockingIoRunner, Disk as _, OpenOptions, framed_file};
+use disk::{BlockingIoRunner, Disk as _, DiskError, OpenOptions, framed_file};
 use raft_store::{Wal, WalConfig, WalError, data_dir_layout, envelope_codec};
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
@@ -23,8 +23,11 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
         slots.extend(framed_file::encode(*b"ALTRWEND", 1, &fields.by_ref().take(len).collect::<Vec<_>>()));
     }
     for marker in [bytes, &slots] {
+        // A marker that names file 0, which no WAL has, is refused with `NotFound`.
         let result = open_wal(marker);
-        assert!(matches!(result, Ok(()) | Err(WalError::MissingEnd { .. })), "{result:?}");
+        let is_refused =
+            matches!(result, Err(WalError::MissingEnd { .. } | WalError::Disk(DiskError::NotFound { .. })));
+        assert!(result.is_ok() || is_refused, "{result:?}");
     }
 });
 
