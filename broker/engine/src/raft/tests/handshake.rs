@@ -205,3 +205,13 @@ async fn garbage_on_the_peer_port_closes_only_that_connection() {
     .await;
     assert!(brokers.iter().all(|broker| broker.fatal.reason().is_none()));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn identity_version_increases_only_when_the_identity_changes() {
+    let broker = TestBroker::start(1).await;
+    let versions = [false, true, true, false].map(|rejects_writes| {
+        broker.identity.send_modify(|identity| Arc::make_mut(identity).rejects_writes = rejects_writes);
+        broker.groups.peers().local_hello().identity_version
+    });
+    assert_eq!(versions, [0, 1, 1, 2]);
+}
