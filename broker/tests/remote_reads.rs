@@ -226,7 +226,11 @@ async fn refused_downloads_and_a_wrong_bucket_are_reported_but_not_as_lost_objec
     let test = TieredBroker::start().await;
     test.produce(0, &[10]).await;
     test.move_to_remote_storage().await;
-    let read = async || test.get("topics/t/messages?from=earliest").await.to_string();
+    let read = async || {
+        let error = test.get("topics/t/messages?from=earliest").await.to_string();
+        assert!(!error.contains("InvalidObjectState") && !error.contains("bucket/test"), "{error}");
+        error
+    };
     let explain = async || test.get("explain/topic/t").await.to_string();
 
     test.store.behavior.send_replace(DownloadBehavior::Archived);
@@ -239,8 +243,10 @@ async fn refused_downloads_and_a_wrong_bucket_are_reported_but_not_as_lost_objec
 
     test.store.behavior.send_replace(DownloadBehavior::WrongBucket);
     poll_until(async || explain().await, |report| report.contains("the marker object")).await;
-    let error = poll_until(async || read().await, |error| error.contains("is missing")).await;
-    assert!(error.contains("the marker object") && !error.contains("later records"), "{error}");
+    let (error, _) =
+        poll_until(async || (read().await, explain().await), |(_, report)| report.contains("is missing"))
+            .await;
+    assert!(error.contains("marker object") && !error.contains("later records"), "{error}");
 
     test.store.behavior.send_replace(DownloadBehavior::Succeed);
     let report = poll_until(async || explain().await, |report| !report.contains("the marker object")).await;

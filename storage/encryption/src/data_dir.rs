@@ -38,7 +38,7 @@ pub fn unlock_data_dir(
     // A process that was killed during a rotation may have renamed a copy without syncing the directory.
     disk.sync_dir(root)?;
     let needs_rotation = !copies_match || keyring.root_key != keys.first().id();
-    let encrypted = EncryptedDisk::new(disk.clone(), root, keyring, random);
+    let encrypted = EncryptedDisk::new(disk.clone(), root, keyring, Some(keys), random);
     match needs_rotation.then(|| encrypted.rotate(keys, now_ms)) {
         // The broker must be able to start in order to free disk space.
         Some(Err(error)) if error.is_resource_exhausted() => {
@@ -75,7 +75,7 @@ pub fn read_data_dir(
     keys: Option<&RootKeys>,
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
     Ok(match load_keyring(&*disk, root, keys)? {
-        Some(stored) => Arc::new(EncryptedDisk::new(disk, root, stored.keyring, system_random())),
+        Some(stored) => Arc::new(EncryptedDisk::new(disk, root, stored.keyring, keys, system_random())),
         None => disk,
     })
 }
@@ -89,7 +89,7 @@ pub(crate) fn create_keyring(
 ) -> disk::Result<EncryptedDisk> {
     let keyring = Keyring::new(None, keys.first(), &random, now_ms);
     keyring.save(&**disk, root, keys.first(), &random)?;
-    Ok(EncryptedDisk::new(disk.clone(), root, keyring, random))
+    Ok(EncryptedDisk::new(disk.clone(), root, keyring, Some(keys), random))
 }
 
 /// Returns `None` if the directory is unencrypted and there are no keys, or if it is empty.

@@ -12,7 +12,7 @@ use crate::encrypted_file::EncryptedFile;
 use crate::file_header::{FileHeader, MIN_OVERHEAD_BYTES};
 use crate::file_keys::FileKeys;
 use crate::keyring::Keyring;
-use crate::root_key::{RandomBytes, RootKeyId, RootKeys};
+use crate::root_key::{RandomBytes, RootKey, RootKeyId, RootKeys};
 
 /// The files that are needed before the keyring is open, and are therefore stored as they are. Each may also
 /// have the suffix `.tmp`.
@@ -26,6 +26,7 @@ pub struct EncryptedDisk {
     keys: Arc<FileKeys>,
     /// Held during a rotation, so that no rotation loses the data key of another.
     rotation_lock: Mutex<()>,
+    root_key: Mutex<Option<RootKey>>,
 }
 
 /// The keys that an encrypted data directory uses.
@@ -38,9 +39,16 @@ pub struct KeyStatus {
 }
 
 impl EncryptedDisk {
-    pub(crate) fn new(inner: Arc<dyn Disk>, root: &Path, keyring: Keyring, random: RandomBytes) -> Self {
+    pub(crate) fn new(
+        inner: Arc<dyn Disk>,
+        root: &Path,
+        keyring: Keyring,
+        root_keys: Option<&RootKeys>,
+        random: RandomBytes,
+    ) -> Self {
+        let root_key = Mutex::new(root_keys.and_then(|keys| keys.get(keyring.root_key)).cloned());
         let keys = Arc::new(FileKeys::new(keyring, random));
-        Self { inner, root: root.to_owned(), keys, rotation_lock: Mutex::default() }
+        Self { inner, root: root.to_owned(), keys, rotation_lock: Mutex::default(), root_key }
     }
 
     /// Gives new files a second header block, so that one bad sector cannot make a whole file unreadable.
@@ -51,6 +59,12 @@ impl EncryptedDisk {
 
     fn read_header(&self, path: &Path) -> Option<FileHeader> {
         FileHeader::read(&*self.inner.open(path, OpenOptions::default()).ok()?).ok()?
+    }
+
+    /// Returns the root key that seals the keyring.
+    #[must_use]
+    pub fn root_key(&self) -> Option<RootKey> {
+        locked(&self.root_key).clone()
     }
 
     /// Returns the keys in use.
@@ -72,6 +86,7 @@ impl EncryptedDisk {
         let data_key = format!("{:016x}", keyring.current().id);
         tracing::info!(root_key = %keyring.root_key, data_key, "rotated the encryption keys");
         self.keys.set_keyring(keyring);
+        *locked(&self.root_key) = Some(keys.first().clone());
         Ok(())
     }
 

@@ -106,6 +106,11 @@ impl RootKeys {
         &self.0[0]
     }
 
+    /// Returns all keys, in order.
+    pub fn iter(&self) -> impl Iterator<Item = &RootKey> {
+        self.0.iter()
+    }
+
     /// Returns the key with this ID.
     #[must_use]
     pub fn get(&self, id: RootKeyId) -> Option<&RootKey> {

@@ -3,6 +3,10 @@
 //! An object is stored as it is, or sealed together with its name. That name is relative to the URL, so the
 //! objects can move to another bucket or prefix. Checksums cover the plaintext. A partition can have objects of
 //! both kinds, because a cluster can be converted to encryption after its first uploads.
+//!
+//! A checksum is easy to forge, so plaintext must not pass for a sealed object. The chunks of a sealed index must be
+//! sealed. From feature level 14, a partition commits a keyed hash of a sealed index's checksum, which an
+//! unencrypted index does not match.
 
 use bytes::Bytes;
 use encryption::{RandomBytes, RootKey, RootKeys, sealed};
@@ -28,11 +32,8 @@ pub struct EncodedObject {
 }
 
 /// Returns the object to store, and the checksum that [`decode_object`] needs.
-pub(crate) fn encode_object(
-    name: String,
-    plaintext: Bytes,
-    key: Option<&SealingKey>,
-) -> (EncodedObject, u32) {
+#[must_use]
+pub fn encode_object(name: String, plaintext: Bytes, key: Option<&SealingKey>) -> (EncodedObject, u32) {
     let crc = crc32c::crc32c(&plaintext);
     let content = match key {
         Some(SealingKey { key, random }) => sealed::seal(key, &name, &plaintext, random).into(),
@@ -64,11 +65,40 @@ pub fn decode_object(
     crc: u32,
     keys: Option<&RootKeys>,
 ) -> Result<Bytes, ObjectError> {
+    let hash_keys = keys.filter(|_| require_sealed(&stored).is_ok());
     let plaintext = decrypt_object(name, stored, keys)?;
-    if crc32c::crc32c(&plaintext) == crc {
+    if has_checksum(&plaintext, crc, hash_keys) {
         Ok(plaintext)
     } else {
         Err(ObjectError::Corrupt("checksum mismatch"))
+    }
+}
+
+/// Returns true if `expected` is the checksum of the plaintext, or its hash under one of the keys.
+pub(crate) fn has_checksum(plaintext: &[u8], expected: u32, keys: Option<&RootKeys>) -> bool {
+    let crc = crc32c::crc32c(plaintext);
+    crc == expected || keys.is_some_and(|keys| keys.iter().any(|key| key.hash_checksum(crc) == expected))
+}
+
+/// Checks that an object has the header of a sealed object.
+///
+/// # Errors
+/// [`ObjectError::Corrupt`].
+pub fn require_sealed(stored: &[u8]) -> Result<(), ObjectError> {
+    match sealed::key_id(stored) {
+        Err(ObjectError::Corrupt(_)) => {
+            Err(ObjectError::Corrupt("it must be encrypted, but has no valid encryption header"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the words that follow an object's name in a message.
+#[must_use]
+pub fn describe_object_error(error: ObjectError) -> String {
+    match error {
+        ObjectError::Corrupt(reason) => format!("is corrupt: {reason}"),
+        error => format!("cannot be decoded: {error}"),
     }
 }
 

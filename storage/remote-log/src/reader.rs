@@ -21,7 +21,7 @@ use wire::ids::Offset;
 use wire::record::split_batches;
 
 use crate::download_cache::{Download, DownloadCache, DownloadPriority, TaskSpawner};
-use crate::object_encoding::{ObjectError, decode_object};
+use crate::object_encoding::{ObjectError, describe_object_error};
 use crate::object_names::SegmentName;
 use crate::read_error::RemoteReadError;
 use crate::segment_index::SegmentIndex;
@@ -153,8 +153,12 @@ impl RemoteLogReader {
             return Ok(index);
         }
         let name = SegmentName::from(segment).index_object(&partition.dir);
-        let parse = |bytes: Bytes| SegmentIndex::decode(&bytes).map(Arc::new);
-        let download = || partition.download(&name, segment.index_crc, segment.base..segment.next, parse);
+        let crc = Some(segment.index_crc);
+        let download = || {
+            partition.download(&name, segment.base..segment.next, move |name, stored, keys| {
+                SegmentIndex::from_object(name, stored, crc, keys).map(Arc::new)
+            })
+        };
         let index = self.indexes.get(&name, index_bytes(segment), priority, download)?;
         self.indexes.release(&name, true);
         Ok(index)
@@ -171,11 +175,11 @@ impl RemoteLogReader {
     ) -> Result<(String, Bytes), RemoteReadError> {
         let (info, index) = (index.chunks[number], index.clone());
         let name = SegmentName::from(segment).chunk_object(&partition.dir, number);
-        let parse = move |bytes: Bytes| match split_batches(bytes.clone()).last() {
-            Some(Ok((header, _))) if header.next_offset() == info.next => Ok((bytes, index)),
-            _ => Err(ObjectError::Corrupt("the batches do not match the index")),
+        let download = || {
+            partition.download(&name, info.base..info.next, move |name, stored, keys| {
+                Ok((info.decode(name, stored, index.is_sealed, keys)?, index))
+            })
         };
-        let download = || partition.download(&name, info.crc, info.base..info.next, parse);
         let (chunk, _) =
             self.chunks.get(&name, u64::from(info.len) + index_bytes(segment), priority, download)?;
         Ok((name, chunk))
@@ -186,9 +190,8 @@ impl RemotePartition {
     fn download<V: Send + 'static>(
         &self,
         name: &str,
-        crc: u32,
         offsets: Range<Offset>,
-        parse: impl FnOnce(Bytes) -> Result<V, ObjectError> + Send + 'static,
+        decode: impl FnOnce(&str, Bytes, Option<&RootKeys>) -> Result<V, ObjectError> + Send + 'static,
     ) -> Download<V> {
         let (Self { store, keys, timeout, observer, .. }, name) = (self.clone(), name.to_owned());
         Box::pin(async move {
@@ -197,11 +200,8 @@ impl RemotePartition {
             let result = match response {
                 Ok(Ok(stored)) => {
                     observer(Ok(stored.len() as u64));
-                    let parsed = decode_object(&name, stored, crc, keys.as_ref()).and_then(parse);
-                    parsed.map_err(|error| match error {
-                        ObjectError::Corrupt(reason) => unreadable(format!("is corrupt: {reason}")),
-                        error => unreadable(format!("cannot be decoded: {error}")),
-                    })
+                    decode(&name, stored, keys.as_ref())
+                        .map_err(|error| unreadable(describe_object_error(error)))
                 }
                 Ok(Err(StoreError::Missing(_))) => Err(unreadable("is missing".to_owned())),
                 Ok(Err(error)) => Err(RemoteReadError::Unavailable(error.to_string())),

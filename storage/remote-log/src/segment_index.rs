@@ -1,10 +1,12 @@
 //! `SegmentIndex`: the object that lists the chunks of a remote segment.
 
-use bytes::{Buf as _, BufMut as _};
+use bytes::{Buf as _, BufMut as _, Bytes};
 use disk::framed_file;
+use encryption::RootKeys;
 use wire::ids::Offset;
+use wire::record::{split_batches, validate_batch};
 
-use crate::object_encoding::ObjectError;
+use crate::object_encoding::{ObjectError, decode_object, decrypt_object, has_checksum, require_sealed};
 
 const MAGIC: [u8; 8] = *b"ALTRRIDX";
 const VERSION: u16 = 1;
@@ -25,6 +27,50 @@ pub struct ChunkInfo {
     pub crc: u32,
 }
 
+impl ChunkInfo {
+    /// Computes the entry of a chunk whose index is lost.
+    ///
+    /// # Errors
+    /// Fails unless the plaintext consists of valid batches in offset order.
+    pub fn from_batches(plaintext: &Bytes) -> Result<Self, ObjectError> {
+        let invalid = ObjectError::Corrupt("it does not consist of valid batches");
+        let (mut base, mut next, mut max_timestamp) = (None, Offset(0), i64::MIN);
+        for batch in split_batches(plaintext.clone()) {
+            let (header, batch) = batch.map_err(|_| invalid)?;
+            if validate_batch(&batch).is_err() || header.base_offset < next.0 {
+                return Err(invalid);
+            }
+            (base, next) = (base.or(Some(Offset(header.base_offset))), header.next_offset());
+            if header.record_count > 0 && !header.is_control() {
+                max_timestamp = max_timestamp.max(header.max_timestamp);
+            }
+        }
+        let (base, len) = base.zip(u32::try_from(plaintext.len()).ok()).ok_or(invalid)?;
+        Ok(Self { base, next, max_timestamp, len, crc: crc32c::crc32c(plaintext) })
+    }
+
+    /// Verifies the stored chunk, and returns its batches. `is_sealed` is [`SegmentIndex::is_sealed`].
+    ///
+    /// # Errors
+    /// [`ObjectError`].
+    pub fn decode(
+        &self,
+        name: &str,
+        stored: Bytes,
+        is_sealed: bool,
+        keys: Option<&RootKeys>,
+    ) -> Result<Bytes, ObjectError> {
+        if is_sealed {
+            require_sealed(&stored)?;
+        }
+        let batches = decode_object(name, stored, self.crc, keys)?;
+        match split_batches(batches.clone()).last() {
+            Some(Ok((header, _))) if header.next_offset() == self.next => Ok(batches),
+            _ => Err(ObjectError::Corrupt("the batches do not match the index")),
+        }
+    }
+}
+
 /// The chunks of a remote segment. It is encoded as a framed file with the magic `ALTRRIDX` and one little-endian
 /// entry per chunk:
 ///
@@ -39,9 +85,39 @@ pub struct ChunkInfo {
 pub struct SegmentIndex {
     /// The chunks in offset order. Offsets without records leave gaps, so a segment can have no chunks at all.
     pub chunks: Vec<ChunkInfo>,
+    /// True if the index object is encrypted, so that every chunk must be. This is not part of the encoding.
+    pub is_sealed: bool,
 }
 
 impl SegmentIndex {
+    /// Verifies and parses a stored index. `crc` is the checksum that the partition committed, if it is known.
+    ///
+    /// # Errors
+    /// [`ObjectError`].
+    pub fn from_object(
+        name: &str,
+        stored: Bytes,
+        crc: Option<u32>,
+        keys: Option<&RootKeys>,
+    ) -> Result<Self, ObjectError> {
+        let is_sealed = require_sealed(&stored).is_ok();
+        let plaintext = match crc {
+            Some(crc) => decode_object(name, stored, crc, keys)?,
+            None => decrypt_object(name, stored, keys)?,
+        };
+        Ok(Self { is_sealed, ..Self::decode(&plaintext)? })
+    }
+
+    /// Returns true if this is the index for which the partition committed `crc`.
+    #[must_use]
+    pub fn has_checksum(&self, crc: u32, keys: Option<&RootKeys>) -> bool {
+        has_checksum(&self.encode(), crc, keys.filter(|_| self.is_sealed))
+    }
+
+    pub(crate) fn encoded_len(chunks: usize) -> usize {
+        framed_file::FRAME_HEADER_LEN + chunks * ENTRY_BYTES
+    }
+
     /// Returns the plaintext of the index object.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -65,7 +141,7 @@ impl SegmentIndex {
         if version != VERSION {
             return Err(ObjectError::UnsupportedVersion);
         }
-        let mut index = Self { chunks: Vec::with_capacity(payload.len() / ENTRY_BYTES) };
+        let mut index = Self { chunks: Vec::with_capacity(payload.len() / ENTRY_BYTES), is_sealed: false };
         while payload.len() >= ENTRY_BYTES {
             index.push(ChunkInfo {
                 base: Offset(payload.get_u64_le()),
@@ -105,7 +181,7 @@ mod tests {
 
     #[test]
     fn index_matches_golden_bytes() {
-        let encoded = SegmentIndex { chunks: vec![CHUNK] }.encode();
+        let encoded = SegmentIndex { chunks: vec![CHUNK], is_sealed: false }.encode();
         let golden = "414c545252494458010018001684a0c52000000000000000\
              07000000000000000900000000000000feffffffffffffff64000000efbeadde";
         assert_eq!(format!("{:x}", bytes::Bytes::from(encoded)), golden);
@@ -116,7 +192,7 @@ mod tests {
         let later = framed_file::encode(MAGIC, VERSION + 1, &[]);
         assert_eq!(SegmentIndex::decode(&later), Err(ObjectError::UnsupportedVersion));
         for chunks in [vec![CHUNK, CHUNK], vec![ChunkInfo { next: CHUNK.base, ..CHUNK }]] {
-            let decoded = SegmentIndex::decode(&SegmentIndex { chunks }.encode());
+            let decoded = SegmentIndex::decode(&SegmentIndex { chunks, is_sealed: false }.encode());
             assert!(matches!(decoded, Err(ObjectError::Corrupt(_))));
         }
     }

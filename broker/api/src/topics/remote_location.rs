@@ -1,20 +1,26 @@
 //! Verifies that all brokers share one remote storage: before a topic becomes tiered, and before the cluster moves to
-//! another URL.
+//! another URL. That move also waits until the new URL has every remote segment.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use engine::metadata::image::Partition;
 use engine::metadata::remote_storage::RemoteLocation;
 use engine::runtime::TaskScope;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::BrokerId;
+use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::routing::peer_rpc::{PeerHandlers, PeerMethod, map_read_error};
 use crate::topics::TopicLayer;
 
 const CHECK_MARKER: PeerMethod<CheckMarkerRequest, ()> = PeerMethod::control(42);
+/// How long a leader may take to list one partition, in request timeouts.
+const LISTING_TIMEOUTS: u32 = 120;
+/// An operator creates this object in the cluster's directory to switch although segments are lost.
+const ACCEPT_MISSING: &str = "accept-missing-segments";
 
 /// Asks a broker whether it has this URL and can read the marker object there.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -23,12 +29,13 @@ struct CheckMarkerRequest {
     url: String,
     #[prost(string, tag = "2")]
     name: String,
+    /// A partition that the broker must lead, and whose objects must all be there. Older brokers ignore it.
+    #[prost(uint64, optional, tag = "3")]
+    group: Option<u64>,
 }
 
 pub(crate) fn register(handlers: &mut PeerHandlers<Arc<TopicLayer>>) {
-    handlers.add(CHECK_MARKER, |api, request| async move {
-        Ok(api.access.deps().partitions.remote_storage().check_marker(&request.url, request.name).await?)
-    });
+    handlers.add(CHECK_MARKER, |api, request| async move { Ok(api.check_store_local(&request).await?) });
 }
 
 impl TopicLayer {
@@ -80,26 +87,47 @@ impl TopicLayer {
         location: &RemoteLocation,
         until: Instant,
     ) -> Result<(), ApiError> {
-        let deps = self.access.deps();
-        let name = location.marker_name(deps.metadata.image().cluster_id);
-        let request = &CheckMarkerRequest { url: location.url.clone(), name };
-        let check = |broker: BrokerId| {
-            attribute_to(broker, until, async move {
-                if broker == self.access.broker_id {
-                    return deps
-                        .partitions
-                        .remote_storage()
-                        .check_marker(&request.url, request.name.clone())
-                        .await;
-                }
-                let timeout = deps.env.remote_tuning.request_timeout;
-                self.routing
-                    .call_peer_with_timeout(broker, CHECK_MARKER, request, timeout)
-                    .await
-                    .map_err(map_read_error)
-            })
-        };
+        let request = &self.check_request(location, None);
+        let check = |broker| attribute_to(broker, until, self.check_store_on(broker, request));
         join_all(brokers.into_iter().map(check)).await.into_iter().collect()
+    }
+
+    fn check_request(&self, location: &RemoteLocation, group: Option<u64>) -> CheckMarkerRequest {
+        let name = location.marker_name(self.access.deps().metadata.image().cluster_id);
+        CheckMarkerRequest { url: location.url.clone(), name, group }
+    }
+
+    async fn check_store_on(&self, broker: BrokerId, request: &CheckMarkerRequest) -> Result<(), ApiError> {
+        if broker == self.access.broker_id {
+            return self.check_store_local(request).await;
+        }
+        let timeout = self.access.deps().env.remote_tuning.request_timeout
+            * request.group.map_or(1, |_| LISTING_TIMEOUTS);
+        self.routing
+            .call_peer_with_timeout(broker, CHECK_MARKER, request, timeout)
+            .await
+            .map_err(map_read_error)
+    }
+
+    async fn check_store_local(&self, request: &CheckMarkerRequest) -> Result<(), ApiError> {
+        let partitions = &self.access.deps().partitions;
+        partitions.remote_storage().check_marker(&request.url, request.name.clone()).await?;
+        let Some(group) = request.group else { return Ok(()) };
+        let leader = partitions.by_group(RaftGroupId(group)).filter(|replica| replica.is_leader());
+        leader.ok_or_else(no_leader_error)?.require_remote_objects().await
+    }
+
+    /// Tries every replica, because the metadata may name an earlier leader.
+    async fn check_segments(&self, partition: &Partition, location: &RemoteLocation) -> Result<(), ApiError> {
+        let request = self.check_request(location, Some(partition.group.0));
+        let brokers: Vec<_> = partition.leader_broker().into_iter().chain(partition.brokers()).collect();
+        for broker in brokers {
+            match self.check_store_on(broker, &request).await {
+                Err(error) if error.code == ErrorCode::NoLeader => {}
+                result => return result,
+            }
+        }
+        Err(no_leader_error())
     }
 
     /// Starts the task that stores a new `remote_storage.url` in the metadata once the objects were moved there.
@@ -109,16 +137,26 @@ impl TopicLayer {
         }
         let (layer, interval) = (self.clone(), self.access.deps().env.remote_tuning.probe_interval);
         tasks.spawn_until_stopped("remote-url", async move {
+            let mut complete = BTreeSet::new();
             loop {
                 tokio::time::sleep(interval).await;
-                if let Err(error) = layer.update_remote_url(Instant::now() + interval).await {
-                    tracing::warn!(%error, "cannot switch to the new remote_storage.url");
-                }
+                let result = layer.update_remote_url(Instant::now() + interval, &mut complete).await;
+                let result = result.inspect_err(
+                    |error| tracing::warn!(%error, "cannot switch to the new remote_storage.url"),
+                );
+                let remote = layer.access.deps().partitions.remote_storage();
+                remote.set_switch_blocker(result.err().map(|error| error.message));
             }
         });
     }
 
-    async fn update_remote_url(&self, until: Instant) -> Result<(), ApiError> {
+    /// `complete` has the partitions that earlier attempts have checked. It is valid only while no broker can upload.
+    async fn update_remote_url(
+        &self,
+        until: Instant,
+        complete: &mut BTreeSet<RaftGroupId>,
+    ) -> Result<(), ApiError> {
+        let checked_before = std::mem::take(complete);
         let deps = self.access.deps();
         let (image, remote) = (deps.metadata.image(), deps.partitions.remote_storage());
         let Some(stored) = image.remote_location_in_use() else { return Ok(()) };
@@ -129,10 +167,33 @@ impl TopicLayer {
         // Fenced brokers must respond too, because they could still be uploading to the old URL.
         let brokers = image.brokers.keys().copied().collect();
         self.check_marker_on(brokers, &moved, until).await?;
+        *complete = checked_before;
+        let (store, waiver) = (remote.for_reading()?.store, format!("{}/{ACCEPT_MISSING}", image.cluster_id));
+        let is_waived = matches!(timeout_at(until, store.get(waiver.clone())).await, Ok(Ok(_)));
+        let topics: Vec<_> = image.topics.values().filter(|topic| topic.is_tiered() && !is_waived).collect();
+        for topic in topics {
+            for partition in &topic.partitions {
+                if !complete.contains(&partition.group) {
+                    self.check_segments(partition, &moved).await.map_err(|error| {
+                        let message = format!("{}/{}: {}", topic.name, partition.index, error.message);
+                        ApiError { message, ..error }
+                    })?;
+                    complete.insert(partition.group);
+                }
+            }
+        }
         remote.register_location(moved).await?;
+        if is_waived && !remote.config.read_only {
+            // Otherwise the object would be copied along in the next move.
+            drop(tokio::time::timeout(deps.env.remote_tuning.request_timeout, store.remove(waiver)).await);
+        }
         tracing::info!(url = remote.url(), "switched to the new remote_storage.url");
         Ok(())
     }
+}
+
+fn no_leader_error() -> ApiError {
+    ApiError::new(ErrorCode::NoLeader, "the partition has no leader that could check its segments")
 }
 
 /// Waits for a broker's request to the store, and names the broker in an error.

@@ -135,6 +135,8 @@ features! {
     MIRROR_FENCING = 14, "a delayed write of a mirror has no effect after a switchover or failover";
     /// Remote storage gets quarantine marks and process markers.
     REMOTE_COPY_DETECTION = 14, "copies of a cluster that share remote storage do not delete each other's objects";
+    /// Remote storage gets descriptions and sealed keys, and the committed checksum of an encrypted index is keyed.
+    REMOTE_DESCRIPTIONS = 14, "tiered topics can be restored from remote storage without their cluster";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

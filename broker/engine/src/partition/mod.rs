@@ -60,6 +60,7 @@ pub use remote::quarantine::RemoteSegmentId;
 pub use remote::read_failure::RemoteReadFailure;
 pub use remote::reads::slow_download_error;
 pub use remote::upload_status::UploadStatus;
+pub use remote::verification::{RemoteDamage, RemoteVerification};
 pub use remote_log::PendingDownload;
 pub use replica::{Replica, WriteLatencyTotals};
 pub use replica_status::ReplicaStatus;

@@ -20,6 +20,7 @@ use super::produce::request_queue::{
 };
 use super::remote::read_failure::RemoteReadFailure;
 use super::remote::upload_status::UploadStallTracker;
+use super::remote::verification::DamagedRemoteSegments;
 use super::replication_health::PartitionHealth;
 use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
 use crate::metadata::mirror::TopicRole;
@@ -48,6 +49,7 @@ pub struct Replica {
     pub last_lease: AtomicU64,
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
+    pub(crate) damaged_remote_segments: Mutex<DamagedRemoteSegments>,
     pub(crate) read_failure: Mutex<Option<RemoteReadFailure>>,
     pub(crate) read_index_rounds: ReadIndexRounds,
     pub(crate) upload_stall: UploadStallTracker,
@@ -60,6 +62,7 @@ impl Replica {
             queue,
             last_lease: AtomicU64::new(0),
             readers: FetchClientTracker::default(),
+            damaged_remote_segments: Mutex::default(),
             read_failure: Mutex::default(),
             read_index_rounds: ReadIndexRounds::default(),
             upload_stall: UploadStallTracker::default(),

@@ -115,7 +115,11 @@ impl ObjectCleanup<'_> {
         }
         let _permit = leader.limits.cleanup_requests.acquire().await;
         let access = leader.remote.for_writing().await?;
+        let list = leader.replica.remote_segments();
         let found = leader.remote.list_segments(&access, leader.replica.topic_partition()).await?;
+        if found.iter().filter(|name| name.is_in(&list)).count() < list.len() {
+            leader.segment_missed.notify_one();
+        }
         self.last_listing = Some(now);
         Ok(found)
     }

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::locked;
-use encryption::{RandomBytes, RootKeys, generate_key_line};
+use encryption::{RandomBytes, RootKeyId, RootKeys, generate_key_line};
 use futures::future::BoxFuture;
 use object_storage::{ObjectStore, StoreError};
-use remote_log::RemoteLogReader;
+use remote_log::{EncodedObject, RemoteLogReader, SealingKey};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -43,6 +43,8 @@ pub struct RemoteStorage {
     /// The number of keys in the metadata when they were last parsed, and the result.
     parsed_keys: Mutex<(usize, Option<RootKeys>)>,
     pub(super) status: Mutex<RemoteStorageStatus>,
+    /// Why the cluster has not switched to this broker's URL. Only the metadata leader knows.
+    switch_blocker: Mutex<Option<String>>,
     pub(super) process_marker: ProcessMarker,
     /// The object names of the quarantine marks that are not in the store yet.
     pub(super) unstored_marks: Mutex<BTreeSet<String>>,
@@ -57,6 +59,14 @@ pub struct RemoteAccess {
     pub cluster: Uuid,
     /// The cluster's keys. If there are any, new objects must be encrypted with the first.
     pub keys: Option<RootKeys>,
+}
+
+impl RemoteAccess {
+    /// Returns the ID of the key that encrypts new objects.
+    #[must_use]
+    pub fn key_id(&self) -> Option<RootKeyId> {
+        self.keys.as_ref().map(|keys| keys.first().id())
+    }
 }
 
 /// The health of remote storage as seen by one broker, and its counters since the broker started.
@@ -91,6 +101,7 @@ impl RemoteStorage {
             reader: OnceLock::new(),
             parsed_keys: Mutex::default(),
             status: Mutex::default(),
+            switch_blocker: Mutex::default(),
             process_marker: ProcessMarker::default(),
             unstored_marks: Mutex::default(),
             config,
@@ -237,8 +248,7 @@ impl RemoteStorage {
     }
 
     async fn add_key(&self, known: &[SecretText]) -> Result<(), ApiError> {
-        let (random, existing) = (self.env.random.clone(), self.parse_keys(known));
-        let random: RandomBytes = Arc::new(move || random.bytes());
+        let (random, existing) = (self.random_bytes(), self.parse_keys(known));
         // Objects name their key by a 32-bit ID, so a new key with the same ID would hide an old one.
         let is_taken =
             |new: RootKeys| existing.as_ref().is_some_and(|keys| keys.get(new.first().id()).is_some());
@@ -248,6 +258,15 @@ impl RemoteStorage {
         }
         self.propose(RemoteStorageCommand::AddKey { key: SecretText(key), known_keys: known.len() as u64 })
             .await
+    }
+
+    pub(super) fn random_bytes(&self) -> RandomBytes {
+        let random = self.env.random.clone();
+        Arc::new(move || random.bytes())
+    }
+
+    pub(super) fn sealing_key(&self, access: &RemoteAccess) -> Option<SealingKey> {
+        access.keys.as_ref().map(|keys| SealingKey { key: keys.first().clone(), random: self.random_bytes() })
     }
 
     fn parse_keys(&self, keys: &[SecretText]) -> Option<RootKeys> {
@@ -270,6 +289,39 @@ impl RemoteStorage {
     ) -> Result<T, ApiError> {
         let result = with_timeout(self.env.remote_tuning.request_timeout, request).await;
         result.inspect_err(|error| self.record_error(error)).map_err(unavailable)
+    }
+
+    pub(super) async fn get_if_exists(
+        &self,
+        access: &RemoteAccess,
+        name: &str,
+    ) -> Result<Option<Bytes>, ApiError> {
+        self.request(async {
+            match access.store.get(name.to_owned()).await {
+                Err(StoreError::Missing(_)) => Ok(None),
+                result => result.map(Some),
+            }
+        })
+        .await
+    }
+
+    /// Stores an object and reads it back.
+    pub(super) async fn put_verified(
+        &self,
+        access: &RemoteAccess,
+        object: EncodedObject,
+    ) -> Result<(), ApiError> {
+        let EncodedObject { name, content } = object;
+        self.request(access.store.put(name.clone(), content.clone())).await?;
+        if self.get_if_exists(access, &name).await? != Some(content) {
+            return Err(unavailable(format!("remote storage acknowledged {name}, but does not return it")));
+        }
+        Ok(())
+    }
+
+    /// Sets the reason why the cluster does not switch to this broker's URL, which the status then includes.
+    pub fn set_switch_blocker(&self, reason: Option<String>) {
+        *locked(&self.switch_blocker) = reason;
     }
 
     /// Logs and counts a failed request.
@@ -295,6 +347,9 @@ impl RemoteStorage {
             let describe =
                 |used: &RemoteLocation| format!("{NOT_CONFIGURED}, but the cluster uses {}", used.url);
             status.problem = self.metadata.image().remote_location_in_use().map(describe);
+        }
+        if let (Some(problem), Some(reason)) = (&mut status.problem, &*locked(&self.switch_blocker)) {
+            *problem = format!("{problem}; the switch to the new URL waits: {reason}");
         }
         status
     }

@@ -1,4 +1,4 @@
-//! What the upload task and the cleanup task of a partition's leader share, with each other and with the other
+//! What the tiering tasks of a partition's leader share, with each other and with the other
 //! partitions of the broker.
 
 use std::sync::{Arc, Mutex};
@@ -21,6 +21,8 @@ pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// With more concurrent segments, each would take longer to complete and to free its disk space.
 const MAX_CONCURRENT_SEGMENTS: usize = 16;
 const MAX_CONCURRENT_CLEANUP_REQUESTS: usize = 32;
+/// Each verification holds one listing and a few copies of one chunk.
+const MAX_CONCURRENT_VERIFICATIONS: usize = 4;
 /// Minimum interval between a broker's warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The bits that all upload IDs of one term share.
@@ -33,6 +35,7 @@ pub(super) struct BrokerWriteLimits {
     /// A permit is held from before a chunk is read until it is stored, which bounds memory.
     pub chunks: Arc<Semaphore>,
     pub cleanup_requests: Semaphore,
+    pub verifications: Semaphore,
     pub throttle: SegmentCopyThrottle,
     /// Wakes all idle tasks together, which is cheaper than a timer for each.
     pub tick: Notify,
@@ -47,6 +50,7 @@ impl BrokerWriteLimits {
             segments: Semaphore::new(MAX_CONCURRENT_SEGMENTS),
             chunks: Arc::new(Semaphore::new(disk::memory_len(chunks))),
             cleanup_requests: Semaphore::new(MAX_CONCURRENT_CLEANUP_REQUESTS),
+            verifications: Semaphore::new(MAX_CONCURRENT_VERIFICATIONS),
             throttle: SegmentCopyThrottle::new(bytes_per_second),
             tick: Notify::new(),
             next_warning: Mutex::new(Instant::now()),
@@ -63,6 +67,8 @@ pub(super) struct TieredLeaderContext {
     pub recent_uploads: tokio::sync::Mutex<Vec<SegmentName>>,
     /// A random number that identifies the uploads of this term.
     pub upload_id_prefix: u64,
+    /// Starts a verification, because a listing lacks one of the partition's segments.
+    pub segment_missed: Notify,
 }
 
 impl TieredLeaderContext {

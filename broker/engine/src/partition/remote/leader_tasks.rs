@@ -1,4 +1,4 @@
-//! Runs the upload task and the cleanup task of every partition that this broker leads and that is or was tiered.
+//! Runs the tiering tasks of every partition that this broker leads and that is or was tiered.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -8,7 +8,7 @@ use wire::ids::RaftGroupId;
 
 use super::leader_context::{BrokerWriteLimits, TieredLeaderContext};
 use super::upload_status::UploadScope;
-use super::{cleanup, upload};
+use super::{cleanup, upload, verification};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 
@@ -33,8 +33,14 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
             }
             let (remote, limits) = (shared.remote.clone(), limits.clone());
             let (recent_uploads, upload_id_prefix) = (tokio::sync::Mutex::default(), shared.env.random.u64());
-            let leader =
-                Arc::new(TieredLeaderContext { replica, remote, limits, recent_uploads, upload_id_prefix });
+            let leader = Arc::new(TieredLeaderContext {
+                replica,
+                remote,
+                limits,
+                recent_uploads,
+                upload_id_prefix,
+                segment_missed: tokio::sync::Notify::new(),
+            });
             running.insert(leader.replica.group(), Arc::downgrade(&leader));
             shared.tasks.spawn_until_stopped("remote-leader", run_for_term(leader));
         }
@@ -49,6 +55,7 @@ async fn run_for_term(leader: Arc<TieredLeaderContext>) {
         () = wait_for_end_of_term(&leader.replica) => {}
         () = upload::run(&leader) => {}
         () = cleanup::run(&leader) => {}
+        () = verification::run(&leader) => {}
     }
     leader.replica.upload_stall.clear(UploadScope::Segment);
 }

@@ -10,6 +10,8 @@ pub(crate) mod purged_topics;
 pub(crate) mod quarantine;
 pub(crate) mod read_failure;
 pub(crate) mod reads;
+mod repair;
 mod unknown_segments;
 mod upload;
 pub(crate) mod upload_status;
+pub(crate) mod verification;

@@ -127,13 +127,7 @@ impl RemoteStorage {
         if locked(&self.unstored_marks).contains(&access.mark(id)) {
             return Ok(true);
         }
-        self.request(async {
-            match access.store.get(access.mark(id)).await {
-                Err(object_storage::StoreError::Missing(_)) => Ok(false),
-                result => result.map(|_| true),
-            }
-        })
-        .await
+        Ok(self.get_if_exists(access, &access.mark(id)).await?.is_some())
     }
 
     /// Marks a segment.

@@ -17,6 +17,7 @@ use wire::ids::Offset;
 
 use super::connection::RemoteAccess;
 use super::read_failure::RemoteReadFailure;
+use super::verification::RemoteDamage;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::RETRY_AFTER_MS;
 
@@ -42,11 +43,21 @@ pub fn slow_download_error(partition: &str) -> ApiError {
 }
 
 impl Replica {
-    /// Returns the latest failed remote read, unless its offset has been read or deleted since.
+    /// Returns the latest failed remote read, unless its offset has been read or deleted since. On the leader,
+    /// damage that a verification has found counts as a failed read.
     #[must_use]
     pub fn remote_read_failure(&self) -> Option<RemoteReadFailure> {
         let failure = locked(&self.read_failure).clone();
-        failure.filter(|failure| failure.offset >= self.log_start())
+        let failure = failure.filter(|failure| failure.offset >= self.log_start());
+        if failure.as_ref().is_some_and(|failure| failure.is_damaged) || !self.is_leader() {
+            return failure;
+        }
+        let found = self.remote_damage().pop().map(|RemoteDamage { offsets, reason, .. }| {
+            let last = Offset(offsets.end.0 - 1);
+            let message = format!("{reason} (offsets {} to {last})", offsets.start);
+            RemoteReadFailure { offset: last, message, is_damaged: true, failed_at: Instant::now() }
+        });
+        found.or(failure)
     }
 
     /// Reads from the cache, or starts the download.
@@ -144,14 +155,11 @@ impl Replica {
         }
     }
 
+    /// Readers get neither the URL nor the store's message, which can name the bucket and the brokers' account.
     fn remote_error(&self, error: &RemoteReadError) -> ApiError {
         let (code, name) = (ErrorCode::RemoteStorageUnavailable, self.name());
         let error = match (error, self.core().remote.status().problem) {
             // In a wrong bucket or an empty mount point, every object is missing although none is lost.
-            (RemoteReadError::Unreadable { .. }, Some(problem)) => {
-                ApiError::new(code, format!("failed to read {name} from remote storage: {problem}"))
-                    .reason(error.to_string())
-            }
             (RemoteReadError::Unreadable { offsets, .. }, None) => ApiError::new(code, error.to_string())
                 .reason(format!(
                     "offsets {} to {} of {name} cannot be read without it",
@@ -163,7 +171,8 @@ impl Replica {
                     offsets.end
                 )),
             _ => ApiError::new(code, format!("failed to read {name} from remote storage"))
-                .reason(error.to_string()),
+                .reason("the store is unreachable, rejects the broker, or lacks the cluster's marker object")
+                .hint("an operator finds the store's error in the cluster's diagnosis"),
         };
         error.retry_after_ms(FAILURE_RETRY_AFTER_MS)
     }

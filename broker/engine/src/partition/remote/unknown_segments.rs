@@ -13,8 +13,8 @@ use super::connection::{RemoteAccess, unavailable};
 use super::leader_context::TieredLeaderContext;
 use crate::partition::fetch::request_response_types::Isolation;
 
-/// How often a chunk that differs from the log is downloaded again, to rule out a corrupt response.
-const CONFIRMING_DOWNLOADS: usize = 2;
+/// How often an object with unexpected content is downloaded again, to rule out a corrupt response.
+pub(super) const CONFIRMING_DOWNLOADS: usize = 2;
 
 /// What a leader knows about a segment that its partition can never list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

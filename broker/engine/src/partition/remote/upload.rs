@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryStreamExt as _, stream};
 use mutant::Mutant;
 use partition_log::{LogError, LogReader, MAX_REMOTE_SEGMENTS, RemoteSegment, UploadRange};
-use remote_log::{EncodedObject, SealingKey, SegmentName, SegmentWriter};
+use remote_log::{EncodedObject, SegmentName, SegmentWriter};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -22,6 +22,7 @@ use super::cleanup;
 use super::connection::{RemoteAccess, unavailable};
 use super::leader_context::{PROPOSE_TIMEOUT, TieredLeaderContext};
 use super::upload_status::{UploadScope, UploadStatus};
+use crate::metadata::feature_level;
 use crate::partition::replica::Replica;
 
 /// Attempts to store one object, which span at least 15 s, before the other partitions get their turn.
@@ -118,10 +119,7 @@ impl<'a> SegmentUpload<'a> {
         range: UploadRange,
         name: SegmentName,
     ) -> Self {
-        let key = access.keys.as_ref().map(|keys| {
-            let random = leader.remote.env.random.clone();
-            SealingKey { key: keys.first().clone(), random: Arc::new(move || random.bytes()) }
-        });
+        let key = leader.remote.sealing_key(&access);
         let writer = Arc::new(Mutex::new(SegmentWriter::new(leader.partition_dir(&access), name, key)));
         Self {
             leader,
@@ -148,7 +146,13 @@ impl<'a> SegmentUpload<'a> {
         if !self.range.is_lost {
             self.store_chunks().await?;
         }
-        let (index, segment) = locked(&self.writer).finish(self.range.append_times);
+        let (index, mut segment) = locked(&self.writer).finish(self.range.append_times);
+        if let Some(keys) = &self.access.keys
+            && self.leader.remote.metadata.image().feature_level >= feature_level::REMOTE_DESCRIPTIONS
+        {
+            // No unencrypted index matches this checksum.
+            segment.index_crc = keys.first().hash_checksum(segment.index_crc);
+        }
         self.put(index).await?;
         if !mutant::is_active(Mutant::UploadNotVerified) {
             self.verify(SegmentName::from(&segment)).await?;

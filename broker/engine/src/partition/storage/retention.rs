@@ -106,10 +106,12 @@ async fn advance_local_start(replica: &Replica) {
         // With a short local retention, every snapshot transfer would otherwise lose a segment and start again.
         let pulled = *locked(&replica.core().log.last_pulled_segment);
         let held = pulled.filter(|(_, at)| at.elapsed() < SNAPSHOT_HOLD && !replica.is_any_disk_low());
+        let only_copy = replica.first_offset_without_remote_copy();
         let inner = replica.core().log.lock();
         // `read_committed` consumers wait at an open transaction, and should not depend on remote storage.
         let target = inner.log.local_retention_target(local, Some(now_ms))?.min(inner.stable_offset());
         let target = held.map_or(target, |(base, _)| target.min(base));
+        let target = only_copy.map_or(target, |first| target.min(first));
         (target > inner.log.local_start()).then_some(target)
     });
     let Some(local_start) = target else { return };
