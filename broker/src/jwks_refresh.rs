@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::{Api, OidcIssuer, OidcIssuerConfig};
 use engine::config::OidcConfig;
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskScope, TaskSubject};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -51,6 +51,11 @@ pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &TaskScope)
                 let started_at = Instant::now();
                 api.access.begin_jwks_refresh();
                 let fetched = fetch_jwks(&config).await;
+                api.access.task_failures().record_until_success(
+                    "fetching the JWKS",
+                    TaskSubject::Broker,
+                    &fetched,
+                );
                 let error = fetched.as_ref().err().map(ToString::to_string).unwrap_or_default();
                 if !error.is_empty() && error != last_error {
                     tracing::warn!(%error, "failed to fetch the OIDC issuer's JWKS");

@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use api::{Api, check_certificate_expiry};
 use engine::config::TlsConfig;
-use engine::runtime::{BrokerTlsContext, TaskScope, TlsMode, TlsPemContents, pem_allows_client_auth};
+use engine::runtime::{
+    BrokerTlsContext, TaskScope, TaskSubject, TlsMode, TlsPemContents, pem_allows_client_auth,
+};
 
 /// Interval between checks for changed certificate files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -78,6 +80,11 @@ pub(crate) fn spawn_reloader(config: &TlsConfig, tls: &Arc<BrokerTlsContext>, ap
                 }
                 Ok(())
             });
+            api.access.task_failures().record_until_success(
+                "reloading the TLS certificates",
+                TaskSubject::Broker,
+                &reloaded,
+            );
             // While the files are being replaced, they may not match each other. Log a repeated error only
             // once.
             let error = reloaded.err().map(|error| error.to_string()).unwrap_or_default();

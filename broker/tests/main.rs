@@ -15,6 +15,7 @@ mod frontends;
 mod group_consumer;
 mod groups;
 mod grpc;
+mod health;
 mod http;
 mod kafka;
 mod log_gaps;

@@ -1,5 +1,6 @@
 //! Tests how a cluster configures, identifies, encrypts and empties its remote storage.
 
+mod health;
 mod quarantine;
 
 use std::collections::BTreeSet;

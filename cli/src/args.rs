@@ -703,7 +703,7 @@ pub(crate) enum ClusterCommand {
     /// Check whether the cluster is healthy; if not, the exit code is 10
     #[command(after_help = "Example: altair-cli cluster health --wait --timeout 10m")]
     Health {
-        /// Wait until the cluster is healthy, but no longer than --timeout
+        /// Wait until the cluster is healthy or has only warnings, but no longer than --timeout
         #[arg(long)]
         wait: bool,
         /// Require at least this many brokers; a broker that has just started may not be known to the others

@@ -11,7 +11,10 @@ tests:
       - { series: 'altair_partitions_under_replicated{cluster="shop", instance="a"}', values: "0x30 7x120" }
       - { series: 'altair_component_health{cluster="shop", instance="a", component="metadata"}', values: "0x30 0x120" }
       - { series: 'altair_component_health{cluster="shop", instance="b", component="metadata"}', values: "1x30 0x120" }
-      - { series: 'altair_component_health{cluster="shop", instance="a", component="disk"}', values: "1x30 0x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="disk-full"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="disk-failing"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="replica-failed"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="task-failing"}', values: "0x30 1x120" }
       - { series: 'altair_health_status{cluster="shop", instance="a"}', values: "1x30 0.5x120" }
       - { series: 'altair_messages_failed_total{cluster="shop", instance="a", reason="overloaded"}', values: "0x30 60+60x120" }
       - { series: 'altair_messages_failed_total{cluster="shop", instance="a", reason="not_leader"}', values: "0+60x150" }
@@ -47,6 +50,33 @@ tests:
               summary: 3 partitions have no leader and reject writes
               runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairDiskFailing }
+      - eval_time: 2h
+        alertname: AltairDiskFailing
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: disk-failing, severity: critical }
+            exp_annotations:
+              summary: The disk of broker a hangs or cannot be read
+              runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairReplicaFailed }
+      - eval_time: 2h
+        alertname: AltairReplicaFailed
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: replica-failed, severity: warning }
+            exp_annotations:
+              summary: Broker a has replicas that are corrupt or cannot be opened
+              runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairTaskFailing }
+      - eval_time: 2h
+        alertname: AltairTaskFailing
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: task-failing, severity: warning }
+            exp_annotations:
+              summary: A background task of broker a keeps failing
+              runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairNoMajority }
       - eval_time: 2h
         alertname: AltairNoMajority
@@ -60,7 +90,7 @@ tests:
       - eval_time: 2h
         alertname: AltairDiskFull
         exp_alerts:
-          - exp_labels: { cluster: shop, component: disk, instance: a, severity: critical }
+          - exp_labels: { cluster: shop, kind: disk-full, instance: a, severity: critical }
             exp_annotations:
               summary: Broker a is rejecting writes because it is out of disk space
               runbook: docs/troubleshooting.md#the-disk-is-full

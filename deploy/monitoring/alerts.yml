@@ -21,7 +21,7 @@ groups:
           runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairDiskFull
-        expr: altair_component_health{component="disk"} == 0
+        expr: altair_health_conditions{kind="disk-full"} > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -58,6 +58,30 @@ groups:
         annotations:
           summary: Broker {{ $labels.instance }} is not healthy
           runbook: docs/troubleshooting.md#writes-fail
+          explain: altair-cli explain
+      - alert: AltairDiskFailing
+        expr: altair_health_conditions{kind="disk-failing"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The disk of broker {{ $labels.instance }} hangs or cannot be read
+          runbook: docs/troubleshooting.md#other-alerts
+          explain: altair-cli explain
+      - alert: AltairReplicaFailed
+        expr: altair_health_conditions{kind="replica-failed"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Broker {{ $labels.instance }} has replicas that are corrupt or cannot be opened
+          runbook: docs/troubleshooting.md#other-alerts
+          explain: altair-cli explain
+      - alert: AltairTaskFailing
+        expr: altair_health_conditions{kind="task-failing"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A background task of broker {{ $labels.instance }} keeps failing
+          runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain
       - alert: AltairRecordsRefused
         expr: sum by (cluster, reason) (rate(altair_messages_failed_total{reason!="not_leader"}[5m])) > 0

@@ -34,6 +34,7 @@ const COMPONENT_LABELS = {
   connections: "Connections",
   push: "Webhooks",
   caches: "Caches",
+  background_tasks: "Background tasks",
 };
 
 /**

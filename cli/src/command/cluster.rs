@@ -136,7 +136,17 @@ fn require_broker_count(brokers: usize, mut status: pb::ClusterStatusResponse) -
     status
 }
 
+/// Returns true if no reason forbids the next step of a rolling restart, which may be the remedy for a warning.
+fn has_only_warnings(status: &pb::ClusterStatusResponse) -> bool {
+    !status.reasons.is_empty() && status.reasons.iter().all(|reason| reason.starts_with("warning: "))
+}
+
 fn show_health(context: &CommandContext, status: &pb::ClusterStatusResponse) -> Result<(), CommandFailure> {
+    print_health(context, status)?;
+    if status.verdict == HEALTHY { Ok(()) } else { Err(CommandFailure::Reported(UNHEALTHY)) }
+}
+
+fn print_health(context: &CommandContext, status: &pb::ClusterStatusResponse) -> Result<(), CommandFailure> {
     let mut text = status.verdict.clone();
     for reason in &status.reasons {
         let _ =
@@ -144,12 +154,11 @@ fn show_health(context: &CommandContext, status: &pb::ClusterStatusResponse) -> 
     }
     let healthy = status.verdict == HEALTHY;
     let view = CommandOutput::single(&CLUSTER, row(status)).detail(text);
-    context.out.show(view.note_if(!healthy, "next: altair-cli cluster status"))?;
-    if healthy { Ok(()) } else { Err(CommandFailure::Reported(UNHEALTHY)) }
+    context.out.show(view.note_if(!healthy, "next: altair-cli cluster status"))
 }
 
-/// Polls until the cluster is healthy, printing the reasons why it is not. On timeout, shows the last known
-/// status.
+/// Polls until the cluster is healthy or has only warnings, printing the reasons. On timeout, shows the last
+/// known status.
 async fn wait_for_health(context: &CommandContext, brokers: usize) -> Result<(), CommandFailure> {
     let deadline = Instant::now() + context.timeout();
     let mut last: Option<pb::ClusterStatusResponse> = None;
@@ -167,6 +176,9 @@ async fn wait_for_health(context: &CommandContext, brokers: usize) -> Result<(),
                 let status = require_broker_count(brokers, status);
                 if status.verdict == HEALTHY {
                     return show_health(context, &status);
+                }
+                if has_only_warnings(&status) {
+                    return print_health(context, &status);
                 }
                 report_waiting(&status.reasons);
                 last = Some(status);

@@ -23,7 +23,7 @@ use super::probe_event_monitor::ProbeEventMonitor;
 use super::remote_storage::{RemoteStoragePlan, SimStoreClient};
 use super::sim_cluster::{GRPC_PORT, SimCluster};
 use super::trace::{SimClock, Trace};
-use super::{disk_latency, encrypted_brokers};
+use super::{disk_latency, encrypted_brokers, health_surfaces};
 
 /// Wall-clock time of a machine without skew at the start of the simulation, in Unix milliseconds. It is one
 /// year after the origin of the leader epochs shown to Kafka clients, because those are distinguished from
@@ -84,6 +84,8 @@ pub(super) struct MachineState {
     pub(super) skips_fsync: bool,
     /// Cancelled to shut the broker down gracefully.
     pub(super) stop: CancellationToken,
+    /// The response to the latest `health_request`; `None` while it is pending.
+    pub(super) health_problems: Option<Vec<String>>,
     /// The mirror layer of the most recently started broker.
     mirrors: Weak<MirrorLayer>,
 }
@@ -99,6 +101,8 @@ pub(super) struct SimBrokerMachine {
     pub(super) disk: FaultyDisk,
     /// The cluster that the machine belongs to.
     pub(super) cluster: SimCluster,
+    /// Makes the running broker fill in `MachineState::health_problems`.
+    pub(super) health_request: tokio::sync::Notify,
     skew_ms: Arc<AtomicI64>,
     state: Mutex<MachineState>,
     pub(super) context: SharedMachineContext,
@@ -134,6 +138,7 @@ impl SimBrokerMachine {
             disk_replaced: false,
             skips_fsync: false,
             stop: CancellationToken::new(),
+            health_problems: None,
             mirrors: Weak::new(),
         };
         let disk = FaultyDisk::new(seed);
@@ -145,6 +150,7 @@ impl SimBrokerMachine {
             name: cluster.host_name(id),
             disk,
             cluster,
+            health_request: tokio::sync::Notify::new(),
             skew_ms: Arc::default(),
             state: Mutex::new(state),
             context,
@@ -286,6 +292,14 @@ impl SimBrokerMachine {
         Node::start(config, env).await.is_err() && self.disk.stats().writes == writes
     }
 
+    async fn serve_health_requests(&self, api: &api::Api) {
+        loop {
+            self.health_request.notified().await;
+            let problems = health_surfaces::reported_problems(api).await;
+            self.state().health_problems = Some(problems);
+        }
+    }
+
     async fn run_broker(&self, boot_number: u64, stop: CancellationToken) -> ExitReason {
         let fatal = FatalShutdown::new();
         let seed = self.context.plan.derive_seed(u64::from(self.id), boot_number);
@@ -336,6 +350,7 @@ impl SimBrokerMachine {
             biased;
             reason = fatal.stopped() => return ExitReason::Fatal(reason),
             () = stop.cancelled() => {}
+            () = Box::pin(self.serve_health_requests(node.api())) => {}
         }
         node.shutdown(SHUTDOWN_TIMEOUT).await;
         fatal.reason().map_or(ExitReason::Stopped, ExitReason::Fatal)

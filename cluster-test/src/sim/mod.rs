@@ -36,6 +36,7 @@ mod disk_latency;
 mod encrypted_brokers;
 mod fault_kinds;
 mod fault_trigger_points;
+mod health_surfaces;
 mod initial_partition_states;
 mod kafka_client;
 mod kafka_transaction;

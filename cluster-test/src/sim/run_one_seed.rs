@@ -37,6 +37,10 @@ const CLIENT_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(400);
 /// The bucket must hold only listed objects within this simulated time after the final read.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Every broker must report a healthy cluster within this simulated time after the final read.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of brokers whose reports are checked. Each report queries all brokers.
+const MAX_HEALTH_OBSERVERS: usize = 7;
 /// Without other faults, reassignments must never stall a partition for this long, in simulated time.
 const MAX_REASSIGNMENT_STALL: Duration = Duration::from_secs(10);
 
@@ -151,6 +155,7 @@ impl SimRun {
         if !self.run_until(FINAL_READ_TIMEOUT, || signals.final_reads().is_some())? {
             self.fail_liveness("the final read did not finish in time".to_owned());
         }
+        self.check_health()?;
         if self.world.plan.remote_storage.is_some() {
             self.check_bucket()?;
         }
@@ -159,6 +164,31 @@ impl SimRun {
             && let Err(finding) = run_rollback_scenario(&mut self.world)
         {
             self.signals.report_violation(format!("rollback-scenario: {finding:#}"));
+        }
+        Ok(())
+    }
+
+    /// Waits until the brokers report the healed cluster as healthy.
+    fn check_health(&mut self) -> Result<()> {
+        let deadline = self.world.elapsed() + HEALTH_TIMEOUT;
+        for machine in self.world.machines.clone().into_iter().take(MAX_HEALTH_OBSERVERS) {
+            loop {
+                machine.state().health_problems = None;
+                machine.health_request.notify_one();
+                self.run_until(HEALTH_TIMEOUT, || machine.state().health_problems.is_some())?;
+                let problems = machine.state().health_problems.take();
+                if self.has_violation() || problems.as_ref().is_some_and(Vec::is_empty) {
+                    break;
+                }
+                if self.world.elapsed() >= deadline {
+                    self.fail_liveness(format!(
+                        "{} is not healthy after healing: {problems:?}",
+                        machine.name
+                    ));
+                    return Ok(());
+                }
+                self.run_until(Duration::from_secs(1), || false)?;
+            }
         }
         Ok(())
     }

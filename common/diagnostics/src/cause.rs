@@ -54,6 +54,8 @@ causes! {
     TooFewInSync: "too-few-in-sync", Stops, "Fewer replicas are in sync than `min_insync_replicas` requires.";
     DiskFull: "disk-full", Stops, "A broker rejects writes because its disk is full.";
     NoQuorum: "no-quorum", Stops, "The metadata quorum has lost its majority.";
+    DiskFailing: "disk-failing", Threatens, "A broker's disk hangs, or its reads keep failing.";
+    ReplicaFailed: "replica-failed", Threatens, "A replica cannot be opened, or is corrupt.";
     RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not consumed.";
     Paused: "paused", Stops, "The group is paused.";
     MissingRight: "missing-right", Stops, "A client lacks a permission that it needs, or has not authenticated.";
@@ -94,11 +96,17 @@ causes! {
     ColdReads: "cold-reads", Slows, "Old records are read from disk because they are no longer cached.";
     BusyBroker: "busy-broker", Slows, "One broker handles almost all of the load.";
     MirrorLagging: "mirror-lagging", Slows, "A mirror is paused, or copies records more slowly than they are produced to the source cluster.";
+    CauseUnknown: "cause-unknown", Slows, "Consumers lag, and a broker did not report the facts that would show why.";
     BrokerDown: "broker-down", Threatens, "A broker is down, and other brokers have taken over its work.";
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
     MisplacedKeys: "misplaced-keys", Threatens, "A topic with a key index has keys in the wrong partition, where key lookups do not find them.";
     WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong, so the broker suspends time-based retention.";
     DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
+    TaskFailing: "task-failing", Threatens, "A background task, such as compaction, keeps failing.";
+    UnderReplicated: "under-replicated", Threatens, "Replicas on running brokers are not in sync.";
+    BrokerNotReady: "broker-not-ready", Threatens, "A broker is starting, joining, draining or stopping.";
+    PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";
+    BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, cache or write-ahead log.";
     ReplicaLimit: "replica-limit", Threatens, "A broker has reached at least 90% of its replica limit.";
 }
 
@@ -182,17 +190,22 @@ impl Cause {
 
     /// Creates a cause with the certainty `Proven` and the default impact of its code.
     pub(crate) fn new(code: Code, text: impl Into<String>) -> Self {
+        Self::from_name(code.name(), code.default_impact(), text.into())
+    }
+
+    /// Creates a proven cause whose code may be known only to a newer broker.
+    pub(crate) fn from_name(code: &str, impact: CauseImpact, text: String) -> Self {
         Self {
-            kind: Self::kind_for_code(code.name()).to_owned(),
-            code: code.name().to_owned(),
+            kind: Self::kind_for_code(code).to_owned(),
+            code: code.to_owned(),
             about: None,
-            text: text.into(),
+            text,
             share: None,
             certainty: Certainty::Proven,
             since_ms: None,
             next: None,
             effects: Vec::new(),
-            impact: code.default_impact(),
+            impact,
         }
     }
 

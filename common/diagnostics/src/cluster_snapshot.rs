@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{DiagnosisSubject, SubjectKind};
+use crate::{DiagnosisSubject, HealthCondition, SubjectKind};
 
 /// The format version, which also identifies a JSON document as a facts document.
 const FORMAT_VERSION: u32 = 1;
@@ -40,6 +40,8 @@ facts! {
         time_ms: i64,
         /// Why the metadata quorum is unavailable; `None` if it is available.
         undecided: Option<String>,
+        /// The conditions that make up the health of the cluster, most severe first.
+        conditions: Vec<HealthCondition>,
         /// The brokers, by id.
         brokers: BTreeMap<u32, Broker>,
         /// The number of partitions with each status, across the whole cluster.
@@ -124,6 +126,8 @@ facts! {
         presence: BrokerLiveness,
         /// When the broker entered that state, as Unix time in milliseconds.
         since_ms: Option<i64>,
+        /// Whether the broker is up, but did not report the state of its disk and partitions in time.
+        facts_missing: bool,
         /// Why the broker rejects writes, if it does.
         refuses: Option<String>,
         /// Number of partitions that the broker leads.
@@ -196,6 +200,10 @@ facts! {
         replicas: Vec<u32>,
         /// The replication status of the partition.
         standing: ReplicationStatus,
+        /// Whether the last known leader could not confirm that the partition accepts writes.
+        unconfirmed: bool,
+        /// The ids of the running brokers whose replica is not in sync.
+        out_of_sync: Vec<u32>,
         /// The partition's `min_insync_replicas`.
         min_in_sync: Option<u64>,
         /// Number of records produced during the last minute.
@@ -482,11 +490,17 @@ impl Facts {
                     |rejection: &ClientRejection| rejection.kind == "topic" && rejection.about == *name;
                 self.topic_partitions(name).next().is_some()
                     || self.rejected_delayed.contains_key(name)
+                    || self.conditions.iter().any(|condition| condition.topic.as_ref() == Some(name))
                     || self.tiering_problems.keys().any(|partition| topic_of(partition) == name)
                     || self.troubles.iter().any(is_for_topic)
             }
             SubjectKind::Partition => {
-                self.partitions.contains_key(name) || self.tiering_problems.contains_key(name)
+                self.partitions.contains_key(name)
+                    || self.tiering_problems.contains_key(name)
+                    || self
+                        .conditions
+                        .iter()
+                        .any(|condition| condition.partition_name().as_ref() == Some(name))
             }
             SubjectKind::Group => self.groups.contains_key(name) || self.queues.contains_key(name),
             SubjectKind::Queue => self.queues.contains_key(name),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster_snapshot::Facts;
 use crate::rules::RuleFindings;
-use crate::{Cause, CauseImpact, Code, DiagnosisSubject, SubjectKind};
+use crate::{Cause, CauseImpact, Code, DiagnosisSubject, HealthLevel, SubjectKind};
 
 /// Maximum number of causes in one diagnosis. The lowest-ranked ones are dropped.
 const CAUSES_MAX: usize = 20;
@@ -121,7 +121,10 @@ pub(crate) fn build_diagnosis(
         }
         (true, SubjectKind::Cluster, None) => vec!["The cluster is healthy.".to_owned()],
         (true, _, None) => vec!["No problems found.".to_owned()],
-        (true, SubjectKind::Cluster, Some(_)) => vec!["All brokers are up.".to_owned()],
+        (true, SubjectKind::Cluster, Some(_)) => match HealthLevel::from_conditions(&facts.conditions) {
+            HealthLevel::Healthy => vec!["All brokers are up.".to_owned()],
+            level => vec![format!("All brokers are up, but the cluster is {}.", level.name())],
+        },
         (true, ..) => Vec::new(),
     };
     let (kind, name, time_ms) = (subject.kind, subject.name.clone(), facts.time_ms);

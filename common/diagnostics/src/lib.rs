@@ -8,6 +8,7 @@
 
 mod cause;
 mod cluster_snapshot;
+mod condition;
 mod diagnosis;
 pub mod format;
 mod rules;
@@ -19,6 +20,7 @@ pub use cluster_snapshot::{
     KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader, RejectedRecords, ReplicationStatus,
     TieringProblem, Transaction, WriteStats,
 };
+pub use condition::{ConditionScope, HealthCondition, HealthLevel};
 pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};
 pub use subject::{DiagnosisSubject, SubjectKind};
 

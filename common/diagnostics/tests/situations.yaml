@@ -630,3 +630,53 @@
   says: [The cluster has lost acknowledged writes, Do not erase any data directory]
   facts:
     brokers: { 1: { presence: down, has_conflict: true, replaceable: false } }
+
+# Health conditions.
+
+- explain: cluster
+  expect: replica-failed
+  state: threatened
+  next: fix it
+  says: ["All brokers are up, but the cluster is degraded.", "broker 2: t/1: the replica has failed: bad checksum"]
+  facts: &failed_replica
+    conditions:
+      - { kind: replica-failed, level: degraded, message: the replica has failed, error: bad checksum, remedy: fix it, broker: 2, topic: t, partition: 1 }
+    brokers: { 1: {}, 2: {} }
+    groups: { g: { partitions: { t/1: {} } } }
+- { explain: broker 2, expect: replica-failed, facts: *failed_replica }
+- { explain: topic t, expect: replica-failed, facts: *failed_replica }
+- { explain: partition t/1, expect: replica-failed, facts: *failed_replica }
+- { explain: group g, expect: replica-failed, facts: *failed_replica }
+- { explain: broker 1, expect: nothing, facts: *failed_replica }
+- { explain: partition t/0, expect: nothing, facts: *failed_replica }
+
+- explain: topic t
+  expect: under-replicated
+  says: [broker 3 is up but not in sync in t/0]
+  facts: { partitions: { t/0: { standing: behind, out_of_sync: [3] } } }
+
+- explain: cluster
+  expect: broker-down
+  also: []
+  says: [Writes to 1 partition may be failing]
+  facts:
+    brokers: { 1: { presence: down } }
+    partitions: { t/0: { unconfirmed: true } }
+    conditions: [{ kind: under-replicated, level: degraded, message: m }]
+
+- explain: group g
+  expect: cause-unknown
+  also: []
+  facts: &silent_leader
+    brokers: { 2: { facts_missing: true } }
+    partitions: { t/0: { leader: 2 } }
+    groups: { g: { members: [[w, host]], partitions: { t/0: { owner: w, lag: 900, lag_ms: 90000 } } } }
+    queues: { q: { topics: [t], open: 900, leased: 5, oldest_ms: 90000 } }
+- { explain: queue q, expect: cause-unknown, also: [], facts: *silent_leader }
+
+- { explain: cluster, expect: from-a-newer-broker, state: stopped, facts: { conditions: [{ kind: from-a-newer-broker, level: unhealthy, scope: new, message: m }] } }
+- { explain: cluster, expect: disk-failing, facts: { conditions: [{ kind: disk-failing, level: degraded, message: m }] } }
+- { explain: cluster, expect: task-failing, facts: { conditions: [{ kind: task-failing, level: degraded, message: m }] } }
+- { explain: cluster, expect: broker-not-ready, facts: { conditions: [{ kind: broker-not-ready, level: degraded, message: m }] } }
+- { explain: cluster, expect: peer-connection, facts: { conditions: [{ kind: peer-connection, level: degraded, message: m }] } }
+- { explain: cluster, expect: broker-overloaded, facts: { conditions: [{ kind: broker-overloaded, level: degraded, message: m }] } }

@@ -23,7 +23,7 @@ use engine::metadata::Metadata;
 use engine::metadata::command::{Command, CommandReply};
 use engine::partition::PartitionManager;
 use engine::raft::RaftGroups;
-use engine::runtime::{BrokerTlsContext, Env};
+use engine::runtime::{BrokerTlsContext, Env, TaskFailures};
 use prometheus_client::registry::Registry;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -191,5 +191,11 @@ impl AccessLayer {
 
     pub(crate) fn deps(&self) -> &ApiDependencies {
         &self.deps
+    }
+
+    /// Returns the registry in which background tasks record their results for the health checks.
+    #[must_use]
+    pub fn task_failures(&self) -> &TaskFailures {
+        self.deps().env.tasks.failures()
     }
 }

@@ -58,6 +58,7 @@ impl Api {
             facts_cache: ClusterFactsCache::default(),
             top_causes: TopCauseCache::default(),
             counter_history: HealthCounterSnapshots::default(),
+            storage_sampler: Default::default(),
             health_history: HealthHistory::default(),
             process: OnceLock::new(),
             encryption,

@@ -1,19 +1,21 @@
 //! Status reports that each broker contributes to the cluster status. They are more current than the
 //! metadata.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use diagnostics::{ConditionScope, HealthCondition};
 use engine::metadata::image::MetadataImage;
 use engine::partition::PartitionHealth;
+use engine::raft::PeerLiveness;
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::Api;
 
-/// How long a broker waits for its metadata to reach the version of the requesting broker.
-const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long a broker waits for its metadata to reach the version of the requesting broker, and for its disk.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A broker's report about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,8 +24,14 @@ pub(crate) struct BrokerSelfReport {
     pub(crate) not_ready_reason: Option<String>,
     /// Why the broker rejects writes to some or all of its partitions.
     pub(crate) write_rejection: Option<String>,
-    /// Other problems on the broker.
-    pub(crate) problems: Vec<String>,
+    /// The broker's conditions that affect the cluster.
+    pub(crate) conditions: Vec<HealthCondition>,
+    /// True if the broker runs an older release, which reports only some of its conditions.
+    pub(crate) is_partial: bool,
+    /// The partitions whose replica on this broker has failed and does not run.
+    pub(crate) stopped: BTreeSet<RaftGroupId>,
+    /// The partitions that the broker leads according to the metadata, but for which it knows no live leader.
+    pub(crate) leaderless: BTreeSet<RaftGroupId>,
     /// Unhealthy partitions among those that the broker leads according to the metadata.
     pub(crate) partitions: BTreeMap<RaftGroupId, PartitionHealth>,
 }
@@ -44,20 +52,28 @@ impl Api {
     /// Builds this broker's status report. `version` is the metadata version of the requesting broker.
     pub(crate) async fn local_broker_status(&self, version: u64) -> BrokerSelfReport {
         let metadata = &self.access.deps().metadata;
-        let is_caught_up =
-            metadata.wait_for_version(version, Instant::now() + METADATA_CATCH_UP_TIMEOUT).await;
+        let (is_caught_up, mut conditions) = tokio::join!(
+            biased;
+            metadata.wait_for_version(version, Instant::now() + REPORT_TIMEOUT),
+            self.local_conditions(REPORT_TIMEOUT)
+        );
+        conditions.retain(|condition| condition.scope != ConditionScope::Local);
         let lag_reason = || "the broker's metadata has not caught up with the metadata quorum yet".to_owned();
         let not_ready_reason = self.check_serving().err().or_else(|| (!is_caught_up).then(lag_reason));
-        let failures = self.access.deps().partitions.failures();
-        let failure = failures
-            .values()
-            .next()
-            .map(|reason| format!("{} replicas have failed: {reason}", failures.len()));
+        let (deps, partitions) = (self.access.deps(), self.unhealthy_led_partitions(&metadata.image()));
+        let failed = deps.partitions.failures().into_keys();
+        let is_leaderless = |group: &RaftGroupId| {
+            let leader = deps.groups.status(*group).and_then(|status| status.leader);
+            leader.is_none_or(|(_, broker)| deps.groups.peers().liveness(broker) == PeerLiveness::Dead)
+        };
         BrokerSelfReport {
             not_ready_reason,
             write_rejection: self.access.deps().partitions.rejection_reason(),
-            problems: failure.into_iter().chain(self.replica_limit_warning()).collect(),
-            partitions: self.unhealthy_led_partitions(&metadata.image()),
+            conditions,
+            is_partial: false,
+            stopped: failed.filter(|group| deps.partitions.by_group(*group).is_none()).collect(),
+            leaderless: partitions.keys().copied().filter(is_leaderless).collect(),
+            partitions,
         }
     }
 

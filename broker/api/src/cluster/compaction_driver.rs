@@ -52,7 +52,9 @@ impl Api {
         let max_lag_ms = max_compaction_lag_ms(&topic.attributes.labels);
         let mut completed = Vec::new();
         for (partition, replica) in &led {
-            match replica.request_compaction(false, max_lag_ms).await {
+            let result = replica.request_compaction(false, max_lag_ms).await;
+            self.access.task_failures().record("starting compaction", partition.group, &result);
+            match result {
                 Ok(true) => continue,
                 Err(error) => {
                     tracing::debug!(partition = %replica.name(), %error, "failed to start compaction round")

@@ -24,7 +24,7 @@ use std::sync::{Arc, OnceLock};
 use crate::access::AccessLayer;
 use crate::backup::BackupLayer;
 use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
-use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory};
+use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory, StorageSampler};
 use crate::cluster::monitoring::throughput_history::ThroughputHistory;
 use crate::cluster::monitoring::timeseries::TimeSeriesStore;
 use crate::groups::ConsumerGroupLayer;
@@ -38,14 +38,13 @@ use crate::topics::TopicLayer;
 use crate::transactions::TransactionLayer;
 
 pub use debug_bundle::BrokerDebugInfo;
+pub use diagnostics::{HealthCondition, HealthLevel};
 pub use encryption::{
     BrokerEncryption, DiskEncryption, EncryptionKeyState, KEY_ROTATION_TIMEOUT, broker_encryption_to_proto,
 };
 pub use host_process::{BrokerSetting, ProcessSettingsAndLog};
 pub use monitoring::explain::DiagnosisWithFacts;
-pub use monitoring::health::{
-    ComponentHealth, HealthChange, HealthLevel, HealthReport, check_certificate_expiry,
-};
+pub use monitoring::health::{ComponentHealth, HealthChange, HealthReport, check_certificate_expiry};
 pub use monitoring::throughput_history::{RecentThroughput, TopicTraffic, TrafficSample};
 pub use monitoring::timeseries::{TimeSeries, TimeSeriesScope, TimelineEvent};
 pub use monitoring::timeseries_sampler::LastHourTimeSeries;
@@ -95,6 +94,7 @@ pub struct ApiState {
     /// Counter snapshots of the last minute, for `/health`.
     counter_history: HealthCounterSnapshots,
     health_history: HealthHistory,
+    storage_sampler: StorageSampler,
     process: OnceLock<ProcessSettingsAndLog>,
     /// `None` if the data directory is unencrypted.
     encryption: Option<Arc<dyn DiskEncryption>>,

@@ -8,6 +8,7 @@ use engine::metadata::command::Command;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::auto_partitions::AutoPartitionPolicy;
+use engine::runtime::TaskSubject;
 use tokio::time::Instant;
 use wire::ids::TopicId;
 
@@ -107,7 +108,14 @@ impl Api {
                 continue;
             }
             let command = Command::AddPartitions { id: topic.id, total };
-            match self.access.propose_metadata(command, Instant::now() + SAMPLE_INTERVAL).await {
+            let result = self.access.propose_metadata(command, Instant::now() + SAMPLE_INTERVAL).await;
+            self.access.task_failures().record_slow(
+                "adding partitions",
+                TaskSubject::Topic(topic.id),
+                Duration::from_millis(policy.window_ms),
+                &result,
+            );
+            match result {
                 Ok(_) => {
                     tracing::info!(topic = %topic.name, partitions = total, bytes_per_second, "added partitions because of sustained load")
                 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use diagnostics::{Code, ConditionScope, HealthCondition};
 use engine::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
 use engine::partition::PartitionHealth;
 use engine::raft::PeerRpcError;
@@ -26,7 +27,7 @@ const DESCRIBE_PARTITIONS: PeerMethod<pb::DescribePartitionsRequest, pb::Describ
     PeerMethod::control(1);
 const TRANSFER_LEADER: PeerMethod<pb::TransferLeaderRequest, pb::TransferLeaderResponse> =
     PeerMethod::control(2);
-const STATUS: PeerMethod<internal::WordRequest, internal::WordResponse> = PeerMethod::control(4);
+const STATUS: PeerMethod<internal::WordRequest, StatusResponse> = PeerMethod::control(4);
 const TRAFFIC: PeerMethod<internal::TrafficRequest, internal::TrafficResponse> = PeerMethod::bulk(8);
 const HEALTH: PeerMethod<internal::HealthRequest, internal::HealthResponse> = PeerMethod::control(9);
 const LOAD: PeerMethod<internal::LoadRequest, internal::LoadResponse> = PeerMethod::bulk(16);
@@ -204,28 +205,68 @@ impl Api {
     }
 }
 
-fn status_to_proto(status: BrokerSelfReport) -> internal::WordResponse {
+/// Extends [`internal::WordResponse`], which older brokers send and expect. That type is public, so it cannot grow.
+#[derive(prost::Message)]
+struct StatusResponse {
+    #[prost(string, tag = "1")]
+    not_ready: String,
+    #[prost(string, tag = "2")]
+    refuses: String,
+    #[prost(string, repeated, tag = "3")]
+    troubles: Vec<String>,
+    #[prost(message, repeated, tag = "4")]
+    partitions: Vec<internal::PartitionWord>,
+    /// A JSON array, which supersedes `troubles`.
+    #[prost(string, tag = "5")]
+    conditions: String,
+    #[prost(uint64, repeated, tag = "6")]
+    stopped: Vec<u64>,
+    #[prost(uint64, repeated, tag = "7")]
+    leaderless: Vec<u64>,
+}
+
+fn status_to_proto(status: BrokerSelfReport) -> StatusResponse {
     let partition = |(group, health): (RaftGroupId, PartitionHealth)| internal::PartitionWord {
         group: group.0,
         standing: health.code(),
     };
-    internal::WordResponse {
+    let blocks_restart = |condition: &&HealthCondition| {
+        matches!(condition.scope, ConditionScope::Broker | ConditionScope::Cluster)
+    };
+    StatusResponse {
         not_ready: status.not_ready_reason.unwrap_or_default(),
         refuses: status.write_rejection.unwrap_or_default(),
-        troubles: status.problems,
+        troubles: status
+            .conditions
+            .iter()
+            .filter(blocks_restart)
+            .map(|condition| condition.message.clone())
+            .collect(),
+        conditions: serde_json::to_string(&status.conditions).unwrap_or_default(),
+        stopped: status.stopped.iter().map(|group| group.0).collect(),
+        leaderless: status.leaderless.iter().map(|group| group.0).collect(),
         partitions: status.partitions.into_iter().map(partition).collect(),
     }
 }
 
-fn status_from_proto(status: internal::WordResponse) -> BrokerSelfReport {
+fn status_from_proto(status: StatusResponse) -> BrokerSelfReport {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let partition = |entry: internal::PartitionWord| {
         (RaftGroupId(entry.group), PartitionHealth::from_code(entry.standing))
     };
+    let conditions: Option<Vec<HealthCondition>> = serde_json::from_str(&status.conditions).ok();
+    // Older brokers report only these two kinds.
+    let from_text = |text: String| {
+        let code = if text.contains("limits.replicas") { Code::ReplicaLimit } else { Code::ReplicaFailed };
+        HealthCondition::degraded(code, text)
+    };
     BrokerSelfReport {
         not_ready_reason: non_empty(status.not_ready),
         write_rejection: non_empty(status.refuses),
-        problems: status.troubles,
+        is_partial: conditions.is_none(),
+        conditions: conditions.unwrap_or_else(|| status.troubles.into_iter().map(from_text).collect()),
+        stopped: status.stopped.into_iter().map(RaftGroupId).collect(),
+        leaderless: status.leaderless.into_iter().map(RaftGroupId).collect(),
         partitions: status.partitions.into_iter().map(partition).collect(),
     }
 }
@@ -473,6 +514,19 @@ fn traffic_from_proto(response: internal::TrafficResponse) -> RecentThroughput {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn status_is_compatible_with_older_brokers_in_both_directions() {
+        use prost::Message as _;
+        let conditions = vec![HealthCondition::degraded(Code::ReplicaFailed, "failed")];
+        let report =
+            BrokerSelfReport { conditions, write_rejection: Some("full".into()), ..Default::default() };
+        let decode = |bytes: &[u8]| status_from_proto(StatusResponse::decode(bytes).unwrap());
+        let bytes = status_to_proto(report.clone()).encode_to_vec();
+        assert_eq!(decode(&bytes), report);
+        let older = internal::WordResponse::decode(&*bytes).unwrap().encode_to_vec();
+        assert_eq!(decode(&older), BrokerSelfReport { is_partial: true, ..report });
+    }
 
     #[test]
     fn protobuf_conversions_round_trip() {

@@ -5,10 +5,13 @@
 //! metadata is reported together with its age.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use diagnostics::{Code, ConditionScope, HealthCondition, HealthLevel};
 use engine::metadata::image::{BrokerState, MetadataImage, Partition, Replica};
 use engine::partition::PartitionHealth;
+use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -18,10 +21,9 @@ use wire::topic_name;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
-use crate::cluster::monitoring::health::not_joined_message;
 use crate::routing::describe_brokers;
 use crate::transactions::describe::stuck_transaction_findings;
-use crate::{Api, BrokerDescription, HealthLevel, Operation, RequestContext, count};
+use crate::{Api, BrokerDescription, Operation, RequestContext, count};
 
 /// Maximum number of partitions in each list of the response. The counts in `reasons` cover all of them.
 const MAX_LISTED_PARTITIONS: usize = 1_000;
@@ -61,6 +63,8 @@ pub struct ClusterStatus {
     pub health: HealthLevel,
     /// Why the cluster is not healthy, most severe reason first.
     pub reasons: Vec<String>,
+    /// The conditions from which `health` and `reasons` derive.
+    pub conditions: Vec<HealthCondition>,
     /// The active feature level, which determines the features that brokers may use with each other.
     pub feature_level: u32,
     /// The highest feature level that the cluster could be raised to now.
@@ -69,6 +73,17 @@ pub struct ClusterStatus {
     pub time_ms: i64,
     /// The age of this status if no majority of the metadata voters confirmed it; otherwise `None`.
     pub stale_for: Option<Duration>,
+}
+
+/// The brokers' reports and the conditions that follow from them. The cluster status and `explain` both present it.
+pub(super) struct ClusterAssessment {
+    pub(super) image: Arc<MetadataImage>,
+    pub(super) statuses: BTreeMap<BrokerId, BrokerStatusOutcome>,
+    /// Whether a majority of the metadata voters confirmed `image`.
+    pub(super) is_confirmed: bool,
+    /// Most severe first. Pass them to [`redact_conditions`] before a client sees them.
+    pub(super) conditions: Vec<HealthCondition>,
+    problems: PartitionProblems,
 }
 
 impl Api {
@@ -87,8 +102,13 @@ impl Api {
         )
     }
 
-    async fn collect_cluster_status(&self, context: &RequestContext) -> ClusterStatus {
-        let (metadata, deadline) = (&self.access.deps().metadata, context.deadline);
+    /// Queries all brokers. The conditions about transactions name only the resources that are visible.
+    pub(super) async fn assess_cluster(
+        &self,
+        deadline: Instant,
+        is_visible: &(dyn Fn(ResourceKind, &str) -> bool + Sync),
+    ) -> ClusterAssessment {
+        let metadata = &self.access.deps().metadata;
         let quorum = metadata.quorum();
         let is_confirmed =
             quorum.lost_for.is_none() && metadata.refresh(step_deadline(deadline)).await.is_ok();
@@ -101,38 +121,43 @@ impl Api {
             let problems = PartitionProblems::classify(&image, &statuses);
             // A recent leadership change is not a problem: the new leader will know the state of its replicas
             // shortly.
-            if problems.unknown == 0 || Instant::now() + RETRY_BACKOFF >= retry_deadline {
+            let is_electing = statuses.values().any(|status| matches!(status, BrokerStatusOutcome::Reported(report) if !report.leaderless.is_empty()));
+            if (problems.unknown == 0 && !(is_electing && is_confirmed))
+                || Instant::now() + RETRY_BACKOFF >= retry_deadline
+            {
                 break (image, statuses, problems);
             }
             tokio::time::sleep(RETRY_BACKOFF).await;
         };
-        let mut reasons =
-            Vec::from_iter(self.conflict_reason().map(|reason| (HealthLevel::Unhealthy, reason)));
+        let mut conditions = Vec::new();
         if !is_confirmed {
             let cause = quorum
                 .describe_problem()
                 .unwrap_or_else(|| "the metadata quorum has no reachable leader".into());
-            reasons.push((
-                HealthLevel::Unhealthy,
-                format!("{cause}: topic changes and leader updates are blocked"),
-            ));
+            let message = format!("{cause}: topic changes and leader updates are blocked");
+            conditions.push(HealthCondition::unhealthy(Code::NoQuorum, message));
         }
-        reasons.extend(problems.reasons());
-        reasons.extend(
-            metadata
-                .joining_brokers()
-                .into_iter()
-                .map(|broker| (HealthLevel::Degraded, not_joined_message(broker))),
+        conditions.extend(problems.conditions());
+        conditions
+            .extend(image.brokers.keys().flat_map(|broker| broker_problems(&image, *broker, &statuses)));
+        conditions.extend(
+            self.low_disk_reasons(&image, &statuses)
+                .map(|reason| HealthCondition::degraded(Code::DiskLow, reason)),
         );
-        reasons.extend(image.brokers.keys().flat_map(|broker| broker_problems(&image, *broker, &statuses)));
-        reasons
-            .extend(self.low_disk_reasons(&image, &statuses).map(|reason| (HealthLevel::Degraded, reason)));
-        let transactions = stuck_transaction_findings(&image, self.access.now_ms(), &|kind, name| {
-            self.access.may_describe(context, kind, name)
-        });
-        reasons.extend(transactions.into_iter().map(|reason| (HealthLevel::Degraded, reason)));
-        reasons.extend(self.clock_skew_problems().into_iter().map(|reason| (HealthLevel::Degraded, reason)));
-        reasons.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
+        let transactions = stuck_transaction_findings(&image, self.access.now_ms(), &is_visible);
+        conditions.extend(
+            transactions.into_iter().map(|reason| HealthCondition::degraded(Code::OpenTransaction, reason)),
+        );
+        let conditions = merge_conditions(conditions, &statuses);
+        ClusterAssessment { image, statuses, is_confirmed, conditions, problems }
+    }
+
+    async fn collect_cluster_status(&self, context: &RequestContext) -> ClusterStatus {
+        let is_visible = |kind, name: &str| self.access.may_describe(context, kind, name);
+        let quorum = self.access.deps().metadata.quorum();
+        let ClusterAssessment { image, statuses, is_confirmed, mut conditions, problems } =
+            self.assess_cluster(context.deadline, &is_visible).await;
+        redact_conditions(&mut conditions, &is_visible);
         let mut brokers = self.routing.all_brokers(&image);
         for broker in &mut brokers {
             if statuses.get(&broker.id) == Some(&BrokerStatusOutcome::Unreachable) {
@@ -152,8 +177,9 @@ impl Api {
             leaderless: truncate_list(problems.leaderless),
             without_majority: truncate_list(problems.without_majority),
             under_replicated: truncate_list(problems.under_replicated),
-            health: reasons.first().map_or(HealthLevel::Healthy, |(worst, _)| *worst),
-            reasons: reasons.into_iter().map(|(_, reason)| reason).collect(),
+            health: HealthLevel::from_conditions(&conditions),
+            reasons: conditions.iter().map(HealthCondition::reason).collect(),
+            conditions,
             feature_level: image.feature_level,
             max_feature_level: self.access.supported_feature_level(),
             time_ms: self.access.now_ms(),
@@ -203,6 +229,54 @@ impl Api {
         low_disk
             .into_iter()
             .map(|broker| format!("broker {broker} is low on disk space and has out-of-sync replicas"))
+    }
+}
+
+/// Adds the brokers' own conditions to those of the cluster, according to their scopes, and sorts the result.
+fn merge_conditions(
+    mut conditions: Vec<HealthCondition>,
+    statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
+) -> Vec<HealthCondition> {
+    conditions.iter_mut().for_each(|condition| condition.scope = ConditionScope::Cluster);
+    for (id, status) in statuses {
+        let BrokerStatusOutcome::Reported(report) = status else { continue };
+        for condition in report.conditions.iter().cloned() {
+            if condition.scope != ConditionScope::Cluster {
+                conditions.push(HealthCondition {
+                    broker: Some(id.0),
+                    level: HealthLevel::Degraded,
+                    ..condition
+                });
+            } else if !conditions.contains(&condition) {
+                conditions.push(condition);
+            }
+        }
+    }
+    if conditions.iter().any(|condition| {
+        [Code::BrokerDown, Code::NoQuorum].iter().any(|code| condition.is(*code))
+            && condition.broker.is_none()
+    }) {
+        conditions.retain(|condition| condition.scope != ConditionScope::Peers);
+    }
+    conditions.sort_by_key(|condition| {
+        (
+            std::cmp::Reverse(condition.level),
+            !condition.is(Code::LogConflict),
+            condition.scope == ConditionScope::Warning,
+        )
+    });
+    conditions
+}
+
+/// Hides the topics that the caller may not describe. The health itself is the same for every caller.
+pub(super) fn redact_conditions(
+    conditions: &mut [HealthCondition],
+    is_visible: &dyn Fn(ResourceKind, &str) -> bool,
+) {
+    for condition in conditions {
+        if condition.topic.as_ref().is_some_and(|topic| !is_visible(ResourceKind::Topic, topic)) {
+            condition.redact();
+        }
     }
 }
 
@@ -262,38 +336,36 @@ impl PartitionProblems {
         problems
     }
 
-    fn reasons(&self) -> impl Iterator<Item = (HealthLevel, String)> + use<> {
+    fn conditions(&self) -> impl Iterator<Item = HealthCondition> + use<> {
         let all = [
+            (Code::NoMajority, self.leaderless.len(), "writes to {} are failing: no leader is reachable"),
             (
-                HealthLevel::Unhealthy,
-                self.leaderless.len(),
-                "writes to {} are failing: no leader is reachable",
-            ),
-            (
-                HealthLevel::Unhealthy,
+                Code::NoMajority,
                 self.without_majority.len(),
                 "writes to {} are failing: a majority of the replicas is unavailable",
             ),
             (
-                HealthLevel::Unhealthy,
+                Code::TooFewInSync,
                 self.under_min_isr,
                 "writes to {} are failing: fewer replicas are in sync than min_insync_replicas",
             ),
             (
-                HealthLevel::Unhealthy,
+                Code::NoMajority,
                 self.needing_recovery,
                 "{} lost too many replicas to elect a leader and must be recovered",
             ),
-            (HealthLevel::Degraded, self.under_replicated.len(), "out-of-sync replicas in {}"),
+            (Code::UnderReplicated, self.under_replicated.len(), "out-of-sync replicas in {}"),
             (
-                HealthLevel::Degraded,
+                Code::UnderReplicated,
                 self.unknown,
                 "the new leader of {} has not received a response from all of its followers yet",
             ),
         ];
-        all.into_iter().filter(|(_, count, _)| *count > 0).map(|(health, count, template)| {
+        all.into_iter().filter(|(_, count, _)| *count > 0).map(|(code, count, template)| {
             let plural = if count == 1 { "" } else { "s" };
-            (health, template.replace("{}", &format!("{count} partition{plural}")))
+            let level =
+                if code == Code::UnderReplicated { HealthLevel::Degraded } else { HealthLevel::Unhealthy };
+            HealthCondition::new(code, level, template.replace("{}", &format!("{count} partition{plural}")))
         })
     }
 }
@@ -311,6 +383,7 @@ pub(super) fn partition_health(
     statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
 ) -> Option<PartitionHealth> {
     let health = match statuses.get(&partition.leader_broker()?)? {
+        BrokerStatusOutcome::Reported(status) if status.leaderless.contains(&partition.group) => return None,
         BrokerStatusOutcome::Reported(status) => {
             status.partitions.get(&partition.group).copied().unwrap_or(PartitionHealth::Healthy)
         }
@@ -319,15 +392,20 @@ pub(super) fn partition_health(
     };
     // After a majority of the replicas is lost, the previous leader remains the last known leader but cannot
     // be re-elected.
+    let is_stopped = |replica: &Replica| match statuses.get(&replica.broker) {
+        Some(BrokerStatusOutcome::Reported(status)) => status.stopped.contains(&partition.group),
+        _ => false,
+    };
     let is_reachable = |replica: &&Replica| {
-        statuses.get(&replica.broker).is_some_and(|response| *response != BrokerStatusOutcome::Unreachable)
+        !is_stopped(replica)
+            && statuses
+                .get(&replica.broker)
+                .is_some_and(|response| *response != BrokerStatusOutcome::Unreachable)
     };
     let has_majority = partition.replicas.iter().filter(is_reachable).count() > partition.replicas.len() / 2;
-    Some(if health == PartitionHealth::Unknown && !has_majority {
-        PartitionHealth::NoMajority
-    } else {
-        health
-    })
+    // A leader cannot tell a failed replica on a running broker from a slow one.
+    let is_uncertain = health == PartitionHealth::Unknown || partition.replicas.iter().any(is_stopped);
+    Some(if is_uncertain && !has_majority { PartitionHealth::NoMajority } else { health })
 }
 
 /// Returns the problems of one broker.
@@ -335,9 +413,9 @@ fn broker_problems(
     image: &MetadataImage,
     id: BrokerId,
     statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
-) -> Vec<(HealthLevel, String)> {
+) -> Vec<HealthCondition> {
     let state = image.broker(id).map_or(BrokerState::Fenced, |broker| broker.state());
-    let degraded = |reason: String| vec![(HealthLevel::Degraded, reason)];
+    let degraded = |code, reason: String| vec![HealthCondition::degraded(code, reason)];
     let state = if hosts_no_replicas(image, id) && state == BrokerState::Draining {
         BrokerState::Alive
     } else {
@@ -345,13 +423,13 @@ fn broker_problems(
     };
     match (statuses.get(&id), state) {
         (Some(BrokerStatusOutcome::Reported(status)), _) => reported_problems(image, id, status),
-        (_, BrokerState::Fenced) => degraded(format!("broker {id} is down")),
+        (_, BrokerState::Fenced) => degraded(Code::BrokerDown, format!("broker {id} is down")),
         (Some(BrokerStatusOutcome::Unsupported), BrokerState::Alive) => Vec::new(),
         (Some(BrokerStatusOutcome::Unsupported), BrokerState::Draining) => {
-            degraded(format!("broker {id} is draining"))
+            degraded(Code::BrokerNotReady, format!("broker {id} is draining"))
         }
         (Some(BrokerStatusOutcome::Unreachable) | None, _) => {
-            degraded(format!("broker {id} is not responding"))
+            degraded(Code::BrokerDown, format!("broker {id} is not responding"))
         }
     }
 }
@@ -364,17 +442,13 @@ fn hosts_no_replicas(image: &MetadataImage, id: BrokerId) -> bool {
 }
 
 /// Returns the problems listed in a broker's own status report.
-fn reported_problems(
-    image: &MetadataImage,
-    id: BrokerId,
-    status: &BrokerSelfReport,
-) -> Vec<(HealthLevel, String)> {
+fn reported_problems(image: &MetadataImage, id: BrokerId, status: &BrokerSelfReport) -> Vec<HealthCondition> {
     let mut partitions = image.live_topics().flat_map(|topic| &topic.partitions);
     let rejection = status.write_rejection.as_ref().map(|cause| {
         // If the broker leads no partitions, other brokers accept the writes.
         let leads = partitions.any(|partition| partition.leader_broker() == Some(id));
         let health = if leads { HealthLevel::Unhealthy } else { HealthLevel::Degraded };
-        (health, format!("broker {id} is rejecting writes: {cause}"))
+        HealthCondition::new(Code::DiskFull, health, format!("broker {id} is rejecting writes: {cause}"))
     });
     // A broker that an operator has fully drained is expected to report that it is not ready.
     let is_drained = image.broker(id).is_some_and(|broker| broker.draining) && hosts_no_replicas(image, id);
@@ -383,10 +457,9 @@ fn reported_problems(
         .iter()
         .filter(|_| !is_drained)
         .map(|cause| format!("broker {id} is not ready: {cause}"));
-    let problems = status.problems.iter().map(|problem| format!("broker {id}: {problem}"));
     rejection
         .into_iter()
-        .chain(not_ready.chain(problems).map(|reason| (HealthLevel::Degraded, reason)))
+        .chain(not_ready.map(|reason| HealthCondition::degraded(Code::BrokerNotReady, reason)))
         .collect()
 }
 
@@ -425,8 +498,40 @@ mod tests {
         let broker_reasons =
             image.brokers.keys().flat_map(|broker| broker_problems(image, *broker, statuses));
         let all: Vec<_> =
-            PartitionProblems::classify(image, statuses).reasons().chain(broker_reasons).collect();
-        (all.iter().map(|(health, _)| *health).max(), all.into_iter().map(|(_, reason)| reason).collect())
+            PartitionProblems::classify(image, statuses).conditions().chain(broker_reasons).collect();
+        let all = merge_conditions(all, statuses);
+        (all.first().map(|condition| condition.level), all.iter().map(HealthCondition::reason).collect())
+    }
+
+    #[test]
+    fn conditions_of_other_brokers_count_according_to_their_scope() {
+        for (scope, level, reasons) in [
+            (ConditionScope::Cluster, HealthLevel::Unhealthy, "m"),
+            (ConditionScope::Broker, HealthLevel::Degraded, "broker 2: m, broker 3: m"),
+            (ConditionScope::Peers, HealthLevel::Degraded, "broker 2: m, broker 3: m"),
+            (ConditionScope::Warning, HealthLevel::Degraded, "warning: broker 2: m, warning: broker 3: m"),
+        ] {
+            let conditions = vec![HealthCondition::unhealthy(Code::LogConflict, "m").with_scope(scope)];
+            let (worst, found) = evaluate_with(&BrokerSelfReport { conditions, ..Default::default() });
+            assert_eq!((worst, found.join(", ").as_str()), (Some(level), reasons));
+        }
+    }
+
+    /// Evaluates a cluster whose brokers 2 and 3 send `report`.
+    fn evaluate_with(report: &BrokerSelfReport) -> (Option<HealthLevel>, Vec<String>) {
+        let mut statuses = healthy_statuses();
+        statuses.extend([2, 3].map(|id| (BrokerId(id), BrokerStatusOutcome::Reported(report.clone()))));
+        evaluate(&cluster(), &statuses)
+    }
+
+    #[test]
+    fn partition_that_is_offline_on_running_brokers_is_unhealthy() {
+        for report in [
+            BrokerSelfReport { stopped: [RaftGroupId(1)].into(), ..Default::default() },
+            BrokerSelfReport { leaderless: [RaftGroupId(2)].into(), ..Default::default() },
+        ] {
+            assert_eq!(evaluate_with(&report).0, Some(HealthLevel::Unhealthy), "{report:?}");
+        }
     }
 
     #[test]
@@ -510,7 +615,7 @@ mod tests {
         assert!(
             broker_problems(leaderless_image, BrokerId(1), &statuses)
                 .iter()
-                .all(|(health, _)| *health == HealthLevel::Degraded)
+                .all(|condition| condition.level == HealthLevel::Degraded)
         );
     }
 

@@ -8,6 +8,7 @@ mod remote_storage;
 mod schemas;
 mod topics;
 
+use diagnostics::{Cause, Code, HealthCondition};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -47,6 +48,16 @@ struct ComponentLabel {
     component: &'static str,
 }
 
+/// Labels of the health conditions gauge.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ConditionLabel {
+    kind: &'static str,
+}
+
+/// The kinds of conditions that have their own alert. Their series exist even while they are zero.
+const ALERTED_CONDITIONS: &[Code] =
+    &[Code::DiskFull, Code::DiskFailing, Code::ReplicaFailed, Code::TaskFailing];
+
 /// Labels of the rejected connections counter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ConnectionLimitLabel {
@@ -72,6 +83,7 @@ pub struct ApiMetrics {
     pub(crate) stored_bytes: Counter,
     pub(crate) health_status: FloatGauge,
     component_health: Family<ComponentLabel, FloatGauge>,
+    conditions: Family<ConditionLabel, Gauge>,
     pub(crate) active_connections: Gauge,
     pub(crate) connections: Counter,
     pub(crate) connection_errors: Counter,
@@ -119,6 +131,7 @@ impl ApiMetrics {
             stored_bytes: Counter::default(),
             health_status: FloatGauge::default(),
             component_health: Family::default(),
+            conditions: Family::default(),
             active_connections: Gauge::default(),
             connections: Counter::default(),
             connection_errors: Counter::default(),
@@ -226,6 +239,11 @@ impl ApiMetrics {
             "Health of each broker component: 1 healthy, 0.5 degraded, 0 unhealthy",
             self.component_health.clone(),
         );
+        registry.register(
+            "altair_health_conditions",
+            "Conditions that /health lists, by kind",
+            self.conditions.clone(),
+        );
         let gauges = [
             ("altair_disk_free_bytes", "Free space on the data directory's disk", &self.disk_free_bytes),
             ("altair_disk_total_bytes", "Size of the data directory's disk", &self.disk_total_bytes),
@@ -276,6 +294,18 @@ impl ApiMetrics {
             Acks::None => none,
             Acks::Leader => leader,
             Acks::All => all,
+        }
+    }
+
+    pub(crate) fn set_conditions(&self, conditions: &[&HealthCondition]) {
+        for code in Code::ALL {
+            let label = ConditionLabel { kind: Cause::kind_for_code(code.name()) };
+            let count = conditions.iter().map(|condition| i64::from(condition.is(*code))).sum();
+            if count > 0 || ALERTED_CONDITIONS.contains(code) {
+                self.conditions.get_or_create_owned(&label).set(count);
+            } else {
+                self.conditions.remove(&label);
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use disk::Disk;
 use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicConfig};
 use engine::partition::Acks;
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskScope, TaskSubject};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use tokio::time::Instant;
@@ -152,6 +152,11 @@ impl RecordsLayer {
                 result = self.append_audit_records(&batch, Instant::now() + WRITE_TIMEOUT) => result,
                 () = shutdown_deadline.clone() => return Some(batch),
             };
+            self.access.task_failures().record_until_success(
+                "writing the audit log",
+                TaskSubject::Broker,
+                &result,
+            );
             match result {
                 Ok(()) => return None,
                 Err(error) if !error.retriable() => {

@@ -28,6 +28,7 @@ use crate::metadata::Metadata;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
 use crate::metadata::topic::config::TopicConfig;
 use crate::raft::{GRPC_LISTENER, RaftGroups, RaftHandle, RaftTimingProfile};
+use crate::runtime::TaskFailures;
 
 /// How long a produce response waits for the Raft metrics to show which replicas have persisted the entry.
 /// Another task updates the metrics right after the commit.
@@ -104,6 +105,10 @@ impl SharedReplicaState {
     /// Returns the cluster time that deadlines and the metadata use, in Unix milliseconds.
     pub(crate) fn cluster_time_ms(&self) -> i64 {
         self.groups.peers().time().now_ms()
+    }
+
+    pub(crate) fn task_failures(&self) -> &TaskFailures {
+        self.groups.task_failures()
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -32,7 +32,7 @@ use super::snapshot_transfer::SnapshotExchange;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
 use super::transport::openraft_network::GroupNetworkFactory;
-use crate::runtime::{Env, InternalBrokerEvent, Listener, ReplicaEventReporter};
+use crate::runtime::{Env, InternalBrokerEvent, Listener, ReplicaEventReporter, TaskFailures};
 
 /// Capacity of the queue of election triggers.
 const TRIGGER_QUEUE_CAPACITY: usize = 16 << 10;
@@ -303,6 +303,10 @@ impl RaftGroups {
         tracing::warn!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
         self.redirect_transfer(group, &running, to).await;
         Err(RaftGroupError::Timeout(group))
+    }
+
+    pub(crate) fn task_failures(&self) -> &TaskFailures {
+        self.0.links.tasks.failures()
     }
 
     fn check_transfer_target(

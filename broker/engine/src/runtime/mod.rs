@@ -21,6 +21,7 @@ mod process_memory_limit;
 mod random;
 mod remote_storage_tuning;
 mod simulation_event_reporter;
+mod task_failures;
 mod task_scope;
 mod tls;
 mod wall_clock;
@@ -39,6 +40,7 @@ pub use random::Random;
 pub use remote_storage_tuning::RemoteStorageTuning;
 pub(crate) use simulation_event_reporter::ReplicaEventReporter;
 pub use simulation_event_reporter::{BrokerEventReporter, InternalBrokerEvent};
+pub use task_failures::{FailingTask, TaskFailures, TaskSubject};
 pub use task_scope::TaskScope;
 pub use tls::{
     AcceptedConnection, BrokerTlsContext, CertUserNameField, TlsCertLoadError, TlsMode, TlsPeerNetwork,

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::FatalShutdown;
+use super::{FatalShutdown, TaskFailures};
 
 tokio::task_local! {
     /// The scope of the running task; tasks that openraft spawns inherit it.
@@ -32,6 +32,7 @@ struct TaskScopeState {
     name: &'static str,
     token: CancellationToken,
     fatal: FatalShutdown,
+    failures: Arc<TaskFailures>,
     live: Mutex<LiveTasks>,
     /// Notified when the last live task of this scope ends.
     idle: Notify,
@@ -71,11 +72,17 @@ impl TaskScopeState {
         id
     }
 
-    fn new(name: &'static str, token: CancellationToken, fatal: FatalShutdown) -> Arc<Self> {
+    fn new(
+        name: &'static str,
+        token: CancellationToken,
+        fatal: FatalShutdown,
+        failures: Arc<TaskFailures>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             name,
             token,
             fatal,
+            failures,
             live: Mutex::default(),
             idle: Notify::new(),
             children: Mutex::default(),
@@ -87,13 +94,18 @@ impl TaskScope {
     /// The root scope of a broker.
     #[must_use]
     pub fn root(fatal: FatalShutdown) -> Self {
-        Self(TaskScopeState::new("root", CancellationToken::new(), fatal))
+        Self(TaskScopeState::new("root", CancellationToken::new(), fatal, Arc::default()))
     }
 
     /// Creates a child scope. It can be cancelled on its own, and is also cancelled with its parent.
     #[must_use]
     pub fn child(&self, name: &'static str) -> Self {
-        let scope = TaskScopeState::new(name, self.0.token.child_token(), self.0.fatal.clone());
+        let scope = TaskScopeState::new(
+            name,
+            self.0.token.child_token(),
+            self.0.fatal.clone(),
+            self.0.failures.clone(),
+        );
         let mut children = locked(&self.0.children);
         children.retain(|child| child.strong_count() > 0);
         children.push(Arc::downgrade(&scope));
@@ -105,6 +117,12 @@ impl TaskScope {
     #[must_use]
     pub fn token(&self) -> CancellationToken {
         self.0.token.clone()
+    }
+
+    /// Returns the failures of background tasks, which all scopes of a broker share.
+    #[must_use]
+    pub fn failures(&self) -> &TaskFailures {
+        &self.0.failures
     }
 
     /// Name of the scope.

@@ -33,6 +33,9 @@ struct BrokerHealth {
     broker: u32,
     /// The broker's software version.
     version: String,
+    /// The reasons why the broker is not healthy. Older brokers list none.
+    #[serde(default)]
+    conditions: Vec<api::HealthCondition>,
     /// The health of each component, by name.
     components: BTreeMap<String, ComponentHealth>,
     /// Number of components in each status.

@@ -1,6 +1,6 @@
 //! REST operations for brokers, cluster status and throughput statistics.
 
-use api::{BrokerDescription, BrokerState, ClusterStatus, TopicTraffic, TrafficSample};
+use api::{BrokerDescription, BrokerState, ClusterStatus, HealthCondition, TopicTraffic, TrafficSample};
 use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -119,6 +119,8 @@ document! {
         health | verdict: &'static str = status.health.name(),
         /// The reasons why the cluster is not healthy.
         reasons: Vec<String> = status.reasons,
+        /// The condition behind each reason.
+        conditions: Vec<HealthCondition> = status.conditions,
     }
 }
 

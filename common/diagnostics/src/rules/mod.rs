@@ -1,6 +1,7 @@
 //! The diagnostic rules, with one file per kind of subject. Each rule finds causes in the facts independently
 //! of the others. Ranking happens later.
 
+mod conditions;
 mod findings;
 mod key_index;
 mod lagging_groups;
@@ -18,7 +19,7 @@ mod unhealthy_brokers;
 use std::collections::BTreeSet;
 
 use crate::cluster_snapshot::{Facts, topic_of};
-use crate::{Cause, CauseImpact, Code, DiagnosisSubject, SubjectKind};
+use crate::{Cause, CauseImpact, Code, DiagnosisSubject, HealthCondition, SubjectKind};
 
 pub(crate) use findings::RuleFindings;
 
@@ -29,6 +30,12 @@ const SUBJECT_LAG_THRESHOLD_MS: u64 = 10_000;
 const CLUSTER_LAG_THRESHOLD_MS: u64 = 60_000;
 
 pub(crate) fn evaluate(facts: &Facts, subject: &DiagnosisSubject) -> RuleFindings {
+    let mut findings = apply_rules(facts, subject);
+    findings.causes.extend(conditions::remaining_causes(facts, subject, &findings.causes));
+    findings
+}
+
+fn apply_rules(facts: &Facts, subject: &DiagnosisSubject) -> RuleFindings {
     let name = subject.name.as_str();
     match subject.kind {
         SubjectKind::Cluster => diagnose_cluster(facts),
@@ -74,12 +81,14 @@ pub(crate) fn subject_names(facts: &Facts, kind: SubjectKind) -> Vec<String> {
             topics.extend(facts.rejected_delayed.keys().map(String::as_str));
             topics.extend(facts.mirrored_topics.keys().map(String::as_str));
             topics.extend(facts.tiering_problems.keys().map(|name| topic_of(name)));
+            topics.extend(facts.conditions.iter().filter_map(|condition| condition.topic.as_deref()));
             topics.into_iter().map(str::to_owned).collect()
         }
         SubjectKind::Partition => {
-            let names: BTreeSet<&String> =
-                facts.partitions.keys().chain(facts.tiering_problems.keys()).collect();
-            names.into_iter().cloned().collect()
+            let mut names: BTreeSet<String> =
+                facts.partitions.keys().chain(facts.tiering_problems.keys()).cloned().collect();
+            names.extend(facts.conditions.iter().filter_map(HealthCondition::partition_name));
+            names.into_iter().collect()
         }
         SubjectKind::Group => facts.groups.keys().cloned().collect(),
         SubjectKind::Queue => facts.queues.keys().cloned().collect(),
@@ -96,6 +105,7 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
         .merge(slow_requests::diagnose_all(facts));
     findings.causes.extend(tiered_storage::broker_cause(facts, &facts.brokers.keys().copied().collect()));
     findings.causes.extend(tiered_storage::quarantine_cause(facts));
+    findings.causes.extend(outage::lagging_replica_cause(facts, &|_| true));
     findings.causes.extend(tiered_storage::shared_storage_cause(facts));
     // A cause that stops one group or queue only counts as slowing the cluster.
     let top_cause_of = |subject: String, subject_findings: RuleFindings| {
@@ -174,6 +184,7 @@ fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Rul
         SUBJECT_LAG_THRESHOLD_MS,
         CauseImpact::Slows,
     ));
+    findings.causes.extend(outage::lagging_replica_cause(facts, &|name| partitions.contains(name)));
     findings.causes.extend(key_index::lag_cause(facts, partitions));
     findings.causes.extend(key_index::placement_cause(facts, partitions));
     // Include the problems of every broker that leads or hosts one of these partitions.

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
-use crate::cluster_snapshot::{BrokerLiveness, Facts, Partition, ReplicationStatus};
-use crate::format::{brokers_are, format_list, format_time_of_day, pluralize};
+use crate::cluster_snapshot::{BrokerLiveness, Facts, Partition, ReplicationStatus, topic_of};
+use crate::format::{brokers_are, format_list, format_time_of_day, pluralize, shell_quote, summarize_names};
 use crate::{Cause, CauseImpact, Certainty, Code};
 
 /// Diagnoses an outage across the whole cluster.
@@ -15,6 +15,7 @@ pub(super) fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     let impact = OutageImpact {
         unavailable: count(ReplicationStatus::NoMajority) + count(ReplicationStatus::Leaderless),
         under_min_isr: count(ReplicationStatus::UnderMinIsr),
+        unconfirmed: facts.partitions.values().map(|partition| u64::from(partition.unconfirmed)).sum(),
     };
     let mut findings = outage_findings(facts, &down, &impact);
     let conflicting = conflicting_brokers(facts, &down);
@@ -50,6 +51,7 @@ pub(super) fn diagnose_partitions(facts: &Facts, partitions: &BTreeSet<&str>) ->
     let impact = OutageImpact {
         unavailable: count(&[ReplicationStatus::NoMajority, ReplicationStatus::Leaderless]),
         under_min_isr: count(&[ReplicationStatus::UnderMinIsr]),
+        unconfirmed: selected.iter().map(|partition| u64::from(partition.unconfirmed)).sum(),
     };
     outage_findings(facts, &down, &impact)
 }
@@ -75,6 +77,17 @@ pub(super) fn consumer_cause(
         }
         (outage, _) => outage,
     }
+}
+
+/// Returns one cause for the replicas of the selected partitions that lag although their brokers are up.
+pub(super) fn lagging_replica_cause(facts: &Facts, is_selected: &dyn Fn(&str) -> bool) -> Option<Cause> {
+    let affected =
+        || facts.partitions.iter().filter(|(name, found)| !found.out_of_sync.is_empty() && is_selected(name));
+    let brokers: BTreeSet<u32> = affected().flat_map(|(_, found)| found.out_of_sync.clone()).collect();
+    let names = summarize_names(affected().map(|(name, _)| name.as_str()))?;
+    let text = format!("{} up but not in sync in {names}", brokers_are(&Vec::from_iter(brokers)));
+    let next = format!("altair-cli partition list {}", shell_quote(topic_of(affected().next()?.0)));
+    Some(Cause::new(Code::UnderReplicated, text).with_next_command(next))
 }
 
 /// Returns true for the causes that [`consumer_cause`] returns.
@@ -110,6 +123,8 @@ struct OutageImpact {
     unavailable: u64,
     /// Partitions that reject writes because too few replicas are in sync.
     under_min_isr: u64,
+    /// Partitions whose last known leader could not confirm that they accept writes.
+    unconfirmed: u64,
 }
 
 fn outage_cause(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Option<Cause> {
@@ -186,7 +201,8 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
         .collect();
     let unwritable = impact.unavailable + impact.under_min_isr;
     lines.push(match unwritable {
-        0 if facts.undecided.is_some() => {
+        0 if impact.unconfirmed > 0 => format!("Writes to {} may be failing: no leader is confirmed.", pluralize(impact.unconfirmed, "partition")),
+0 if facts.undecided.is_some() => {
             "Reads and writes continue, but topic changes and leader updates are blocked.".to_owned()
         }
         0 => "Reads and writes continue.".to_owned(),
@@ -206,7 +222,9 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
     let alive = || facts.brokers.values().filter(|broker| broker.presence != BrokerLiveness::Down);
     let max_at_risk = alive().filter_map(|broker| broker.carries_alone).max();
     // Report the remaining fault tolerance only if nothing is unavailable yet.
-    if let Some(max_at_risk) = max_at_risk.filter(|_| unwritable == 0 && facts.undecided.is_none()) {
+    if let Some(max_at_risk) =
+        max_at_risk.filter(|_| unwritable + impact.unconfirmed == 0 && facts.undecided.is_none())
+    {
         lines.push(match max_at_risk {
             0 => "The cluster can tolerate one more broker failure.".to_owned(),
             _ => format!("If one more broker fails, {}.", unwritable_text(max_at_risk)),

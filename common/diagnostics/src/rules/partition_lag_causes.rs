@@ -46,6 +46,7 @@ impl LaggingPartition<'_> {
         let rules = [
             Self::poison_record,
             Self::no_consumer,
+            Self::missing_facts,
             Self::never_commits,
             Self::hot_key,
             Self::burst,
@@ -80,6 +81,14 @@ impl LaggingPartition<'_> {
             _ => format!("no member is assigned to {}", self.name),
         };
         lag_cause(Code::NobodyReads, Certainty::Proven, text)
+    }
+
+    /// The later rules blame the consumer, which is a guess unless the leader has ruled out its own causes.
+    fn missing_facts(&self) -> Option<LagCause> {
+        let leader = self.partition()?.leader?;
+        self.facts.brokers.get(&leader).filter(|broker| broker.facts_missing)?;
+        let text = format!("broker {leader} leads {}, but did not report its state", self.name);
+        lag_cause(Code::CauseUnknown, Certainty::Proven, text)
     }
 
     fn poison_record(&self) -> Option<LagCause> {

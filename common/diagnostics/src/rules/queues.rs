@@ -61,6 +61,10 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
                     .with_next_command(format!("altair-cli queue receive {}", shell_quote(name))),
             );
         }
+        None if is_lagging && facts.brokers.values().any(|broker| broker.facts_missing) => {
+            let text = format!("{name} has a backlog, and a broker did not report its state");
+            findings.causes.push(Cause::new(Code::CauseUnknown, text));
+        }
         None if is_lagging => {
             let text = format!(
                 "workers cannot keep up: {} in flight out of {}",

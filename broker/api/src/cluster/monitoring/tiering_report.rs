@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use diagnostics::TieringProblem;
 use engine::partition::{RemoteStorageStatus, Replica, UploadStatus};
+use engine::raft::ClockUncertainty;
 
 use crate::Api;
 use crate::metrics::RemoteStorageMetrics;
@@ -39,6 +40,7 @@ impl Api {
             cache_bytes: remote.cached_bytes(),
             ..TieringReport::default()
         };
+        let blocker = self.upload_blocker();
         for topic in image.live_topics().filter(|topic| topic.is_tiered()) {
             for partition in &topic.partitions {
                 let Some(replica) = deps.partitions.get(topic.id, partition.index) else { continue };
@@ -47,10 +49,10 @@ impl Api {
                 }
                 let uploads = replica.upload_status();
                 report.upload_lag_bytes += uploads.lag_bytes;
-                let is_blocked = remote.config.read_only && uploads.lag_bytes > 0;
+                let is_blocked = blocker.is_some() && uploads.lag_bytes > 0;
                 let mut problem = find_problem(&replica, uploads, report.storage.problem.is_some());
                 if is_blocked {
-                    problem.upload_error = Some("remote_storage.read_only is set".to_owned());
+                    problem.upload_error.clone_from(&blocker);
                 }
                 if problem != TieringProblem::default() {
                     report.problems.insert(format!("{}/{}", topic.name, partition.index), problem);
@@ -58,6 +60,22 @@ impl Api {
             }
         }
         Some(report)
+    }
+
+    /// Returns why this broker does not attempt uploads, if it does not.
+    fn upload_blocker(&self) -> Option<String> {
+        let deps = self.access.deps();
+        if deps.partitions.remote_storage().config.read_only {
+            return Some("remote_storage.read_only is set".to_owned());
+        }
+        match deps.groups.peers().time().for_removal().err()? {
+            ClockUncertainty::LocalSkew(_) => None,
+            ClockUncertainty::NoMajority => Some("uploads wait until the brokers' clocks agree".to_owned()),
+            ClockUncertainty::UnconfirmedJump(remaining) => Some(format!(
+                "the time jumped after a downtime or a clock change, so uploads wait another {} min",
+                remaining.as_secs().div_ceil(60)
+            )),
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicConfig};
 use engine::queue::{Backoff, QueueDefinition, QueueId, QueueSettings};
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskScope, TaskSubject};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use futures::stream::FuturesUnordered;
@@ -401,6 +401,16 @@ impl QueueLayer {
         let key = format!("due:{}@{}", leased.partition, leased.record.offset);
         let written =
             self.records.write_internal_record(&topic, partition, record, (&key, Some(&leased.record))).await;
+        // A record that its topic rejects is the client's fault, which `explain` reports separately.
+        if let Some(target) = image.topic(&topic)
+            && written.as_ref().err().is_none_or(|error| error.retriable())
+        {
+            self.access.task_failures().record(
+                "delivering delayed records",
+                TaskSubject::Topic(target.id),
+                &written,
+            );
+        }
         let Err(error) = written else {
             return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
         };

@@ -26,6 +26,7 @@ use super::replication::pending_leader_requests::ProposeOutcome;
 use super::replication::proposer::propose_local;
 use super::shared_context::SharedMetadataContext;
 use crate::raft::{PeerLiveness, RaftGroupStatus};
+use crate::runtime::TaskSubject;
 use move_planner_driver::BalancerState;
 use reconcile::{MetadataMembershipChange, ObservedClusterState, reconcile};
 
@@ -258,10 +259,13 @@ async fn change_membership(core: &SharedMetadataContext, change: MetadataMembers
             }
         }
     };
-    match tokio::time::timeout(PROPOSE_TIMEOUT, request).await {
-        Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::warn!(error = %error, "failed to change metadata group membership"),
-        Err(_) => tracing::warn!("metadata group membership change timed out"),
+    let result = match tokio::time::timeout(PROPOSE_TIMEOUT, request).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
+        Err(_) => Err("timed out".to_owned()),
+    };
+    core.env.tasks.failures().record("changing the metadata voters", TaskSubject::Broker, &result);
+    if let Err(error) = result {
+        tracing::warn!(error, "failed to change metadata group membership");
     }
 }
 

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
 use crate::metadata::shared_context::SharedMetadataContext;
+use crate::runtime::TaskSubject;
 
 /// Minimum number of entries for a snapshot that is triggered by the size of the log.
 const MIN_LOG_ENTRIES: u64 = 1_000;
@@ -72,9 +73,16 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
             age: first_change.get_or_insert_with(Instant::now).elapsed(),
         };
         if log.needs_snapshot(core.shared.snapshot_bytes(), || wal_needs_space(&core.wal)) {
-            first_change = None;
-            match snapshot_and_purge(&core).await {
-                Ok(()) => covered_bytes = applied_bytes,
+            let started = Instant::now();
+            let result = snapshot_and_purge(&core).await;
+            core.env.tasks.failures().record_slow(
+                "taking a metadata snapshot",
+                TaskSubject::Broker,
+                started.elapsed(),
+                &result,
+            );
+            match result {
+                Ok(()) => (first_change, covered_bytes) = (None, applied_bytes),
                 Err(reason) => tracing::warn!(reason, "failed to take a metadata snapshot, will retry"),
             }
         }

@@ -23,7 +23,7 @@ use crate::partition::fetch::request_response_types::FetchResult;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::storage::disk_guard::DiskSpaceState;
-use crate::runtime::{WalDriver, format_error_chain};
+use crate::runtime::{TaskSubject, WalDriver, format_error_chain};
 
 /// Size of the records that are indexed in one step, before the next replica gets its turn.
 const STEP_BYTES: usize = 1 << 20;
@@ -54,6 +54,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             } else {
                 let result = open_and_follow(&shared).await;
                 discard(&shared).await;
+                shared.tasks.failures().record("building the key index", TaskSubject::Broker, &result);
                 if let Err(reason) = result {
                     tracing::warn!(reason, "discarded the key index");
                     shared.key_index.discards.fetch_add(1, Ordering::Relaxed);
@@ -243,7 +244,9 @@ async fn index_round(
         }
         let committed_end = replica.last_stable_offset();
         if unindexed_start(replica) < committed_end {
-            match index_step(replica).await {
+            let result = index_step(replica).await;
+            shared.tasks.failures().record("indexing keys", replica.group(), &result);
+            match result {
                 Ok(()) => has_progress = true,
                 Err(error) => tracing::debug!(partition = %replica.name(), error, "failed to index records"),
             }

@@ -18,10 +18,17 @@ use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 use super::replica_quarantine::{needs_quarantine, save_unflushed_batches};
 use crate::metadata::image::MetadataImage;
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
+use crate::runtime::format_error_chain;
 
 /// Permanently deletes a replica from the WAL. [`remove_files`] deletes its files later.
 pub(crate) async fn retire(shared: &PartitionManagerContext, retired: RetiredReplica) -> io::Result<()> {
-    save_unflushed_batches(shared, retired).await?;
+    let saved = save_unflushed_batches(shared, retired).await;
+    shared.tasks.failures().record_until_success(
+        "saving the batches of an excluded replica",
+        retired.group,
+        &saved,
+    );
+    saved?;
     let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
     if let Err(error) = shared.env.io.run(move || write_marker(disk.as_ref(), &root, retired)).await {
         shared.env.fatal.stop_on_failed_sync(&error);
@@ -44,19 +51,25 @@ pub(crate) async fn remove_files(shared: &PartitionManagerContext, image: &Metad
     for retired in removable {
         let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
         let is_quarantined = needs_quarantine(shared, image, retired);
-        match shared
+        let result = shared
             .env
             .io
             .run(move || remove_replica_files(disk.as_ref(), &root, retired, is_quarantined))
-            .await
-        {
+            .await;
+        shared.tasks.failures().record_until_success(
+            "deleting the files of a removed replica",
+            retired.group,
+            &result.as_ref().map_err(|error| format_error_chain(error)),
+        );
+        match result {
             Ok(()) if is_quarantined => {}
             Ok(()) => {
                 tracing::info!(raft_group = %retired.group, replica = %retired.replica, "deleted replica files")
             }
             Err(error) => {
                 shared.env.fatal.stop_on_failed_sync(&error);
-                tracing::warn!(raft_group = %retired.group, %error, "failed to delete replica files, will retry after the next restart");
+                tracing::warn!(raft_group = %retired.group, %error, "failed to delete replica files, will retry");
+                locked(&shared.retired).push(retired);
             }
         }
     }

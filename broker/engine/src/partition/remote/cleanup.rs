@@ -46,6 +46,9 @@ const LATE_PUT_TIMEOUTS: u32 = 3;
 /// Number of segments that one partition deletes concurrently, and of objects in each.
 const CONCURRENT_DELETES: usize = 8;
 
+/// The name under which the health checks report failures.
+pub(super) const TASK: &str = "deleting remote objects";
+
 /// Deletes unlisted objects as they appear. Never returns.
 pub(super) async fn run(leader: &TieredLeaderContext) {
     let mut cleanup = ObjectCleanup {
@@ -57,10 +60,12 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
         inherited_end: None,
         is_topic_deleted: false,
     };
-    let max_backoff = (leader.request_timeout() * 10).min(leader.remote.env.remote_tuning.cleanup_interval);
+    let max_backoff = leader.request_timeout().min(leader.remote.env.remote_tuning.cleanup_interval);
     let mut failures = 0_u32;
     loop {
-        if let Err(error) = cleanup.run_pass().boxed().await {
+        let result = cleanup.run_pass().boxed().await;
+        leader.remote.env.tasks.failures().record_until_success(TASK, leader.replica.group(), &result);
+        if let Err(error) = result {
             failures = failures.saturating_add(1);
             leader.log_failure("cleanup", &error);
             leader.back_off(failures, max_backoff).await;

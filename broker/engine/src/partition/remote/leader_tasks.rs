@@ -58,6 +58,7 @@ async fn run_for_term(leader: Arc<TieredLeaderContext>) {
         () = verification::run(&leader) => {}
     }
     leader.replica.upload_stall.clear(UploadScope::Segment);
+    leader.remote.env.tasks.failures().clear(cleanup::TASK, leader.replica.group());
 }
 
 async fn wait_for_end_of_term(replica: &Replica) {

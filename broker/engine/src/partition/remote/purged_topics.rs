@@ -18,6 +18,7 @@ use wire::ids::TopicId;
 
 use super::connection::{RemoteAccess, RemoteStorage, with_timeout};
 use crate::metadata::remote_storage::RemoteStorageCommand;
+use crate::runtime::TaskSubject;
 
 /// How long a prefix must stay empty, in request timeouts.
 const GRACE_PERIOD_TIMEOUTS: u32 = 5;
@@ -31,7 +32,15 @@ pub(crate) async fn run(remote: Arc<RemoteStorage>) {
     loop {
         tokio::time::sleep(tuning.probe_interval).await;
         let started = Instant::now();
-        let empty = sweep(&remote, &mut next_scan).boxed().await.unwrap_or_else(|error| {
+        let result = sweep(&remote, &mut next_scan).boxed().await;
+        if !remote.config.read_only {
+            remote.env.tasks.failures().record_until_success(
+                "scanning remote storage",
+                TaskSubject::Broker,
+                &result,
+            );
+        }
+        let empty = result.unwrap_or_else(|error| {
             tracing::debug!(%error, "failed to check remote storage for deleted and unknown topics");
             Vec::new()
         });
@@ -78,7 +87,10 @@ async fn sweep(remote: &RemoteStorage, next_scan: &mut Instant) -> Result<Vec<To
             empty.push(topic);
             continue;
         }
-        match delete_topic_objects(&*store, &format!("{cluster}/{topic}"), timeout).await {
+        let result = delete_topic_objects(&*store, &format!("{cluster}/{topic}"), timeout).await;
+        let task = "deleting the remote objects of a deleted topic";
+        remote.env.tasks.failures().record_slow(task, TaskSubject::Topic(topic), timeout, &result);
+        match result {
             Ok(0) => empty.push(topic),
             Ok(objects) => tracing::info!(%topic, objects, "deleted the remote objects of a deleted topic"),
             Err(error) => {

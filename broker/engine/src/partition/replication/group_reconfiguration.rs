@@ -283,7 +283,11 @@ async fn advance_reassignment(
         }
     }
     let change = execute_step(shared, replica, partition, new, status, &step);
-    match timeout(CHANGE_TIMEOUT, change).await {
+    let result = timeout(CHANGE_TIMEOUT, change).await;
+    if let Ok(result) = &result {
+        shared.tasks.failures().record("moving a replica", replica.group(), result);
+    }
+    match result {
         Ok(Ok(())) if step == ReassignmentStep::Wait => {}
         Ok(Ok(())) => {
             tracing::info!(partition = %replica.name(), new = %new.id, ?step, "completed reassignment step")
@@ -446,7 +450,11 @@ async fn advance_removal(
             result.map(drop).map_err(|error| error.to_string())
         }
     };
-    match timeout(CHANGE_TIMEOUT, change).await {
+    let result = timeout(CHANGE_TIMEOUT, change).await;
+    if let Ok(result) = &result {
+        shared.tasks.failures().record("removing a replica", replica.group(), result);
+    }
+    match result {
         Ok(Ok(())) => {
             tracing::info!(partition = %replica.name(), leaving_replica = %leaver, "completed replica removal step")
         }

@@ -10,6 +10,7 @@ use crate::metadata::command::{Command, LeaderReport};
 use crate::metadata::image::MetadataImage;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
+use crate::runtime::TaskSubject;
 
 /// How long reports are batched, because elections come in bursts when a broker fails.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
@@ -19,6 +20,7 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_REPORTS_PER_PROPOSAL: usize = 2000;
 /// Timeout for one proposal, after which it is retried.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
+const TASK: &str = "reporting partition leaders";
 
 /// Reports leadership changes until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
@@ -46,10 +48,13 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         reports.iter().for_each(|report| active.activate(report.group));
         reports.truncate(MAX_REPORTS_PER_PROPOSAL);
         if reports.is_empty() {
+            shared.tasks.failures().clear(TASK, TaskSubject::Broker);
             continue;
         }
         let count = reports.len();
-        match shared.metadata.propose(Command::ReportLeaders(reports), PROPOSE_TIMEOUT).await {
+        let result = shared.metadata.propose(Command::ReportLeaders(reports), PROPOSE_TIMEOUT).await;
+        shared.tasks.failures().record(TASK, TaskSubject::Broker, &result);
+        match result {
             Ok(_) => tracing::debug!(count, "reported partition leaders"),
             Err(error) => {
                 tracing::debug!(count, error = %error, "failed to report partition leaders, will retry")

@@ -179,7 +179,14 @@ async fn transfer_leadership(
     to: ReplicaId,
 ) {
     let broker = partition.replica(to).map(|replica| replica.broker.0);
-    match shared.groups.transfer_leadership(replica.group(), to, TRANSFER_TIMEOUT).await {
+    let result = shared.groups.transfer_leadership(replica.group(), to, TRANSFER_TIMEOUT).await;
+    // The transfer has served its purpose if any other replica has taken over.
+    shared.tasks.failures().record(
+        "transferring the leadership",
+        replica.group(),
+        if replica.is_leader() { &result } else { &Ok(()) },
+    );
+    match result {
         Ok(()) => tracing::info!(partition = %replica.name(), broker, "transferred leadership"),
         Err(error) => {
             tracing::warn!(partition = %replica.name(), broker, error = %error, "failed to transfer leadership")

@@ -208,8 +208,17 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             if !is_pending || shared.disk_guard.space_state() > DiskSpaceState::Ample {
                 continue;
             }
-            if let Err(error) = run_round(&shared, &replica, &throttle, &stop).await {
-                let error = format_error_chain(&error);
+            let started = Instant::now();
+            let result = run_round(&shared, &replica, &throttle, &stop)
+                .await
+                .map_err(|error| format_error_chain(&error));
+            shared.tasks.failures().record_slow(
+                "compaction",
+                replica.group(),
+                started.elapsed() + CHECK_INTERVAL,
+                &result,
+            );
+            if let Err(error) = result {
                 tracing::warn!(partition = %replica.name(), error, "compaction failed, will retry");
                 has_failed = true;
             }

@@ -34,7 +34,7 @@ use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
 use crate::raft::ActiveGroups;
-use crate::runtime::format_error_chain;
+use crate::runtime::{TaskSubject, format_error_chain};
 
 /// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
@@ -190,7 +190,9 @@ async fn update_disk_pressure(shared: &PartitionManagerContext) {
         shared.disk_guard.space_state() > DiskSpaceState::Ample || shared.wal.pressure().disk_full;
     shared.metadata.report_low_disk(is_low_on_space);
     shared.metadata.report_rejecting_writes(shared.rejection_reason().is_some());
-    if let Err(error) = shared.wal.set_low_disk_space(is_low_on_space).await {
+    let result = shared.wal.set_low_disk_space(is_low_on_space).await;
+    shared.tasks.failures().record("releasing spare WAL files", TaskSubject::Broker, &result);
+    if let Err(error) = result {
         tracing::warn!(%error, "failed to release spare write-ahead log files");
     }
     shared.wal.retry_file_creation();
@@ -285,7 +287,14 @@ async fn flush_replicas(
         return Ok(());
     }
     let marks = flushed.iter().map(|flushed| flushed.mark).collect();
-    match shared.wal.checkpoint(marks).await {
+    let result = shared.wal.checkpoint(marks).await;
+    shared.tasks.failures().record_slow(
+        "writing a checkpoint",
+        TaskSubject::Broker,
+        retry_interval(shared),
+        &result.as_ref().map_err(|error| format_error_chain(error)),
+    );
+    match result {
         // Nothing was purged or deleted, so the next flush can safely repeat the work.
         Err(error) if error.is_resource_exhausted() => {
             tracing::warn!(
@@ -308,6 +317,11 @@ async fn flush_replicas(
     Ok(())
 }
 
+/// Returns the usual delay before a postponed flush is due again.
+fn retry_interval(shared: &PartitionManagerContext) -> Duration {
+    Duration::from_millis(shared.storage.flush_interval_ms) * MIN_DELAY_INTERVALS
+}
+
 /// Writes one replica's state to disk. Returns `None` if the replica has nothing new or was skipped.
 async fn flush_replica(
     shared: &PartitionManagerContext,
@@ -322,7 +336,14 @@ async fn flush_replica(
     if !shared.is_open(&replica) {
         return Ok(None);
     }
-    match shared.env.io.run(move || sync_and_write_state(&log)).await {
+    let result = shared.env.io.run(move || sync_and_write_state(&log)).await;
+    shared.tasks.failures().record_slow(
+        "flushing",
+        replica.group(),
+        retry_interval(shared),
+        &result.as_ref().map_err(|error| format_error_chain(error)),
+    );
+    match result {
         Err(error) if error.is_resource_exhausted() => {
             tracing::warn!(raft_group = %replica.group(), error = format_error_chain(&error), "postponing flush: out of disk space or file descriptors");
             replica.core().log.lock().record_unflushed(0);
@@ -337,7 +358,13 @@ async fn finish_flush(shared: &PartitionManagerContext, flushed: FlushedReplica)
     let FlushedReplica { replica, manifest, files_guard, .. } = flushed;
     let log = replica.core().log.clone();
     log.set_durable(manifest.clone());
-    shared.env.io.run(move || state_file::remove_old_files(&log, &manifest)).await;
+    let removed = shared.env.io.run(move || state_file::remove_old_files(&log, &manifest)).await;
+    shared.tasks.failures().record_slow(
+        "removing old files",
+        replica.group(),
+        retry_interval(shared),
+        &removed,
+    );
     // A pending snapshot installation may start from here on. Any earlier, the cleanup above would have
     // deleted its state file.
     drop(files_guard);

@@ -116,7 +116,9 @@ async fn advance_local_start(replica: &Replica) {
     });
     let Some(local_start) = target else { return };
     let change = TieringChange::SetLocalStart(local_start);
-    if let Err(error) = replica.propose_tiering_change(change, Instant::now() + PROPOSE_TIMEOUT).await {
+    let result = replica.propose_tiering_change(change, Instant::now() + PROPOSE_TIMEOUT).await;
+    replica.core().task_failures().record("local retention", replica.group(), &result);
+    if let Err(error) = result {
         tracing::debug!(partition = %replica.name(), %error, "failed to advance local start offset, will retry");
     }
 }
@@ -148,7 +150,9 @@ async fn discard_remote_segments(replica: &Replica, revision: u64) {
     let _exclusive = replica.core().log_start_lock.write().await;
     tracing::info!(partition = %replica.name(), %log_start, "discarding remote segments because tiered storage was turned off");
     let change = TieringChange::DiscardRemoteSegments { revision, log_start };
-    if let Err(error) = replica.propose_tiering_change(change, Instant::now() + PROPOSE_TIMEOUT).await {
+    let result = replica.propose_tiering_change(change, Instant::now() + PROPOSE_TIMEOUT).await;
+    replica.core().task_failures().record("discarding remote segments", replica.group(), &result);
+    if let Err(error) = result {
         tracing::debug!(partition = %replica.name(), %error, "failed to discard remote segments, will retry");
     }
 }
@@ -182,7 +186,9 @@ async fn advance_log_start(replica: &Replica, log_start: Offset) {
     replica.report_lost_records(log_start).await;
     let _exclusive = core.log_start_lock.write().await;
     let body = Command::SetLogStart { time_ms: core.now_ms(), log_start }.encode();
-    match replica.propose_entry(&body, Instant::now() + PROPOSE_TIMEOUT).await {
+    let result = replica.propose_entry(&body, Instant::now() + PROPOSE_TIMEOUT).await;
+    core.task_failures().record("retention", replica.group(), &result);
+    match result {
         Ok(_) => {
             tracing::info!(partition = %replica.name(), log_start = %log_start, "advanced log start offset due to retention")
         }

@@ -9,6 +9,7 @@ use partition_log::LogError;
 
 use super::manifest::{ManifestDecodeError, ReplicaStateManifest};
 use crate::partition::apply::replica_log::ReplicaLog;
+use crate::runtime::format_error_chain;
 
 /// First bytes of a state file.
 const MAGIC: [u8; 8] = *b"ALTRSTAT";
@@ -82,18 +83,22 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path, index: u64) -> Result<ReplicaSta
 /// Removes all state files except those that the two retained checkpoints reference, and the compacted-away
 /// segments that neither needs. A state file that cannot be removed wastes a few kilobytes until the next
 /// flush.
-pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &ReplicaStateManifest) {
+pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &ReplicaStateManifest) -> Result<(), String> {
+    let mut result = Ok(());
     let kept = log.record_state_file((newest.last_applied.map_or(0, |last| last.index), newest.replacements));
     let indexes: Vec<u64> = kept.iter().map(|(index, _)| *index).collect();
     if let Err(error) = remove_all_except(log.env.disk.as_ref(), &log.env.identity.dir, &indexes) {
         tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove old state files");
+        result = Err(format_error_chain(&error));
     }
     let oldest = kept.first().filter(|_| kept.len() == 2);
     if let Some((_, replacements)) = oldest
         && let Err(error) = log.reader().remove_replaced(replacements + 1)
     {
         tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove segments replaced by compaction");
+        result = Err(format_error_chain(&error));
     }
+    result
 }
 
 fn remove_all_except(disk: &dyn Disk, dir: &Path, kept: &[u64]) -> Result<(), DiskError> {

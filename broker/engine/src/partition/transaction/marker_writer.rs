@@ -64,6 +64,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             () = stop.cancelled() => return,
             Some((group, result)) = writing.next(), if !writing.is_empty() => {
                 busy.remove(&group);
+                shared.tasks.failures().record("writing transaction markers", group, &result);
                 match result {
                     // More markers may have become pending for this group during the write.
                     Ok(()) => last_checked = None,

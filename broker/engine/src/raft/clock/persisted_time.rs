@@ -12,7 +12,7 @@ use raft_store::data_dir_layout::last_time_file;
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_time::ClusterTime;
-use crate::runtime::{Env, format_error_chain};
+use crate::runtime::{Env, TaskSubject, format_error_chain};
 
 const MAGIC: [u8; 8] = *b"ALTRTIME";
 const VERSION: u16 = 1;
@@ -52,7 +52,14 @@ pub(crate) async fn persist_periodically(
             let (disk, root) = (env.disk.clone(), root.clone());
             let write =
                 move || write_framed(&*disk, &last_time_file(&root), MAGIC, VERSION, &ms.to_le_bytes());
-            match env.io.run(write).await {
+            let result = env.io.run(write).await;
+            env.tasks.failures().record_slow(
+                "saving the cluster time",
+                TaskSubject::Broker,
+                WRITE_INTERVAL,
+                &result.as_ref().map_err(|error| format_error_chain(error)),
+            );
+            match result {
                 Ok(()) => {}
                 Err(error) if error.is_failed_sync() => return env.fatal.stop(format_error_chain(&error)),
                 // A failed write only delays deletions after the next restart, so the broker keeps running.

@@ -61,6 +61,7 @@ pub(crate) struct GroupNetworkFactory {
 pub(crate) struct RaftMemberRpcClient {
     links: Arc<PeerTransportState>,
     link: Arc<OutboundPeerLink>,
+    broker: BrokerId,
     group: u64,
     local_replica: u64,
     target: u64,
@@ -73,6 +74,7 @@ impl GroupNetworkFactory {
         RaftMemberRpcClient {
             links: self.links.clone(),
             link: self.links.link(BrokerId(node.broker)),
+            broker: BrokerId(node.broker),
             group: self.group,
             local_replica: self.local_replica,
             target,
@@ -258,10 +260,21 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
         let offer =
             SnapshotOffer { vote, meta: snapshot.meta, manifest: self.snapshots.offer(&snapshot.snapshot) };
         let frame = self.frame(FrameKind::Snapshot, offer.encode());
+        let started = tokio::time::Instant::now();
         let response = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             response = self.link.call(TrafficClass::Bulk, frame, SNAPSHOT_TIMEOUT) => response,
         };
+        // A broker that is down is reported as such.
+        if self.links.is_alive(self.broker) {
+            let result = response.as_ref().map_err(|error| format!("broker {}: {error}", self.broker));
+            self.links.tasks.failures().record_slow(
+                "sending a snapshot",
+                RaftGroupId(self.group),
+                started.elapsed(),
+                &result,
+            );
+        }
         let body = response.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         let vote = decode_vote(body).map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
         Ok(SnapshotResponse::new(vote))

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use diagnostics::{Broker, BrokerLiveness, Facts, ReplicationStatus};
 use engine::metadata::image::{BrokerState, MetadataImage, Partition};
+use engine::partition::PartitionHealth;
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
 use crate::cluster::broker_status::BrokerStatusOutcome;
@@ -32,7 +33,9 @@ pub(super) fn build_facts(
     let mut listed = 0;
     for topic in image.live_topics() {
         for partition in &topic.partitions {
-            let status = partition_status(partition, statuses);
+            let health = partition_health(partition, statuses);
+            let (status, unconfirmed) =
+                (replication_status(health), health == Some(PartitionHealth::Unknown));
             *facts.standings.entry(status).or_default() += 1;
             for replica in partition.replicas.iter().filter(|_| status < ReplicationStatus::UnderMinIsr) {
                 if is_unwritable_without(
@@ -46,14 +49,23 @@ pub(super) fn build_facts(
                 }
             }
             let is_wanted = is_wanted(&topic.name, partition.index);
-            if !is_wanted && (status == ReplicationStatus::InSync || listed >= MAX_LISTED_PARTITIONS) {
+            if !is_wanted
+                && ((status == ReplicationStatus::InSync && !unconfirmed) || listed >= MAX_LISTED_PARTITIONS)
+            {
                 continue;
             }
             listed += usize::from(!is_wanted);
+            let has_lag =
+                matches!(status, ReplicationStatus::UnderReplicated | ReplicationStatus::UnderMinIsr);
+            let lagging = partition.replicas.iter().filter(|replica| {
+                has_lag && !partition.isr.contains(&replica.id) && !is_unreachable(statuses, replica.broker)
+            });
             let partition_facts = diagnostics::Partition {
                 leader: partition.leader_broker().map(|broker| broker.0),
                 replicas: partition.brokers().map(|broker| broker.0).collect(),
                 standing: status,
+                unconfirmed,
+                out_of_sync: lagging.map(|replica| replica.broker.0).collect(),
                 min_in_sync: Some(topic.effective_min_insync_replicas().into()),
                 ..diagnostics::Partition::default()
             };
@@ -64,14 +76,13 @@ pub(super) fn build_facts(
     facts
 }
 
-fn partition_status(partition: &Partition, statuses: &BrokerStatuses) -> ReplicationStatus {
-    use engine::partition::PartitionHealth as ReportedHealth;
-    match partition_health(partition, statuses) {
+fn replication_status(health: Option<PartitionHealth>) -> ReplicationStatus {
+    match health {
         None => ReplicationStatus::Leaderless,
-        Some(ReportedHealth::NoMajority) => ReplicationStatus::NoMajority,
-        Some(ReportedHealth::UnderMinIsr) => ReplicationStatus::UnderMinIsr,
-        Some(ReportedHealth::UnderReplicated) => ReplicationStatus::UnderReplicated,
-        Some(ReportedHealth::Healthy | ReportedHealth::Unknown) => ReplicationStatus::InSync,
+        Some(PartitionHealth::NoMajority) => ReplicationStatus::NoMajority,
+        Some(PartitionHealth::UnderMinIsr) => ReplicationStatus::UnderMinIsr,
+        Some(PartitionHealth::UnderReplicated) => ReplicationStatus::UnderReplicated,
+        Some(PartitionHealth::Healthy | PartitionHealth::Unknown) => ReplicationStatus::InSync,
     }
 }
 

@@ -21,6 +21,7 @@ use super::mirror_facts::{is_standby_queue, topics_with_role};
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::monitoring::timeseries::{TimeSeriesScope, sum_series};
 use crate::cluster::partition_growth::suspended_topics;
+use crate::cluster::status::ClusterAssessment;
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
 
 /// Timeout for each round of requests.
@@ -40,14 +41,11 @@ const MAX_EXAMINED_PARTITIONS: usize = 500;
 
 impl Api {
     pub(super) async fn gather_facts(&self, subject: &DiagnosisSubject, deadline: Instant) -> Facts {
-        let metadata = &self.access.deps().metadata;
-        let quorum = metadata.quorum();
+        let quorum = self.access.deps().metadata.quorum();
         let round_deadline = || deadline.min(Instant::now() + ROUND_TIMEOUT);
-        let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(round_deadline()).await.is_ok();
-        let image = metadata.image();
-        let statuses = self
-            .collect_broker_statuses(&image, if is_confirmed { image.version } else { 0 }, round_deadline())
-            .await;
+        // Callers with different permissions share these facts.
+        let ClusterAssessment { image, statuses, is_confirmed, conditions, .. } =
+            Box::pin(self.assess_cluster(deadline, &|_, _| !self.access.is_security_enabled())).await;
         let (groups, queues, rejected_delayed, mirrored_topics, stored_ends) = tokio::join!(
             self.group_facts(&image, subject, round_deadline()),
             self.queue_facts(&image, subject, round_deadline()),
@@ -71,7 +69,8 @@ impl Api {
             facts.undecided = Some(reason);
         }
         self.add_downtimes(&mut facts);
-        facts.unknown = unreachable_broker_notes(&statuses);
+        facts.conditions = conditions;
+        facts.unknown = incomplete_report_notes(&statuses);
         let query = build_facts_query(&groups, requested, subject.kind == SubjectKind::Cluster);
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
         facts.mirrored_topics = mirrored_topics;
@@ -127,6 +126,8 @@ impl Api {
                 self.request_facts(*broker, query, deadline).await.ok()
             };
             facts.unwrap_or_else(|| Facts {
+                brokers: [(broker.0, diagnostics::Broker { facts_missing: true, ..Default::default() })]
+                    .into(),
                 unknown: vec![format!("broker {broker} did not report the state of its disk and partitions")],
                 ..Facts::empty_at(self.access.now_ms())
             })
@@ -327,9 +328,13 @@ fn build_facts_query(
     FactsPartitionSelection { partitions, include_busiest: busiest }
 }
 
-fn unreachable_broker_notes(statuses: &BrokerStatuses) -> Vec<String> {
-    let unreachable = statuses.iter().filter(|(_, status)| **status == BrokerStatusOutcome::Unreachable);
-    unreachable.map(|(id, _)| format!("broker {id} did not respond")).collect()
+fn incomplete_report_notes(statuses: &BrokerStatuses) -> Vec<String> {
+    let notes = statuses.iter().filter_map(|(id, status)| match status {
+        BrokerStatusOutcome::Unreachable => Some(format!("broker {id} did not respond")),
+        BrokerStatusOutcome::Reported(report) if !report.is_partial => None,
+        _ => Some(format!("broker {id} runs an older release, which reports only some of its conditions")),
+    });
+    notes.collect()
 }
 
 fn group_to_facts(described: GroupDescription) -> Group {

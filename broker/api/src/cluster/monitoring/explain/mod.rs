@@ -21,6 +21,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, PartitionIndex};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
+use crate::cluster::status::redact_conditions;
 use crate::routing::describe_brokers::unknown_broker;
 use crate::routing::replica_lookup;
 use crate::{Api, Operation, RequestContext};
@@ -61,6 +62,7 @@ impl Api {
             self.check_subject(&context, &subject)?;
             let facts = match subject.kind {
                 SubjectKind::Cluster | SubjectKind::Broker => {
+                    Box::pin(self.discard_outdated_facts(context.deadline)).await;
                     Facts::clone(&*self.cached_cluster_facts(context.deadline).await?)
                 }
                 _ => self.gather_facts(&subject, context.deadline).await,
@@ -98,6 +100,21 @@ impl Api {
             summaries.retain(|summary| summary.cause.is_some());
             Ok((facts.time_ms, summaries))
         })
+    }
+
+    /// Discards cached facts that show a healthy cluster if it is no longer healthy.
+    async fn discard_outdated_facts(&self, deadline: Instant) {
+        let looks_healthy = |(at, facts): &(Instant, Arc<Facts>)| {
+            at.elapsed() < FACTS_CACHE_TTL && facts.conditions.is_empty()
+        };
+        // While the cache is locked, new facts are being gathered.
+        let cache = &self.0.facts_cache.0;
+        if cache.try_lock().is_ok_and(|cached| cached.as_ref().is_some_and(looks_healthy))
+            && !self.assess_cluster(deadline, &|_, _| false).await.conditions.is_empty()
+            && let Ok(mut cached) = cache.try_lock()
+        {
+            *cached = None;
+        }
     }
 
     async fn cached_cluster_facts(&self, deadline: Instant) -> Result<Arc<Facts>, ApiError> {
@@ -200,6 +217,7 @@ impl Api {
             }
         }
         redact_tiering(&mut facts, &can_see);
+        redact_conditions(&mut facts.conditions, &can_see);
         facts.groups.retain(|name, _| can_see(ResourceKind::Group, name));
         for group in facts.groups.values_mut() {
             group.partitions.retain(|name, _| can_see(ResourceKind::Topic, &topic_of(name)));
@@ -218,13 +236,16 @@ impl Api {
             }
             return facts;
         }
+        facts.conditions.retain(|condition| condition.topic.is_some());
+        facts.conditions.iter_mut().for_each(|condition| condition.error = None);
         facts.troubles.retain(|rejection| {
             let kind = [ResourceKind::Topic, ResourceKind::Group].into_iter();
             kind.filter(|kind| kind.name() == rejection.kind).any(|kind| can_see(kind, &rejection.about))
         });
         for broker in facts.brokers.values_mut() {
-            let diagnostics::Broker { presence, since_ms, .. } = *broker;
-            *broker = diagnostics::Broker { presence, since_ms, ..diagnostics::Broker::default() };
+            let diagnostics::Broker { presence, since_ms, facts_missing, .. } = *broker;
+            *broker =
+                diagnostics::Broker { presence, since_ms, facts_missing, ..diagnostics::Broker::default() };
         }
         let members = facts.groups.values().flat_map(|group| &group.members);
         let members: BTreeSet<&str> = members.map(|(client, _)| client.as_str()).collect();

@@ -1,8 +1,9 @@
 //! Health check for the expiry of the broker's TLS certificate.
 
+use diagnostics::{Code, ConditionScope, HealthCondition, HealthLevel};
 use serde_json::json;
 
-use crate::cluster::monitoring::health::component_status::{ComponentHealth, HealthLevel, format_timestamp};
+use crate::cluster::monitoring::health::component_status::{ComponentHealth, format_timestamp};
 
 const DAY_MS: i64 = 86_400_000;
 /// Warn this many days before expiry, because obtaining a new certificate can take several days.
@@ -29,10 +30,9 @@ pub(super) fn certificate_health(expires_ms: i64, now_ms: i64) -> ComponentHealt
     let days = expires_ms.saturating_sub(now_ms) / DAY_MS;
     let component = ComponentHealth::new(json!({ "ends": format_timestamp(expires_ms), "days_left": days }))
         .thresholds(json!({ "days_left": EXPIRY_WARNING_DAYS }));
-    match check_certificate_expiry(expires_ms, now_ms) {
-        Some((health, message)) => component.degrade_if(true, health, || message),
-        None => component,
-    }
+    component.report(check_certificate_expiry(expires_ms, now_ms).map(|(level, message)| {
+        HealthCondition::new(Code::CertificateExpired, level, message).with_scope(ConditionScope::Warning)
+    }))
 }
 
 #[cfg(test)]

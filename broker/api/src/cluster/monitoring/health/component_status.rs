@@ -2,38 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use diagnostics::{HealthCondition, HealthLevel};
 use serde_json::json;
 
-/// The health status of a component, a broker or the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HealthLevel {
-    /// Working normally.
-    Healthy,
-    /// Working, but needs an operator's attention.
-    Degraded,
-    /// Not working.
-    Unhealthy,
-}
-
-impl HealthLevel {
-    /// Returns the name shown to users.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::Unhealthy => "unhealthy",
-        }
-    }
-
-    pub(crate) fn as_metric(self) -> f64 {
-        match self {
-            Self::Healthy => 1.0,
-            Self::Degraded => 0.5,
-            Self::Unhealthy => 0.0,
-        }
-    }
-}
+/// Maximum number of conditions of one kind that a component lists. The rest are only counted.
+const MAX_CONDITIONS_PER_KIND: usize = 10;
+/// Maximum number of conditions that a component's message describes.
+const MAX_CONDITIONS_IN_MESSAGE: usize = 5;
 
 /// The health status and measurements of one component.
 #[derive(Debug, Clone)]
@@ -42,6 +17,8 @@ pub struct ComponentHealth {
     pub health: HealthLevel,
     /// Why the component is not healthy; empty if it is.
     pub message: String,
+    /// The conditions from which `health` and `message` derive.
+    pub conditions: Vec<HealthCondition>,
     /// The component's current measurements.
     pub details: serde_json::Value,
     /// The component's rates during the last minute.
@@ -56,7 +33,7 @@ impl ComponentHealth {
     pub(crate) fn new(details: serde_json::Value) -> Self {
         let (rates, thresholds) = (json!({}), json!({}));
         let (health, message, history) = (HealthLevel::Healthy, String::new(), Vec::new());
-        Self { health, message, details, rates, thresholds, history }
+        Self { health, message, conditions: Vec::new(), details, rates, thresholds, history }
     }
 
     pub(crate) fn rates(self, rates: serde_json::Value) -> Self {
@@ -67,18 +44,39 @@ impl ComponentHealth {
         Self { thresholds, ..self }
     }
 
-    /// Sets the status and its message if `condition` holds and `health` is worse than the current status.
-    pub(crate) fn degrade_if(
-        mut self,
-        condition: bool,
-        health: HealthLevel,
-        message: impl FnOnce() -> String,
-    ) -> Self {
-        if condition && health > self.health {
-            self.health = health;
-            self.message = message();
+    /// Adds conditions, which reach `/health`, the metrics, the cluster status and `explain`.
+    pub(crate) fn report(mut self, conditions: impl IntoIterator<Item = HealthCondition>) -> Self {
+        let mut conditions = Vec::from_iter(conditions);
+        conditions.sort_by(|a, b| (&a.kind, b.level).cmp(&(&b.kind, a.level)));
+        for same_kind in conditions.chunk_by(|a, b| a.kind == b.kind) {
+            self.conditions.extend(same_kind.iter().take(MAX_CONDITIONS_PER_KIND).cloned());
+            if let Some(mut rest) = same_kind.get(MAX_CONDITIONS_PER_KIND).cloned() {
+                rest.redact();
+                rest.message =
+                    format!("{} more of the kind {}", same_kind.len() - MAX_CONDITIONS_PER_KIND, rest.kind);
+                self.conditions.push(rest);
+            }
         }
+        self.summarize();
         self
+    }
+
+    /// Adds a condition if it applies.
+    pub(crate) fn report_if(self, applies: bool, condition: impl FnOnce() -> HealthCondition) -> Self {
+        self.report(applies.then(condition))
+    }
+
+    /// Removes the errors and topic names, which an unauthenticated client must not see.
+    pub(crate) fn redact(&mut self) {
+        self.conditions.iter_mut().for_each(HealthCondition::redact);
+        self.summarize();
+    }
+
+    fn summarize(&mut self) {
+        self.health = HealthLevel::from_conditions(&self.conditions);
+        let worst = self.conditions.iter().filter(|condition| condition.level == self.health);
+        self.message =
+            worst.take(MAX_CONDITIONS_IN_MESSAGE).map(HealthCondition::text).collect::<Vec<_>>().join("; ");
     }
 }
 

@@ -35,6 +35,7 @@ impl HealthHistory {
 
 #[cfg(test)]
 mod tests {
+    use diagnostics::{Code, HealthCondition};
     use serde_json::json;
 
     use super::*;
@@ -44,8 +45,9 @@ mod tests {
     fn history_retains_only_the_most_recent_changes() {
         let history = HealthHistory::default();
         let record = |time_ms: i64, is_degraded: bool| {
-            let wal = ComponentHealth::new(json!({}))
-                .degrade_if(is_degraded, HealthLevel::Degraded, || format!("since {time_ms}"));
+            let wal = ComponentHealth::new(json!({})).report_if(is_degraded, || {
+                HealthCondition::degraded(Code::DiskLow, format!("since {time_ms}"))
+            });
             let mut components = BTreeMap::from([("wal", wal)]);
             history.record(time_ms, &mut components);
             components.remove("wal").map(|wal| wal.history).unwrap_or_default()

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use diagnostics::{Code, ConditionScope, HealthCondition};
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::BrokerWebhookStats;
-use crate::cluster::monitoring::health::component_status::{ComponentHealth, HealthLevel};
+use crate::cluster::monitoring::health::component_status::ComponentHealth;
 
 /// Interval between two snapshots of the counters.
 pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,6 +87,12 @@ impl HealthCounterSnapshots {
         snapshots.push_back((Instant::now(), counts));
     }
 
+    /// Returns the newest snapshot that is at least one interval old.
+    pub(super) fn previous(&self) -> HealthCounters {
+        let snapshots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        snapshots.iter().nth_back(1).map(|(_, counts)| *counts).unwrap_or_default()
+    }
+
     pub(super) fn oldest(&self) -> Option<(Instant, HealthCounters)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).front().copied()
     }
@@ -96,6 +103,8 @@ impl HealthCounterSnapshots {
 pub(super) struct LastMinuteCounterDeltas {
     pub(super) counts: HealthCounters,
     pub(super) seconds: f64,
+    /// Whether a write has failed since [`HealthCounterSnapshots::previous`].
+    pub(super) has_new_failures: bool,
 }
 
 impl LastMinuteCounterDeltas {
@@ -130,10 +139,14 @@ impl LastMinuteCounterDeltas {
                 "bytes_per_second": self.per_second(bytes),
             }))
             .thresholds(json!({ "success_rate": MIN_SUCCESS_RATE }))
-            .degrade_if(
-                success < MIN_SUCCESS_RATE && attempted >= MIN_EVALUATED_RECORDS,
-                HealthLevel::Degraded,
-                || format!("{failed} of {attempted} records could not be stored during the last minute"),
+            .report_if(
+                self.has_new_failures && success < MIN_SUCCESS_RATE && attempted >= MIN_EVALUATED_RECORDS,
+                || {
+                    let message =
+                        format!("{failed} of {attempted} records could not be stored during the last minute");
+                    HealthCondition::degraded(Code::BrokerOverloaded, message)
+                        .with_scope(ConditionScope::Local)
+                },
             )
     }
 
@@ -151,11 +164,12 @@ impl LastMinuteCounterDeltas {
             "failures_per_second": self.per_second(requests.saturating_sub(succeeded)),
         }))
         .thresholds(json!({ "failing": threshold }))
-        .degrade_if(failing > threshold, HealthLevel::Degraded, || {
-            format!(
+        .report_if(failing > threshold, || {
+            let message = format!(
                 "{failing} of {endpoints} webhook endpoints are failing: check that this broker can reach \
                  them"
-            )
+            );
+            HealthCondition::degraded(Code::DeadEndpoint, message).with_scope(ConditionScope::Local)
         })
     }
 
@@ -174,8 +188,10 @@ impl LastMinuteCounterDeltas {
                 "misses_per_second": self.per_second(self.counts.cache_misses),
             }))
             .thresholds(json!({ "newest_records_bytes": threshold }))
-            .degrade_if(tail_cache_bytes > threshold, HealthLevel::Degraded, || {
-                "the cache of recent records uses more memory than limits.tail_cache_bytes allows".to_owned()
+            .report_if(tail_cache_bytes > threshold, || {
+                let message =
+                    "the cache of recent records uses more memory than limits.tail_cache_bytes allows";
+                HealthCondition::warning(Code::BrokerOverloaded, message)
             })
     }
 
@@ -188,19 +204,22 @@ impl LastMinuteCounterDeltas {
                 "errors_per_second": self.per_second(self.counts.connection_errors),
             }))
             .thresholds(json!({ "open": threshold }))
-            .degrade_if(open > threshold, HealthLevel::Degraded, || {
-                format!("{open} connections are open, and limits.connections allows {max}")
+            .report_if(open > threshold, || {
+                let message = format!("{open} connections are open, and limits.connections allows {max}");
+                HealthCondition::warning(Code::BrokerOverloaded, message)
             })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use diagnostics::HealthLevel;
+
     use super::*;
 
     fn recent_counts(stored: u64, failed: u64) -> LastMinuteCounterDeltas {
         let counts = HealthCounters { records: stored + failed, stored, failed, ..HealthCounters::default() };
-        LastMinuteCounterDeltas { counts, seconds: 60.0 }
+        LastMinuteCounterDeltas { counts, seconds: 60.0, has_new_failures: true }
     }
 
     #[test]
@@ -233,7 +252,8 @@ mod tests {
     fn cache_health_reports_hit_rate_and_excess_memory() {
         let counts = HealthCounters { cache_hits: 600, cache_misses: 60, ..HealthCounters::default() };
         let usage = CacheUsage { tail_cache_bytes: 800, tail_cache_limit: 800, ..CacheUsage::default() };
-        let component = LastMinuteCounterDeltas { counts, seconds: 60.0 }.evaluate_caches(usage);
+        let component =
+            LastMinuteCounterDeltas { counts, seconds: 60.0, has_new_failures: true }.evaluate_caches(usage);
         assert_eq!(
             (component.health, &component.rates["hits_per_second"]),
             (HealthLevel::Healthy, &json!(10.0))

@@ -1,4 +1,6 @@
 //! The broker's health: the `/health` report, the checks behind the health probes, and the `/metrics` output.
+//!
+//! To add a condition, pass it to [`ComponentHealth::report`] in the check of its component.
 
 mod certificate_expiry;
 mod component_status;
@@ -6,39 +8,46 @@ mod history;
 mod last_minute_checks;
 mod monitor;
 mod remote_storage;
+mod storage_sample;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use diagnostics::ConditionScope::{Cluster, Local, Peers};
+use diagnostics::{Code, HealthCondition, HealthLevel};
 use disk::FreeSpaceReserve;
 use engine::config::StorageMode;
-use engine::metadata::image::BrokerState;
+use engine::metadata::image::{BrokerState, MetadataImage};
 use engine::partition::{DiskSpaceState, PartitionHealth};
 use engine::raft::{ClockUncertainty, PeerLiveness, format_skew};
-use engine::runtime::{memory_limit, memory_used};
+use engine::runtime::{TaskSubject, memory_limit, memory_used};
 use futures::future::BoxFuture;
 use prometheus_client::encoding::text::encode;
-use raft_store::data_dir_layout;
 use serde_json::json;
 use wire::api_error::ApiError;
-use wire::ids::BrokerId;
+use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::monitoring::health::last_minute_checks::LastMinuteCounterDeltas;
 use crate::routing::describe_brokers::unknown_broker;
 use crate::{Api, ApiDependencies, Operation, RequestContext};
 use component_status::format_timestamp;
+use storage_sample::StorageSample;
 
 pub use certificate_expiry::check_certificate_expiry;
-pub use component_status::{ComponentHealth, HealthChange, HealthLevel};
+pub use component_status::{ComponentHealth, HealthChange};
 pub(crate) use history::HealthHistory;
 pub(crate) use last_minute_checks::HealthCounterSnapshots;
+pub(crate) use storage_sample::StorageSampler;
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
 const WAL_BACKPRESSURE_PERCENT: u64 = 90;
 
 /// A broker is degraded once it hosts this percentage of its replica limit.
 const REPLICA_LIMIT_WARNING_PERCENT: u64 = 90;
+
+/// How long `/health` and `/metrics` wait for the disk before they use the previous sample.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The response body of `/health`.
 #[derive(Debug, Clone)]
@@ -65,6 +74,11 @@ impl HealthReport {
     /// The components by name.
     pub fn components(&self) -> &BTreeMap<&'static str, ComponentHealth> {
         &self.components
+    }
+
+    /// The conditions of all components.
+    pub fn conditions(&self) -> Vec<&HealthCondition> {
+        self.components.values().flat_map(|component| &component.conditions).collect()
     }
 
     fn component_json(&self, component: &ComponentHealth) -> serde_json::Value {
@@ -99,6 +113,7 @@ impl HealthReport {
                 StorageMode::Disk => "disk",
                 StorageMode::Memory => "memory: nothing is kept when the broker ends",
             },
+            "conditions": self.conditions(),
             "components": components,
             "summary": {
                 "total_components": self.components.len(),
@@ -124,7 +139,10 @@ impl Api {
     /// # Cancel safety
     /// Cancel safe: this method has no effects that cancellation could leave incomplete.
     pub fn health(&self) -> BoxFuture<'_, HealthReport> {
-        Box::pin(self.run_health_checks())
+        Box::pin(async {
+            self.sample_storage(SAMPLE_TIMEOUT).await;
+            self.health_report()
+        })
     }
 
     /// The document of `/health` of any broker.
@@ -141,7 +159,7 @@ impl Api {
             self.access.admit(context, Operation::BrokerHealth, &[CLUSTER_RESOURCE]),
             async move {
                 if broker == self.access.broker_id {
-                    return Ok(self.run_health_checks().await.to_json());
+                    return Ok(self.health().await.to_json());
                 }
                 if self.access.deps().metadata.image().broker(broker).is_none() {
                     return Err(unknown_broker(broker));
@@ -151,7 +169,15 @@ impl Api {
         )
     }
 
-    async fn run_health_checks(&self) -> HealthReport {
+    /// Returns this broker's conditions, unredacted. Waits for the disk for at most `timeout`.
+    pub(crate) async fn local_conditions(&self, timeout: Duration) -> Vec<HealthCondition> {
+        self.sample_storage(timeout).await;
+        self.check_components().into_values().flat_map(|component| component.conditions).collect()
+    }
+
+    /// Runs the checks, none of which may block. See `storage_sample`.
+    fn check_components(&self) -> BTreeMap<&'static str, ComponentHealth> {
+        let storage = self.storage_sampler.latest.load_full();
         let (parts, recent) = (self.access.deps(), self.recent_counts());
         let mut components = BTreeMap::from([
             ("wal", wal_health(parts, recent)),
@@ -159,12 +185,13 @@ impl Api {
             ("connections", self.connections_health(recent)),
             ("push", self.push_health(recent)),
             ("caches", self.caches_health(recent)),
-            ("partition_logs", self.partition_logs_health()),
+            ("partition_logs", self.partition_logs_health(&storage)),
             ("raft_groups", self.raft_groups_health()),
             ("metadata", self.metadata_health()),
             ("peers", self.peers_health()),
             ("clock", self.clock_health()),
-            ("disk", disk_health(parts).await),
+            ("disk", disk_health(parts, &storage)),
+            ("background_tasks", self.background_tasks_health()),
         ]);
         let timestamp_ms = parts.env.clock.now_ms();
         if let Some(tls) = &parts.tls {
@@ -173,9 +200,18 @@ impl Api {
                 certificate_expiry::certificate_health(tls.expires_ms(), timestamp_ms),
             );
         }
-        if let Some(tiering) = self.tiering_report() {
-            let health = remote_storage::remote_storage_health(&tiering, self.access.is_security_enabled());
-            components.insert("remote_storage", health);
+        if let Some(tiering) = &storage.tiering {
+            components.insert("remote_storage", remote_storage::remote_storage_health(tiering));
+        }
+        components
+    }
+
+    fn health_report(&self) -> HealthReport {
+        let (parts, mut components) = (self.access.deps(), self.check_components());
+        let timestamp_ms = parts.env.clock.now_ms();
+        // `/health` needs no authentication.
+        if self.access.is_security_enabled() {
+            components.values_mut().for_each(ComponentHealth::redact);
         }
         self.0.health_history.record(timestamp_ms, &mut components);
         HealthReport {
@@ -262,11 +298,13 @@ impl Api {
     }
 
     async fn collect_metrics(&self) -> String {
-        let report = self.run_health_checks().await;
+        let is_disk_responsive = self.sample_storage(SAMPLE_TIMEOUT).await;
+        let report = self.health_report();
         let metrics = self.access.metrics();
-        metrics.health_status.set(report.overall().as_metric());
+        metrics.health_status.set(metric_value(report.overall()));
+        metrics.set_conditions(&report.conditions());
         for (name, component) in report.components() {
-            metrics.set_component_health(name, component.health.as_metric());
+            metrics.set_component_health(name, metric_value(component.health));
         }
         let detail = |component: &str, key: &str| {
             report
@@ -285,14 +323,17 @@ impl Api {
         let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         metrics.memory_bytes.set(bytes(memory_used()));
         metrics.memory_limit_bytes.set(bytes(memory_limit().bytes));
-        metrics.keys.set_index_stats(self.access.deps().partitions.key_index_stats());
-        self.update_topic_metrics(&metrics.topics);
-        if let Some(tiering) = self.tiering_report() {
+        if let Some(tiering) = &self.storage_sampler.latest.load().tiering {
             tiering.update_metrics(&metrics.remote_storage);
         }
         self.schemas.update_metrics();
-        self.groups.update_group_metrics(&metrics.groups).await;
-        self.queues.update_queue_metrics(&metrics.queues).await;
+        // These gauges need locks that a hung write may hold, and the alerts depend on a response.
+        if is_disk_responsive {
+            metrics.keys.set_index_stats(self.access.deps().partitions.key_index_stats());
+            self.update_topic_metrics(&metrics.topics);
+            self.groups.update_group_metrics(&metrics.groups).await;
+            self.queues.update_queue_metrics(&metrics.queues).await;
+        }
         let mut text = String::new();
         // Writing to a string cannot fail.
         let _ = encode(&mut text, &self.access.deps().registry);
@@ -308,20 +349,35 @@ impl Api {
     }
 
     /// The health warning for [`Api::replicas_near_limit`].
-    pub(crate) fn replica_limit_warning(&self) -> Option<String> {
+    fn replica_limit_warning(&self) -> Option<String> {
         let (hosted, limit) = self.replicas_near_limit()?;
         Some(format!("the broker hosts {hosted} replicas, and the limit is {limit} (limits.replicas)"))
     }
 
-    fn partition_logs_health(&self) -> ComponentHealth {
+    fn background_tasks_health(&self) -> ComponentHealth {
+        let (image, failing) = (self.access.deps().metadata.image(), self.access.task_failures().lasting());
+        let conditions = failing.iter().map(|failing| {
+            let duration = humantime::format_duration(Duration::from_secs(failing.duration.as_secs()));
+            let message = format!("{} has been failing for {duration}", failing.task);
+            let condition = HealthCondition::warning(Code::TaskFailing, message).with_error(&failing.error);
+            match failing.subject {
+                TaskSubject::Broker => condition,
+                TaskSubject::Group(group) => with_partition(condition, &image, group),
+                TaskSubject::Topic(id) => HealthCondition {
+                    topic: image.topic_by_id(id).map(|topic| topic.name.clone()),
+                    ..condition
+                },
+            }
+        });
+        ComponentHealth::new(json!({ "failing": failing.len() })).report(conditions)
+    }
+
+    fn partition_logs_health(&self, storage: &StorageSample) -> ComponentHealth {
         let image = self.access.deps().metadata.image();
-        let (mut logs, mut missing, mut bytes) = (0_u64, 0_u64, 0_u64);
+        let (mut logs, mut missing) = (0_u64, 0_u64);
         for local in image.local_replicas(self.access.broker_id) {
             match self.access.deps().partitions.get(local.topic.id, local.partition.index) {
-                Some(replica) => {
-                    logs += 1;
-                    bytes += replica.status().size_bytes;
-                }
+                Some(_) => logs += 1,
                 None => missing += 1,
             }
         }
@@ -332,7 +388,7 @@ impl Api {
             DiskSpaceState::Critical => "critical",
         };
         let failures = self.access.deps().partitions.failures();
-        let failure = failures.iter().next().map(|(group, reason)| format!("group {group}: {reason}"));
+        let failed = failures.iter().map(|(group, reason)| failed_replica(&image, *group, reason));
         let flushed_ms = self.access.deps().partitions.last_flush().map(|flushed| {
             let ago = i64::try_from(flushed.elapsed().as_millis()).unwrap_or(i64::MAX);
             self.access.deps().env.clock.now_ms().saturating_sub(ago)
@@ -342,15 +398,18 @@ impl Api {
             "logs": logs,
             "replica_limit": self.access.deps().metadata.replica_limit(),
             "not_open": missing,
-            "size_bytes": bytes,
+            "size_bytes": storage.log_bytes,
             "wal_bytes": self.access.deps().partitions.wal_bytes(),
             "room": disk_space,
             "last_flush": flushed_ms.map(format_timestamp),
         });
         ComponentHealth::new(details)
-            .degrade_if(near_limit.is_some(), HealthLevel::Degraded, || near_limit.unwrap_or_default())
-            .degrade_if(missing > 0, HealthLevel::Degraded, || format!("{missing} replicas are not open"))
-            .degrade_if(failure.is_some(), HealthLevel::Unhealthy, || failure.unwrap_or_default())
+            .report(near_limit.map(|message| HealthCondition::degraded(Code::ReplicaLimit, message)))
+            .report_if(missing > 0, || {
+                HealthCondition::degraded(Code::BrokerNotReady, format!("{missing} replicas are not open"))
+                    .with_scope(Local)
+            })
+            .report(failed)
     }
 
     fn raft_groups_health(&self) -> ComponentHealth {
@@ -367,7 +426,7 @@ impl Api {
                 (status.committed.unwrap_or_default(), status.applied.unwrap_or_default());
             apply_lag += committed.saturating_sub(applied);
             if let Err(reason) = status.running {
-                stopped = Some(format!("group {id}: {reason}"));
+                stopped = Some(failed_replica(&self.access.deps().metadata.image(), *id, &reason));
             }
         }
         let replicas = self.access.deps().partitions.all();
@@ -381,13 +440,20 @@ impl Api {
             "apply_lag": apply_lag,
         });
         ComponentHealth::new(details)
-            .degrade_if(leaderless > 0, HealthLevel::Degraded, || {
-                format!("{leaderless} Raft groups have no leader")
+            .report_if(leaderless > 0, || {
+                HealthCondition::degraded(
+                    Code::NoMajority,
+                    format!("{leaderless} Raft groups have no leader"),
+                )
+                .with_scope(Local)
             })
-            .degrade_if(without_majority > 0, HealthLevel::Unhealthy, || {
-                format!("{without_majority} partitions led by this broker lack a majority of their replicas")
+            .report_if(without_majority > 0, || {
+                let message = format!(
+                    "{without_majority} partitions led by this broker lack a majority of their replicas"
+                );
+                HealthCondition::unhealthy(Code::NoMajority, message).with_scope(Local)
             })
-            .degrade_if(stopped.is_some(), HealthLevel::Unhealthy, || stopped.unwrap_or_default())
+            .report(stopped)
     }
 
     fn metadata_health(&self) -> ComponentHealth {
@@ -404,15 +470,19 @@ impl Api {
             "partitions": image.partition_count(),
         });
         ComponentHealth::new(details)
-            .degrade_if(controller.is_none(), HealthLevel::Degraded, || {
-                "the metadata quorum has no leader".to_owned()
+            .report_if(controller.is_none(), || {
+                HealthCondition::degraded(Code::NoQuorum, "the metadata quorum has no leader")
+                    .with_scope(Local)
             })
-            .degrade_if(!image.is_formed(), HealthLevel::Unhealthy, || {
-                format!("the broker has not joined a cluster yet: {}", self.access.join_wait_reason())
+            .report_if(!image.is_formed(), || {
+                let message =
+                    format!("the broker has not joined a cluster yet: {}", self.access.join_wait_reason());
+                HealthCondition::unhealthy(Code::BrokerNotReady, message).with_scope(Peers)
             })
-            .degrade_if(quorum_problem.is_some(), HealthLevel::Unhealthy, || {
-                quorum_problem.unwrap_or_default()
-            })
+            .report(
+                quorum_problem
+                    .map(|message| HealthCondition::unhealthy(Code::NoQuorum, message).with_scope(Peers)),
+            )
     }
 
     fn clock_health(&self) -> ComponentHealth {
@@ -426,12 +496,15 @@ impl Api {
         let problems = self.clock_skew_problems();
         let details =
             json!({ "time": format_timestamp(time.now_ms()), "removal_waits_seconds": retention_delay_secs });
-        ComponentHealth::new(details)
-            .degrade_if(!problems.is_empty(), HealthLevel::Degraded, || problems.join("; "))
+        ComponentHealth::new(details).report(
+            problems
+                .into_iter()
+                .map(|message| HealthCondition::degraded(Code::WrongClock, message).with_scope(Cluster)),
+        )
     }
 
     /// Returns one message for each clock skew problem in the cluster.
-    pub(crate) fn clock_skew_problems(&self) -> Vec<String> {
+    fn clock_skew_problems(&self) -> Vec<String> {
         let time = self.access.deps().groups.peers().time();
         let mut skews = time.skewed_peers();
         match time.for_removal() {
@@ -480,20 +553,54 @@ impl Api {
         });
         ComponentHealth::new(details)
             .thresholds(json!({ "silent_ms": self.access.deps().config.peer.dead_ms }))
-            .degrade_if(!foreign_peers.is_empty(), HealthLevel::Degraded, || {
-                foreign_cluster_warning(&foreign_peers)
+            .report_if(!foreign_peers.is_empty(), || {
+                HealthCondition::warning(Code::PeerConnection, foreign_cluster_warning(&foreign_peers))
             })
-            .degrade_if(suspect > 0, HealthLevel::Degraded, || {
-                format!("{suspect} brokers have missed heartbeats")
+            .report_if(suspect > 0, || {
+                HealthCondition::degraded(
+                    Code::PeerConnection,
+                    format!("{suspect} brokers have missed heartbeats"),
+                )
+                .with_scope(Local)
             })
-            .degrade_if(!dead.is_empty(), HealthLevel::Degraded, || format!("brokers {dead:?} are down"))
-            .degrade_if(!joining.is_empty(), HealthLevel::Degraded, || {
-                joining.into_iter().map(not_joined_message).collect::<Vec<_>>().join("; ")
+            .report_if(!dead.is_empty(), || {
+                let image = self.access.deps().metadata.image();
+                let has_member = dead.iter().any(|id| image.broker(BrokerId(*id)).is_some());
+                HealthCondition::degraded(Code::PeerConnection, format!("brokers {dead:?} are down"))
+                    .with_scope(if has_member { Peers } else { Local })
             })
-            .degrade_if(!conflicting.is_empty(), HealthLevel::Unhealthy, || {
-                self.conflict_reason().unwrap_or_default()
-            })
+            .report(joining.into_iter().map(|broker| {
+                HealthCondition::degraded(Code::BrokerNotReady, format!("broker {broker} has not joined yet"))
+                    .with_scope(Cluster)
+            }))
+            .report(
+                self.conflict_reason().map(|message| {
+                    HealthCondition::unhealthy(Code::LogConflict, message).with_scope(Cluster)
+                }),
+            )
     }
+}
+
+fn metric_value(level: HealthLevel) -> f64 {
+    match level {
+        HealthLevel::Healthy => 1.0,
+        HealthLevel::Degraded => 0.5,
+        HealthLevel::Unhealthy => 0.0,
+    }
+}
+
+/// Names the partition of a Raft group in a condition.
+fn with_partition(condition: HealthCondition, image: &MetadataImage, group: RaftGroupId) -> HealthCondition {
+    match image.group(group) {
+        Some((topic, partition)) => condition.with_topic(&topic.name, Some(partition.index.0)),
+        None => HealthCondition { message: format!("group {group}: {}", condition.message), ..condition },
+    }
+}
+
+fn failed_replica(image: &MetadataImage, group: RaftGroupId, reason: &str) -> HealthCondition {
+    let condition =
+        HealthCondition::unhealthy(Code::ReplicaFailed, "a replica has failed").with_error(reason);
+    with_partition(condition, image, group)
 }
 
 /// Returns the warning shown when brokers of another cluster connect to this address, expecting one of their
@@ -507,11 +614,6 @@ fn foreign_cluster_warning(foreign_peers: &BTreeSet<BrokerId>) -> String {
     )
 }
 
-/// Returns the message for a broker that is still joining the cluster.
-pub(crate) fn not_joined_message(broker: BrokerId) -> String {
-    format!("broker {broker} has not joined yet")
-}
-
 fn wal_health(parts: &ApiDependencies, recent: LastMinuteCounterDeltas) -> ComponentHealth {
     let pressure = parts.wal.pressure();
     let backpressure_bytes = pressure.max / 100 * WAL_BACKPRESSURE_PERCENT;
@@ -519,38 +621,38 @@ fn wal_health(parts: &ApiDependencies, recent: LastMinuteCounterDeltas) -> Compo
     ComponentHealth::new(json!({ "outstanding_bytes": pressure.outstanding, "max_bytes": pressure.max }))
         .rates(recent.wal_rates())
         .thresholds(json!({ "outstanding_bytes": backpressure_bytes }))
-        .degrade_if(pressure.outstanding > backpressure_bytes, HealthLevel::Degraded, || {
-            "producers are throttled until segments are flushed to disk".to_owned()
+        .report_if(pressure.outstanding > backpressure_bytes, || {
+            HealthCondition::warning(
+                Code::BrokerOverloaded,
+                "producers are throttled until segments are flushed to disk",
+            )
         })
-        .degrade_if(pressure.disk_full, HealthLevel::Degraded, || {
-            "not enough free disk space for a new write-ahead log file: writes wait until \
-                 old files are freed"
-                .to_owned()
+        .report_if(pressure.disk_full, || {
+            let message = "not enough free disk space for a new write-ahead log file: writes wait until \
+                 old files are freed";
+            HealthCondition::warning(Code::DiskLow, message)
         })
-        .degrade_if(failed.is_some(), HealthLevel::Unhealthy, || failed.unwrap_or_default())
+        .report(failed.map(|reason| HealthCondition::unhealthy(Code::DiskFailing, reason)))
 }
 
-async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
-    let (disk, dir) = (parts.env.disk.clone(), parts.config.storage.data_dir.clone());
-    let inspect = move || (disk.space(&dir), disk.list(&data_dir_layout::quarantine_dir(&dir)));
-    let (space, quarantined) = parts.env.io.run(inspect).await;
-    let quarantined: Vec<String> = quarantined.into_iter().flatten().map(|entry| entry.name).collect();
-    let problem = parts.partitions.rejection_reason();
+fn disk_health(parts: &ApiDependencies, sample: &StorageSample) -> ComponentHealth {
+    let quarantined = &sample.quarantine_entries;
     let storage = &parts.config.storage;
     let reserve = FreeSpaceReserve {
         bytes: storage.reject_free_bytes,
         percent: u64::from(storage.reject_free_percent),
     };
-    match space {
-        Ok(space) => ComponentHealth::new(
+    let component = match &sample.space { Some(Ok(space)) => ComponentHealth::new(
             json!({ "free_bytes": space.free, "total_bytes": space.total, "quarantine_entries": quarantined }),
         )
         .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
-        .degrade_if(problem.is_some(), HealthLevel::Unhealthy, || problem.unwrap_or_default()),
-        Err(error) => {
-            ComponentHealth::new(json!({})).degrade_if(true, HealthLevel::Unhealthy, || error.to_string())
-        }
-    }
+        ,
+Some(Err(error)) => ComponentHealth::new(json!({})).report([HealthCondition::unhealthy(Code::DiskFailing, error)]),
+None => ComponentHealth::new(json!({})),
+};
+    // The cluster status rates a full disk by the partitions that the broker still leads.
+    let full = parts.partitions.rejection_reason();
+    component.report(full.map(|reason| HealthCondition::unhealthy(Code::DiskFull, reason).with_scope(Local)))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ impl Api {
                     () = tokio::time::sleep(SNAPSHOT_INTERVAL) => {}
                 }
                 api.0.counter_history.record(api.health_counters());
-                drop(api.run_health_checks().await);
+                drop(api.health().await);
             }
         });
     }
@@ -29,8 +29,10 @@ impl Api {
     pub(super) fn recent_counts(&self) -> LastMinuteCounterDeltas {
         let (since, before) =
             self.0.counter_history.oldest().unwrap_or((self.access.started, HealthCounters::default()));
+        let now = self.health_counters();
         LastMinuteCounterDeltas {
-            counts: self.health_counters().since(before),
+            counts: now.since(before),
+            has_new_failures: now.failed > self.0.counter_history.previous().failed,
             seconds: since.elapsed().as_secs_f64().max(1.0),
         }
     }

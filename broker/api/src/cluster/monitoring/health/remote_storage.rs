@@ -1,48 +1,56 @@
 //! The `remote_storage` component of `/health`.
 //!
-//! It is degraded at worst, and is part of neither readiness nor the cluster's health. An outage affects all
-//! brokers at once while they still serve local records, and a rolling restart may be needed to end it.
+//! Its conditions are warnings, and do not affect readiness. An outage affects all brokers at once while they still
+//! serve local records, and a rolling restart may be needed to end it.
 
+use diagnostics::{Code, HealthCondition};
 use serde_json::json;
 
-use super::component_status::{ComponentHealth, HealthLevel};
+use super::component_status::ComponentHealth;
 use crate::cluster::monitoring::tiering_report::TieringReport;
 
-/// `/health` needs no authentication, so a secured cluster omits the errors, which can name the bucket and the
-/// brokers' account.
-pub(super) fn remote_storage_health(report: &TieringReport, is_secured: bool) -> ComponentHealth {
-    let problems = || report.problems.values();
-    let describe = |summary: &str, error: Option<&String>| {
-        error.map(|error| if is_secured { summary.to_owned() } else { format!("{summary}: {error}") })
-    };
-    let upload_error = problems().find_map(|found| found.upload_error.as_ref());
-    let unreadable = problems().find(|found| found.object_unreadable);
-    let messages = [
-        describe("remote storage is unavailable", report.storage.problem.as_ref())
-            .or_else(|| describe("uploads are stalled", upload_error)),
-        describe("an object is unreadable", unreadable.and_then(|found| found.read_error.as_ref())),
-        problems()
-            .any(|found| found.list_full)
-            .then(|| "a partition has too many remote segments".to_owned()),
-        (report.storage.quarantined_partitions > 0)
-            .then(|| "segments are quarantined, so no objects are deleted".to_owned()),
-        report
-            .storage
-            .is_shared
-            .then(|| "a copy of the cluster has used the same objects, so none are deleted".to_owned()),
-    ];
-    let message = messages.into_iter().flatten().collect::<Vec<_>>().join("; ");
+pub(super) fn remote_storage_health(report: &TieringReport) -> ComponentHealth {
+    let warning = |code, message: &str| HealthCondition::warning(code, message);
+    let outage = report.storage.problem.as_ref();
+    let per_partition = report.problems.iter().flat_map(|(name, found)| {
+        let (topic, index) = name.rsplit_once('/').unwrap_or((name, ""));
+        let upload_error = found.upload_error.as_ref().filter(|_| outage.is_none());
+        let read_error = found.read_error.as_ref().filter(|_| found.object_unreadable);
+        let conditions = [
+            upload_error.map(|error| warning(Code::UploadsStalled, "uploads are stalled").with_error(error)),
+            read_error.map(|error| {
+                warning(Code::RemoteObjectUnreadable, "an object is unreadable").with_error(error)
+            }),
+            found
+                .list_full
+                .then(|| warning(Code::RemoteSegmentLimit, "a partition has too many remote segments")),
+        ];
+        conditions.into_iter().flatten().map(move |condition| condition.with_topic(topic, index.parse().ok()))
+    });
     let details = json!({
         "remote_bytes": report.remote_bytes,
         "upload_lag_bytes": report.upload_lag_bytes,
         "cache_bytes": report.cache_bytes,
     });
-    ComponentHealth::new(details).degrade_if(!message.is_empty(), HealthLevel::Degraded, || message)
+    ComponentHealth::new(details)
+        .report(outage.map(|error| {
+            warning(Code::RemoteStorageUnavailable, "remote storage is unavailable").with_error(error)
+        }))
+        .report_if(report.storage.quarantined_partitions > 0, || {
+            warning(Code::RemoteSegmentsQuarantined, "segments are quarantined, so no objects are deleted")
+        })
+        .report_if(report.storage.is_shared, || {
+            warning(
+                Code::RemoteStorageShared,
+                "a copy of the cluster has used the same objects, so none are deleted",
+            )
+        })
+        .report(per_partition)
 }
 
 #[cfg(test)]
 mod tests {
-    use diagnostics::TieringProblem;
+    use diagnostics::{HealthLevel, TieringProblem};
 
     use super::*;
 
@@ -60,13 +68,18 @@ mod tests {
             ),
         ] {
             let mut report = TieringReport::default();
-            assert_eq!(remote_storage_health(&report, false).health, HealthLevel::Healthy);
+            assert_eq!(remote_storage_health(&report).health, HealthLevel::Healthy);
             report.storage.problem = outage;
             report.problems.insert("events/0".to_owned(), problem);
-            assert_eq!(remote_storage_health(&report, false).message, expected);
-            let secured = remote_storage_health(&report, true);
+            assert_eq!(remote_storage_health(&report).message.trim_start_matches("events/0: "), expected);
+            let mut secured = remote_storage_health(&report);
+            secured.redact();
             assert_eq!(secured.health, HealthLevel::Degraded);
-            assert!(!secured.message.contains("bucket"), "{}", secured.message);
+            assert!(
+                !secured.message.contains("bucket") && !secured.message.contains("events"),
+                "{}",
+                secured.message
+            );
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine::queue::{DeliveryPolicy, PendingDeadLetter, QueueDefinition, QueueDispatcher};
+use engine::runtime::TaskSubject;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -128,6 +129,12 @@ impl QueueTask {
         generation: u64,
         results: Vec<(PendingDeadLetter, Result<(), ApiError>)>,
     ) {
+        let outcome = results.iter().try_for_each(|(_, result)| result.as_ref().copied());
+        self.api.access.task_failures().record(
+            "writing dead letters",
+            TaskSubject::Topic(id.topic),
+            &outcome,
+        );
         let queue = self.queue.clone();
         let Some(partition) = self.current_partition(id, generation) else { return };
         partition.in_flight.dead_lettering = false;
