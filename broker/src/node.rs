@@ -254,6 +254,7 @@ impl Node {
             node: identity,
         })
         .await?;
+        let encrypted_disk = encryption.as_ref().map(|encryption| encryption.disk.clone());
         if let Some(encryption) = &encryption {
             encryption.follow_feature_level(&metadata);
         }
@@ -265,7 +266,7 @@ impl Node {
             metadata: metadata.clone(),
             broker: BrokerId(settings.node.id),
             storage: settings.storage.clone(),
-            remote: RemoteStorage::new(config.remote_storage.clone(), &env, &metadata, encryption.is_some()),
+            remote: RemoteStorage::new(config.remote_storage.clone(), &env, &metadata, encrypted_disk),
             replica: settings.replica.clone(),
             tail_cache_bytes: settings.limits.tail_cache_bytes,
             root: config.storage.data_dir.clone(),
@@ -550,6 +551,7 @@ fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &TaskScope) -
     api.spawn_load_collector(&tasks.child("loads"));
     api.spawn_compaction_driver(&tasks.child("compaction"));
     api.topics.spawn_remote_url_updater(tasks);
+    api.topics.spawn_remote_description_writer(tasks);
     let security_tasks = tasks.child("security");
     api.records.start_security_tasks(&security_tasks);
     if config.security.enabled {

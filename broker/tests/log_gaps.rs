@@ -119,7 +119,7 @@ pub async fn list_offset(broker: &TestBroker, partition: u16, read_committed: bo
 }
 
 /// Sends DeleteRecords and returns the new log start offset and the error code.
-async fn delete_records(broker: &TestBroker, before: i64) -> (i64, i16) {
+pub async fn delete_records(broker: &TestBroker, before: i64) -> (i64, i16) {
     let mut body = Vec::new();
     put_partition(&mut body, 0);
     body.put_i64(before);

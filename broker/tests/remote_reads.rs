@@ -58,7 +58,7 @@ impl ObjectStore for GatedStore {
             if *self.behavior.borrow() == DownloadBehavior::WrongBucket {
                 return Err(StoreError::Missing(name));
             }
-            if !name.contains("marker") {
+            if !name.contains("marker") && !name.contains("/descriptions/") {
                 self.downloads.fetch_add(1, Ordering::Relaxed);
                 let mut changes = self.behavior.subscribe();
                 let behavior =

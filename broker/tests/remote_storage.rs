@@ -2,6 +2,7 @@
 
 mod health;
 mod quarantine;
+mod restore;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -73,10 +74,10 @@ async fn wait_for_local_start(broker: &TestBroker, offset: i64) {
     poll_until(async || list_offset(broker, 0, false, EARLIEST_LOCAL).await, |start| *start == offset).await;
 }
 
-/// Omits the process markers, which a probe can write at any time.
+/// Omits the process markers and the descriptions, which a broker can write at any time.
 async fn object_names(store: &MemoryStore) -> Vec<String> {
     let names = store.list_files(String::new()).await.unwrap().into_iter().map(|file| file.name);
-    names.filter(|name| !name.contains("/process-marker-")).collect()
+    names.filter(|name| !name.contains("/process-marker-") && !name.contains("/descriptions/")).collect()
 }
 
 #[track_caller]
@@ -180,9 +181,14 @@ async fn objects_move_to_a_new_url_and_are_deleted_with_their_topic() {
     poll_until(async || broker.get("/health").await.1, |health| health.contains("instead of s3://old")).await;
     assert_eq!(new.count("put") + new.count("remove"), 0);
     let names = object_names(&old).await;
-    for name in &names {
-        new.put(name.clone(), old.get(name.clone()).await.unwrap()).await.unwrap();
+    let copy =
+        async |name: &String| new.put(name.clone(), old.get(name.clone()).await.unwrap()).await.unwrap();
+    for name in &names[1..] {
+        copy(name).await;
     }
+    let reason = format!("the switch to the new URL waits: t/0: remote object {} is missing", names[0]);
+    poll_until(async || broker.get("/health").await.1, |health| health.contains(&reason)).await;
+    copy(&names[0]).await;
     wait_for_local_start(&broker, 2).await;
     assert_eq!(rest_values(&broker, "from=earliest").await, "a b");
 
@@ -196,6 +202,23 @@ async fn objects_move_to_a_new_url_and_are_deleted_with_their_topic() {
     new.put(chunk.clone(), "a late write".into()).await.unwrap();
     let broker = machine.start("s3://new", &new).await;
     poll_until(async || object_names(&new).await, is_purged).await;
+    let topic_dir = chunk.rsplitn(4, '/').last().unwrap();
+    poll_until(async || new.list_files(topic_dir.to_owned()).await.unwrap(), Vec::is_empty).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn operator_can_accept_a_new_url_that_lacks_segments() {
+    let ((machine, _, old), new) = (quarantine::original_and_copy().await, Arc::<MemoryStore>::default());
+    let marker = object_names(&old).await.pop().unwrap();
+    let waiver = format!("{}/accept-missing-segments", marker.split('/').next().unwrap());
+    for name in [&marker, &waiver] {
+        new.put(name.clone(), "".into()).await.unwrap();
+    }
+    let broker = machine.start("s3://new", &new).await;
+    let explain = async || get(http(&broker), "/api/v1/explain/cluster").await.1.to_string();
+    poll_until(explain, |report| report.contains("remote-object-unreadable")).await;
+    assert_eq!(object_names(&new).await, [marker]);
     broker.stop().await;
 }
 

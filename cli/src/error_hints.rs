@@ -6,6 +6,7 @@ use wire::error_code::ErrorCode;
 use wire::topic_name;
 
 use crate::args::{Cli, Command, PartitionCommand, TopicCommand, TopicUndeleteArgs};
+use crate::command::backup::args::BackupCommand;
 use crate::command::group::args::GroupSubcommand;
 use crate::command::queue::args::QueueSubcommand;
 use crate::command::sub::args::SubscriptionCommand;
@@ -25,6 +26,8 @@ pub(crate) struct ErrorHintContext {
     topic_permission: Option<&'static str>,
     /// The arguments of `topic undelete`, if that is the command.
     undelete: Option<TopicUndeleteArgs>,
+    /// True if the command reads remote storage, to which the other backup commands do not apply.
+    is_tiered_restore: bool,
 }
 
 impl ErrorHintContext {
@@ -102,6 +105,7 @@ impl ErrorHintContext {
             unknown_outcome_command,
             topic_permission,
             undelete,
+            is_tiered_restore: matches!(command, Command::Backup(BackupCommand::RestoreTiered(_))),
         }
     }
 
@@ -125,6 +129,7 @@ impl ErrorHintContext {
         let unknown_outcome_command =
             self.unknown_outcome_command.filter(|_| error.code == ErrorCode::OutcomeUnknown);
         let template = unknown_outcome_command.or_else(|| error.code.command());
+        let template = template.filter(|template| !(self.is_tiered_restore && template.contains(" backup ")));
         let mut command = self.undelete_command(error.code).or_else(|| template.map(str::to_owned))?;
         for (placeholder, names) in [("<topic>", &self.topics), ("<group>", &self.groups)] {
             if command.contains(placeholder) {

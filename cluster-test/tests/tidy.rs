@@ -40,7 +40,11 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("outbound-http", "common/outbound-http", &[]),
     ("object-storage", "storage/object-storage", &["outbound-http", "wire"]),
     ("client", "client", &["wire"]),
-    ("backup", "cli/backup", &["client", "encryption", "object-storage", "schema-formats", "wire"]),
+    (
+        "backup",
+        "cli/backup",
+        &["client", "encryption", "object-storage", "remote-log", "schema-formats", "wire"],
+    ),
     ("resources", "cli/resources", &["client", "diagnostics", "schema-formats", "text-encoding", "wire"]),
     ("verify", "cli/verify", &["client", "wire"]),
     (

@@ -279,7 +279,7 @@ def topic_deletion() -> None:
             for broker in cluster.brokers:
                 cluster.kill(broker.number)
         cluster.restart()
-        wait_until("the topic's prefix is empty", lambda: not topic.objects())
+        wait_until("the topic's prefix is empty", lambda: not bucket.list_objects(topic.prefix))
         other.check_kafka()
 
 

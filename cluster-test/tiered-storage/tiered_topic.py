@@ -72,8 +72,8 @@ class TieredTopic:
         self.cluster.wait_for_health()
 
     def objects(self) -> dict[str, int]:
-        """Return the sizes of the topic's objects, by key."""
-        return bucket.list_objects(self.prefix)
+        """Return the sizes of the objects of the topic's segments, by key."""
+        return bucket.list_objects(f"{self.prefix}0/")
 
     def chunks(self) -> dict[str, int]:
         """Return the sizes of the objects that hold records, by key."""

@@ -35,7 +35,7 @@ fn copy_dir(from: &FaultyDisk, to: &FaultyDisk, dir: &Path) {
 }
 
 /// Returns a stopped broker whose topic has the remote record `a`, its copy, and their store.
-async fn original_and_copy() -> (BrokerMachine, BrokerMachine, Arc<MemoryStore>) {
+pub(super) async fn original_and_copy() -> (BrokerMachine, BrokerMachine, Arc<MemoryStore>) {
     let ([original, _], store) = (BrokerMachine::pair(), Arc::<MemoryStore>::default());
     let broker = original.start(URL, &store).await;
     broker.topic("t", 1).await;
@@ -45,7 +45,7 @@ async fn original_and_copy() -> (BrokerMachine, BrokerMachine, Arc<MemoryStore>)
     (original, copy, store)
 }
 
-async fn upload_and_stop(broker: TestBroker, value: &str, end: i64) {
+pub(super) async fn upload_and_stop(broker: TestBroker, value: &str, end: i64) {
     produce(&broker, value).await;
     wait_for_local_start(&broker, end).await;
     broker.stop().await;
@@ -76,7 +76,7 @@ async fn discard(broker: &TestBroker, id: &str) -> bool {
     body.contains("true")
 }
 
-async fn wait_for_report(broker: &TestBroker, is_reported: bool) {
+pub(super) async fn wait_for_report(broker: &TestBroker, is_reported: bool) {
     poll_until(
         async || broker.get("/health").await.1,
         |health| health.contains("quarantined") == is_reported,

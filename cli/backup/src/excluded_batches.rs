@@ -16,6 +16,8 @@ pub(crate) struct ExcludedBatches {
     /// The end offset of each excluded range that is followed by an included transaction, keyed by producer
     /// and first offset.
     closed: BTreeMap<(i64, u64), u64>,
+    /// The end offset of each range in which all transactions are excluded, keyed by first offset.
+    unscanned: BTreeMap<u64, u64>,
     /// Non-transactional records are excluded from this offset on.
     pub(crate) non_transactional_end: Option<u64>,
 }
@@ -35,6 +37,18 @@ impl ExcludedBatches {
         }
     }
 
+    /// Excludes a producer's batches that begin within `offsets`. Its ranges must not overlap.
+    pub(crate) fn exclude(&mut self, producer: i64, offsets: Range<u64>) {
+        if !offsets.is_empty() {
+            self.closed.insert((producer, offsets.start), offsets.end);
+        }
+    }
+
+    /// Excludes the transactions in a range that could not be scanned, in case it is readable later.
+    pub(crate) fn exclude_all_transactions(&mut self, offsets: Range<u64>) {
+        self.unscanned.insert(offsets.start, offsets.end);
+    }
+
     /// Returns true for a data batch of an excluded transaction, and false for its marker.
     pub(crate) fn contains(&self, batch: &BatchHeader) -> bool {
         if !batch.is_transactional() || batch.is_control() {
@@ -43,6 +57,7 @@ impl ExcludedBatches {
         let (producer, offset) = (batch.producer_id, batch.base_offset);
         let closed = self.closed.range((producer, 0)..=(producer, offset)).next_back();
         closed.is_some_and(|(_, end)| offset < *end)
+            || self.unscanned.range(..batch.next_offset().0).next_back().is_some_and(|(_, end)| offset < *end)
             || self.pending.get(&producer).is_some_and(|pending| offset >= pending.start)
     }
 }

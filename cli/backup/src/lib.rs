@@ -20,6 +20,7 @@
 //! record file ends with the ID of its key.
 //!
 //! Backup and restore use only the public protocol and need no access to the brokers' disks.
+//! [`restore_tiered`] restores from the objects of tiered storage instead of a backup.
 
 mod backup_partition;
 mod batch_editing;
@@ -45,6 +46,8 @@ mod restore_point_search;
 mod reusable_record_files;
 mod source_registry;
 mod store;
+mod target_topic;
+mod tiered_restore;
 mod tiering_settings;
 mod user_restore;
 mod verify;
@@ -62,5 +65,6 @@ pub use registry_import::{ImportReport, RegistryImport};
 pub use restore::{RestoreOptions, TopicRestoreResult, restore};
 pub use source_registry::SourceRegistry;
 pub use store::BackupStore;
+pub use tiered_restore::{RestoreFinding, RestoredTieredTopic, TieredRestoreOptions, restore_tiered};
 pub use user_restore::UserRestore;
 pub use verify::{BadBackupFile, VerifyReport, verify};

@@ -1,19 +1,8 @@
 //! Restores topics from a backup.
-//!
-//! Until a topic is complete, the brokers reject reads and writes from other clients, and the topic's
-//! description names the backup. Repeating the same restore resumes where the previous attempt stopped. The
-//! topic's settings are applied last, in the same update that opens it: retention must not delete the records
-//! just written, and an old batch may exceed the topic's current size limit. Only tiered storage is enabled
-//! first, because the records may not fit on the brokers' disks.
 
-use std::collections::BTreeMap;
-
-use client::ClientError;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::limits::BATCH_BYTES_MAX;
-use wire::pb;
 use wire::place::time_text;
 use wire::topic_name;
 
@@ -30,16 +19,10 @@ use crate::restore_offsets::OffsetRestorer;
 use crate::restore_partition::{RecordFileReader, restore_partition};
 use crate::restore_point_search::select_topics;
 use crate::store::BackupStore;
-use crate::tiering_settings;
+use crate::target_topic::TargetTopic;
 
 /// Number of partitions that are restored concurrently. Limits memory use.
-const MAX_CONCURRENT_PARTITIONS: usize = 4;
-/// The topic setting that closes a topic to all clients except a restore.
-const RESTORING_SETTING: &str = "restoring";
-/// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
-const LEADER_TIMEOUT_MS: u32 = 30_000;
-/// The largest `max_batch_bytes` that every version of the broker accepts.
-const BASELINE_BATCH_BYTES_MAX: usize = 8 << 20;
+pub(crate) const MAX_CONCURRENT_PARTITIONS: usize = 4;
 
 const MISSING_FILE_HINT: &str =
     "restore to an earlier time, or recover the file from another copy of the backup";
@@ -96,13 +79,7 @@ pub async fn restore(
     progress: &CopyProgress,
 ) -> Result<Vec<TopicRestoreResult>, ApiError> {
     let selected = select_topics(store, &options.name, &options.topics, options.until_ms).await?;
-    if let Some(name) = &options.rename {
-        topic_name::validate(name)?;
-        if selected.len() != 1 {
-            let message = format!("cannot restore {} topics under a single new name", selected.len());
-            return Err(ApiError::new(ErrorCode::InvalidRequest, message).hint("restore one topic at a time"));
-        }
-    }
+    check_rename(options.rename.as_deref(), selected.len())?;
     let (mut topics, mut notes) = (Vec::new(), Vec::new());
     for selected in selected {
         let name = options.rename.clone().unwrap_or_else(|| selected.topic.name.clone());
@@ -117,11 +94,11 @@ pub async fn restore(
             return Err(crate::store::corrupt_file_error(&file, "the file is missing or truncated")
                 .hint(MISSING_FILE_HINT));
         }
-        let mut topic =
-            TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
-        notes.push(Vec::from_iter(topic.drop_unavailable_tiering().await?));
-        let is_resumed = topic.check_target().await?;
-        topics.push((topic, is_resumed));
+        let (replication_factor, source) = (options.replication_factor, selected.topic.clone());
+        let mut target = TargetTopic { cluster, name, restore_description, replication_factor, source };
+        notes.push(Vec::from_iter(target.drop_unavailable_tiering().await?));
+        let is_resumed = target.check_target().await?;
+        topics.push((TopicRestorer { store, options, progress, target, selected }, is_resumed));
     }
     let points: Vec<&TopicRestorePoint> = topics.iter().map(|(topic, _)| &topic.selected).collect();
     // Schemas come first, so that a conflict stops the restore before any record could be misread.
@@ -132,7 +109,7 @@ pub async fn restore(
         // Read first: once the topics exist, the brokers may have no capacity left even for a dry run.
         let mut defaults = Vec::with_capacity(topics.len());
         for (topic, _) in &topics {
-            defaults.push(topic.defaults().await?);
+            defaults.push(topic.target.defaults().await?);
         }
         for (topic, is_resumed) in &topics {
             topic.restore_records(*is_resumed).await?;
@@ -143,14 +120,14 @@ pub async fn restore(
             notes.extend(topic.offset_restorer().restore().await?);
         }
         for (((topic, _), notes), defaults) in topics.iter().zip(&mut notes).zip(&defaults) {
-            notes.extend(topic.finish(defaults).await?);
+            notes.extend(topic.target.finish(defaults).await?);
         }
     }
     let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
-        let TopicRestorePoint { topic: source, time_ms, warnings, run, .. } = topic.selected;
+        let TopicRestorePoint { time_ms, warnings, run, .. } = topic.selected;
         TopicRestoreResult {
-            name: topic.name,
-            source,
+            name: topic.target.name,
+            source: topic.target.source,
             time_ms,
             has_users: run.users.is_some(),
             notes,
@@ -158,6 +135,18 @@ pub async fn restore(
         }
     });
     Ok(restored.collect())
+}
+
+/// Checks that `topics` topics can get the new name, if there is one.
+pub(crate) fn check_rename(rename: Option<&str>, topics: usize) -> Result<(), ApiError> {
+    if let Some(name) = rename {
+        topic_name::validate(name)?;
+        if topics != 1 {
+            let message = format!("cannot restore {topics} topics under a single new name");
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message).hint("restore one topic at a time"));
+        }
+    }
+    Ok(())
 }
 
 /// Imports the schemas that the restored records can refer to. Returns a note if any were missing.
@@ -201,148 +190,23 @@ async fn restore_schemas(
 }
 
 struct TopicRestorer<'a> {
-    cluster: &'a ClusterClients,
     store: &'a BackupStore,
     options: &'a RestoreOptions,
     progress: &'a CopyProgress,
-    /// The name of the topic in the target cluster.
-    name: String,
-    /// The topic's description while the restore is incomplete. Identifies the restore when it is resumed.
-    restore_description: String,
+    target: TargetTopic<'a>,
     selected: TopicRestorePoint,
 }
 
 impl TopicRestorer<'_> {
-    /// Removes the settings of a tiered topic that this cluster cannot tier, and returns a note about that.
-    async fn drop_unavailable_tiering(&mut self) -> Result<Option<String>, ApiError> {
-        if !tiering_settings::is_tiered(&self.selected.topic.config) {
-            return Ok(None);
-        }
-        let reason = match self.describe().await? {
-            Some(existing) if tiering_settings::is_tiered(&existing.config) => return Ok(None),
-            Some(_) => "the interrupted restore did not use it".to_owned(),
-            None => match self.create(tiering_settings::probe(), true).await {
-                Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
-                    error.message
-                }
-                result => return result.map(|_| None),
-            },
-        };
-        tiering_settings::remove_unused(&mut self.selected.topic.config, false);
-        Ok(Some(format!("{} is restored to the brokers' disks, without tiered storage: {reason}", self.name)))
-    }
-
-    /// Checks that the topic can be restored. Returns true if an earlier attempt has already created it.
-    ///
-    /// # Errors
-    /// `TopicExists` if the name belongs to another topic, or the error of a dry-run creation.
-    async fn check_target(&self) -> Result<bool, ApiError> {
-        let Some(existing) = self.describe().await? else {
-            self.check_settings().await?;
-            return Ok(false);
-        };
-        let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
-        let description = existing.config.get("description").map(String::as_str).unwrap_or_default();
-        if is_restoring
-            && description == self.restore_description
-            && existing.partitions.len() == self.selected.topic.partitions.len()
-        {
-            return Ok(true);
-        }
-        let exists = ApiError::new(ErrorCode::TopicExists, format!("topic {:?} already exists", self.name));
-        Err(match is_restoring {
-            true => exists
-                .reason(format!("the topic is {description}"))
-                .hint("finish that restore with the same point in time, or delete the topic first"),
-            false => exists.hint("restore the topic under another name, or delete the existing topic first"),
-        })
-    }
-
-    /// Checks with dry runs that the cluster accepts the topic, and the settings that the last step applies.
-    async fn check_settings(&self) -> Result<(), ApiError> {
-        let defaults = self.create(BTreeMap::new(), true).await?.config;
-        let mut config = self.selected.topic.config.clone();
-        config.retain(|key, value| defaults.get(key).is_some_and(|default| *default != *value));
-        if self.exceeded_size_limit().is_some() {
-            config.insert("retention_bytes".to_owned(), "none".to_owned());
-        }
-        config.insert(RESTORING_SETTING.to_owned(), "true".to_owned());
-        self.create(config, true).await.map(drop).map_err(|error| {
-            let message = format!("cannot restore topic {:?}: {}", self.name, error.message);
-            ApiError { message, ..error }
-        })
-    }
-
-    /// The topic's `retention_bytes`, if a partition is larger. A restored partition has different segment
-    /// boundaries, so size-based retention could delete its oldest records immediately.
-    fn exceeded_size_limit(&self) -> Option<u64> {
-        let TopicBackup { config, partitions, .. } = &self.selected.topic;
-        let limit: u64 = config.get("retention_bytes")?.parse().ok()?;
-        let mut sizes =
-            partitions.iter().map(|partition| partition.files.iter().map(|file| file.bytes).sum::<u64>());
-        sizes.any(|bytes| bytes > limit).then_some(limit)
-    }
-
-    /// Describes the existing topic with the target name, if there is one.
-    async fn describe(&self) -> Result<Option<pb::TopicInfo>, ApiError> {
-        let request = pb::DescribeTopicsRequest { names: vec![self.name.clone()] };
-        let response =
-            self.cluster.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
-        match response.topics.into_iter().next().map(|mut topic| (topic.error.take(), topic)) {
-            None => Ok(None),
-            Some((None, topic)) => Ok(Some(topic)),
-            Some((Some(error), _)) => match ApiError::from(error) {
-                error if error.code == ErrorCode::UnknownTopic => Ok(None),
-                error => Err(error),
-            },
-        }
-    }
-
-    async fn create(
-        &self,
-        config: BTreeMap<String, String>,
-        dry_run: bool,
-    ) -> Result<pb::TopicInfo, ApiError> {
-        let backup = &self.selected.topic;
-        let request = pb::CreateTopicRequest {
-            name: self.name.clone(),
-            partitions: u32::try_from(backup.partitions.len()).unwrap_or(u32::MAX),
-            replication_factor: self.options.replication_factor.unwrap_or(backup.replication_factor),
-            config,
-            dry_run,
-            wait_ms: if dry_run { 0 } else { LEADER_TIMEOUT_MS },
-            ..pb::CreateTopicRequest::default()
-        };
-        let created =
-            self.cluster.client.admin().create_topic(request).await.map_err(ClientError::into_api)?;
-        Ok(created.topic.unwrap_or_default())
-    }
-
     /// Creates the topic, unless the restore is being resumed, and writes all records.
     async fn restore_records(&self, is_resumed: bool) -> Result<(), ApiError> {
         let backup = &self.selected.topic;
         if !is_resumed {
-            let none = |key: &str| (key.to_owned(), "none".to_owned());
-            let temporary_config = |max_batch_bytes: usize| {
-                let mut config = tiering_settings::while_restoring(backup);
-                config.extend([
-                    none("retention_ms"),
-                    none("retention_bytes"),
-                    (RESTORING_SETTING.to_owned(), "true".to_owned()),
-                    ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
-                    ("description".to_owned(), self.restore_description.clone()),
-                ]);
-                config
-            };
-            match self.create(temporary_config(BATCH_BYTES_MAX), false).await {
-                Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
-                    self.create(temporary_config(BASELINE_BATCH_BYTES_MAX), false).await?
-                }
-                created => created?,
-            };
+            self.target.create_closed().await?;
         }
         let topic_dir = file_naming::topic_dir(&self.options.name, &backup.id);
-        let producer = PartitionClient::new(self.cluster, &self.name, 0).init_producer().await?;
+        let producer =
+            PartitionClient::new(self.target.cluster, &self.target.name, 0).init_producer().await?;
         let none = ExcludedBatches::default();
         let tasks = (0..).zip(&backup.partitions).map(|(index, partition)| {
             let partition = (partition, self.selected.exclusions.get(&index).unwrap_or(&none));
@@ -351,7 +215,7 @@ impl TopicRestorer<'_> {
             async move {
                 restore_partition(
                     source,
-                    &mut PartitionClient::new(self.cluster, &self.name, index),
+                    &mut PartitionClient::new(self.target.cluster, &self.target.name, index),
                     partition,
                     producer,
                 )
@@ -363,92 +227,14 @@ impl TopicRestorer<'_> {
 
     fn offset_restorer(&self) -> OffsetRestorer<'_> {
         let TopicBackup { name, partitions, .. } = &self.selected.topic;
-        let (run, include_groups) = (&self.selected.run, self.options.groups || *name == self.name);
+        let (run, include_groups) = (&self.selected.run, self.options.groups || *name == self.target.name);
         OffsetRestorer {
-            client: &self.cluster.client,
+            client: &self.target.cluster.client,
             run,
             source_topic: name,
-            target_topic: &self.name,
+            target_topic: &self.target.name,
             partitions,
             include_groups,
         }
-    }
-
-    /// Applies the topic's saved settings and opens it to clients. Returns notes for the operator.
-    async fn finish(&self, defaults: &BTreeMap<String, String>) -> Result<Vec<String>, ApiError> {
-        let backup = &self.selected.topic;
-        let mut notes = Vec::new();
-        let pb::TopicInfo { config: current, overridden, .. } = self.describe().await?.unwrap_or_default();
-        let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING_SETTING.to_owned()]);
-        // Skip settings from a newer version that this cluster does not support.
-        for (key, value) in backup.config.iter().filter(|(key, _)| current.contains_key(*key)) {
-            let inherited = current.get(key).filter(|_| !overridden.contains(key));
-            if defaults.get(key).or(inherited) == Some(value) && !backup.overridden.contains(key) {
-                reset.push(key.clone());
-            } else {
-                set.insert(key.clone(), value.clone());
-            }
-        }
-        if let Some(limit) = self.exceeded_size_limit() {
-            reset.retain(|key| key != "retention_bytes");
-            set.insert("retention_bytes".to_owned(), "none".to_owned());
-            notes.push(removed_limit_note(&self.name, limit));
-        }
-        let request = pb::UpdateTopicRequest {
-            name: self.name.clone(),
-            set,
-            reset,
-            labels: backup.labels.clone().into_iter().collect(),
-            protected: backup.protected.then_some(true),
-            ..pb::UpdateTopicRequest::default()
-        };
-        self.cluster.client.admin().update_topic(request).await.map_err(ClientError::into_api)?;
-        Ok(notes)
-    }
-
-    /// The default settings of a new topic. Empty if the user may not read them, or if the brokers are at their replica limit.
-    async fn defaults(&self) -> Result<BTreeMap<String, String>, ApiError> {
-        let request = pb::CreateTopicRequest {
-            // A dry run creates no topic, but it still rejects a name that is in use.
-            name: format!(
-                "{}.defaults-{}",
-                self.name.chars().take(200).collect::<String>(),
-                std::process::id()
-            ),
-            partitions: 1,
-            replication_factor: 1,
-            dry_run: true,
-            ..Default::default()
-        };
-        match self.cluster.client.admin().create_topic(request).await {
-            Ok(planned) => Ok(planned.topic.unwrap_or_default().config),
-            Err(error) if matches!(error.code(), ErrorCode::Denied | ErrorCode::InvalidPartitionCount) => {
-                Ok(BTreeMap::new())
-            }
-            Err(error) => Err(error.into_api()),
-        }
-    }
-}
-
-/// Explains how to apply a size limit that the restore has removed.
-fn removed_limit_note(topic: &str, limit: u64) -> String {
-    let action = match limit {
-        0 => "set retention.bytes=0 with a Kafka client".to_owned(),
-        _ => format!("altair-cli topic update {topic} --retention-bytes {limit}"),
-    };
-    format!(
-        "the restored data of {topic} exceeds the topic's retention limit of {limit} bytes per partition, so \
-         the limit was removed. To apply the limit again and delete the oldest records: {action}"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn note_suggests_the_cli_only_for_a_limit_that_it_can_set() {
-        assert!(removed_limit_note("t", 1).ends_with("altair-cli topic update t --retention-bytes 1"));
-        assert!(removed_limit_note("t", 0).ends_with("set retention.bytes=0 with a Kafka client"));
     }
 }

@@ -66,17 +66,8 @@ pub(crate) async fn restore_partition(
     (backup, exclusions): (&PartitionBackup, &ExcludedBatches),
     producer: ProducerId,
 ) -> Result<(), ApiError> {
-    let mut position = partition.end_offset().await?;
-    if position == 0 && backup.start > 0 {
-        partition.set_start_offset(backup.start).await?;
-        position = backup.start;
-    }
-    if position < backup.start || position > backup.end {
-        return Err(concurrent_write_error(partition, position));
-    }
-    let mut writer =
-        RestoredBatchWriter { partition, producer: (producer, position), last_progress: Instant::now() };
-    source.progress.add(position - backup.start, 0);
+    let (mut writer, mut position) =
+        RestoredBatchWriter::resume(partition, backup.start..backup.end, producer, source.progress).await?;
     for file in &backup.files {
         if file.end <= position || position >= backup.end {
             continue;
@@ -92,17 +83,12 @@ pub(crate) async fn restore_partition(
         }
         position = writer.append_all(batches, position, source.progress).await?;
     }
-    let end = writer.partition.end_offset().await?;
-    if position == backup.end && end == backup.end {
-        Ok(())
-    } else {
-        Err(concurrent_write_error(partition, end))
-    }
+    writer.check_end(position, backup.end).await
 }
 
 /// Returns the part of a batch within `offsets` as non-transactional batches. Fillers replace markers and
 /// excluded records.
-fn batches_to_restore(
+pub(crate) fn batches_to_restore(
     batch: Bytes,
     header: &BatchHeader,
     offsets: Range<u64>,
@@ -124,7 +110,7 @@ fn batches_to_restore(
 /// Batches as tuples of base offset, next offset and content.
 type BatchesWithOffsetRanges = Vec<(u64, u64, Bytes)>;
 
-struct RestoredBatchWriter<'a> {
+pub(crate) struct RestoredBatchWriter<'a> {
     partition: &'a mut PartitionClient,
     /// The producer ID, and the offset that corresponds to sequence number 0.
     producer: (ProducerId, u64),
@@ -132,13 +118,42 @@ struct RestoredBatchWriter<'a> {
     last_progress: Instant,
 }
 
-impl RestoredBatchWriter<'_> {
+impl<'a> RestoredBatchWriter<'a> {
+    /// Prepares a partition that must get `offsets`. Also returns the first offset that it does not have yet.
+    pub(crate) async fn resume(
+        partition: &'a mut PartitionClient,
+        offsets: Range<u64>,
+        producer: ProducerId,
+        progress: &CopyProgress,
+    ) -> Result<(Self, u64), ApiError> {
+        let mut position = partition.end_offset().await?;
+        if position == 0 && offsets.start > 0 {
+            partition.set_start_offset(offsets.start).await?;
+            position = offsets.start;
+        }
+        if position < offsets.start || position > offsets.end {
+            return Err(concurrent_write_error(partition, position));
+        }
+        progress.add(position - offsets.start, 0);
+        Ok((Self { partition, producer: (producer, position), last_progress: Instant::now() }, position))
+    }
+
+    /// Fails unless both the writer's position and the partition's end offset are `expected`.
+    pub(crate) async fn check_end(self, position: u64, expected: u64) -> Result<(), ApiError> {
+        let end = self.partition.end_offset().await?;
+        if position == expected && end == expected {
+            Ok(())
+        } else {
+            Err(concurrent_write_error(self.partition, end))
+        }
+    }
+
     /// Appends batches starting at offset `position`, and returns the offset after them.
     ///
     /// An append with an unknown outcome may still be committed later. Each retry therefore resumes at the
     /// partition's end offset, and sequence numbers are derived from offsets, so the broker detects
     /// duplicates.
-    async fn append_all(
+    pub(crate) async fn append_all(
         &mut self,
         batches: BatchesWithOffsetRanges,
         mut position: u64,

@@ -85,7 +85,7 @@ impl BackupStore {
     }
 }
 
-fn to_api_error(error: StoreError) -> ApiError {
+pub(crate) fn to_api_error(error: StoreError) -> ApiError {
     match error {
         StoreError::Missing(_) => ApiError::new(ErrorCode::DamagedBackup, error.to_string()),
         StoreError::Failed { what, reason } => ApiError::new(ErrorCode::BackupStore, what).reason(reason),

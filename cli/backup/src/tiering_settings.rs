@@ -32,8 +32,12 @@ pub(crate) fn while_restoring(topic: &TopicBackup) -> BTreeMap<String, String> {
     }
     let mut config = topic.config.clone();
     config.retain(|key, _| key == ENABLE || key == "segment_bytes");
-    config.insert(LOCAL_BYTES.to_owned(), "0".to_owned());
+    minimize_local_retention(&mut config);
     config
+}
+
+pub(crate) fn minimize_local_retention(config: &mut BTreeMap<String, String>) {
+    config.insert(LOCAL_BYTES.to_owned(), "0".to_owned());
 }
 
 /// The settings of a dry run that finds out whether a cluster can tier topics.

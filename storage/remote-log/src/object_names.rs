@@ -67,6 +67,12 @@ impl fmt::Display for SegmentName {
     }
 }
 
+/// Returns the directory of the cluster's keys. Each object in it is a key file that is sealed with a root key.
+#[must_use]
+pub fn keys_dir(cluster: impl fmt::Display) -> String {
+    format!("{cluster}/keys")
+}
+
 /// Returns the directory of a topic's objects. `cluster` is the cluster ID.
 #[must_use]
 pub fn topic_dir(cluster: impl fmt::Display, topic: TopicId) -> String {

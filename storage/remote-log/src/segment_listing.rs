@@ -26,6 +26,12 @@ impl SegmentListing {
         }
     }
 
+    /// Returns true if the index exists, which is uploaded last.
+    #[must_use]
+    pub fn has_index(&self) -> bool {
+        self.index_bytes.is_some()
+    }
+
     /// Returns the numbers of the chunks, in order.
     pub fn chunks(&self) -> impl Iterator<Item = usize> {
         self.chunk_bytes.keys().copied()

@@ -243,10 +243,10 @@ fn plan_partition_recovery(
         let brokers = format_brokers(replicas.iter().map(|replica| replica.broker));
         return Err(conflict(format!("{name} has no surviving replica"))
             .reason(format!("its replicas were on {brokers}"))
-            .hint(
-                "start one of these brokers with its data directory; if all of them are permanently lost, \
-                 delete the topic",
-            )
+            .hint(format!(
+                "start one of these brokers with its data directory; if all of them are permanently lost, {}",
+                image.lost_partition_remedy(partition.group)
+            ))
             .into());
     };
     let voters: BTreeSet<ReplicaId> = match survivor.voters.as_slice() {

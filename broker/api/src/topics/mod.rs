@@ -9,6 +9,7 @@ mod layer;
 mod plan_copy;
 pub(crate) mod quarantined_segments;
 pub(crate) mod read_only_checks;
+mod remote_descriptions;
 pub(crate) mod remote_location;
 mod resolve_settings;
 pub(crate) mod restore_checks;

@@ -631,6 +631,14 @@ impl MetadataImage {
         self.remote_storage.location.as_ref().filter(|_| self.topics.values().any(|topic| topic.is_tiered()))
     }
 
+    /// Returns the advice for a partition that has no usable replica.
+    pub fn lost_partition_remedy(&self, group: RaftGroupId) -> &'static str {
+        match self.group(group).is_some_and(|(topic, _)| topic.is_tiered()) {
+            true => "copy the uploaded records into a new topic with the command `backup restore-tiered`",
+            false => "delete the topic",
+        }
+    }
+
     /// Jobs that have not ended.
     pub fn running_jobs(&self) -> impl Iterator<Item = &Arc<Job>> {
         self.jobs.values().filter(|job| job.end.is_none())

@@ -62,6 +62,7 @@ pub use remote::reads::slow_download_error;
 pub use remote::upload_status::UploadStatus;
 pub use remote::verification::{RemoteDamage, RemoteVerification};
 pub use remote_log::PendingDownload;
+pub use remote_log::RemoteTopicDescription;
 pub use replica::{Replica, WriteLatencyTotals};
 pub use replica_status::ReplicaStatus;
 pub use replication_health::PartitionHealth;

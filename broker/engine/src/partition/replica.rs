@@ -50,6 +50,7 @@ pub struct Replica {
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
     pub(crate) damaged_remote_segments: Mutex<DamagedRemoteSegments>,
+    pub(crate) description_stall: UploadStallTracker,
     pub(crate) read_failure: Mutex<Option<RemoteReadFailure>>,
     pub(crate) read_index_rounds: ReadIndexRounds,
     pub(crate) upload_stall: UploadStallTracker,
@@ -63,6 +64,7 @@ impl Replica {
             last_lease: AtomicU64::new(0),
             readers: FetchClientTracker::default(),
             damaged_remote_segments: Mutex::default(),
+            description_stall: UploadStallTracker::default(),
             read_failure: Mutex::default(),
             read_index_rounds: ReadIndexRounds::default(),
             upload_stall: UploadStallTracker::default(),

@@ -58,6 +58,15 @@ pub(crate) enum BackupCommand {
          /mnt/backups --topic orders --as orders-friday \\\n    --until 2026-11-20T10:00Z"
     )]
     Restore(BackupRestoreArgs),
+    /// Restore the tiered topics of a lost cluster from its remote storage, preserving their offsets
+    #[command(
+        after_help = "The topics must not exist, and the source's objects are only read. After Ctrl-C or a failure, \
+         run the same command again to resume.\n\nIf authentication is enabled, this requires the create, \
+         alter and write permissions on the topics.\n\nExamples:\n  altair-cli backup restore-tiered --from \
+         s3://altair-data/prod --dry-run\n  altair-cli backup restore-tiered --from s3://altair-data/prod \
+         --keys-file disk.keys"
+    )]
+    RestoreTiered(TieredRestoreArgs),
 }
 
 /// The endpoint of an object store and the keys of encrypted backups.
@@ -143,6 +152,45 @@ pub(crate) struct BackupRestoreArgs {
     #[arg(long, requires = "with_users")]
     pub(crate) overwrite_users: bool,
     /// Show what would be restored without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not show a progress bar
+    #[arg(long)]
+    pub(crate) no_progress: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TieredRestoreArgs {
+    /// The remote_storage.url of the source cluster, or a copy of its objects
+    #[arg(long, value_name = "LOCATION")]
+    pub(crate) from: Store,
+    /// URL of an S3-compatible object store other than Amazon S3 [default: $AWS_ENDPOINT_URL_S3]. Credentials
+    /// are read as for `backup create`
+    #[arg(long, value_name = "URL")]
+    pub(crate) endpoint: Option<String>,
+    /// File with the root keys of one of the source's brokers, if they were encrypted
+    #[arg(long, value_name = "FILE")]
+    pub(crate) keys_file: Option<PathBuf>,
+    /// ID of the source cluster, if several clusters have used the location
+    #[arg(long, value_name = "ID")]
+    pub(crate) source_cluster: Option<String>,
+    /// Restore only the topic with this name or ID; can be repeated [default: all topics that were not deleted]
+    #[arg(long = "topic", value_name = "TOPIC")]
+    pub(crate) topics: Vec<String>,
+    /// Restore the topic under another name
+    #[arg(long = "as", value_name = "NAME")]
+    pub(crate) rename: Option<String>,
+    /// Replication factor [default: that of the original topic]
+    #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) rf: Option<u32>,
+    /// Continue past missing and corrupt objects, list their offsets, and exit with code 10 if there are any
+    #[arg(long)]
+    pub(crate) skip_damaged: bool,
+    /// Restore the records that an unclean recovery or a copy of the cluster has lost: from a partition's first
+    /// quarantined segment on, use only quarantined segments
+    #[arg(long)]
+    pub(crate) prefer_quarantined: bool,
+    /// Show what would be restored without changing anything, and exit with code 10 if objects are missing
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Do not show a progress bar

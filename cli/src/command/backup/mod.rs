@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod output_format;
 mod progress_bar;
+mod tiered_restore;
 mod users;
 
 use std::collections::BTreeSet;
@@ -39,6 +40,7 @@ pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Res
         BackupCommand::Create(_) | BackupCommand::Restore(_) => &output_format::TOPICS,
         BackupCommand::List { name: None, .. } => &output_format::BACKUPS,
         BackupCommand::List { .. } => &output_format::RESTORE_POINTS,
+        BackupCommand::RestoreTiered(_) => &tiered_restore::TOPICS,
         BackupCommand::Verify { .. } => &output_format::FAULTS,
     };
     context.out.exit_if_field_help(kind)?;
@@ -49,6 +51,7 @@ pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Res
             verify(context, &name, from, access, !no_progress).await
         }
         BackupCommand::Restore(args) => restore(context, args).await,
+        BackupCommand::RestoreTiered(args) => tiered_restore::run(context, args).await,
     }
 }
 

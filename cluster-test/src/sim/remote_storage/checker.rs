@@ -210,14 +210,17 @@ impl RemoteLogChecker {
         }
     }
 
-    /// Returns true for the markers, and for the objects that an existing topic lists or may keep.
+    /// Returns true for the markers and keys, and for the objects that an existing topic lists or may keep.
     pub(super) fn is_needed(&self, name: &str) -> bool {
         match parse_object_name(name) {
             Some((topic_id, segment)) => {
                 (self.listed.contains(&segment) || self.is_unexpired_duplicate(&segment))
                     && !self.deleted_topics.contains(topic_id)
             }
-            None => name.contains("/marker-") || name.contains("/process-marker-"),
+            None if name.contains("/descriptions/") => {
+                !self.deleted_topics.iter().any(|id| name.contains(id))
+            }
+            None => ["/marker-", "/process-marker-", "/keys/"].iter().any(|part| name.contains(part)),
         }
     }
 

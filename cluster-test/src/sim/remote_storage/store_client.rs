@@ -125,6 +125,9 @@ impl ObjectStore for SimStoreClient {
 
     fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
+            if name.contains("/descriptions/") || name.contains("/keys/") {
+                return self.write(&name, Some(content)).await;
+            }
             let [before, after] = if name.ends_with("/index") {
                 [FaultTriggerPoint::UploadingIndex, FaultTriggerPoint::IndexUploaded]
             } else {

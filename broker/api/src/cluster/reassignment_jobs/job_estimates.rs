@@ -149,7 +149,10 @@ fn infeasible_job_error(
             ErrorCode::Conflict,
             format!("{}/{} has no leader, so its replicas cannot be moved", topic.name, partition.index),
         )
-        .hint("restart the partition's brokers, recover the partition, or delete its topic");
+        .hint(format!(
+            "restart the partition's brokers, recover the partition, or {}",
+            image.lost_partition_remedy(partition.group)
+        ));
     }
     if let (JobSpec::Reassign { to, .. }, Some((_, partition))) = (spec, remaining.first()) {
         let ineligible = ineligible_target(image, full_brokers, partition, to);

@@ -58,9 +58,9 @@ pub(crate) async fn replace_unopened(
 ) {
     let (partition, id) = (&local.partition, local.replica.id);
     if partition.replicas.len() == 1 {
-        let detail = "this is the only replica, so its files are left unchanged; restore them from a backup or \
-             delete the topic";
-        shared.record_failure(partition.group, &format!("{reason}; {detail}"));
+        let detail = "this is the only replica, so its files are left unchanged; restore them from a backup";
+        let remedy = shared.metadata.image().lost_partition_remedy(partition.group);
+        shared.record_failure(partition.group, &format!("{reason}; {detail} or {remedy}"));
         return;
     }
     shared.record_failure(partition.group, reason);

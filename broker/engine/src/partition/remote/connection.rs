@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::locked;
-use encryption::{RandomBytes, RootKeyId, RootKeys, generate_key_line};
+use encryption::{EncryptedDisk, RandomBytes, RootKeyId, RootKeys, generate_key_line};
 use futures::future::BoxFuture;
 use object_storage::{ObjectStore, StoreError};
 use remote_log::{EncodedObject, RemoteLogReader, SealingKey};
+use tokio::time::Instant;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -38,7 +39,9 @@ pub struct RemoteStorage {
     pub config: RemoteStorageConfig,
     pub(crate) env: Env,
     pub(crate) metadata: Metadata,
-    is_disk_encrypted: bool,
+    pub(super) encrypted_disk: Option<Arc<EncryptedDisk>>,
+    /// The key object that this broker has last stored, and when.
+    pub(super) stored_keys: Mutex<Option<(String, Instant)>>,
     reader: OnceLock<RemoteLogReader>,
     /// The number of keys in the metadata when they were last parsed, and the result.
     parsed_keys: Mutex<(usize, Option<RootKeys>)>,
@@ -92,12 +95,13 @@ impl RemoteStorage {
         config: RemoteStorageConfig,
         env: &Env,
         metadata: &Metadata,
-        is_disk_encrypted: bool,
+        encrypted_disk: Option<Arc<EncryptedDisk>>,
     ) -> Arc<Self> {
         Arc::new(Self {
             env: env.clone(),
             metadata: metadata.clone(),
-            is_disk_encrypted,
+            encrypted_disk,
+            stored_keys: Mutex::default(),
             reader: OnceLock::new(),
             parsed_keys: Mutex::default(),
             status: Mutex::default(),
@@ -169,13 +173,14 @@ impl RemoteStorage {
         let location = image.remote_storage.location.as_ref();
         let location = location.ok_or_else(|| unavailable("the cluster has no remote storage"))?;
         self.check_marker(&location.url, location.marker_name(image.cluster_id)).await?;
-        if self.is_disk_encrypted && image.remote_storage.keys.is_empty() {
+        if self.encrypted_disk.is_some() && image.remote_storage.keys.is_empty() {
             self.add_key(&[]).await?;
         }
         let access = self.for_reading()?;
-        if self.is_disk_encrypted && access.keys.is_none() {
+        if self.encrypted_disk.is_some() && access.keys.is_none() {
             return Err(unavailable("the key that encrypts remote storage is not available yet"));
         }
+        Box::pin(self.store_keys(&access)).await?;
         Ok(access)
     }
 

@@ -8,7 +8,7 @@ use wire::ids::RaftGroupId;
 
 use super::leader_context::{BrokerWriteLimits, TieredLeaderContext};
 use super::upload_status::UploadScope;
-use super::{cleanup, upload, verification};
+use super::{cleanup, descriptions, upload, verification};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 
@@ -55,10 +55,14 @@ async fn run_for_term(leader: Arc<TieredLeaderContext>) {
         () = wait_for_end_of_term(&leader.replica) => {}
         () = upload::run(&leader) => {}
         () = cleanup::run(&leader) => {}
+        () = descriptions::run(&leader) => {}
         () = verification::run(&leader) => {}
     }
+    leader.replica.description_stall.clear(UploadScope::Request);
     leader.replica.upload_stall.clear(UploadScope::Segment);
-    leader.remote.env.tasks.failures().clear(cleanup::TASK, leader.replica.group());
+    for task in [cleanup::TASK, verification::TASK] {
+        leader.remote.env.tasks.failures().clear(task, leader.replica.group());
+    }
 }
 
 async fn wait_for_end_of_term(replica: &Replica) {

@@ -3,6 +3,7 @@
 mod cleanup;
 pub(crate) mod connection;
 mod deletion_guard;
+mod descriptions;
 mod leader_context;
 pub(crate) mod leader_tasks;
 mod process_marker;

@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use object_storage::{ObjectStore, StoreError};
+use remote_log::{descriptions_dir, topic_dir};
 use tokio::time::Instant;
+use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
@@ -87,7 +89,7 @@ async fn sweep(remote: &RemoteStorage, next_scan: &mut Instant) -> Result<Vec<To
             empty.push(topic);
             continue;
         }
-        let result = delete_topic_objects(&*store, &format!("{cluster}/{topic}"), timeout).await;
+        let result = delete_topic_objects(&*store, cluster, topic, timeout).await;
         let task = "deleting the remote objects of a deleted topic";
         remote.env.tasks.failures().record_slow(task, TaskSubject::Topic(topic), timeout, &result);
         match result {
@@ -105,22 +107,28 @@ async fn sweep(remote: &RemoteStorage, next_scan: &mut Instant) -> Result<Vec<To
 /// Returns the number of deleted objects. Lists one segment at a time, because a topic can have millions of objects.
 async fn delete_topic_objects(
     store: &dyn ObjectStore,
-    topic_dir: &str,
+    cluster: Uuid,
+    topic: TopicId,
     timeout: Duration,
 ) -> Result<usize, StoreError> {
-    let mut deleted = 0;
-    for partition in with_timeout(timeout, store.list_dirs(topic_dir.to_owned())).await? {
+    let (topic_dir, mut deleted) = (topic_dir(cluster, topic), 0);
+    for partition in with_timeout(timeout, store.list_dirs(topic_dir.clone())).await? {
         for segment in with_timeout(timeout, store.list_dirs(format!("{topic_dir}/{partition}"))).await? {
-            let dir = format!("{topic_dir}/{partition}/{segment}");
-            let files = with_timeout(timeout, store.list_files(dir.clone())).await?;
-            deleted += files.len();
-            futures::stream::iter(files)
-                .map(Ok)
-                .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |file| {
-                    with_timeout(timeout, store.remove(format!("{dir}/{}", file.name)))
-                })
-                .await?;
+            deleted += delete_dir(store, &format!("{topic_dir}/{partition}/{segment}"), timeout).await?;
         }
     }
+    // Until now, the description has told a restore that the remaining segments belong to a deleted topic.
+    Ok(deleted + delete_dir(store, &descriptions_dir(cluster, topic), timeout).await?)
+}
+
+async fn delete_dir(store: &dyn ObjectStore, dir: &str, timeout: Duration) -> Result<usize, StoreError> {
+    let files = with_timeout(timeout, store.list_files(dir.to_owned())).await?;
+    let deleted = files.len();
+    futures::stream::iter(files)
+        .map(Ok)
+        .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |file| {
+            with_timeout(timeout, store.remove(format!("{dir}/{}", file.name)))
+        })
+        .await?;
     Ok(deleted)
 }

@@ -45,7 +45,8 @@ impl SegmentVerifier<'_> {
         let key = self.remote.sealing_key(&self.access);
         for (number, chunk) in index.chunks.iter().enumerate() {
             if let Some(damage) = damaged.get_mut(&Some(number))
-                && let Some(batches) = self.read_local_chunk(chunk).await
+                && let Some(batches) = self.read_local(chunk.base, chunk.next, chunk.len as usize).await
+                && crc32c::crc32c(&batches) == chunk.crc
             {
                 let (object, _) = encode_object(name.chunk_object(&self.dir, number), batches, key.as_ref());
                 self.remote.put_verified(&self.access, object).await?;
@@ -78,17 +79,6 @@ impl SegmentVerifier<'_> {
             next = chunk.next;
         }
         Ok(index.has_checksum(segment.index_crc, keys.as_ref()).then_some(index))
-    }
-
-    /// This can take several reads, because the uploader's segment files may have had other boundaries.
-    async fn read_local_chunk(&self, chunk: &ChunkInfo) -> Option<Bytes> {
-        let (mut batches, mut next, len) = (Vec::new(), chunk.base, chunk.len as usize);
-        while batches.len() < len {
-            let part = self.read_local(next, chunk.next, len).await?;
-            next = ChunkInfo::from_batches(&part).ok()?.next;
-            batches.extend_from_slice(&part);
-        }
-        (crc32c::crc32c(&batches) == chunk.crc).then(|| batches.into())
     }
 
     /// Reads what an upload would read, as far as this replica still has it.

@@ -37,7 +37,8 @@ impl Replica {
         if !self.is_leader() {
             return UploadStatus::default();
         }
-        let (stalled_for, last_error) = self.upload_stall.current().unzip();
+        let (stalled_for, last_error) =
+            self.upload_stall.current().max(self.description_stall.current()).unzip();
         let list_full = self.remote_segments().len() >= MAX_REMOTE_SEGMENTS;
         UploadStatus { lag_bytes: self.upload_lag_bytes(), stalled_for, last_error, list_full }
     }

@@ -22,10 +22,14 @@ use super::leader_context::{PROPOSE_TIMEOUT, TieredLeaderContext};
 use super::unknown_segments::CONFIRMING_DOWNLOADS;
 use crate::partition::replica::Replica;
 
+/// The name under which the health checks report failures.
+pub(super) const TASK: &str = "verifying remote objects";
 /// A partition with more objects is listed one segment at a time, which bounds the memory and time of a request.
 const MAX_OBJECTS_PER_LISTING: u64 = 20_000;
 /// The longest interval between two checks of damaged segments, in probe intervals.
 const MAX_RECHECK_PROBES: u32 = 64;
+/// The same after a failure, which the health checks report until the next attempt.
+const MAX_RETRY_PROBES: u32 = 4;
 
 /// The result of verifying a partition's remote segments.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -105,6 +109,7 @@ impl Replica {
 /// Verifies the listing daily and when cleanup misses a segment, and rechecks damaged segments. Never returns.
 pub(super) async fn run(leader: &TieredLeaderContext) {
     let (replica, tuning) = (&*leader.replica, leader.remote.env.remote_tuning);
+    let failures = leader.remote.env.tasks.failures();
     let (mut next_listing, mut probes) = (Instant::now() + tuning.cleanup_interval, 1);
     loop {
         let wake_at = Instant::now() + tuning.probe_interval * probes;
@@ -114,6 +119,7 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
         let scope = if next_listing <= Instant::now() {
             VerificationScope::Listing
         } else if replica.remote_damage().is_empty() {
+            failures.clear(TASK, replica.group());
             probes = 1;
             continue;
         } else {
@@ -121,12 +127,17 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
         };
         probes = (probes * 2).min(MAX_RECHECK_PROBES);
         let _permit = leader.limits.verifications.acquire().await;
-        match verify(replica, scope).boxed().await {
+        let result = verify(replica, scope).boxed().await;
+        failures.record_until_success(TASK, replica.group(), &result);
+        match result {
             Ok(_) if scope == VerificationScope::Listing => {
                 next_listing = Instant::now() + tuning.cleanup_interval
             }
             Ok(_) => {}
-            Err(error) => leader.log_failure("verification", &error),
+            Err(error) => {
+                probes = probes.min(MAX_RETRY_PROBES);
+                leader.log_failure("verification", &error);
+            }
         }
     }
 }

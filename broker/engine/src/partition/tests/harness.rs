@@ -176,7 +176,7 @@ pub(super) async fn start_with_store(
         ..StorageConfig::default()
     };
     let partitions = PartitionManager::start(PartitionManagerArgs {
-        remote: crate::partition::RemoteStorage::new(remote_config, &env, &metadata, false),
+        remote: crate::partition::RemoteStorage::new(remote_config, &env, &metadata, None),
         env,
         wal,
         recovered: recovery.groups,

@@ -1,5 +1,7 @@
 //! Tests of uploads to remote storage, and of the deletion of objects.
 
+mod verification;
+
 use disk::{OpenOptions, locked};
 use object_storage::ObjectStore as _;
 use partition_log::{AppendTimeRange, RemoteSegment};
@@ -246,7 +248,10 @@ async fn expiry_and_disabling_delete_only_their_objects() {
 async fn parallel_puts_are_bounded_and_end_when_tiering_is_disabled() {
     let cluster = UploadTestCluster::start(1, NEVER, NEVER).await;
     cluster.fill(1).await;
-    cluster.store.set_rule(|operation, _| (operation == "put").then_some(RequestFault::Hang));
+    let dir = cluster.dir.clone();
+    cluster.store.set_rule(move |operation, name| {
+        (operation == "put" && name.starts_with(&dir)).then_some(RequestFault::Hang)
+    });
     cluster.set_tiered(true).await;
     wait_until("chunks are stored in parallel", || cluster.store.hanging_requests() >= 8).await;
     cluster.set_tiered(false).await;

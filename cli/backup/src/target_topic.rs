@@ -1,0 +1,246 @@
+//! `TargetTopic`: creates the topic that a restore writes, and opens it afterwards.
+//!
+//! Until a topic is complete, the brokers reject reads and writes from other clients, and the topic's
+//! description names the source. Repeating the same restore resumes where the previous attempt stopped. The
+//! topic's settings are applied last, in the same update that opens it: retention must not delete the records
+//! just written, and an old batch may exceed the topic's current size limit. Only tiered storage is enabled
+//! first, because the records may not fit on the brokers' disks.
+
+use std::collections::BTreeMap;
+
+use client::ClientError;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::limits::BATCH_BYTES_MAX;
+use wire::pb;
+
+use crate::cluster_clients::ClusterClients;
+use crate::manifest_format::TopicBackup;
+use crate::tiering_settings;
+
+/// The topic setting that closes a topic to all clients except a restore.
+pub(crate) const RESTORING_SETTING: &str = "restoring";
+/// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
+const LEADER_TIMEOUT_MS: u32 = 30_000;
+/// The largest `max_batch_bytes` that every version of the broker accepts.
+const BASELINE_BATCH_BYTES_MAX: usize = 8 << 20;
+
+pub(crate) struct TargetTopic<'a> {
+    pub cluster: &'a ClusterClients,
+    /// The name of the topic in the target cluster.
+    pub name: String,
+    /// The topic's description while the restore is incomplete. Identifies the restore when it is resumed.
+    pub restore_description: String,
+    /// Replaces the replication factor of `source`.
+    pub replication_factor: Option<u32>,
+    pub source: TopicBackup,
+}
+
+impl TargetTopic<'_> {
+    /// Removes the settings of a tiered topic that this cluster cannot tier, and returns a note about that.
+    pub(crate) async fn drop_unavailable_tiering(&mut self) -> Result<Option<String>, ApiError> {
+        if !tiering_settings::is_tiered(&self.source.config) {
+            return Ok(None);
+        }
+        let reason = match self.describe().await? {
+            Some(existing) if tiering_settings::is_tiered(&existing.config) => return Ok(None),
+            Some(_) => "the interrupted restore did not use it".to_owned(),
+            None => match self.create(tiering_settings::probe(), true).await {
+                Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
+                    error.message
+                }
+                result => return result.map(|_| None),
+            },
+        };
+        tiering_settings::remove_unused(&mut self.source.config, false);
+        Ok(Some(format!("{} is restored to the brokers' disks, without tiered storage: {reason}", self.name)))
+    }
+
+    /// Checks that the topic can be restored. Returns true if an earlier attempt has already created it.
+    ///
+    /// # Errors
+    /// `TopicExists` if the name belongs to another topic, or the error of a dry-run creation.
+    pub(crate) async fn check_target(&self) -> Result<bool, ApiError> {
+        let Some(existing) = self.describe().await? else {
+            self.check_settings().await?;
+            return Ok(false);
+        };
+        let is_restoring = existing.overridden.iter().any(|key| key == RESTORING_SETTING);
+        let description = existing.config.get("description").map(String::as_str).unwrap_or_default();
+        if is_restoring
+            && description == self.restore_description
+            && existing.partitions.len() == self.source.partitions.len()
+        {
+            return Ok(true);
+        }
+        let exists = ApiError::new(ErrorCode::TopicExists, format!("topic {:?} already exists", self.name));
+        Err(match is_restoring {
+            true => exists
+                .reason(format!("the topic is {description}"))
+                .hint("finish that restore with the same point in time, or delete the topic first"),
+            false => exists.hint("restore the topic under another name, or delete the existing topic first"),
+        })
+    }
+
+    /// Checks with dry runs that the cluster accepts the topic, and the settings that the last step applies.
+    async fn check_settings(&self) -> Result<(), ApiError> {
+        let defaults = self.create(BTreeMap::new(), true).await?.config;
+        let mut config = self.source.config.clone();
+        config.retain(|key, value| defaults.get(key).is_some_and(|default| *default != *value));
+        if self.exceeded_size_limit().is_some() {
+            config.insert("retention_bytes".to_owned(), "none".to_owned());
+        }
+        config.insert(RESTORING_SETTING.to_owned(), "true".to_owned());
+        self.create(config, true).await.map(drop).map_err(|error| {
+            let message = format!("cannot restore topic {:?}: {}", self.name, error.message);
+            ApiError { message, ..error }
+        })
+    }
+
+    /// The topic's `retention_bytes`, if a partition is larger. A restored partition has different segment
+    /// boundaries, so size-based retention could delete its oldest records immediately.
+    fn exceeded_size_limit(&self) -> Option<u64> {
+        let TopicBackup { config, partitions, .. } = &self.source;
+        let limit: u64 = config.get("retention_bytes")?.parse().ok()?;
+        let mut sizes =
+            partitions.iter().map(|partition| partition.files.iter().map(|file| file.bytes).sum::<u64>());
+        sizes.any(|bytes| bytes > limit).then_some(limit)
+    }
+
+    /// Describes the existing topic with the target name, if there is one.
+    async fn describe(&self) -> Result<Option<pb::TopicInfo>, ApiError> {
+        let request = pb::DescribeTopicsRequest { names: vec![self.name.clone()] };
+        let response =
+            self.cluster.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
+        match response.topics.into_iter().next().map(|mut topic| (topic.error.take(), topic)) {
+            None => Ok(None),
+            Some((None, topic)) => Ok(Some(topic)),
+            Some((Some(error), _)) => match ApiError::from(error) {
+                error if error.code == ErrorCode::UnknownTopic => Ok(None),
+                error => Err(error),
+            },
+        }
+    }
+
+    async fn create(
+        &self,
+        config: BTreeMap<String, String>,
+        dry_run: bool,
+    ) -> Result<pb::TopicInfo, ApiError> {
+        let backup = &self.source;
+        let request = pb::CreateTopicRequest {
+            name: self.name.clone(),
+            partitions: u32::try_from(backup.partitions.len()).unwrap_or(u32::MAX),
+            replication_factor: self.replication_factor.unwrap_or(backup.replication_factor),
+            config,
+            dry_run,
+            wait_ms: if dry_run { 0 } else { LEADER_TIMEOUT_MS },
+            ..pb::CreateTopicRequest::default()
+        };
+        let created =
+            self.cluster.client.admin().create_topic(request).await.map_err(ClientError::into_api)?;
+        Ok(created.topic.unwrap_or_default())
+    }
+
+    /// Creates the topic with the settings that it has during the restore.
+    pub(crate) async fn create_closed(&self) -> Result<(), ApiError> {
+        let backup = &self.source;
+        let none = |key: &str| (key.to_owned(), "none".to_owned());
+        let temporary_config = |max_batch_bytes: usize| {
+            let mut config = tiering_settings::while_restoring(backup);
+            config.extend([
+                none("retention_ms"),
+                none("retention_bytes"),
+                (RESTORING_SETTING.to_owned(), "true".to_owned()),
+                ("max_batch_bytes".to_owned(), max_batch_bytes.to_string()),
+                ("description".to_owned(), self.restore_description.clone()),
+            ]);
+            config
+        };
+        match self.create(temporary_config(BATCH_BYTES_MAX), false).await {
+            Err(error) if matches!(error.code, ErrorCode::InvalidConfig | ErrorCode::NotSupported) => {
+                self.create(temporary_config(BASELINE_BATCH_BYTES_MAX), false).await?
+            }
+            created => created?,
+        };
+        Ok(())
+    }
+
+    /// Applies the topic's saved settings and opens it to clients. Returns notes for the operator.
+    pub(crate) async fn finish(&self, defaults: &BTreeMap<String, String>) -> Result<Vec<String>, ApiError> {
+        let backup = &self.source;
+        let mut notes = Vec::new();
+        let pb::TopicInfo { config: current, overridden, .. } = self.describe().await?.unwrap_or_default();
+        let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING_SETTING.to_owned()]);
+        // Skip settings from a newer version that this cluster does not support.
+        for (key, value) in backup.config.iter().filter(|(key, _)| current.contains_key(*key)) {
+            let inherited = current.get(key).filter(|_| !overridden.contains(key));
+            if defaults.get(key).or(inherited) == Some(value) && !backup.overridden.contains(key) {
+                reset.push(key.clone());
+            } else {
+                set.insert(key.clone(), value.clone());
+            }
+        }
+        if let Some(limit) = self.exceeded_size_limit() {
+            reset.retain(|key| key != "retention_bytes");
+            set.insert("retention_bytes".to_owned(), "none".to_owned());
+            notes.push(removed_limit_note(&self.name, limit));
+        }
+        let request = pb::UpdateTopicRequest {
+            name: self.name.clone(),
+            set,
+            reset,
+            labels: backup.labels.clone().into_iter().collect(),
+            protected: backup.protected.then_some(true),
+            ..pb::UpdateTopicRequest::default()
+        };
+        self.cluster.client.admin().update_topic(request).await.map_err(ClientError::into_api)?;
+        Ok(notes)
+    }
+
+    /// The default settings of a new topic. Empty if the user may not read them, or if the brokers are at their replica limit.
+    pub(crate) async fn defaults(&self) -> Result<BTreeMap<String, String>, ApiError> {
+        let request = pb::CreateTopicRequest {
+            // A dry run creates no topic, but it still rejects a name that is in use.
+            name: format!(
+                "{}.defaults-{}",
+                self.name.chars().take(200).collect::<String>(),
+                std::process::id()
+            ),
+            partitions: 1,
+            replication_factor: 1,
+            dry_run: true,
+            ..Default::default()
+        };
+        match self.cluster.client.admin().create_topic(request).await {
+            Ok(planned) => Ok(planned.topic.unwrap_or_default().config),
+            Err(error) if matches!(error.code(), ErrorCode::Denied | ErrorCode::InvalidPartitionCount) => {
+                Ok(BTreeMap::new())
+            }
+            Err(error) => Err(error.into_api()),
+        }
+    }
+}
+
+/// Explains how to apply a size limit that the restore has removed.
+fn removed_limit_note(topic: &str, limit: u64) -> String {
+    let action = match limit {
+        0 => "set retention.bytes=0 with a Kafka client".to_owned(),
+        _ => format!("altair-cli topic update {topic} --retention-bytes {limit}"),
+    };
+    format!(
+        "the restored data of {topic} exceeds the topic's retention limit of {limit} bytes per partition, so \
+         the limit was removed. To apply the limit again and delete the oldest records: {action}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn note_suggests_the_cli_only_for_a_limit_that_it_can_set() {
+        assert!(removed_limit_note("t", 1).ends_with("altair-cli topic update t --retention-bytes 1"));
+        assert!(removed_limit_note("t", 0).ends_with("set retention.bytes=0 with a Kafka client"));
+    }
+}
