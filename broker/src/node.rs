@@ -777,6 +777,7 @@ fn local_identity(config: &BrokerConfig, identity: &NodeIdentity, bound: &BoundL
         low_on_disk: false,
         // Reject writes until the first check of free disk space.
         rejects_writes: true,
+        disk_status: engine::raft::DiskStatus::Normal,
         recovery_epoch: identity.recovery_epoch,
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::support::rest::{get, http, send};
 use crate::support::{TestBroker, config, poll_until, start_on};
 
-async fn wait_for(broker: &TestBroker, path: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
+pub async fn wait_for(broker: &TestBroker, path: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
     poll_until(async || get(http(broker), path).await.1, is_expected).await
 }
 

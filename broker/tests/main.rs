@@ -17,6 +17,7 @@ mod groups;
 mod grpc;
 mod health;
 mod http;
+mod hung_disk;
 mod kafka;
 mod log_gaps;
 mod queues;

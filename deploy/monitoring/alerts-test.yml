@@ -57,7 +57,7 @@ tests:
           - exp_labels: { cluster: shop, instance: a, kind: disk-failing, severity: critical }
             exp_annotations:
               summary: The disk of broker a hangs or cannot be read
-              runbook: docs/troubleshooting.md#other-alerts
+              runbook: docs/troubleshooting.md#a-disk-hangs-or-cannot-be-read
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairReplicaFailed }
       - eval_time: 2h

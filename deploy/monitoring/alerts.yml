@@ -65,7 +65,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The disk of broker {{ $labels.instance }} hangs or cannot be read
-          runbook: docs/troubleshooting.md#other-alerts
+          runbook: docs/troubleshooting.md#a-disk-hangs-or-cannot-be-read
           explain: altair-cli explain
       - alert: AltairReplicaFailed
         expr: altair_health_conditions{kind="replica-failed"} > 0

@@ -464,3 +464,24 @@ async fn unwritten_blocks_are_zeroed_ahead_of_small_writes_only() {
         assert_eq!(log.try_get_log_entries(0..).await.unwrap(), entries);
     }
 }
+
+#[tokio::test]
+async fn writers_wait_while_a_hung_disk_has_a_full_queue() {
+    let config = WalConfig { file_bytes: 8 << 20, max_outstanding_bytes: 1 << 30, ..small_config() };
+    let (wal, mut writer, _) = open(Arc::new(FaultyDisk::without_crashes()), root(), config, 1).unwrap();
+    let (created, _) = tokio::join!(biased; wal.create_group(group_spec(1)), async { writer.step(WriterStepWaitMode::NonBlocking) });
+    created.unwrap();
+    let (mut log, body): (TestLog, _) = (wal.log(1, 101).unwrap(), vec![0; 1 << 20]);
+    assert_eq!(wal.pending_write(), None);
+    let mut queued = 0;
+    while queued < 100 && wal.budget().acquire(1 << 20).now_or_never().is_some() {
+        log.append([entry(1, queued, &body)], IOFlushed::noop()).await.unwrap();
+        queued += 1;
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(queued, 64);
+    let (hung, mut waiting) = (wal.pending_write(), Box::pin(wal.budget().acquire(1)));
+    assert!(hung.is_some() && (&mut waiting).now_or_never().is_none());
+    writer.step(WriterStepWaitMode::NonBlocking);
+    assert!(wal.pending_write() > hung && waiting.now_or_never().is_some());
+}

@@ -110,6 +110,8 @@ impl KafkaConnection {
                 return Ok(());
             }
             if let Some(frame) = next_frame.take() {
+                // Only a closed connection makes every Kafka client ask another broker.
+                self.api.access.check_not_withdrawn().map_err(io::Error::other)?;
                 let header = match self.session.expects_raw_token() {
                     true => RequestHeader::for_raw_sasl_token(),
                     false => RequestHeader::read(&frame.bytes).map_err(invalid_data_error)?,

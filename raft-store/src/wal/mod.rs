@@ -143,6 +143,7 @@ impl Wal {
         let recovered = recovery::recover(&disk, root, &config)?;
         let files = WalFiles::new(Arc::clone(&disk), root.to_path_buf(), &config);
         let recovered_lsn = recovered.resume.next_lsn - 1;
+        let queue = RequestQueue::default();
         let shared = Arc::new(WalShared {
             markers_enabled: AtomicBool::new(disk.exists(&data_dir_layout::wal_end_marker(root))),
             pending_commit_hints: Mutex::new(recovered.pending_commit_hints),
@@ -151,9 +152,10 @@ impl Wal {
             root: root.to_path_buf(),
             disk,
             io,
-            queue: RequestQueue::default(),
             files,
-            budget: WalSpaceBudget::new(config.max_outstanding_bytes - config.reserved_bytes),
+            budget: WalSpaceBudget::new(config.max_outstanding_bytes - config.reserved_bytes)
+                .with_queue_limit(queue.is_full.subscribe()),
+            queue,
             metrics: WalMetrics::default(),
             cached_bytes: AtomicU64::new(0),
             failed: watch::Sender::new(None),
@@ -286,6 +288,13 @@ impl Wal {
     #[must_use]
     pub fn budget(&self) -> &WalSpaceBudget {
         &self.shared.budget
+    }
+
+    /// Returns the number of the write for which requests are waiting, if any are. It stays the same while the
+    /// disk hangs.
+    #[must_use]
+    pub fn pending_write(&self) -> Option<u64> {
+        self.shared.queue.pending_write()
     }
 
     /// Reports how full the WAL is.

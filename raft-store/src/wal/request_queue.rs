@@ -11,13 +11,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::locked;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::error::WalError;
 use super::file_format::{self, FRAME_HEADER_LEN};
 use super::group_state::WalGroup;
 use crate::checkpoint_format::WalCheckpoint;
 use crate::types::{LocalDurabilityNotifier, LogPosition, Vote};
+
+/// Producers and peers wait while more bytes than this are queued. A leader's entries commit without its own disk,
+/// so nothing else would bound the queue of a slow or hung disk.
+const MAX_QUEUED_BYTES: u64 = 64 << 20;
 
 /// An operation for the WAL writer: either a frame to write or an action to perform between writes.
 pub(crate) enum WalOp {
@@ -145,6 +149,11 @@ impl WalError {
 #[derive(Default)]
 struct QueueState {
     requests: VecDeque<WalRequest>,
+    queued_bytes: u64,
+    /// Whether the writer has taken requests that it has not completed.
+    is_writing: bool,
+    /// Number of times that the writer has returned from the disk.
+    finished_writes: u64,
     closed: bool,
     failed: Option<String>,
     /// Set while the writer's thread is blocked: the queue length at which to wake it. Notifying a condition
@@ -158,6 +167,8 @@ pub(crate) struct RequestQueue {
     state: Mutex<QueueState>,
     ready: Condvar,
     notify: Notify,
+    /// True while more than `MAX_QUEUED_BYTES` are queued.
+    pub(super) is_full: watch::Sender<bool>,
 }
 
 /// The outcome of waiting on the request queue.
@@ -205,7 +216,9 @@ impl RequestQueue {
             return Err(error);
         }
         let was_empty = state.requests.is_empty();
-        state.requests.extend(requests);
+        let mut bytes = state.queued_bytes;
+        state.requests.extend(requests.into_iter().inspect(|request| bytes += request.op.estimated_bytes()));
+        self.set_queued_bytes(&mut state, bytes);
         let len = state.requests.len();
         let should_wake = state.wake_at_len.take_if(|target| len >= *target).is_some();
         drop(state);
@@ -222,7 +235,32 @@ impl RequestQueue {
     pub(crate) fn take_while(&self, mut predicate: impl FnMut(&WalRequest) -> bool) -> Vec<WalRequest> {
         let mut state = self.lock();
         let count = state.requests.iter().take_while(|request| predicate(request)).count();
-        state.requests.drain(..count).collect()
+        let taken: Vec<WalRequest> = state.requests.drain(..count).collect();
+        let bytes =
+            state.queued_bytes - taken.iter().map(|request| request.op.estimated_bytes()).sum::<u64>();
+        self.set_queued_bytes(&mut state, bytes);
+        state.is_writing = count > 0;
+        taken
+    }
+
+    fn set_queued_bytes(&self, state: &mut QueueState, bytes: u64) {
+        let was_full = std::mem::replace(&mut state.queued_bytes, bytes) > MAX_QUEUED_BYTES;
+        if was_full != (bytes > MAX_QUEUED_BYTES) {
+            self.is_full.send_replace(!was_full);
+        }
+    }
+
+    /// Records that the disk has responded to the writer, even if only to report that it is full.
+    pub(crate) fn finish_write(&self) {
+        let mut state = self.lock();
+        state.is_writing = false;
+        state.finished_writes += 1;
+    }
+
+    /// See [`Wal::pending_write`](super::Wal::pending_write).
+    pub(crate) fn pending_write(&self) -> Option<u64> {
+        let state = self.lock();
+        (state.is_writing || !state.requests.is_empty()).then_some(state.finished_writes)
     }
 
     /// Blocks the thread until a request is queued, the queue is closed, or `timeout` elapses.
@@ -314,6 +352,7 @@ impl RequestQueue {
                 WalError::Failed { reason } => reason.clone(),
                 other => other.to_string(),
             });
+            self.set_queued_bytes(&mut state, 0);
             std::mem::take(&mut state.requests)
         };
         for request in requests {

@@ -10,7 +10,7 @@
 use std::sync::{Arc, Mutex};
 
 use disk::locked;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 /// A limit on outstanding WAL bytes that applies backpressure to writers. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -18,6 +18,8 @@ pub struct WalSpaceBudget {
     inner: Arc<BudgetState>,
     /// The configured limit, which applies while the disk has enough space.
     configured_limit: usize,
+    /// True while the queue of the WAL writer is full.
+    is_queue_full: watch::Receiver<bool>,
 }
 
 #[derive(Debug)]
@@ -50,7 +52,12 @@ impl WalSpaceBudget {
         let limit = clamp_bytes(limit);
         let usage = BudgetUsage { limit, used: 0, deficit: 0 };
         let inner = Arc::new(BudgetState { free: Semaphore::new(limit), usage: Mutex::new(usage) });
-        Self { inner, configured_limit: limit }
+        Self { inner, configured_limit: limit, is_queue_full: watch::channel(false).1 }
+    }
+
+    /// Makes [`WalSpaceBudget::acquire`] also wait while the queue of the WAL writer is full.
+    pub(crate) fn with_queue_limit(self, is_queue_full: watch::Receiver<bool>) -> Self {
+        Self { is_queue_full, ..self }
     }
 
     /// Waits until `bytes` are available and reserves them. A request larger than the entire budget is capped
@@ -59,6 +66,10 @@ impl WalSpaceBudget {
     /// # Cancel safety
     /// Dropping the future reserves nothing.
     pub async fn acquire(&self, bytes: u64) -> WalSpacePermit {
+        if *self.is_queue_full.borrow() {
+            // This fails only if the WAL is gone, which the caller's write then reports.
+            drop(self.is_queue_full.clone().wait_for(|is_full| !is_full).await);
+        }
         let bytes = self.cap_to_limit(bytes);
         // The semaphore is never closed, so this cannot fail. If it did, an empty permit would be the correct
         // result.

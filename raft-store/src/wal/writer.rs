@@ -181,6 +181,7 @@ impl WalWriter {
             // Do not wait for space if the WAL is being closed.
             Err(error) if error.is_resource_exhausted() && !self.shared.queue.is_closed() => {
                 self.shared.set_stalled(Some(&error));
+                self.shared.queue.finish_write();
                 self.stalled_write = Some(write);
                 WriterStepOutcome::Stalled
             }
@@ -432,6 +433,7 @@ impl WalWriter {
     /// Completes requests in submission order. For each group, only the newest coalescable append is
     /// reported, because openraft treats it as a watermark that covers the earlier ones.
     fn complete(&self, requests: Vec<WalRequest>) {
+        self.shared.queue.finish_write();
         if self.shared.config.fsync {
             assert_eq!(
                 self.durable_lsn,

@@ -45,6 +45,9 @@ impl AccessLayer {
             ));
         }
         self.check_joined()?;
+        if !matches!(operation, Operation::ReadMetrics) {
+            self.check_not_withdrawn()?;
+        }
         if names.is_empty() {
             self.check_credentials(context)?;
             if !operation.is_self_query() {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use diagnostics::{ConditionScope, HealthCondition};
+use diagnostics::{Code, ConditionScope, HealthCondition};
 use engine::metadata::image::MetadataImage;
 use engine::partition::PartitionHealth;
 use engine::raft::PeerLiveness;
@@ -28,7 +28,7 @@ pub(crate) struct BrokerSelfReport {
     pub(crate) conditions: Vec<HealthCondition>,
     /// True if the broker runs an older release, which reports only some of its conditions.
     pub(crate) is_partial: bool,
-    /// The partitions whose replica on this broker has failed and does not run.
+    /// The partitions whose replica on this broker cannot store records: it has failed, or the disk hangs.
     pub(crate) stopped: BTreeSet<RaftGroupId>,
     /// The partitions that the broker leads according to the metadata, but for which it knows no live leader.
     pub(crate) leaderless: BTreeSet<RaftGroupId>,
@@ -62,6 +62,14 @@ impl Api {
         let not_ready_reason = self.check_serving().err().or_else(|| (!is_caught_up).then(lag_reason));
         let (deps, partitions) = (self.access.deps(), self.unhealthy_led_partitions(&metadata.image()));
         let failed = deps.partitions.failures().into_keys();
+        let mut stopped: BTreeSet<_> =
+            failed.filter(|group| deps.partitions.by_group(*group).is_none()).collect();
+        if deps.partitions.disk_guard().health().hung_for().is_some() {
+            stopped.extend(deps.groups.ids());
+        }
+        // Stale metadata is only an effect of a failing disk.
+        let not_ready_reason =
+            not_ready_reason.filter(|_| !conditions.iter().any(|found| found.is(Code::DiskFailing)));
         let is_leaderless = |group: &RaftGroupId| {
             let leader = deps.groups.status(*group).and_then(|status| status.leader);
             leader.is_none_or(|(_, broker)| deps.groups.peers().liveness(broker) == PeerLiveness::Dead)
@@ -71,7 +79,7 @@ impl Api {
             write_rejection: self.access.deps().partitions.rejection_reason(),
             conditions,
             is_partial: false,
-            stopped: failed.filter(|group| deps.partitions.by_group(*group).is_none()).collect(),
+            stopped,
             leaderless: partitions.keys().copied().filter(is_leaderless).collect(),
             partitions,
         }

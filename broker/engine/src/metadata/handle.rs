@@ -45,8 +45,8 @@ use super::storage::log_compaction;
 use super::storage::snapshot_store::{SnapshotLoadError, SnapshotStore};
 use super::{bootstrap, controller, coordinator};
 use crate::raft::{
-    BoxedStateMachine, FencedReplicas, LocalIdentity, OpenGroupSpec, RaftGroupError, RaftGroupStatus,
-    RaftGroups, RaftTimingProfile,
+    BoxedStateMachine, DiskStatus, FencedReplicas, LocalIdentity, OpenGroupSpec, RaftGroupError,
+    RaftGroupStatus, RaftGroups, RaftTimingProfile,
 };
 use crate::runtime::Env;
 
@@ -342,6 +342,11 @@ impl Metadata {
     /// descriptors. If so, they do not transfer leaderships to it.
     pub fn report_rejecting_writes(&self, is_rejecting: bool) {
         self.core.update_identity(|identity| identity.rejects_writes = is_rejecting);
+    }
+
+    /// Announces the state of this broker's disk to the other brokers.
+    pub(crate) fn report_disk_status(&self, status: DiskStatus) {
+        self.core.update_identity(|identity| identity.disk_status = status);
     }
 
     /// Returns the state of the metadata quorum as seen by this broker. Without a quorum, the local image may

@@ -124,6 +124,7 @@ async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
         incarnations: node.starts.clone(),
         low_on_disk: false,
         rejects_writes: false,
+        disk_status: crate::raft::DiskStatus::Normal,
         recovery_epoch: node.recovery_epoch,
     };
     let (identity_sender, identity) = watch::channel(Arc::new(identity));

@@ -25,7 +25,7 @@ use super::replica_status::ReplicaStatus;
 use super::replication::{group_reconfiguration, isr_report, leader_report, leader_transfer};
 use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
-use super::storage::{compaction_scheduler, flush, retention};
+use super::storage::{compaction_scheduler, disk_watchdog, flush, retention};
 use super::transaction::marker_writer;
 
 /// Maximum number of concurrent leadership transfers during shutdown.
@@ -45,6 +45,7 @@ impl PartitionManager {
         let stop = tasks.token();
         tasks.spawn("partition-registry", 0, reconcile::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-flush", 0, flush::run(shared.clone(), stop.clone()));
+        tasks.spawn_until_stopped("disk-watchdog", disk_watchdog::run(shared.clone()));
         tasks.spawn("leader-report", 0, leader_report::run(shared.clone(), stop.clone()));
         tasks.spawn("isr-report", 0, isr_report::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-moves", 0, group_reconfiguration::run(shared.clone(), stop.clone()));

@@ -23,7 +23,7 @@ use super::replication::segment_copy_throttle::SegmentCopyThrottle;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::Metadata;
-use crate::raft::{ActiveGroups, RaftGroups};
+use crate::raft::{ActiveGroups, DiskStatus, RaftGroups};
 use crate::runtime::{Env, TaskScope, memory_limit, open_files_max};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
@@ -162,6 +162,11 @@ impl PartitionManagerContext {
     pub(crate) fn rejection_reason(&self) -> Option<String> {
         let reason = "the write-ahead log cannot allocate more files, and all existing files are in use";
         self.disk_guard.problem().or_else(|| self.is_wal_full().then(|| reason.to_owned()))
+    }
+
+    /// Returns the disk status that this broker has announced.
+    pub(crate) fn disk_status(&self) -> DiskStatus {
+        self.groups.peers().disk_status(self.broker)
     }
 
     /// Returns true if the write-ahead log is full and cannot grow.

@@ -69,6 +69,7 @@ pub use replication_health::PartitionHealth;
 pub use storage::compaction_scheduler::CompactionStatus;
 pub use storage::compaction_state::{CompactionState, CompactionStats};
 pub use storage::disk_guard::{DiskGuard, DiskSpaceState, FreeSpaceThresholds, WatchedVolume};
+pub use storage::disk_health::DiskHealth;
 pub use storage::manifest::{ManifestDecodeError, ReplicaStateManifest};
 pub use transaction::state::{
     AbortedRange, OngoingTransaction, PartitionTransactions, TransactionChange, TransactionEnd,

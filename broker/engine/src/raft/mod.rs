@@ -32,6 +32,7 @@ pub use group_status::{RaftGroupStatus, RaftMember, RaftRole};
 pub use openraft_config::{Payload, RaftTimingProfile, SnapshotMeta, TypeConfig};
 pub use peer::Peers;
 pub use peer::advertised_listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
+pub use peer::disk_status::DiskStatus;
 pub use peer::failure_detector::{PeerHealth, PeerLiveness};
 pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSION};
 pub(crate) use peer::incarnation_check::OldCopyEvidence;

@@ -25,7 +25,7 @@ use super::image::MetadataImage;
 use super::replication::pending_leader_requests::ProposeOutcome;
 use super::replication::proposer::propose_local;
 use super::shared_context::SharedMetadataContext;
-use crate::raft::{PeerLiveness, RaftGroupStatus};
+use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus};
 use crate::runtime::TaskSubject;
 use move_planner_driver::BalancerState;
 use reconcile::{MetadataMembershipChange, ObservedClusterState, reconcile};
@@ -196,10 +196,12 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
             }
         }
     }
+    // A broker that is being removed transfers leadership, so that the next leader can remove it.
+    let must_step_down = image.is_leaving(core.broker_id())
+        || core.groups.peers().disk_status(core.broker_id()) == DiskStatus::Unreadable;
     if let Some(change) = actions.membership_change {
         change_membership(core, change).await;
-    } else if grace_period_over && !status.membership_changing && image.is_leaving(core.broker_id()) {
-        // This broker is being removed. Transfer leadership so that the next leader can remove it.
+    } else if grace_period_over && !status.membership_changing && must_step_down {
         transfer_leadership(core, PROPOSE_TIMEOUT).await;
     }
 }
@@ -220,6 +222,7 @@ pub(crate) async fn transfer_leadership(core: &SharedMetadataContext, timeout: D
         .iter()
         .filter(|member| member.is_voter && member.replica != status.replica)
         .filter(|member| peers.liveness(member.broker) == PeerLiveness::Alive)
+        .filter(|member| peers.disk_status(member.broker) != DiskStatus::Unreadable)
         .map(|member| (status.matched.get(&member.replica).copied().flatten(), member.replica))
         .collect();
     others.sort_unstable();

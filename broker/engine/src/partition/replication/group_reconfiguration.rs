@@ -60,9 +60,15 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     let liveness = shared.groups.peers().subscribe();
     let mut view =
         LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
-    // Track all three values, because the rejection reason describes only one exhausted resource.
-    let storage_state =
-        || (shared.disk_guard.rejects_produce(), shared.is_wal_full(), shared.rejection_reason());
+    // Track all these values, because the rejection reason describes only one exhausted resource.
+    let storage_state = || {
+        (
+            shared.disk_guard.rejects_produce(),
+            shared.is_wal_full(),
+            shared.rejection_reason(),
+            shared.disk_status(),
+        )
+    };
     let mut last_storage = storage_state();
     let (mut due, mut checks) = (VecDeque::<Arc<Replica>>::new(), FuturesUnordered::new());
     // Groups that are being checked.

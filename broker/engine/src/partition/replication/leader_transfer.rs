@@ -12,7 +12,7 @@ use super::leader_transfer_backoff::LeaderTransferBackoff;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::raft::{PeerLiveness, RaftGroupStatus};
+use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus};
 
 /// Minimum interval between leadership transfers. Limited to 20 per second per broker, because clients must
 /// discover each new leader.
@@ -70,6 +70,9 @@ pub(super) fn must_step_down(
     image: &MetadataImage,
     replica: &Replica,
 ) -> bool {
+    if shared.disk_status() == DiskStatus::Unreadable {
+        return true;
+    }
     let draining = image.broker(shared.broker).is_some_and(|broker| broker.draining);
     // A leader with corrupt records also cannot send them to followers that need them.
     let is_corrupt = replica.core().log.corruption.reason().is_some();
@@ -90,6 +93,9 @@ pub(super) fn transfer_target(
         return best_successor(shared, image, partition, status);
     }
     let preferred = partition.preferred;
+    if shared.groups.peers().disk_status(partition.replica(preferred)?.broker) != DiskStatus::Normal {
+        return None;
+    }
     let wait = locked(limiter).backoff.delay(replica.group(), Instant::now());
     let backoff_elapsed = replica.time_as_leader().is_some_and(|led| led >= wait);
     (preferred != replica.id() && backoff_elapsed && can_lead(shared, image, partition, status, preferred))
@@ -128,8 +134,10 @@ fn can_lead(
     let Some(target) = partition.replica(id) else { return false };
     let peers = shared.groups.peers();
     let alive = peers.liveness(target.broker) == PeerLiveness::Alive;
-    // A broker that rejects records would immediately transfer leadership again.
-    let rejects_records = peers.hello(target.broker).is_some_and(|hello| hello.rejects_writes);
+    // A broker that rejects records or cannot read would immediately transfer leadership again.
+    let rejects_records = peers
+        .hello(target.broker)
+        .is_some_and(|hello| hello.rejects_writes || hello.disk_status == DiskStatus::Unreadable);
     let eligible = image.broker(target.broker).is_some_and(|broker| broker.is_eligible());
     let is_voter = status.members.iter().any(|member| member.replica == id && member.is_voter);
     let matched = status.matched.get(&id).copied().flatten();

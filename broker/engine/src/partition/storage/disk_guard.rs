@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use disk::{BlockingIoRunner, Disk, DiskError, FilesystemSpace, FreeSpaceReserve, locked};
 
+use super::disk_health::DiskHealth;
 use crate::runtime::{TaskScope, open_files_max};
 
 /// Interval between queries of the free space. In between, applied bytes are subtracted.
@@ -114,6 +115,7 @@ pub struct DiskGuard(Arc<DiskGuardState>);
 
 #[derive(Debug, Default)]
 struct DiskGuardState {
+    health: DiskHealth,
     space_state: AtomicU8,
     watched: OnceLock<(WatchedVolume, FreeSpaceThresholds)>,
     /// Free space at the last query, minus what was applied since; `None` before the first query.
@@ -198,6 +200,12 @@ impl DiskGuard {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Returns the record of hung writes and failed reads.
+    #[must_use]
+    pub fn health(&self) -> &DiskHealth {
+        &self.0.health
     }
 
     /// Returns the current disk space state.

@@ -336,6 +336,7 @@ async fn flush_replica(
     if !shared.is_open(&replica) {
         return Ok(None);
     }
+    let _pending = shared.disk_guard.health().begin_flush();
     let result = shared.env.io.run(move || sync_and_write_state(&log)).await;
     shared.tasks.failures().record_slow(
         "flushing",

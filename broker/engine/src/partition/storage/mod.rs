@@ -3,6 +3,8 @@
 pub(crate) mod compaction_scheduler;
 pub(crate) mod compaction_state;
 pub(crate) mod disk_guard;
+pub(crate) mod disk_health;
+pub(crate) mod disk_watchdog;
 pub(crate) mod flush;
 pub(crate) mod log_config;
 pub(crate) mod manifest;

@@ -103,6 +103,7 @@ fn local_identity(node: &NodeIdentity, addr: String, feature_level: u32) -> Loca
         incarnations: node.starts.clone(),
         low_on_disk: false,
         rejects_writes: false,
+        disk_status: crate::raft::DiskStatus::Normal,
         recovery_epoch: node.recovery_epoch,
     }
 }

@@ -16,6 +16,7 @@ mod stale_data_dir;
 mod stale_read_index_responses;
 mod tiered_retention;
 mod transaction_model_check;
+mod unreadable_disk;
 mod uploads;
 mod write_mode;
 

@@ -53,7 +53,7 @@ pub enum PeerLiveness {
     Alive,
     /// The peer has been silent for at least half of the failure timeout, or has not been in contact yet.
     Suspect,
-    /// The peer has been silent for the whole failure timeout, or its process has exited.
+    /// The peer has been silent for the whole failure timeout, its process has exited, or its disk hangs.
     Dead,
 }
 
@@ -337,7 +337,7 @@ impl FailureDetector {
 
     /// Returns the liveness of a broker. Unknown brokers are reported as dead.
     pub(crate) fn liveness(&self, broker: BrokerId) -> PeerLiveness {
-        locked(&self.peers).get(&broker).map_or(PeerLiveness::Dead, |peer| peer.liveness)
+        locked(&self.peers).get(&broker).map_or(PeerLiveness::Dead, TrackedPeer::reported_liveness)
     }
 
     /// Returns the health of all peers.
@@ -437,9 +437,15 @@ impl TrackedPeer {
         self.session += 1;
     }
 
+    /// A peer that has withdrawn counts as dead, but keeps its sessions, over which it announces its return.
+    fn reported_liveness(&self) -> PeerLiveness {
+        let is_withdrawn = self.hello.as_ref().is_some_and(|hello| hello.disk_status.is_withdrawn());
+        if is_withdrawn { PeerLiveness::Dead } else { self.liveness }
+    }
+
     fn health(&self, now: Instant) -> PeerHealth {
         PeerHealth {
-            liveness: self.liveness,
+            liveness: self.reported_liveness(),
             hello: self.hello.clone(),
             connected: self.open_links > 0,
             silence: now.saturating_duration_since(self.last_contact),

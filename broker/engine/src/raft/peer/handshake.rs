@@ -6,6 +6,7 @@ use uuid::Uuid;
 use wire::ids::{BrokerId, ReplicaId};
 
 use super::advertised_listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
+use crate::raft::peer::disk_status::DiskStatus;
 
 /// The identity and state that a broker advertises to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +38,8 @@ pub struct LocalIdentity {
     /// The broker rejects writes because it is out of disk space or file descriptors, so other replicas
     /// should lead.
     pub rejects_writes: bool,
+    /// Whether the disk is slow, hangs or cannot be read.
+    pub disk_status: DiskStatus,
     /// The cluster's recovery epoch, as known to this broker.
     pub recovery_epoch: RecoveryEpoch,
 }
@@ -68,6 +71,7 @@ pub struct LocalIdentity {
 /// |      … |     8 | last LSN that the sender's WAL recovery found; a broker below level 14 omits this and the next fields |
 /// |      … |     8 | version of the sender's identity                  |
 /// |      … |    32 | the receiver's last announced WAL end: directory ID, process ID, LSN; omitted if unknown |
+/// |      … |     1 | the disk status; omitted if it is normal          |
 ///
 /// Integers are little-endian. A string is at most 1024 bytes long.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -188,6 +192,9 @@ impl Hello {
                 out.put_u64_le(end.process_id);
                 out.put_u64_le(end.lsn);
             }
+            if self.disk_status != DiskStatus::Normal {
+                out.put_u8(self.disk_status as u8);
+            }
         }
         out.freeze()
     }
@@ -236,6 +243,7 @@ impl Hello {
             incarnations: StartHistory::default(),
             low_on_disk: false,
             rejects_writes: false,
+            disk_status: DiskStatus::Normal,
             recovery_epoch: RecoveryEpoch::default(),
         };
         let receiver_incarnation =
@@ -243,6 +251,7 @@ impl Hello {
         let recovered_lsn = bytes.try_get_u64_le().ok();
         let identity_version = bytes.try_get_u64_le().unwrap_or(0);
         let receiver_wal_end = get_wal_end(&mut bytes);
+        identity.disk_status = DiskStatus::from_code(bytes.try_get_u8().unwrap_or(0));
         Ok(Self {
             identity,
             identity_version,
@@ -340,6 +349,7 @@ pub(crate) mod tests {
             incarnations: StartHistory::new(7, [0xa, 0xb]).unwrap(),
             low_on_disk: true,
             rejects_writes: true,
+            disk_status: super::DiskStatus::Normal,
             recovery_epoch: RecoveryEpoch { number: 2, token: 0xd },
         };
         let start = BrokerStart { number: 2, token: 0xc };
@@ -387,7 +397,15 @@ pub(crate) mod tests {
         ]
         .concat();
         assert_eq!(with_wal_ends.encode(), golden);
-        assert_eq!(Hello::decode(&golden), Ok(with_wal_ends));
+        assert_eq!(Hello::decode(&golden), Ok(with_wal_ends.clone()));
+
+        for receiver_wal_end in [None, Some(end)] {
+            let mut hung = Hello { receiver_wal_end, ..with_wal_ends.clone() };
+            let golden = [&hung.encode()[..], &[3]].concat();
+            hung.identity.disk_status = super::DiskStatus::Hung;
+            assert_eq!(hung.encode(), golden);
+            assert_eq!(Hello::decode(&golden), Ok(hung));
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod acceptor;
 pub(crate) mod advertised_listeners;
+pub(crate) mod disk_status;
 pub(crate) mod failure_detector;
 pub(crate) mod handshake;
 pub(crate) mod incarnation_check;
@@ -25,6 +26,7 @@ use super::clock::persisted_time;
 use super::error::PeerRpcError;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
+use crate::raft::peer::disk_status::DiskStatus;
 use failure_detector::{PeerHealth, PeerLiveness};
 use handshake::Hello;
 use incarnation_check::KnownIncarnations;
@@ -188,6 +190,15 @@ impl Peers {
             0,
             persisted_time::persist_periodically(time, self.0.env.clone(), root, tasks.token()),
         );
+    }
+
+    /// Returns the disk status that a broker, which may be this one, has announced.
+    #[must_use]
+    pub fn disk_status(&self, broker: BrokerId) -> DiskStatus {
+        if broker == self.0.local_id() {
+            return self.0.local_disk_status();
+        }
+        self.hello(broker).map(|hello| hello.disk_status).unwrap_or_default()
     }
 
     /// Returns the latest handshake message of a broker.

@@ -22,6 +22,7 @@ use super::incarnation_check::{KnownIncarnations, OldCopyEvidence, OutdatedDataD
 use super::wal_witness::WalWitness;
 use crate::raft::clock::cluster_time::{CLOCK_PAYLOAD_BYTES, ClusterTime};
 use crate::raft::log_conflicts::LogConflicts;
+use crate::raft::peer::disk_status::DiskStatus;
 use crate::runtime::{Env, TaskScope};
 use rejected_peers::RejectedPeers;
 
@@ -169,6 +170,10 @@ impl SharedPeerContext {
             recovered_lsn,
             receiver_wal_end,
         }
+    }
+
+    pub(crate) fn local_disk_status(&self) -> DiskStatus {
+        self.identity.borrow().disk_status
     }
 
     fn versioned_identity(&self) -> (LocalIdentity, u64) {

@@ -57,6 +57,7 @@ pub(super) fn identity(id: u32, peer: &str) -> LocalIdentity {
         incarnations: raft_store::StartHistory::default(),
         low_on_disk: false,
         rejects_writes: false,
+        disk_status: crate::raft::DiskStatus::Normal,
         recovery_epoch: raft_store::RecoveryEpoch::default(),
     }
 }

@@ -29,6 +29,7 @@ use super::raft_message_codec::{
     AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer, TransferLeaderRequestBody,
     VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
+use crate::raft::peer::disk_status::DiskStatus;
 use crate::raft::peer::handshake::Hello;
 use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReservation};
 
@@ -248,11 +249,20 @@ impl InboundSession {
         });
     }
 
+    /// Rejects Raft requests while the disk hangs, because they would accumulate until no RPC is served either.
+    fn check_disk(&self) -> Result<(), String> {
+        if self.links.local_disk_status() == DiskStatus::Hung {
+            return Err("the broker's disk hangs".to_owned());
+        }
+        Ok(())
+    }
+
     async fn handle_request(self: &Arc<Self>, frame: Frame) -> Result<Bytes, String> {
         let (kind, group, pre_vote) = (frame.kind, frame.group, frame.has_flag(PRE_VOTE));
         if kind == FrameKind::Call {
             return self.links.handle_rpc(group, &self.peer, frame.into_body()).await;
         }
+        self.check_disk()?;
         let running = self
             .links
             .groups
@@ -401,6 +411,7 @@ impl AppendDispatcher {
     /// space within `WAL_SPACE_TIMEOUT`. The wait is bounded because all groups of a peer share one queue,
     /// and the request that frees space may be queued behind this one.
     async fn reserve_space(&mut self, queued: &QueuedAppend) -> Result<Option<WalReservation>, String> {
+        self.session.check_disk()?;
         let bytes = queued.append.payload_bytes();
         // Metadata entries need no reservation: they are small, and may be the entries that free space.
         if bytes == 0 || queued.group == RaftGroupId::METADATA.0 {

@@ -56,6 +56,11 @@ pub(crate) struct FactsPartitionSelection {
 impl Api {
     pub(crate) async fn local_facts(&self, selection: &FactsPartitionSelection) -> Facts {
         let mut facts = Facts::empty_at(self.access.now_ms());
+        if self.access.deps().partitions.disk_guard().health().hung_for().is_some() {
+            // Each request would leave another thread waiting for the disk.
+            facts.brokers.entry(self.access.broker_id.0).or_default().facts_missing = true;
+            return facts;
+        }
         let key_check = OptionFuture::from(
             self.encryption.as_ref().map(|disk| disk.check_key_source(KEY_SOURCE_TIMEOUT)),
         );

@@ -190,7 +190,7 @@ impl Api {
             ("metadata", self.metadata_health()),
             ("peers", self.peers_health()),
             ("clock", self.clock_health()),
-            ("disk", disk_health(parts, &storage)),
+            ("disk", disk_health(parts, &storage).report(self.failing_disk())),
             ("background_tasks", self.background_tasks_health()),
         ]);
         let timestamp_ms = parts.env.clock.now_ms();
@@ -229,6 +229,7 @@ impl Api {
     /// # Errors
     /// A human-readable reason why the broker is not ready.
     pub fn readiness(&self) -> Result<(), String> {
+        self.access.check_not_withdrawn().map_err(|error| error.message)?;
         self.check_serving()?;
         if self.access.is_leaving() {
             return Err("the broker is about to stop".to_owned());
@@ -352,6 +353,31 @@ impl Api {
     fn replica_limit_warning(&self) -> Option<String> {
         let (hosted, limit) = self.replicas_near_limit()?;
         Some(format!("the broker hosts {hosted} replicas, and the limit is {limit} (limits.replicas)"))
+    }
+
+    fn failing_disk(&self) -> Option<HealthCondition> {
+        let disk = self.access.deps().partitions.disk_guard().health();
+        let is_withdrawn = self.access.check_not_withdrawn().is_err();
+        let failing = |message: &str| HealthCondition::unhealthy(Code::DiskFailing, message);
+        match disk.hung_for().map(|pending| pending.as_secs()) {
+            Some(seconds) => {
+                let effect = if is_withdrawn {
+                    "the broker has given up its leaderships"
+                } else {
+                    "too few brokers can take over"
+                };
+                Some(failing(&format!(
+                    "the disk hangs: a write or fsync has been pending for {seconds}s, and {effect}"
+                )))
+            }
+            None if is_withdrawn => {
+                Some(failing("the disk hung, and the broker returns once it stays responsive"))
+            }
+            None => Some(
+                failing("reads from the disk keep failing in several replicas")
+                    .with_error(&disk.read_error()?),
+            ),
+        }
     }
 
     fn background_tasks_health(&self) -> ComponentHealth {
@@ -565,7 +591,11 @@ impl Api {
             })
             .report_if(!dead.is_empty(), || {
                 let image = self.access.deps().metadata.image();
-                let has_member = dead.iter().any(|id| image.broker(BrokerId(*id)).is_some());
+                // A broker that has withdrawn reports the reason itself.
+                let has_member = dead
+                    .iter()
+                    .map(|id| BrokerId(*id))
+                    .any(|id| image.broker(id).is_some() && !peers.disk_status(id).is_withdrawn());
                 HealthCondition::degraded(Code::PeerConnection, format!("brokers {dead:?} are down"))
                     .with_scope(if has_member { Peers } else { Local })
             })

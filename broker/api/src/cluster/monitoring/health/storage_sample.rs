@@ -31,6 +31,9 @@ pub(crate) struct StorageSampler {
 impl Api {
     /// Takes a new sample. Returns false if the previous one is still the latest after `timeout`.
     pub(super) async fn sample_storage(&self, timeout: Duration) -> bool {
+        if self.access.deps().partitions.disk_guard().health().hung_for().is_some() {
+            return false;
+        }
         let sample = async {
             let (guard, api) = (self.storage_sampler.in_flight.clone().lock_owned().await, self.clone());
             let job = move || {

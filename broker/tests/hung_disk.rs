@@ -1,0 +1,128 @@
+//! Tests a cluster in which the disk I/O of some brokers does not return.
+
+use std::sync::{Arc, Mutex};
+
+use broker::frontends::frontends;
+use disk::faulty::FaultyDisk;
+use disk::{BlockingExecutor, BlockingIoRunner, locked};
+use engine::runtime::{Clock, TcpNet};
+use futures::future::join_all;
+use serde_json::json;
+
+use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
+use crate::log_gaps::run_cli;
+use crate::support::rest::{get, http, send};
+use crate::support::{self, TestBroker, poll_until};
+
+type DiskJob = Box<dyn FnOnce() + Send>;
+
+/// Runs a broker's disk jobs, or holds them back.
+struct HangingDevice {
+    runtime: tokio::runtime::Handle,
+    held: Mutex<Option<Vec<DiskJob>>>,
+}
+
+impl BlockingExecutor for HangingDevice {
+    fn submit(&self, job: DiskJob) {
+        match &mut *locked(&self.held) {
+            Some(held) => held.push(job),
+            None => drop(self.runtime.spawn_blocking(job)),
+        }
+    }
+}
+
+impl HangingDevice {
+    fn set_hanging(&self, is_hanging: bool) {
+        let held = std::mem::replace(&mut *locked(&self.held), is_hanging.then(Vec::new));
+        held.into_iter().flatten().for_each(|job| self.submit(job));
+    }
+}
+
+/// Starts three brokers, each of which leads one partition of the topic `t`.
+async fn start_cluster() -> (Vec<TestBroker>, Vec<Arc<HangingDevice>>) {
+    let peers = local_cluster::supervise::free_addresses(3).unwrap();
+    let start = async |(id, peer)| {
+        let mut config = support::config();
+        (config.node.id, config.peer.addr, config.peer.dead_ms) = (id, peer, 60_000);
+        config.cluster.seeds = peers.iter().map(ToString::to_string).collect();
+        config.cluster.bootstrap_expect = Some(3);
+        let device =
+            Arc::new(HangingDevice { runtime: tokio::runtime::Handle::current(), held: Mutex::default() });
+        let mut env =
+            support::environment(Arc::new(FaultyDisk::without_crashes()), Clock::system(), Arc::new(TcpNet));
+        env.io = BlockingIoRunner::new(device.clone());
+        (Box::pin(support::start_in(frontends(&config), config, env)).await.unwrap(), device)
+    };
+    let (brokers, devices): (Vec<_>, _) =
+        join_all((1..).zip(peers.clone()).map(start)).await.into_iter().unzip();
+    wait_until_healthy(&brokers[0]).await;
+    let topic = json!({ "name": "t", "partitions": 3, "replication_factor": 3 });
+    assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
+    wait_until_balanced(&brokers).await;
+    (brokers, devices)
+}
+
+async fn wait_until_balanced(brokers: &[TestBroker]) {
+    for (index, broker) in brokers.iter().enumerate() {
+        wait_for(broker, "/api/v1/cluster", |body| body["brokers"][index]["leaders"] == 1).await;
+        wait_until_healthy(broker).await;
+    }
+}
+
+async fn produce(broker: &TestBroker, partition: u32, acks: &str) {
+    let record = json!({ "topic": "t", "partition": partition, "value": "v", "acks": acks });
+    poll_until(
+        async || send(http(broker), "POST /api/v1/messages", record.clone()).await,
+        |(status, _)| *status < 300,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn controller_with_a_hung_disk_gives_up_its_leaderships_until_the_disk_recovers() {
+    let (brokers, devices) = start_cluster().await;
+    let id = get(http(&brokers[0]), "/api/v1/cluster").await.1["controller_id"].as_u64().unwrap();
+    let index = usize::try_from(id - 1).unwrap();
+    let (hung, other) = (&brokers[index], &brokers[(index + 1) % 3]);
+    devices[index].set_hanging(true);
+    produce(other, 0, "all").await;
+
+    wait_for_condition(hung, other, "disk-failing", "has given up its leaderships").await;
+    wait_for(other, "/api/v1/cluster", |body| {
+        body["health"] == "degraded"
+            && body["controller_id"] != id
+            && body["brokers"][index]["leaders"] == 0
+            && body["under_replicated"] == json!(["t/0", "t/1", "t/2"])
+    })
+    .await;
+    for path in ["/health", "/health/ready", "/api/v1/topics/t"] {
+        assert_eq!(hung.get(path).await.0, 503, "{path}");
+    }
+    for partition in 0..3 {
+        produce(other, partition, "all").await;
+    }
+
+    devices[index].set_hanging(false);
+    wait_until_balanced(&brokers).await;
+    let consumed = run_cli(hung, "consume t --from earliest --no-follow -o value").await;
+    assert_eq!(String::from_utf8_lossy(&consumed.stdout), "v\n".repeat(4));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_leadership_moves_if_all_disks_hang() {
+    let (brokers, devices) = start_cluster().await;
+    let epochs = async || {
+        let topic = get(http(&brokers[0]), "/api/v1/topics/t").await.1;
+        [0, 1, 2].map(|index| topic["partitions"][index]["leader_epoch"].as_u64().unwrap())
+    };
+    let before = epochs().await;
+    devices.iter().for_each(|device| device.set_hanging(true));
+    produce(&brokers[0], 0, "none").await;
+    for broker in &brokers {
+        wait_for_condition(broker, broker, "disk-failing", "too few brokers can take over").await;
+    }
+    assert_eq!(get(http(&brokers[0]), "/api/v1/cluster/health").await.1["health"], "unhealthy");
+    devices.iter().for_each(|device| device.set_hanging(false));
+    wait_until_balanced(&brokers).await;
+    assert_eq!(epochs().await, before);
+}
