@@ -19,6 +19,8 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "health",
     "readiness",
     "check_joined",
+    "check_not_withdrawn",
+    "task_failures",
     "startup",
     "stale_for",
     "require_current_metadata",

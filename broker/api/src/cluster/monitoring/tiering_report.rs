@@ -8,7 +8,7 @@ use diagnostics::TieringProblem;
 use engine::partition::{RemoteStorageStatus, Replica, UploadStatus};
 use engine::raft::ClockUncertainty;
 
-use crate::Api;
+use crate::ApiDependencies;
 use crate::metrics::RemoteStorageMetrics;
 
 /// Uploads count as stalled once they have failed for this long. Single failures are normal for S3.
@@ -27,10 +27,9 @@ pub(super) struct TieringReport {
     pub(super) problems: BTreeMap<String, TieringProblem>,
 }
 
-impl Api {
+impl TieringReport {
     /// Returns `None` if neither this broker nor the cluster has remote storage.
-    pub(super) fn tiering_report(&self) -> Option<TieringReport> {
-        let deps = self.access.deps();
+    pub(super) fn collect(deps: &ApiDependencies) -> Option<Self> {
         let (remote, image) = (deps.partitions.remote_storage(), deps.metadata.image());
         if !remote.is_configured() && image.remote_location_in_use().is_none() {
             return None;
@@ -40,7 +39,7 @@ impl Api {
             cache_bytes: remote.cached_bytes(),
             ..TieringReport::default()
         };
-        let blocker = self.upload_blocker();
+        let blocker = Self::upload_blocker(deps);
         for topic in image.live_topics().filter(|topic| topic.is_tiered()) {
             for partition in &topic.partitions {
                 let Some(replica) = deps.partitions.get(topic.id, partition.index) else { continue };
@@ -63,8 +62,7 @@ impl Api {
     }
 
     /// Returns why this broker does not attempt uploads, if it does not.
-    fn upload_blocker(&self) -> Option<String> {
-        let deps = self.access.deps();
+    fn upload_blocker(deps: &ApiDependencies) -> Option<String> {
         if deps.partitions.remote_storage().config.read_only {
             return Some("remote_storage.read_only is set".to_owned());
         }

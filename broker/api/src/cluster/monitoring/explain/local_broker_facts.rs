@@ -17,6 +17,7 @@ use wire::ids::{BrokerId, Offset, RaftGroupId, TopicPartition};
 use wire::record::decode_records;
 
 use crate::Api;
+use crate::cluster::monitoring::tiering_report::TieringReport;
 use crate::routing::{describe_brokers, replica_lookup};
 
 /// Number of busiest partitions that are reported in addition to the requested ones.
@@ -70,7 +71,7 @@ impl Api {
             Ok(problem) => broker.key_source_problem = problem.flatten(),
             Err(error) => facts.unknown.push(format!("broker {}: {}", self.access.broker_id, error.message)),
         }
-        if let Some(tiering) = self.tiering_report() {
+        if let Some(tiering) = TieringReport::collect(self.access.deps()) {
             broker.remote_storage_problem = tiering.storage.problem;
             broker.quarantined_remote_partitions = tiering.storage.quarantined_partitions;
             broker.shares_remote_storage = tiering.storage.is_shared;

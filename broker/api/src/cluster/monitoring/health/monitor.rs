@@ -1,6 +1,9 @@
 //! Periodically snapshots the counters and runs the health checks, so that `/health` can report recent rates
 //! and status changes.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use engine::runtime::TaskScope;
 
 use crate::Api;
@@ -8,6 +11,7 @@ use crate::cluster::monitoring::health::component_status::ComponentHealth;
 use crate::cluster::monitoring::health::last_minute_checks::{
     CacheUsage, HealthCounters, LastMinuteCounterDeltas, SNAPSHOT_INTERVAL,
 };
+use crate::cluster::monitoring::health::storage_sample::StorageSample;
 
 impl Api {
     /// Spawns the task that snapshots the counters and runs the health checks every few seconds, until
@@ -24,6 +28,22 @@ impl Api {
                 drop(api.health().await);
             }
         });
+    }
+
+    /// Takes a new [`StorageSample`]. Returns false if the previous one is still the latest after `timeout`.
+    pub(super) async fn sample_storage(&self, timeout: Duration) -> bool {
+        if self.access.deps().partitions.disk_guard().health().hung_for().is_some() {
+            return false;
+        }
+        let sample = async {
+            let (guard, api) = (self.storage_sampler.in_flight.clone().lock_owned().await, self.clone());
+            let job = move || {
+                api.storage_sampler.latest.store(Arc::new(StorageSample::read(api.access.deps())));
+                drop(guard);
+            };
+            self.access.deps().env.io.run(job).await;
+        };
+        tokio::time::timeout(timeout, sample).await.is_ok()
     }
 
     pub(super) fn recent_counts(&self) -> LastMinuteCounterDeltas {
