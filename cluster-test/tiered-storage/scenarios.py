@@ -307,6 +307,21 @@ def encryption() -> None:
             topic.check_kafka()
 
 
+def lost_cluster() -> None:
+    """Restore a topic with transactions from the bucket into a new cluster."""
+    with tiered_cluster(1) as lost:
+        topic = TieredTopic(lost)
+        topic.write(SMALL_BATCHES, "abort")
+        topic.write(SMALL_BATCHES, "commit")
+        topic.write(LARGE_BATCH + SMALL_BATCHES)
+        topic.move_to_remote_storage()
+        lost.kill(1)
+        with tiered_cluster(1) as topic.cluster:
+            url = f"s3://{bucket.NAME}/{lost.prefix}"
+            topic.cluster.cli("backup", "restore-tiered", "--from", url, "--endpoint", bucket.ENDPOINT)
+            compare(drain(topic.consumer(isolation="read_uncommitted")), topic.committed)
+
+
 def plaintext_objects(prefix: str) -> list[str]:
     """Return the keys of the objects that contain the marker."""
     return [key for key in bucket.list_objects(prefix) if MARKER.encode() in bucket.send("GET", key)]
@@ -322,6 +337,7 @@ def main() -> None:
         damaged_object,
         topic_deletion,
         encryption,
+        lost_cluster,
     ]
     scenarios = {function.__name__.replace("_", "-"): function for function in functions}
     if unknown := sys.argv[1:] - scenarios.keys():

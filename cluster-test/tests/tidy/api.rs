@@ -73,6 +73,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "spawn_load_collector",
     "enable_write_coalescing",
     "spawn_compaction_driver",
+    "spawn_remote_description_writer",
     "spawn_remote_url_updater",
     "mark_not_ready",
     "is_open_in_partition",

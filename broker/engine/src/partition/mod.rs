@@ -56,11 +56,11 @@ pub use produce::batch_checksums::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_
 pub use produce::batch_result::{BatchOutcome, EntryApplyReply, is_sequence_conflict};
 pub use produce::produce_types::{Acks, KeyCondition, KeyWrite, PartitionProduceRequest, ProduceReceipt};
 pub use remote::connection::{RemoteAccess, RemoteStorage, RemoteStorageStatus};
+pub use remote::damage::{RemoteDamage, RemoteVerification};
 pub use remote::quarantine::RemoteSegmentId;
 pub use remote::read_failure::RemoteReadFailure;
 pub use remote::reads::slow_download_error;
 pub use remote::upload_status::UploadStatus;
-pub use remote::verification::{RemoteDamage, RemoteVerification};
 pub use remote_log::PendingDownload;
 pub use remote_log::RemoteTopicDescription;
 pub use replica::{Replica, WriteLatencyTotals};

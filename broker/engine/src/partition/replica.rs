@@ -18,9 +18,9 @@ use super::produce::produce_types::{Acks, PartitionProduceRequest, ProduceReceip
 use super::produce::request_queue::{
     KeyGuard, ProduceChunkHandle, ProduceQueue, WrittenBatchPosition, outcome_unknown, timeout_error,
 };
+use super::remote::damage::DamagedRemoteSegments;
 use super::remote::read_failure::RemoteReadFailure;
 use super::remote::upload_status::UploadStallTracker;
-use super::remote::verification::DamagedRemoteSegments;
 use super::replication_health::PartitionHealth;
 use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
 use crate::metadata::mirror::TopicRole;

@@ -13,7 +13,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 
-use super::{RestoreFinding, TieredRestoreOptions};
+use super::options::{RestoreFinding, TieredRestoreOptions};
 use crate::cluster_clients::ClusterClients;
 use crate::store::to_api_error;
 

@@ -19,6 +19,7 @@ use wire::pb;
 use wire::place::time_text;
 
 use self::args::{BackupCommand, BackupCreateArgs, BackupRestoreArgs, StoreAccessArgs};
+use self::output_format::DRY_RUN_NOTE;
 use self::progress_bar::with_progress_bar;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
@@ -32,7 +33,6 @@ use crate::value_syntax::{format_size, pluralize};
 const KEYS_VARIABLE: &str = "ALTAIR_BACKUP_KEYS";
 const UNENCRYPTED_USERS_WARNING: &str = "this backup stores password hashes unencrypted, which exposes them to \
     offline guessing; use --keys-file with a new backup name";
-const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to apply";
 
 pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Result<(), CommandFailure> {
     let kind = match &command {
@@ -51,7 +51,7 @@ pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Res
             verify(context, &name, from, access, !no_progress).await
         }
         BackupCommand::Restore(args) => restore(context, args).await,
-        BackupCommand::RestoreTiered(args) => tiered_restore::run(context, args).await,
+        BackupCommand::RestoreTiered(args) => tiered_restore::run(context, connect(context)?, args).await,
     }
 }
 

@@ -4,6 +4,8 @@ use backup::{BackupSummary, BadBackupFile, RunManifest, TopicBackup};
 
 use crate::output::kind;
 
+pub(super) const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to apply";
+
 kind! {
     pub(super) TOPICS = "topics" [
         name "TOPIC", partition_count "PARTITIONS" Number, records "RECORDS" Count, size_bytes "SIZE" Size,

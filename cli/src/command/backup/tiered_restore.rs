@@ -2,13 +2,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use backup::{CopyProgress, RestoreFinding, RestoredTieredTopic, StoreOptions, TieredRestoreOptions};
+use backup::{
+    ClusterClients, CopyProgress, RestoreFinding, RestoredTieredTopic, StoreOptions, TieredRestoreOptions,
+};
 use encryption::KeySource;
 use wire::error_code::ErrorCode;
 
 use super::args::TieredRestoreArgs;
+use super::output_format::DRY_RUN_NOTE;
 use super::progress_bar::with_progress_bar;
-use super::{DRY_RUN_NOTE, connect};
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, kind};
@@ -31,10 +33,14 @@ kind! {
         = restored.source.partitions.iter().map(|partition| partition.end).collect::<Vec<_>>();
 }
 
-pub(super) async fn run(context: &CommandContext, args: TieredRestoreArgs) -> Result<(), CommandFailure> {
+pub(super) async fn run(
+    context: &CommandContext,
+    cluster: ClusterClients,
+    args: TieredRestoreArgs,
+) -> Result<(), CommandFailure> {
     // A mount that disappears must be an error, and not look like missing objects.
     let store_options = StoreOptions { creates_root: false, ..StoreOptions::for_backups(context.timeout()) };
-    let (cluster, store) = (connect(context)?, args.from.open(args.endpoint.as_deref(), store_options)?);
+    let store = args.from.open(args.endpoint.as_deref(), store_options)?;
     let root_keys = args.keys_file.map(|file| KeySource::File(file).load()).transpose();
     let options = TieredRestoreOptions {
         source_cluster: args.source_cluster,

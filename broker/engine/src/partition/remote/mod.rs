@@ -2,6 +2,7 @@
 
 mod cleanup;
 pub(crate) mod connection;
+pub(crate) mod damage;
 mod deletion_guard;
 mod descriptions;
 mod leader_context;
@@ -15,4 +16,4 @@ mod repair;
 mod unknown_segments;
 mod upload;
 pub(crate) mod upload_status;
-pub(crate) mod verification;
+mod verification;

@@ -16,8 +16,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
 use super::connection::RemoteAccess;
+use super::damage::RemoteDamage;
 use super::read_failure::RemoteReadFailure;
-use super::verification::RemoteDamage;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::RETRY_AFTER_MS;
 

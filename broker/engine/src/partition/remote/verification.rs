@@ -18,6 +18,7 @@ use wire::api_error::ApiError;
 use wire::ids::Offset;
 
 use super::connection::{RemoteAccess, RemoteStorage, unavailable};
+use super::damage::{RemoteDamage, RemoteVerification};
 use super::leader_context::{PROPOSE_TIMEOUT, TieredLeaderContext};
 use super::unknown_segments::CONFIRMING_DOWNLOADS;
 use crate::partition::replica::Replica;
@@ -30,29 +31,6 @@ const MAX_OBJECTS_PER_LISTING: u64 = 20_000;
 const MAX_RECHECK_PROBES: u32 = 64;
 /// The same after a failure, which the health checks report until the next attempt.
 const MAX_RETRY_PROBES: u32 = 4;
-
-/// The result of verifying a partition's remote segments.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RemoteVerification {
-    /// Number of bytes downloaded.
-    pub bytes_read: u64,
-    /// One entry per damaged object, oldest segment first.
-    pub damaged: Vec<RemoteDamage>,
-}
-
-/// A missing or corrupt object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RemoteDamage {
-    /// The offsets that need the object.
-    pub offsets: Range<Offset>,
-    /// The object and its problem. It names neither the bucket nor the prefix.
-    pub reason: String,
-    /// True if the leader has stored the object again.
-    pub is_repaired: bool,
-}
-
-/// The unrepaired damage that a replica knows of.
-pub(crate) type DamagedRemoteSegments = BTreeMap<SegmentName, Vec<RemoteDamage>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum VerificationScope {
