@@ -17,6 +17,7 @@ const PUBLIC_PROTOS: &[&str] = &[
     "altair/v1/provisioning.proto",
     "altair/v1/queue.proto",
     "altair/v1/schema.proto",
+    "altair/v1/scrub.proto",
     "altair/v1/security.proto",
     "altair/v1/backup.proto",
     "altair/v1/transaction.proto",

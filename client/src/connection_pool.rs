@@ -27,6 +27,7 @@ use wire::pb::mirrors_client::MirrorsClient;
 use wire::pb::provisioning_client::ProvisioningClient;
 use wire::pb::queues_client::QueuesClient;
 use wire::pb::schemas_client::SchemasClient;
+use wire::pb::scrubs_client::ScrubsClient;
 use wire::pb::security_client::SecurityClient;
 use wire::pb::transactions_client::TransactionsClient;
 
@@ -112,6 +113,7 @@ clients! {
     mirrors: MirrorsClient;
     mirror_replication: MirrorReplicationClient;
     provisioning: ProvisioningClient;
+    scrubs: ScrubsClient;
     queues: QueuesClient;
     schemas: SchemasClient;
     backup: BackupClient;

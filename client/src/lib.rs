@@ -190,6 +190,12 @@ impl Client {
         admin::ProvisioningAdmin::new(Arc::clone(&self.core))
     }
 
+    /// Returns the admin operations that verify and repair the stored data.
+    #[must_use]
+    pub fn scrubs(&self) -> admin::ScrubAdmin {
+        admin::ScrubAdmin::new(Arc::clone(&self.core))
+    }
+
     /// Returns a handle for managing users, API tokens and ACLs.
     pub fn security(&self) -> SecurityAdmin {
         SecurityAdmin::new(Arc::clone(&self.core))

@@ -8,6 +8,7 @@
 //!   converting                             empty marker: the directory is the incomplete copy of a conversion
 //!   founding                               bootstrap (Paxos) promises; removed once the broker has a cluster
 //!   last-time                              the last time at which the broker trusted its clock
+//!   scrub-progress                         the position of the background scrub, and its results
 //!   audit-trail                            audit entries that could not be written before shutdown
 //!   wal/<file_seq, 20 digits>.wal          the shared write-ahead log
 //!   wal/recycle-<number, 6 digits>.wal     spare WAL files, either zeroed or recycled
@@ -203,6 +204,12 @@ pub fn last_time_file(root: &Path) -> PathBuf {
 #[must_use]
 pub fn audit_spool_file(root: &Path) -> PathBuf {
     root.join("audit-trail")
+}
+
+/// Returns the path of the file that stores the progress of the background scrub.
+#[must_use]
+pub fn scrub_progress_file(root: &Path) -> PathBuf {
+    root.join("scrub-progress")
 }
 
 /// Returns the path of the lock file that a running broker holds.

@@ -155,6 +155,12 @@ section! {
         /// Percentage of free disk space below which produce requests are rejected. The smaller of this value
         /// and `storage.reject_free_bytes` applies.
         pub reject_free_percent: u32 as U32Setting [AllowedRange::Between(0, 50)] = 5;
+        /// How often the [background scrub](scrub.md) verifies each replica and the broker's own files. `none`
+        /// turns it off.
+        pub scrub_interval_ms: Option<u64> as OptionalMillis [AllowedRange::AtLeast(SECOND)] = Some(7 * DAY);
+        /// Highest read rate of the background scrub, in bytes per second. The scrub reads more slowly if it can
+        /// still finish within half of its interval.
+        pub scrub_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
     }
 }
 

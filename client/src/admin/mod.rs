@@ -33,6 +33,7 @@ mod queues;
 mod response_conversion;
 mod rpc_macro;
 mod schemas;
+mod scrubs;
 mod security;
 mod topic_request_trait;
 mod topic_types;
@@ -48,6 +49,7 @@ pub use self::mirrors::MirrorAdmin;
 pub use self::provisioning::ProvisioningAdmin;
 pub use self::queues::{NewQueue, QueueAdmin};
 pub use self::schemas::{SchemaRegistry, references_first};
+pub use self::scrubs::ScrubAdmin;
 pub use self::security::SecurityAdmin;
 pub use self::topic_request_trait::Request;
 pub use self::topic_types::{

@@ -89,6 +89,11 @@ impl EndMarkerWriter {
         }
         let writer = Self { file };
         writer.write_slot(SYNCED_END_OFFSET, &[end.file, end.file_len, end.lsn])?;
+        // From here on, an invalid slot is damage and not the result of a power failure.
+        writer.write_end(end)?;
+        if !matches!(read_slot::<COMMIT_HINT_FIELDS>(&*writer.file, COMMIT_HINTS_OFFSET), Ok(Some(_))) {
+            writer.write_commit_hints(&[])?;
+        }
         writer.file.sync_data()?;
         Ok(writer)
     }
@@ -114,6 +119,14 @@ impl EndMarkerWriter {
         let payload: Vec<[u8; 8]> = fields.iter().map(|field| field.to_le_bytes()).collect();
         self.file.write_at(&framed_file::encode(MAGIC, VERSION, payload.as_flattened()), offset)
     }
+}
+
+/// Returns true if every slot of the stored marker is valid, and the marker has reached `lsn`.
+pub(super) fn is_intact(disk: &dyn Disk, root: &Path, lsn: u64) -> Result<bool, DiskError> {
+    let file = disk.open(&data_dir_layout::wal_end_marker(root), OpenOptions::default())?;
+    Ok(read_slot::<3>(&*file, SYNCED_END_OFFSET)?.is_some()
+        && read_slot(&*file, LATEST_END_OFFSET)?.is_some_and(|[_, _, stored]| stored >= lsn)
+        && read_slot::<COMMIT_HINT_FIELDS>(&*file, COMMIT_HINTS_OFFSET)?.is_some())
 }
 
 /// Returns the fields of a slot, or `None` if the slot is invalid.

@@ -64,7 +64,7 @@ impl WalShared {
     }
 
     /// Resubmits the live entries of a group to the writer. Returns the number of entries.
-    async fn relocate(self: &Arc<Self>, group: &Arc<WalGroup>) -> Result<u64, WalError> {
+    pub(super) async fn relocate(self: &Arc<Self>, group: &Arc<WalGroup>) -> Result<u64, WalError> {
         let (start, end) = {
             let state = group.lock();
             (state.first_index, state.next_index().unwrap_or(state.first_index))

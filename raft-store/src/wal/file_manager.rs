@@ -158,6 +158,28 @@ impl WalFiles {
         }
     }
 
+    pub(crate) fn live_file(&self, seq: u64) -> Option<LiveFile> {
+        self.lock().live.get(&seq).cloned()
+    }
+
+    /// Takes the spare files that are missing or have the wrong length out of the pool, and returns their paths.
+    pub(crate) fn remove_damaged_spares(&self) -> Result<Vec<PathBuf>, DiskError> {
+        let (spares, mut damaged) = (self.lock().spare.clone(), Vec::new());
+        for number in spares {
+            let path = data_dir_layout::recycle_file(&self.root, number);
+            match self.disk.open(&path, OpenOptions::default()).and_then(|file| file.len()) {
+                Err(error) if error.is_resource_exhausted() => return Err(error),
+                Ok(length) if length == self.file_bytes => {}
+                _ if self.lock().spare.remove(&number) => {
+                    drop(self.disk.remove(&path));
+                    damaged.push(path);
+                }
+                _ => {}
+            }
+        }
+        Ok(damaged)
+    }
+
     pub(crate) fn first_lsn(&self, seq: u64) -> Option<u64> {
         self.lock().live.get(&seq).map(|file| file.first_lsn)
     }
@@ -343,7 +365,10 @@ impl WalFiles {
     pub(crate) fn retire(&self, seq: u64) -> Result<(), DiskError> {
         self.observer.emit(|| WalEvent::FileReleased { file: seq });
         let path = &data_dir_layout::wal_file(&self.root, seq);
-        let length = self.disk.open(path, OpenOptions::default())?.len()?;
+        let length = match self.disk.open(path, OpenOptions::default()) {
+            Err(DiskError::NotFound { .. }) => return Ok(()),
+            file => file?.len()?,
+        };
         let is_reusable = length == self.file_bytes && !self.disk.has_old_key(path);
         let number = {
             let mut table = self.lock();

@@ -41,6 +41,11 @@ impl FileScanner {
         Ok(Self { file, bytes, filled: 0, length })
     }
 
+    /// Treats the file as ending after at most `length` bytes.
+    pub(crate) fn limited_to(self, length: usize) -> Self {
+        Self { length: self.length.min(length), ..self }
+    }
+
     pub(crate) fn into_buffer(self) -> Vec<u8> {
         self.bytes
     }

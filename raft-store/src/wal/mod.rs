@@ -37,6 +37,7 @@ pub(crate) mod request_queue;
 mod retained_checkpoints;
 pub(crate) mod shared_state;
 mod space_budget;
+mod verification;
 mod write_buffer;
 mod writer;
 mod writer_loop;
@@ -147,6 +148,7 @@ impl Wal {
         let shared = Arc::new(WalShared {
             markers_enabled: AtomicBool::new(disk.exists(&data_dir_layout::wal_end_marker(root))),
             pending_commit_hints: Mutex::new(recovered.pending_commit_hints),
+            roll_requested: AtomicBool::new(false),
             recovered_lsn,
             acknowledged_lsn: AtomicU64::new(if config.fsync { recovered_lsn } else { 0 }),
             root: root.to_path_buf(),

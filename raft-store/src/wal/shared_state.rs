@@ -41,6 +41,8 @@ pub(crate) struct WalShared {
     pub(super) pending_commit_hints: Mutex<BTreeMap<u64, Arc<WalGroup>>>,
     /// Whether the end marker and the conflict marker may be written.
     pub(super) markers_enabled: AtomicBool,
+    /// Whether the next write must start a new file.
+    pub(crate) roll_requested: AtomicBool,
     /// The last LSN that recovery found.
     pub(super) recovered_lsn: u64,
     /// The last LSN of the newest durable write that had requests, or 0 if fsync is disabled.

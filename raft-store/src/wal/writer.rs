@@ -158,7 +158,9 @@ impl WalWriter {
         let mut write = match self.stalled_write.take() {
             Some(write) => write,
             None => match self.next_batch(wait) {
-                Ok(requests) if needs_no_write(&requests) => {
+                Ok(requests)
+                    if needs_no_write(&requests) && !self.shared.roll_requested.load(Ordering::Relaxed) =>
+                {
                     if let Err(error) = self.store_commit_hints() {
                         return self.fail(&error, requests);
                     }
@@ -226,6 +228,11 @@ impl WalWriter {
         match marker.and_then(|marker| update(self.end_marker.insert(marker), end)) {
             // The writes that free space must succeed. The marker stays valid, and the next write retries.
             Err(error) if error.is_resource_exhausted() => Ok(()),
+            // An encrypted marker was truncated. The next write opens it again.
+            Err(DiskError::ShortRead { .. }) => {
+                self.end_marker = None;
+                Ok(())
+            }
             result => result,
         }
     }
@@ -285,7 +292,9 @@ impl WalWriter {
         // All earlier writes are already durable, so it is safe to start the next file now.
         let encoded_salt = self.active.salt;
         let bytes = self.encoder.buf.len() as u64;
-        if self.active.position + bytes > self.active.length {
+        if self.active.position + bytes > self.active.length
+            || self.shared.roll_requested.load(Ordering::Relaxed)
+        {
             self.rotate(write.first_lsn)?;
             self.encoder.buf.update_salt(encoded_salt, self.active.salt);
         }
@@ -383,6 +392,7 @@ impl WalWriter {
         let salt = (self.random)();
         let (active, direct) = start_file(&self.shared, self.active.seq + 1, first_lsn, self.direct, salt)?;
         self.active = active;
+        self.shared.roll_requested.store(false, Ordering::Relaxed);
         self.end_marker = None;
         self.direct = direct;
         self.shared.replenish_spare_files();

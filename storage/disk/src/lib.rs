@@ -9,6 +9,7 @@
 
 mod aligned_buffer;
 mod blocking_io;
+mod cache_eviction;
 mod durable_dir;
 #[cfg(feature = "faulty")]
 pub mod faulty;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 
 pub use aligned_buffer::AlignedBuf;
 pub use blocking_io::{BlockingExecutor, BlockingIoRunner};
+pub use cache_eviction::evict_from_cache;
 pub use durable_dir::create_dir_durably;
 pub use filesystem_detection::supports_hard_links;
 pub use free_space_reserve::FreeSpaceReserve;
@@ -262,6 +264,14 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     fn is_encrypted(&self) -> bool {
         false
     }
+    /// Restores the damaged copies of an encrypted directory's keyring and file headers, and returns their files.
+    ///
+    /// # Errors
+    /// Returns any operating system error.
+    fn repair_key_material(&self) -> Result<Vec<PathBuf>> {
+        Ok(Vec::new())
+    }
+
     /// Returns true if an encrypted file reads as empty because no copy of its encryption header is valid.
     fn has_corrupt_header(&self, path: &Path) -> bool {
         let _ = path;

@@ -87,7 +87,7 @@ pub(crate) fn create_keyring(
     random: RandomBytes,
     now_ms: i64,
 ) -> disk::Result<EncryptedDisk> {
-    let keyring = Keyring::new(None, keys.first(), &random, now_ms);
+    let mut keyring = Keyring::new(None, keys.first(), &random, now_ms);
     keyring.save(&**disk, root, keys.first(), &random)?;
     Ok(EncryptedDisk::new(disk.clone(), root, keyring, Some(keys), random))
 }

@@ -81,7 +81,7 @@ impl EncryptedDisk {
     /// either the earlier or the new root key.
     pub fn rotate(&self, keys: &RootKeys, now_ms: i64) -> Result<()> {
         let _guard = locked(&self.rotation_lock);
-        let keyring = Keyring::new(Some(&self.keys.keyring()), keys.first(), &self.keys.random, now_ms);
+        let mut keyring = Keyring::new(Some(&self.keys.keyring()), keys.first(), &self.keys.random, now_ms);
         keyring.save(&*self.inner, &self.root, keys.first(), &self.keys.random)?;
         let data_key = format!("{:016x}", keyring.current().id);
         tracing::info!(root_key = %keyring.root_key, data_key, "rotated the encryption keys");
@@ -97,27 +97,44 @@ impl EncryptedDisk {
     /// Returns any disk error.
     pub fn old_key_bytes(&self) -> Result<u64> {
         let (mut total, mut counted) = (0, BTreeSet::new());
-        let mut directories = Vec::from_iter(self.keys.keyring().has_old_keys().then(|| self.root.clone()));
-        while let Some(directory) = directories.pop() {
-            // The broker removes files and directories concurrently.
-            let entries = match self.list(&directory) {
-                Err(DiskError::NotFound { .. }) => continue,
-                entries => entries?,
-            };
-            for entry in entries {
-                let path = directory.join(&entry.name);
-                if entry.is_dir && entry.name != LOST_AND_FOUND {
-                    directories.push(path);
-                } else if entry.len > 0
+        if self.keys.keyring().has_old_keys() {
+            for_each_file(self, &self.root, &mut |path, len| {
+                if len > 0
                     && self.has_old_key(&path)
                     && self.inner.file_id(&path).is_ok_and(|id| counted.insert(id))
                 {
-                    total += entry.len;
+                    total += len;
                 }
-            }
+                Ok(())
+            })?;
         }
         Ok(total)
     }
+}
+
+/// Calls `visit` with the path and the length of each encrypted file below `root`.
+fn for_each_file(
+    disk: &dyn Disk,
+    root: &Path,
+    visit: &mut dyn FnMut(PathBuf, u64) -> Result<()>,
+) -> Result<()> {
+    let mut directories = vec![root.to_owned()];
+    while let Some(directory) = directories.pop() {
+        // The broker removes files and directories concurrently.
+        let entries = match disk.list(&directory) {
+            Err(DiskError::NotFound { .. }) => continue,
+            entries => entries?,
+        };
+        for entry in
+            entries.iter().filter(|entry| entry.name != LOST_AND_FOUND && !is_unencrypted(&entry.name))
+        {
+            match entry.is_dir {
+                true => directories.push(directory.join(&entry.name)),
+                false => visit(directory.join(&entry.name), entry.len)?,
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The directory at the root of an ext4 volume, which only the superuser can read.
@@ -210,6 +227,26 @@ impl Disk for EncryptedDisk {
         let keyring = self.keys.keyring();
         keyring.has_old_keys()
             && self.read_header(path).is_some_and(|header| header.data_key != keyring.current().id)
+    }
+
+    fn repair_key_material(&self) -> Result<Vec<PathBuf>> {
+        let guard = locked(&self.rotation_lock);
+        let mut repaired = self.keys.keyring().repair_copies(&*self.inner, &self.root)?;
+        drop(guard);
+        for_each_file(&*self.inner, &self.root, &mut |path, _| {
+            // The header of a file that is already in use never changes.
+            if path.extension().is_none_or(|extension| extension != "tmp")
+                && let Ok(file) =
+                    self.inner.open(&path, OpenOptions { write: true, ..OpenOptions::default() })
+                && let Some(intact) = FileHeader::find_damaged_copy(&*file)
+            {
+                file.write_at(&intact, 0)?;
+                file.sync_data()?;
+                repaired.push(path);
+            }
+            Ok(())
+        })?;
+        Ok(repaired)
     }
 
     fn has_corrupt_header(&self, path: &Path) -> bool {

@@ -76,6 +76,16 @@ impl FileHeader {
         Ok(file.len()? > 0 && Self::read(file)?.is_none())
     }
 
+    /// Returns the intact content of the header blocks if the stored ones differ, but one copy is still valid.
+    pub(crate) fn find_damaged_copy(file: &dyn DiskFile) -> Option<Vec<u8>> {
+        file.release_cache(0, 2 * HEADER_BYTES as u64).ok()?;
+        let header = Self::read(file).ok()??;
+        let mut intact = header.encode();
+        intact.truncate(disk::memory_len(header.content_start()));
+        let mut stored = vec![0; intact.len()];
+        (file.read_exact_at(&mut stored, 0).is_err() || stored != intact).then_some(intact)
+    }
+
     fn read_block(file: &dyn DiskFile, position: u64) -> disk::Result<Option<Self>> {
         let mut bytes = [0; HEADER_BYTES];
         let read = file.read_at(&mut bytes, position)?;

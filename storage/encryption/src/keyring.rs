@@ -1,6 +1,6 @@
 //! The keyring, which holds the data keys of one data directory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use disk::framed_file::{self, FramedFileError, read_framed, write_framed};
 use disk::{Disk, OpenOptions};
@@ -40,6 +40,8 @@ pub(crate) struct Keyring {
     pub(crate) rotated_ms: i64,
     /// Never empty.
     keys: Vec<DataKey>,
+    /// The payload of the stored copies. It restores a copy without the root key, which a broker does not keep.
+    sealed: Vec<u8>,
 }
 
 /// A keyring as it was found on disk.
@@ -60,7 +62,7 @@ impl Keyring {
         let mut keys = previous.map(|previous| previous.keys.clone()).unwrap_or_default();
         let id = u64::from_le_bytes(random().as_chunks().0[0]);
         keys.push(DataKey { id, secret: Zeroizing::new(random()) });
-        Self { root_key: root_key.id(), rotated_ms: now_ms, keys }
+        Self { root_key: root_key.id(), rotated_ms: now_ms, keys, sealed: Vec::new() }
     }
 
     /// Returns the key for new files.
@@ -78,7 +80,7 @@ impl Keyring {
 
     /// Durably replaces both copies, one after the other.
     pub(crate) fn save(
-        &self,
+        &mut self,
         disk: &dyn Disk,
         root: &Path,
         root_key: &RootKey,
@@ -91,14 +93,27 @@ impl Keyring {
             content.extend_from_slice(&key.id.to_le_bytes());
             content.extend_from_slice(key.secret.as_slice());
         }
-        let payload = sealed::seal(root_key, SEALED_NAME, &content, random);
+        self.sealed = sealed::seal(root_key, SEALED_NAME, &content, random);
         keyring_files(root).iter().try_for_each(|path| {
             if mutant::is_active(Mutant::KeyUsedBeforeSync) && self.has_old_keys() {
                 let file = disk.open(path, OpenOptions { write: true, ..OpenOptions::default() })?;
-                return file.write_at(&framed_file::encode(MAGIC, VERSION, &payload), 0);
+                return file.write_at(&framed_file::encode(MAGIC, VERSION, &self.sealed), 0);
             }
-            write_framed(disk, path, MAGIC, VERSION, &payload)
+            write_framed(disk, path, MAGIC, VERSION, &self.sealed)
         })
+    }
+
+    /// Rewrites the stored copies that differ from this keyring, and returns their paths.
+    pub(crate) fn repair_copies(&self, disk: &dyn Disk, root: &Path) -> disk::Result<Vec<PathBuf>> {
+        let mut repaired = Vec::new();
+        for path in keyring_files(root) {
+            disk::evict_from_cache(disk, &path);
+            if !read_framed(disk, &path, MAGIC).is_ok_and(|(_, payload)| payload == self.sealed) {
+                write_framed(disk, &path, MAGIC, VERSION, &self.sealed)?;
+                repaired.push(path);
+            }
+        }
+        Ok(repaired)
     }
 
     /// Loads the newest copy that `keys` can decrypt. If an interrupted rotation left the copies different,
@@ -150,12 +165,13 @@ impl Keyring {
         };
         let root_key = sealed::key_id(&payload).map_err(unseal_error)?;
         let keys = keys.ok_or(KeyringCopyError::MissingKey(root_key))?;
-        let content = Zeroizing::new(sealed::unseal(keys, SEALED_NAME, payload).map_err(unseal_error)?);
-        Self::decode(root_key, &content)
+        let content =
+            Zeroizing::new(sealed::unseal(keys, SEALED_NAME, payload.clone()).map_err(unseal_error)?);
+        Self::decode(root_key, &content, payload)
             .ok_or_else(|| unseal_error(UnsealError::Corrupt("it has no data key")))
     }
 
-    fn decode(root_key: RootKeyId, content: &[u8]) -> Option<Self> {
+    fn decode(root_key: RootKeyId, content: &[u8], sealed: Vec<u8>) -> Option<Self> {
         let (rotated_ms, entries) = content.split_first_chunk()?;
         let decode_key = |entry: &[u8; ENTRY_BYTES]| {
             Some(DataKey {
@@ -164,7 +180,12 @@ impl Keyring {
             })
         };
         let keys: Vec<DataKey> = entries.as_chunks().0.iter().map(decode_key).collect::<Option<_>>()?;
-        (!keys.is_empty()).then_some(Self { root_key, rotated_ms: i64::from_le_bytes(*rotated_ms), keys })
+        (!keys.is_empty()).then_some(Self {
+            root_key,
+            rotated_ms: i64::from_le_bytes(*rotated_ms),
+            keys,
+            sealed,
+        })
     }
 }
 

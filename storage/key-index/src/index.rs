@@ -84,6 +84,7 @@ pub struct KeyIndex {
     has_failed: AtomicBool,
     /// Interrupts a merge, so that a shutdown does not wait for it.
     is_closing: AtomicBool,
+    is_rebuilt: bool,
 }
 
 struct OpenIndex {
@@ -103,6 +104,7 @@ impl KeyIndex {
     /// # Errors
     /// Fails if an empty index cannot be created.
     pub fn open(config: KeyIndexConfig, new_secret: [u8; 32]) -> Result<Self, KeyIndexError> {
+        let mut is_rebuilt = false;
         let mut open = match &config.location {
             None => OpenIndex::new(Box::<MemoryBucketStore>::default(), IndexMarker::new(new_secret)),
             Some(location) => match reopen(location, config.cache_bytes) {
@@ -111,6 +113,7 @@ impl KeyIndex {
                     if location.disk.exists(&location.dir) {
                         tracing::info!(%error, "rebuilding the key index");
                     }
+                    is_rebuilt = true;
                     location.disk.remove_dir_all(&location.dir)?;
                     let store = SledBucketStore::open(&location.dir.join(DATABASE_DIR), config.cache_bytes)?;
                     OpenIndex::new(Box::new(store), IndexMarker::new(new_secret))
@@ -125,7 +128,14 @@ impl KeyIndex {
             writer: Mutex::default(),
             has_failed: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            is_rebuilt,
         })
+    }
+
+    /// Returns true if the index started empty, because its files were missing or did not match their digest.
+    #[must_use]
+    pub fn is_rebuilt(&self) -> bool {
+        self.is_rebuilt
     }
 
     /// Makes the index hold one table for each of `replicas`, which are given with their high watermarks, and

@@ -11,7 +11,7 @@ use crate::LogError;
 use crate::read_buffer::{POOLED_BUFFER_BYTES, READ_BUFFERS};
 
 /// Offset at which the checksummed part of a batch begins (see the table in `wire::record`).
-const CRC_START: usize = 21;
+pub(crate) const CRC_START: usize = 21;
 
 /// Minimum read size: large enough to need few system calls, and small enough that the data is still in the
 /// L2 cache when it is validated.
@@ -226,14 +226,23 @@ impl BatchScanner {
         };
         let mut buffer = READ_BUFFERS.take(remaining.min(read_size.max(needed)));
         let buf = buffer.as_mut_slice();
-        match self.blocking {
-            BlockingIoMode::Allowed if self.file.read_at(buf, self.position)? < buf.len() => {
-                return Err(self.corrupt("log file is shorter than the segment"));
+        let read = match self.blocking {
+            // A bad sector or a truncation in the read-ahead must not hide the intact batches before it.
+            BlockingIoMode::Allowed => self
+                .file
+                .read_at(buf, self.position)
+                .or_else(|_| self.file.read_at(&mut buf[..needed], self.position)),
+            BlockingIoMode::Never if self.file.read_nowait(buf, self.position).unwrap_or(false) => {
+                Ok(buf.len())
             }
-            BlockingIoMode::Never if !self.file.read_nowait(buf, self.position)? => return Ok(false),
-            BlockingIoMode::Allowed | BlockingIoMode::Never => {}
+            BlockingIoMode::Never => return Ok(false),
+        };
+        let read = read.map_err(|error| LogError::from_read(self.segment(), error))?;
+        if read < needed {
+            return Err(self.corrupt("log file is shorter than the segment"));
         }
         self.buffer = buffer.freeze();
+        self.buffer.truncate(read);
         self.chunk = self.buffer.clone();
         Ok(true)
     }

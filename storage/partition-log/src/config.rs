@@ -32,6 +32,9 @@ pub struct LogConfig {
     /// Cache of open files and indexes of sealed segments. Clones share it, so a broker has one for all
     /// partitions.
     pub cache: OpenSegmentCache,
+    /// Whether the log opens although segment files are missing or corrupt, so that they can be repaired.
+    /// Default false.
+    pub opens_with_damage: bool,
 }
 
 /// The limits beyond which the oldest segments may be deleted.
@@ -64,6 +67,7 @@ impl Default for LogConfig {
             write_once_bytes: 4 << 10,
             wal_usage: WalBytesReferencedByFile::default(),
             cache: OpenSegmentCache::default(),
+            opens_with_damage: false,
         }
     }
 }

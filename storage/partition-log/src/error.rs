@@ -35,6 +35,14 @@ pub enum LogError {
         /// The check that failed.
         reason: &'static str,
     },
+    /// The disk failed to read a segment. The error may be transient.
+    #[error("failed to read segment {segment}")]
+    Unreadable {
+        /// Base offset of the segment.
+        segment: Offset,
+        /// The error of the disk.
+        source: DiskError,
+    },
     /// The bytes to append are not exactly one complete batch.
     #[error("invalid record batch")]
     BadBatch(#[source] RecordError),
@@ -71,6 +79,28 @@ pub enum LogError {
 }
 
 impl LogError {
+    /// Classifies the failed read of a segment. Missing bytes are treated like corrupt ones (I15).
+    pub(crate) fn from_read(segment: Offset, error: DiskError) -> Self {
+        match error {
+            DiskError::NotFound { .. } | DiskError::ShortRead { .. } => {
+                Self::Corrupt { segment, offset: segment, reason: "the log file is missing or too short" }
+            }
+            error if error.is_resource_exhausted() => error.into(),
+            source => Self::Unreadable { segment, source },
+        }
+    }
+
+    /// Returns the base offset of the segment that this error shows to be missing, corrupt or unreadable.
+    #[must_use]
+    pub fn damaged_segment(&self) -> Option<Offset> {
+        match self {
+            Self::Corrupt { segment, .. }
+            | Self::Unreadable { segment, .. }
+            | Self::Unrestorable { segment, .. } => Some(*segment),
+            _ => None,
+        }
+    }
+
     /// Returns true if the operation failed only because disk space or file descriptors ran out. The log is
     /// unchanged, and the same call may succeed later.
     #[must_use]

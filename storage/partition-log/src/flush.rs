@@ -46,6 +46,7 @@ impl FlushPlan {
     }
 
     fn sync(&self) -> Result<(), LogError> {
+        self.shared.log_dir.recreate_if_missing()?;
         for segment in &self.full_segments {
             segment.seal()?;
             // The `.sealed` file is a new directory entry.
@@ -88,6 +89,7 @@ fn delete_segments(shared: &SharedLog, segments: &[Arc<Segment>]) -> Result<(), 
     let (disk, dir) = (&*shared.log_dir.disk, &shared.log_dir.dir);
     let log_start = shared.view().log_start.min(floor);
     raise_floor(disk, dir, StartOffsetFloor { log_start, local_start: floor })?;
+    shared.stored_floor.fetch_max(floor, Ordering::Relaxed);
     segments.iter().try_for_each(|segment| segment.remove_files())?;
     Ok(disk.sync_dir(dir)?)
 }

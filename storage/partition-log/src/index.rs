@@ -113,6 +113,12 @@ impl SegmentIndex {
         self.entries.get(after.checked_sub(1)?).copied()
     }
 
+    /// Returns the first entry after the relative offset.
+    pub(crate) fn entry_after(&self, relative_offset: u64) -> Option<IndexEntry> {
+        let after = self.entries.partition_point(|entry| u64::from(entry.relative_offset) <= relative_offset);
+        self.entries.get(after).copied()
+    }
+
     /// Returns the last entry at or before the file position.
     pub(crate) fn lookup_position(&self, position: u64) -> Option<IndexEntry> {
         let after = self.entries.partition_point(|entry| u64::from(entry.position) <= position);

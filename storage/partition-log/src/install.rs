@@ -231,7 +231,7 @@ impl PeerSegmentInstaller {
                 downloaded.push(info.base);
             } else if has_complete_file(disk, &segment_dir(dir, info.generation), info)? {
                 local.push((info.base, segment_dir(dir, info.generation)));
-            } else {
+            } else if !self.config.opens_with_damage {
                 let what = "the segment was not downloaded and is not present locally";
                 return Err(LogError::Unrestorable { segment: info.base, reason: what });
             }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use wire::ids::{LeaderEpoch, Offset};
+use wire::record::BatchHeader;
 
 use crate::LogError;
 
@@ -22,6 +23,12 @@ pub struct LeaderEpochs {
 }
 
 impl LeaderEpochs {
+    /// Returns true if a batch has the epoch of its last record. The checksum of a batch does not cover its epoch.
+    pub(crate) fn matches(&self, header: &BatchHeader) -> bool {
+        self.epoch_at(header.last_offset())
+            .is_some_and(|epoch| i64::from(epoch.0) == i64::from(header.leader_epoch))
+    }
+
     /// Creates a history from `entries`. Returns `None` unless both epochs and offsets strictly increase.
     #[must_use]
     pub fn from_entries(entries: Vec<EpochStart>) -> Option<Self> {

@@ -25,7 +25,7 @@
 //! | `log-start.floor` | framed; the offsets below which a committed command deleted segments |
 //! | `segments.taken` | framed; the append times of each segment, see `segment_append_times.rs` |
 //! | `partition.name` | framed; the topic name and partition index, only for offline tools |
-//! | `compacted-<n>/` | a segment written by compaction, with the files above, see `compaction.rs` |
+//! | `compacted-<n>/` | a segment written by compaction or a repair, with the files above |
 //! | `compacting/` | temporary key hashes of a compaction round |
 //! | `incoming/` | segments that a lagging replica is downloading from a peer |
 //!
@@ -39,6 +39,7 @@
 //!   written by this process and is not validated.
 
 mod append_time_index;
+mod auxiliary_files;
 mod batch_scanner;
 mod buffer_backed_batches;
 mod compaction;
@@ -60,11 +61,14 @@ mod read_buffer;
 mod reader;
 mod recovery;
 mod remote_segment_list;
+mod replacement_writer;
 mod retention_calculation;
 mod sealed_segment_footer;
 mod segment;
 mod segment_append_times;
 mod segment_data_file;
+mod segment_rebuild;
+mod segment_verifier;
 mod shared_log_state;
 mod state_snapshot;
 mod superseded_records;
@@ -89,11 +93,15 @@ pub use producer_state::{
     MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable, RecentBatches,
     SequenceCheckResult,
 };
-pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN, find_record_by_time, max_timestamp_from};
+pub use reader::{
+    LogReader, ReadOutcome, StoredRange, WRITEBACK_BYTES_MIN, find_record_by_time, max_timestamp_from,
+};
 pub use recovery::LogRecoveryReport;
 pub use remote_segment_list::{MAX_REMOTE_SEGMENTS, RemoteSegment, RemoteSegmentList};
 pub use segment_append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
 pub use segment_data_file::{WalBatchLocation, open_segment};
+pub use segment_rebuild::SegmentRebuild;
+pub use segment_verifier::{SegmentDamage, SegmentVerifier};
 pub use state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};
 pub use tail_cache::TailCacheBudget;
 pub use tiering_change::TieringChange;

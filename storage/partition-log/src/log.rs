@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use disk::locked;
+use disk::{DiskError, locked};
 use mutant::Mutant;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, RecordError};
@@ -132,7 +132,14 @@ impl PartitionLog {
             index_interval: self.config.index_interval_bytes,
             wal_location: wal_location.filter(|_| self.prefers_wal_extent(stamped.len())),
         };
-        self.shared.track_failure(segment.append(request))?;
+        let appended = match segment.append(request) {
+            // An encrypted file reads its last block before a write, which fails if the file was truncated.
+            Err(LogError::Disk(DiskError::ShortRead { .. })) if segment.len() > 0 => {
+                self.roll_segment(base)?.append(request)
+            }
+            appended => appended,
+        };
+        self.shared.track_failure(appended)?;
         self.unflushed_bytes += stamped.len() as u64;
         let mut view = self.shared.view();
         self.append_time_index.record(base, time_ms, view.log_start);

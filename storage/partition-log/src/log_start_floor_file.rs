@@ -67,7 +67,12 @@ pub(crate) fn limit_floor(
     }
 }
 
-fn write_floor(disk: &dyn Disk, dir: &Path, log_start: u64, local_start: u64) -> Result<(), LogError> {
+pub(crate) fn write_floor(
+    disk: &dyn Disk,
+    dir: &Path,
+    log_start: u64,
+    local_start: u64,
+) -> Result<(), LogError> {
     let mut offsets = vec![log_start, local_start];
     offsets.dedup();
     let payload: Vec<u8> = offsets.into_iter().flat_map(u64::to_le_bytes).collect();

@@ -3,7 +3,7 @@
 //! The broker never depends on this file: the metadata group is the only authority on topic names. The file
 //! is therefore not synced, and a missing or torn file is written again when the replica is opened.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use disk::{Disk, DiskError, OpenOptions, framed_file};
 use wire::ids::PartitionIndex;
@@ -34,6 +34,16 @@ impl PartitionName {
         let (partition, topic) = payload.split_first_chunk().filter(|_| version == VERSION)?;
         let partition = PartitionIndex(u32::from_le_bytes(*partition));
         Some(Self { topic: String::from_utf8(topic.to_vec()).ok()?, partition })
+    }
+
+    /// Writes the name if the directory has no valid one, and then returns the path of the file.
+    ///
+    /// # Errors
+    /// Returns the disk error.
+    pub fn repair(&self, disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, DiskError> {
+        let path = dir.join(FILE_NAME);
+        disk::evict_from_cache(disk, &path);
+        Self::load(disk, dir).is_none().then(|| self.save(disk, dir).map(|()| path)).transpose()
     }
 
     /// Writes the name to a replica's directory, unless the directory already has it.

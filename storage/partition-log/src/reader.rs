@@ -2,6 +2,7 @@
 //! disk I/O.
 
 use std::cmp::Reverse;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::buffer_backed_batches::BufferBackedBatches;
 use crate::leader_epochs::LeaderEpochs;
 use crate::offset_assigned_batch::concat_batches;
+use crate::paths::segment_file;
 use crate::remote_segment_list::RemoteSegmentList;
 use crate::segment::Segment;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
@@ -37,11 +39,20 @@ pub enum ReadOutcome {
     WouldBlock,
 }
 
+/// What a copy of a log has from a requested offset on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredRange {
+    /// The offset up to which this result applies.
+    pub end: Offset,
+    /// All batches with records in the range, or `None` if the range is damaged.
+    pub batches: Option<Vec<Bytes>>,
+}
+
 /// A reader of a partition log. Clones are cheap. It stays valid while the log is appended to, segments are
 /// sealed and the log start advances.
 #[derive(Debug, Clone)]
 pub struct LogReader {
-    shared: Arc<SharedLog>,
+    pub(crate) shared: Arc<SharedLog>,
 }
 
 /// The state of a read in progress.
@@ -191,6 +202,50 @@ impl LogReader {
             ReadOutcome::Data(batches) => Ok(batches),
             ReadOutcome::WouldBlock => unreachable!("a blocking read waits for the disk"),
         }
+    }
+
+    /// Reads the start of `offsets` to repair or compare a replica. Unlike other reads, it reports how far a gap or
+    /// damage extends. The offsets must begin below the log end offset.
+    ///
+    /// # Errors
+    /// [`LogError::OffsetOutOfRange`], [`LogError::BelowLocalStart`], or resource exhaustion.
+    pub fn read_stored(&self, offsets: Range<Offset>, max_bytes: usize) -> Result<StoredRange, LogError> {
+        let Range { start, end } = offsets;
+        let mut read =
+            ReadCursor { releases_cold_pages: true, ..ReadCursor::new(start, self.next_offset(), max_bytes) };
+        match self.step(&mut read) {
+            Err(_) if read.offset > start.0 => {}
+            Err(error) if error.damaged_segment().is_some() => {
+                let segment = segment_containing(&self.shared.view(), start.0).ok_or(error)?;
+                return Ok(StoredRange {
+                    end: Offset(segment.offset_after_damage(start.0)).min(end),
+                    batches: None,
+                });
+            }
+            step => _ = step?,
+        }
+        let (mut covered, mut batches) = (Offset(read.offset).min(end), Vec::new());
+        for batch in read.batches {
+            let header = BatchHeader::parse(&batch).map_err(LogError::BadBatch)?;
+            if header.base_offset < end.0 {
+                covered = covered.max(header.next_offset());
+                batches.extend((header.record_count > 0).then_some(batch));
+            }
+        }
+        Ok(StoredRange { end: covered, batches: Some(batches) })
+    }
+
+    pub(crate) fn segment_at(&self, base: Offset) -> Option<Arc<Segment>> {
+        self.shared.view().segments.get(&base.0).cloned()
+    }
+
+    /// Returns the base offset of the newest segment if its log file no longer exists. Appends to the open file
+    /// would still succeed.
+    #[must_use]
+    pub fn deleted_active_segment(&self) -> Option<Offset> {
+        let newest = self.shared.view().segments.last_key_value()?.1.clone();
+        let path = segment_file(newest.dir(), newest.base(), "log");
+        (!self.shared.log_dir.disk.exists(&path)).then(|| Offset(newest.base()))
     }
 
     fn run(&self, mut read: ReadCursor) -> Result<ReadOutcome, LogError> {
@@ -396,8 +451,7 @@ impl LogReader {
     /// [`LogError::Corrupt`] on a mismatch, [`LogError::NoSuchRange`] if the segment no longer exists, or
     /// [`LogError::Disk`].
     pub fn verify_segment(&self, base: Offset) -> Result<(), LogError> {
-        let segment = self.shared.view().segments.get(&base.0).cloned();
-        let segment = segment.ok_or(LogError::NoSuchRange { segment: base })?;
+        let segment = self.segment_at(base).ok_or(LogError::NoSuchRange { segment: base })?;
         let (info, mut crc, mut position) = (segment.info(), 0, 0);
         while position < info.len {
             let remaining = memory_len(info.len - position);
@@ -550,10 +604,7 @@ fn read_segment(
             return Ok(ReadStepOutcome::Done);
         }
         let Some(batch) = scan.read_verified(&header)? else { return Ok(ReadStepOutcome::WouldBlock) };
-        // The checksum does not cover the leader epoch, so compare it with the epoch history. Look up the
-        // last record, because it is above the log start and its epoch is therefore still known.
-        let expected_epoch = epochs.epoch_at(header.last_offset());
-        if expected_epoch.is_none_or(|epoch| i64::from(epoch.0) != i64::from(header.leader_epoch)) {
+        if !epochs.matches(&header) {
             let (segment, offset) = (scan.segment(), Offset(header.base_offset));
             return Err(LogError::Corrupt {
                 segment,

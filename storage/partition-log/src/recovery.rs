@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use disk::{Disk, DiskError, DiskFile};
 use wire::ids::Offset;
@@ -20,7 +21,7 @@ use crate::tail_cache::TailCache;
 use crate::{LogConfig, LogError, sealed_segment_footer};
 
 /// Statistics about the recovery performed when a log was opened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogRecoveryReport {
     /// Bytes truncated from the active segment, plus the bytes of deleted segments.
     pub bytes_truncated: u64,
@@ -28,6 +29,25 @@ pub struct LogRecoveryReport {
     pub files_removed: usize,
     /// Number of segments whose indexes or `.sealed` file were rebuilt from the log file.
     pub segments_rescanned: usize,
+    /// The reason why each segment, by base offset, needs a repair. Empty without [`LogConfig::opens_with_damage`].
+    pub damaged: BTreeMap<Offset, String>,
+}
+
+impl LogRecoveryReport {
+    /// Records the damage that `result` shows and returns `None`, if the configuration tolerates it.
+    fn tolerate<T>(
+        &mut self,
+        config: &LogConfig,
+        result: Result<T, LogError>,
+    ) -> Result<Option<T>, LogError> {
+        result.map(Some).or_else(|error| {
+            let Some(base) = error.damaged_segment().filter(|_| config.opens_with_damage) else {
+                return Err(error);
+            };
+            self.damaged.insert(base, error.to_string());
+            Ok(None)
+        })
+    }
 }
 
 impl PartitionLog {
@@ -90,13 +110,15 @@ pub(crate) fn open(
 
     let (cache, wal_usage) = (config.cache.clone(), config.wal_usage.clone());
     let log_dir = LogDirContext { disk, dir: dir.to_path_buf(), cache, wal_usage, generation: 0 };
-    let last_generation = state.segments.iter().map(|segment| segment.generation).max().unwrap_or_default();
+
     let append_time_index = AppendTimeIndex::open(&persisted_times, &state.segments, state.next_offset.0);
     let mut report = LogRecoveryReport::default();
-    // A log that has lost a file is left unchanged, because its other files may be the last copy (I17).
-    let check = |info: &SegmentInfo| check_segment_files(&log_dir.for_generation(info.generation), info);
+    // Nothing is removed before this check. If the log has lost a file, others may be the last copy (I17).
+    let check = |info: &SegmentInfo| {
+        report.tolerate(&config, check_segment_files(&log_dir.for_generation(info.generation), info))
+    };
     let stored = state.segments.iter().map(check).collect::<Result<_, _>>()?;
-    remove_unreferenced(&log_dir, &state, &mut report)?;
+    let last_generation = remove_unreferenced(&log_dir, &state, &mut report)?;
     limit_floor(&*log_dir.disk, dir, floor, state.next_offset.0)?;
     let (segments, active) = open_segments(&log_dir, &state, stored, &config, &mut report)?;
     let view = ReaderVisibleLogState {
@@ -119,6 +141,7 @@ pub(crate) fn open(
         producers: state.producers,
         append_time_index,
     };
+    log.shared.stored_floor.store(floor.local_start.min(state.next_offset.0), Ordering::Relaxed);
     Ok((log, report))
 }
 
@@ -133,20 +156,25 @@ fn remove_floor(disk: &dyn Disk, dir: &Path) -> Result<StartOffsetFloor, DiskErr
 }
 
 /// Deletes the files of segments that the state does not reference, and the `.sealed` file of its last
-/// segment, which becomes active again.
+/// segment, which becomes active again. Returns the highest generation that remains in use.
 fn remove_unreferenced(
     log_dir: &LogDirContext,
     state: &LogStateSnapshot,
     report: &mut LogRecoveryReport,
-) -> Result<(), DiskError> {
+) -> Result<u32, DiskError> {
     let mut removed = false;
+    let mut last_generation =
+        state.segments.iter().map(|segment| segment.generation).max().unwrap_or_default();
     for entry in log_dir.disk.list(&log_dir.dir)? {
         if entry.name == COMPACTING_DIR {
             log_dir.disk.remove_dir_all(&log_dir.dir.join(&entry.name))?;
             continue;
         }
         if let Some(generation) = parse_generation(&entry.name) {
-            if !state.segments.iter().any(|segment| segment.generation == generation) {
+            if !report.damaged.is_empty() {
+                // The state file may be outdated, and this segment may have replaced the missing ones.
+                last_generation = last_generation.max(generation);
+            } else if !state.segments.iter().any(|segment| segment.generation == generation) {
                 log_dir.disk.remove_dir_all(&log_dir.dir.join(&entry.name))?;
                 removed = true;
             }
@@ -174,7 +202,10 @@ fn remove_unreferenced(
     }
     // Make the deletions durable before anything is written. A deleted file that reappeared after a power
     // failure would be mistaken for part of the new log.
-    if removed { log_dir.disk.sync_dir(&log_dir.dir) } else { Ok(()) }
+    if removed {
+        log_dir.disk.sync_dir(&log_dir.dir)?;
+    }
+    Ok(last_generation)
 }
 
 type OpenedSegments = (BTreeMap<u64, Arc<Segment>>, Option<Arc<Segment>>);
@@ -182,22 +213,25 @@ type OpenedSegments = (BTreeMap<u64, Arc<Segment>>, Option<Arc<Segment>>);
 fn open_segments(
     log_dir: &LogDirContext,
     state: &LogStateSnapshot,
-    stored: Vec<StoredSegmentSize>,
+    stored: Vec<Option<StoredSegmentSize>>,
     config: &LogConfig,
     report: &mut LogRecoveryReport,
 ) -> Result<OpenedSegments, LogError> {
     let (mut segments, mut active) = (BTreeMap::new(), None);
     for (index, (info, stored)) in state.segments.iter().zip(stored).enumerate() {
         let log_dir = log_dir.for_generation(info.generation);
-        // A compacted segment is never appended to, so the next batch starts a new segment.
-        let segment = if index + 1 < state.segments.len() || info.generation > 0 {
-            Arc::new(open_sealed(&log_dir, info, stored.wal_bytes, config, report)?)
-        } else {
+        let opened = stored.map(|stored| {
+            // A rewritten segment is never appended to, so the next batch starts a new segment.
+            if index + 1 < state.segments.len() || info.generation > 0 {
+                return open_sealed(&log_dir, info, stored.wal_bytes, config, report).map(Arc::new);
+            }
             report.bytes_truncated += stored.len.saturating_sub(info.len);
-            let (segment, rebuilt) = Segment::reopen(log_dir, info, config.index_interval_bytes)?;
+            let (segment, rebuilt) = Segment::reopen(log_dir.clone(), info, config.index_interval_bytes)?;
             report.segments_rescanned += usize::from(rebuilt);
-            active.insert(Arc::new(segment)).clone()
-        };
+            Ok(active.insert(Arc::new(segment)).clone())
+        });
+        let intact = report.tolerate(config, opened.transpose())?.flatten();
+        let segment = intact.unwrap_or_else(|| Arc::new(Segment::sealed(log_dir, *info, BTreeMap::new())));
         segments.insert(info.base.0, segment);
     }
     Ok((segments, active))
@@ -276,7 +310,7 @@ fn check_segment_files(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<St
         Ok(_) | Err(DiskError::NotFound { .. }) => {
             Err(LogError::Unrestorable { segment: info.base, reason: "the log file is missing or too short" })
         }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(LogError::from_read(info.base, error)),
     }
 }
 

@@ -1,5 +1,7 @@
 //! A log segment, either growing or sealed: its log file and its indexes.
 
+mod damage;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -49,6 +51,11 @@ impl LogDirContext {
         options: OpenOptions,
     ) -> Result<Arc<SegmentDataFile>, DiskError> {
         Ok(Arc::new(SegmentDataFile::open(&self.disk, &self.dir, base, options)?))
+    }
+
+    /// Recreates the directory if it was deleted while the log was open, so that writes can continue.
+    pub(crate) fn recreate_if_missing(&self) -> Result<(), DiskError> {
+        if self.disk.exists(&self.dir) { Ok(()) } else { disk::create_dir_durably(&*self.disk, &self.dir, 3) }
     }
 
     fn open(&self, base: u64, suffix: &str, options: OpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {
@@ -109,6 +116,7 @@ impl Segment {
     pub(crate) fn create(log_dir: LogDirContext, base: u64) -> Result<Self, DiskError> {
         let options =
             OpenOptions { create_new: true, write: true, long_lived: true, ..OpenOptions::default() };
+        log_dir.recreate_if_missing()?;
         let file = log_dir.open_log(base, options)?;
         let kind =
             SegmentKind::Growing { file, index: SegmentIndex::default(), index_written: 0, writeback_end: 0 };
@@ -394,7 +402,11 @@ impl Segment {
             SegmentKind::Sealed(_) => None,
         };
         let write = OpenOptions { write: true, ..OpenOptions::default() };
-        let log = growing.map_or_else(|| self.log_dir.open_log(self.base, write), Ok)?;
+        let log = match growing.map_or_else(|| self.log_dir.open_log(self.base, write), Ok) {
+            // The segment is damaged, and its repair releases the WAL file.
+            Err(error) if !error.is_resource_exhausted() => return Ok(()),
+            log => log?,
+        };
         if log.copy_from_wal(file)? {
             self.usage.remove(file);
         }
@@ -503,7 +515,7 @@ impl Segment {
         let info = self.info();
         let opened = self.log_dir.open_log(self.base, OpenOptions::default());
         let file = opened.map_err(|error| self.to_read_error(error))?;
-        let index = match load_index(&self.log_dir, &info)? {
+        let index = match load_index(&self.log_dir, &info).map_err(|error| self.to_read_error(error))? {
             Some(index) => index,
             None => {
                 tracing::warn!(
@@ -522,19 +534,8 @@ impl Segment {
         Ok(Some(open))
     }
 
-    /// Treats missing bytes like corrupt ones (I15).
-    fn to_read_error(&self, error: DiskError) -> LogError {
-        match error {
-            DiskError::NotFound { .. } | DiskError::ShortRead { .. } => {
-                let base = Offset(self.base);
-                LogError::Corrupt {
-                    segment: base,
-                    offset: base,
-                    reason: "the log file is missing or too short",
-                }
-            }
-            other => other.into(),
-        }
+    pub(crate) fn to_read_error(&self, error: DiskError) -> LogError {
+        LogError::from_read(Offset(self.base), error)
     }
 
     /// Writes the index files of a sealed segment, and its footer, because the original index may have had

@@ -280,7 +280,7 @@ impl SegmentDataFile {
         let mut bytes = vec![0; memory_len(extent.len)];
         let error = match self.read_exact_at(&mut bytes, extent.position.into()) {
             Ok(()) => match self.local.write_at(&bytes, extent.position.into()) {
-                Err(error @ DiskError::Full { .. }) => error,
+                Err(error @ (DiskError::Full { .. } | DiskError::ShortRead { .. })) => error,
                 written => return written.map(|()| true),
             },
             Err(error) => error,
@@ -295,12 +295,18 @@ impl SegmentDataFile {
         }
         if pending_sync.extents && !mutant::is_active(Mutant::ExtentsNotSynced) {
             self.table()?.sync_data()?;
+            self.recreate_dir_if_missing()?;
             self.disk.sync_dir(&self.dir)?;
         }
         match self.dir.parent() {
             Some(parent) if pending_sync.dir => self.disk.sync_dir(parent),
             _ => Ok(()),
         }
+    }
+
+    /// A deleted directory damages this segment, but must not fail the writes, which would stop the broker.
+    fn recreate_dir_if_missing(&self) -> Result<(), DiskError> {
+        if self.disk.exists(&self.dir) { Ok(()) } else { self.disk.create_dir_all(&self.dir) }
     }
 
     fn wal_link_path(&self, file: u64) -> PathBuf {
@@ -312,6 +318,7 @@ impl SegmentDataFile {
             return Ok(table.clone());
         }
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+        self.recreate_dir_if_missing()?;
         let table = self.disk.open(&self.dir.join(TABLE_FILE), options)?;
         self.lock().table = Some(table.clone());
         Ok(table)

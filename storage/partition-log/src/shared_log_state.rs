@@ -1,7 +1,7 @@
 //! State that the writer of a log shares with its readers.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use disk::locked;
@@ -25,6 +25,8 @@ pub(crate) struct SharedLog {
     pub(crate) replaced: Mutex<Vec<(u64, Arc<Segment>)>>,
     /// Generation of the newest segment that compaction wrote.
     pub(crate) last_generation: AtomicU32,
+    /// The local start offset that the `log-start.floor` file must have at least.
+    pub(crate) stored_floor: AtomicU64,
     /// True after a failed write or sync; never cleared.
     pub(crate) failed: AtomicBool,
     /// True if files were created since the last directory sync.
@@ -61,6 +63,7 @@ impl SharedLog {
             pending_deletion: Mutex::default(),
             replaced: Mutex::default(),
             last_generation: AtomicU32::new(last_generation),
+            stored_floor: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             dir_needs_sync: AtomicBool::new(false),
             persisted_times: Mutex::new(persisted_times),

@@ -246,7 +246,8 @@ impl Api {
                 }
                 description.broker_responded = true;
                 if let Some(log) = self.access.deps().wal.group_state(partition.group.0) {
-                    description.lost = log.replica == replica.id.0 && log.corrupt;
+                    description.lost = log.replica == replica.id.0 && log.corrupt
+                        || self.access.deps().partitions.is_lost(partition.group, replica.id);
                     description.raft.last_term = log.last.map_or(0, |last| last.term);
                 }
                 if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {

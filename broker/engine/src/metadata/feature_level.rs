@@ -131,6 +131,8 @@ features! {
     /// The data directory gets an end marker for the WAL, heartbeats carry the durable end of the WAL, and metadata
     /// snapshots list their terms.
     LOST_DATA_DETECTION = crate::raft::LOST_DATA_DETECTION_LEVEL, "a broker detects missing, truncated and outdated files before it votes";
+    /// Replicas read each other's segments, and the data directory gets a file with the progress of the scrub.
+    SCRUB = 14, "brokers verify their data, and repair single segments from other copies";
     /// Adds [`Command::Fenced`] and [`crate::queue::AckChange::Copy`].
     MIRROR_FENCING = 14, "a delayed write of a mirror has no effect after a switchover or failover";
     /// Remote storage gets quarantine marks and process markers.

@@ -52,6 +52,7 @@ use crate::runtime::Env;
 
 mod classic_requests;
 mod consumer_group_requests;
+mod file_repair;
 
 /// After this long without a metadata quorum, a new leader is not expected soon. This plus
 /// [`QUORUM_CHECK_INTERVAL`] is shorter than the time that a producer waits for one broker.

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use partition_log::TailCacheBudget;
 use tokio::time::Instant;
-use wire::ids::{PartitionIndex, RaftGroupId, TopicId};
+use wire::ids::{PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 
 use super::keys::index_state::KeyIndexStats;
 use super::keys::indexer;
@@ -23,6 +23,7 @@ use super::remote::{leader_tasks, purged_topics};
 use super::replica::Replica;
 use super::replica_status::ReplicaStatus;
 use super::replication::{group_reconfiguration, isr_report, leader_report, leader_transfer};
+use super::scrub;
 use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
 use super::storage::{compaction_scheduler, disk_watchdog, flush, retention};
@@ -54,6 +55,8 @@ impl PartitionManager {
         tasks.spawn("transaction-ends", 0, marker_writer::run(shared.clone(), stop.clone()));
         tasks.spawn("write-mode-sync", 0, write_mode_sync::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-retention", 0, retention::run(shared.clone(), stop.clone()));
+        scrub::peer_service::register(&shared);
+        tasks.spawn("scrub", 0, scrub::background::run(shared.clone(), stop.clone()));
         tasks.spawn("producer-expiry", 0, producer_expiry::run(shared.clone(), stop));
         if shared.remote.is_configured() {
             tasks.spawn_until_stopped("remote-probe", shared.remote.clone().run_probes());
@@ -102,6 +105,14 @@ impl PartitionManager {
     /// Why a replica could not be opened, or why it is considered corrupt.
     pub fn failure(&self, group: RaftGroupId) -> Option<String> {
         locked(&self.0.failures).get(&group).cloned()
+    }
+
+    /// Returns true if a replica has lost votes, entries or its state, and will never run again.
+    #[must_use]
+    pub fn is_lost(&self, group: RaftGroupId, replica: ReplicaId) -> bool {
+        locked(&self.0.recovered)
+            .get(&group.0)
+            .is_some_and(|found| found.replica == replica.0 && found.corrupt)
     }
 
     /// When segments were last flushed; `None` if there has been no flush since startup.

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
+use super::apply::replica_log::ReplicaLog;
 use super::keys::index_state::BrokerKeyIndex;
 use super::remote::connection::RemoteStorage;
 use super::replica::Replica;
@@ -20,10 +21,11 @@ use super::replica_map::ReplicaMap;
 use super::replication::isr_lag_calculation;
 use super::replication::isr_lag_calculation::LagLimits;
 use super::replication::segment_copy_throttle::SegmentCopyThrottle;
+use super::scrub::broker_state::BrokerScrubState;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
-use crate::metadata::Metadata;
 use crate::raft::{ActiveGroups, DiskStatus, RaftGroups};
+use crate::metadata::{Metadata, feature_level};
 use crate::runtime::{Env, TaskScope, memory_limit, open_files_max};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
@@ -91,11 +93,12 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) leadership_changed: Notify,
     /// Groups whose leadership may have changed since the last report.
     changed_leaders: Mutex<BTreeSet<RaftGroupId>>,
-    /// Notified when a replica's stored records turn out to be corrupt.
+    /// Notified when a replica's stored records turn out to be corrupt, or have been repaired.
     pub(crate) corruption_found: Arc<Notify>,
     /// Notified when a compaction round is requested.
     pub(crate) compaction_requested: Arc<Notify>,
     pub(crate) key_index: BrokerKeyIndex,
+    pub(crate) scrub: BrokerScrubState,
     /// Bytes applied since the last flush.
     pub(crate) dirty: Arc<AtomicU64>,
     /// When the last non-empty flush finished.
@@ -150,6 +153,7 @@ impl PartitionManagerContext {
             corruption_found: Arc::default(),
             compaction_requested: Arc::default(),
             key_index: BrokerKeyIndex::default(),
+            scrub: BrokerScrubState::default(),
             dirty: Arc::default(),
             last_flush: Mutex::default(),
             has_hard_links: AtomicBool::new(true),
@@ -187,6 +191,7 @@ impl PartitionManagerContext {
             write_once_bytes: usize::try_from(write_once_bytes).unwrap_or(usize::MAX),
             tail_cache_bytes: TAIL_BYTES_MAX,
             tail_budget: self.tail_budget.clone(),
+            opens_with_damage: self.metadata.image().feature_level >= feature_level::SCRUB,
             ..LogConfig::default()
         }
     }
@@ -238,6 +243,21 @@ impl PartitionManagerContext {
         self.groups.close(replica.group()).await;
         // After this no flush of the replica runs or starts, so its files may be removed.
         drop(replica.core().log.files.lock().await);
+    }
+
+    /// Returns the log of a replica that is open or waits for a repair before it opens.
+    pub(crate) fn log(&self, group: RaftGroupId) -> Option<Arc<ReplicaLog>> {
+        let open = self.replicas.get_by_group(group).map(|replica| replica.core().log.clone());
+        open.or_else(|| locked(&self.scrub.unopened).get(&group).cloned())
+    }
+
+    /// Returns every [log](Self::log), except those of deleted topics.
+    pub(crate) fn logs(&self) -> Vec<Arc<ReplicaLog>> {
+        let mut logs: Vec<_> = locked(&self.scrub.unopened).values().cloned().collect();
+        logs.extend(self.replicas.all_by_group().iter().map(|replica| replica.core().log.clone()));
+        let image = self.metadata.image();
+        logs.retain(|log| image.group(log.group()).is_some_and(|(topic, _)| topic.deleted_ms.is_none()));
+        logs
     }
 
     pub(crate) fn is_ready(&self) -> bool {

@@ -31,6 +31,7 @@ mod replica_map;
 mod replica_status;
 pub(crate) mod replication;
 mod replication_health;
+pub(crate) mod scrub;
 mod shared_replica_state;
 pub(crate) mod storage;
 #[cfg(test)]
@@ -66,6 +67,9 @@ pub use remote_log::RemoteTopicDescription;
 pub use replica::{Replica, WriteLatencyTotals};
 pub use replica_status::ReplicaStatus;
 pub use replication_health::PartitionHealth;
+pub use scrub::report::{
+    BrokerScrubReport, FindingState, OffsetSpan, ScrubFinding, ScrubOptions, ScrubProgress, ScrubTotals,
+};
 pub use storage::compaction_scheduler::CompactionStatus;
 pub use storage::compaction_state::{CompactionState, CompactionStats};
 pub use storage::disk_guard::{DiskGuard, DiskSpaceState, FreeSpaceThresholds, WatchedVolume};

@@ -47,6 +47,15 @@ pub enum InternalBrokerEvent {
         /// A description of the missing data.
         reason: String,
     },
+    /// A scrub has found damage, which it may have repaired.
+    DamageFound {
+        /// The replica. Its IDs are 0 for a file of the broker.
+        replica: GroupReplicaId,
+        /// The path of the file within the data directory.
+        file: String,
+        /// A description of the damage.
+        reason: String,
+    },
     /// A batch is present in a replica's partition log.
     Stored {
         /// The replica.

@@ -113,6 +113,12 @@ impl StateMachineShared {
         locked(&self.current).as_ref().map_or(0, |current| current.snapshot.bytes.len() as u64)
     }
 
+    /// Repairs the snapshot files from memory, and returns those that were damaged. Blocks on disk I/O.
+    pub(crate) fn repair_snapshot_files(&self) -> Result<Vec<std::path::PathBuf>, disk::DiskError> {
+        let current = locked(&self.current).clone();
+        current.map_or(Ok(Vec::new()), |current| self.files.repair(&current.snapshot))
+    }
+
     /// Position of the newest snapshot.
     pub(crate) fn snapshot_position(&self) -> Option<LogPosition> {
         locked(&self.current)

@@ -5,12 +5,12 @@
 //! snapshots. If no valid snapshot is left, the broker does not start.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use disk::framed_file::{self, FramedFileError};
-use disk::{BlockingIoRunner, Disk, DiskError};
+use disk::{BlockingIoRunner, Disk, DiskError, locked};
 use raft_store::data_dir_layout;
 
 use super::codec::MetadataDecodeError;
@@ -62,6 +62,8 @@ pub(crate) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     io: BlockingIoRunner,
     dir: PathBuf,
+    /// The indexes of the files that should exist. Locked while the directory changes.
+    retained: Arc<Mutex<Vec<u64>>>,
 }
 
 /// The newest valid snapshot on disk, in decoded and encoded form.
@@ -72,7 +74,7 @@ pub(crate) struct NewestValidSnapshot {
 
 impl SnapshotStore {
     pub(crate) fn new(disk: Arc<dyn Disk>, io: BlockingIoRunner, root: &Path) -> Self {
-        Self { disk, io, dir: data_dir_layout::metadata_dir(root) }
+        Self { disk, io, dir: data_dir_layout::metadata_dir(root), retained: Arc::default() }
     }
 
     /// Loads the newest valid snapshot. Returns `None` if there are no snapshot files.
@@ -86,6 +88,7 @@ impl SnapshotStore {
             self.disk.sync_dir(&self.dir)?;
         }
         let indexes = self.list_indexes()?;
+        locked(&self.retained).clone_from(&indexes);
         let mut newest_reason = None;
         for index in indexes.iter().rev() {
             match self.read(*index) {
@@ -137,13 +140,38 @@ impl SnapshotStore {
     }
 
     pub(crate) fn save_blocking(&self, index: u64, bytes: &[u8]) -> Result<(), SnapshotLoadError> {
+        let mut retained = locked(&self.retained);
         disk::create_dir_durably(self.disk.as_ref(), &self.dir, 1)?;
         framed_file::write_framed(self.disk.as_ref(), &self.file_path(index), MAGIC, VERSION, bytes)?;
         let indexes = self.list_indexes()?;
+        *retained = indexes[indexes.len().saturating_sub(RETAINED_SNAPSHOTS)..].to_vec();
         for old in indexes.iter().rev().skip(RETAINED_SNAPSHOTS) {
             self.disk.remove(&self.file_path(*old))?;
         }
         Ok(())
+    }
+
+    /// Rewrites the file of the `current` snapshot if it is damaged, and gives up a damaged fallback, which the next
+    /// snapshot replaces. Returns the damaged files.
+    pub(crate) fn repair(&self, current: &EncodedMetadataSnapshot) -> Result<Vec<PathBuf>, DiskError> {
+        let (disk, mut retained, mut repaired) = (&*self.disk, locked(&self.retained), Vec::new());
+        for index in retained.clone().into_iter().rev().filter(|index| *index <= current.index) {
+            let path = self.file_path(index);
+            disk::evict_from_cache(disk, &path);
+            // The second read rules out a transient error.
+            if self.read(index).or_else(|_| self.read(index)).is_ok() {
+                continue;
+            }
+            if index == current.index {
+                disk::create_dir_durably(disk, &self.dir, 1)?;
+                framed_file::write_framed(disk, &path, MAGIC, VERSION, &current.bytes)?;
+            } else {
+                disk.exists(&path).then(|| disk.remove(&path)).transpose()?;
+                retained.retain(|other| *other != index);
+            }
+            repaired.push(path);
+        }
+        Ok(repaired)
     }
 
     fn read(&self, index: u64) -> Result<NewestValidSnapshot, String> {

@@ -9,8 +9,7 @@ use arc_swap::ArcSwap;
 use disk::{Disk, locked};
 use mutant::Mutant;
 use partition_log::{
-    CompactionBounds, ContentChecksum, LogError, LogReader, LogStateSnapshot, PartitionLog, ReadOutcome,
-    SequenceCheckResult,
+    CompactionBounds, ContentChecksum, LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheckResult,
 };
 use raft_store::{LogId, LogPosition, StoredMembership};
 use tokio::sync::Notify;
@@ -18,11 +17,12 @@ use tokio::time::Instant;
 use wire::ids::{Offset, RaftGroupId, ReplicaId};
 use wire::record::{BatchHeader, ProducerStamp};
 
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, feature_level};
 use crate::partition::fetch::high_watermark::OffsetWatermark;
 use crate::partition::mirror::write_mode::WriteModeState;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::replication::learner_disk_full::LearnerDiskFullTracker;
+use crate::partition::scrub::replica_damage::ReplicaDamage;
 use crate::partition::storage::compaction_state::{CompactionState, CompactionStats};
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::transaction::state::{AbortedRanges, PartitionTransactions};
@@ -157,7 +157,7 @@ impl AppliedReplicaState {
     }
 }
 
-/// Records the first corruption found in a replica's stored records.
+/// Records the first corruption for which the whole replica must be replaced.
 #[derive(Debug)]
 pub(crate) struct FirstCorruptionLatch {
     first_error: Mutex<Option<String>>,
@@ -215,6 +215,8 @@ pub(crate) struct ReplicaLogEnv {
     pub dirty: Arc<AtomicU64>,
     /// Notified when stored records turn out to be corrupt.
     pub corruption_found: Arc<Notify>,
+    /// Notified when a segment needs a verification or a repair.
+    pub repair_requested: Arc<Notify>,
     /// Notified when a compaction round is requested.
     pub compaction_requested: Arc<Notify>,
     /// Reports this replica's events to an observer, such as a test.
@@ -240,7 +242,11 @@ pub(crate) struct ReplicaLog {
     needs_compaction: AtomicBool,
     /// Compaction may have removed tombstones below this offset.
     tombstone_end: AtomicU64,
-    /// Corruption found in the stored records.
+    /// The segments that need a verification or a repair.
+    pub damage: ReplicaDamage,
+    /// Held by a compaction round or a repair, which both replace segments.
+    pub rewrite: tokio::sync::Mutex<()>,
+    /// Corruption that cannot be repaired one segment at a time.
     pub corruption: FirstCorruptionLatch,
     /// Disk-full reports from a learner, received while this replica is the leader.
     pub learner_disk_full: LearnerDiskFullTracker,
@@ -252,7 +258,7 @@ pub(crate) struct ReplicaLog {
     pub files: Arc<tokio::sync::Mutex<()>>,
     /// The state files that the latest checkpoints reference, oldest first and at most two. Each element is
     /// the file's Raft index and the number of segment replacements by compaction at that time.
-    state_files: Mutex<Vec<(u64, u64)>>,
+    pub state_files: Mutex<Vec<(u64, u64)>>,
 }
 
 impl ReplicaLog {
@@ -279,6 +285,8 @@ impl ReplicaLog {
             durable: Mutex::new(durable),
             corruption: FirstCorruptionLatch::new(env.corruption_found.clone()),
             learner_disk_full: LearnerDiskFullTracker::default(),
+            damage: ReplicaDamage::new(env.repair_requested.clone()),
+            rewrite: tokio::sync::Mutex::default(),
             last_pulled_segment: Mutex::default(),
             files: Arc::default(),
             env,
@@ -424,11 +432,15 @@ impl ReplicaLog {
         !Arc::ptr_eq(reader, &self.reader())
     }
 
-    /// Advances the start offsets to the leader's before this replica has applied the corresponding entries.
+    /// Advances the start offsets to another replica's before this replica has applied the corresponding entries.
     /// Those entries then have no effect, because the offsets never decrease. The next flush deletes the files.
-    pub(crate) fn advance_start_offsets_early(&self, leader: &LogStateSnapshot) -> io::Result<()> {
-        let (mut inner, log_start) = (self.lock(), leader.log_start);
-        if let Some(local_start) = leader.local_start
+    pub(crate) fn advance_start_offsets_early(
+        &self,
+        log_start: Offset,
+        local_start: Option<Offset>,
+    ) -> io::Result<()> {
+        let mut inner = self.lock();
+        if let Some(local_start) = local_start
             && inner.partial.is_none()
         {
             inner.log.delete_local_below(local_start);
@@ -437,9 +449,27 @@ impl ReplicaLog {
         if inner.partial.is_none() && log_start > inner.log.log_start() {
             inner.log.set_log_start(log_start).map_err(io::Error::other)?;
             inner.record_unflushed(0);
-            tracing::info!(raft_group = %self.group(), %log_start, "dropping expired records early to free disk space");
+            tracing::info!(raft_group = %self.group(), %log_start, "dropping expired records early");
         }
         Ok(())
+    }
+
+    /// Returns true if all brokers can serve the records for the repair of a segment.
+    pub(crate) fn can_repair(&self) -> bool {
+        self.env.metadata.image().feature_level >= feature_level::SCRUB
+    }
+
+    /// Has the segment of a failed read verified and repaired, or else has a corrupt replica replaced.
+    pub(crate) fn record_read_error(&self, error: &LogError) {
+        match error.damaged_segment() {
+            Some(base) if self.can_repair() => self.damage.suspect(base),
+            _ => self.corruption.record(error),
+        }
+    }
+
+    /// Returns true if some of the stored records are known to be unreadable or wrong.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.damage.is_confirmed() || self.corruption.reason().is_some()
     }
 
     /// Stops the broker.

@@ -1,11 +1,11 @@
 //! The state that the indexer shares with lookups and with the partition manager.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwapOption;
 use key_index::{KeyIndex, MisplacedKeys, TableId};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use wire::ids::Offset;
 
 use super::record_cache::RecordCache;
@@ -32,6 +32,9 @@ pub(crate) struct BrokerKeyIndex {
     pub replicas_changed: Notify,
     /// See [`KeyIndexStats::discards`].
     pub discards: AtomicU64,
+    /// Requests that the index is closed and reopened, which verifies its files. The response is true if they were
+    /// damaged.
+    pub verification: Mutex<Option<oneshot::Sender<bool>>>,
 }
 
 impl BrokerKeyIndex {

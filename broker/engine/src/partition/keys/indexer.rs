@@ -137,17 +137,22 @@ async fn discard(shared: &PartitionManagerContext) {
     }
 }
 
+async fn open(shared: &PartitionManagerContext) -> Result<Arc<KeyIndex>, KeyIndexError> {
+    let config =
+        KeyIndexConfig { location: location(shared), cache_bytes: shared.storage.key_index_cache_bytes };
+    let secret = shared.env.random.bytes();
+    let index = Arc::new(shared.env.io.run(move || KeyIndex::open(config, secret)).await?);
+    shared.key_index.open.store(Some(index.clone()));
+    Ok(index)
+}
+
 /// Opens the index and keeps it current until no replica is indexed.
 ///
 /// # Errors
 /// The reason why the index must be discarded.
 async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String> {
     let describe = |error: KeyIndexError| format_error_chain(&error);
-    let config =
-        KeyIndexConfig { location: location(shared), cache_bytes: shared.storage.key_index_cache_bytes };
-    let secret = shared.env.random.bytes();
-    let index = Arc::new(shared.env.io.run(move || KeyIndex::open(config, secret)).await.map_err(describe)?);
-    shared.key_index.open.store(Some(index.clone()));
+    let mut index = open(shared).await.map_err(describe)?;
     let records = Arc::new(RecordCache::new(shared.storage.key_index_cache_bytes));
     let opened = Instant::now();
     let mut replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
@@ -158,6 +163,14 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
             return Err("the disk is almost full".to_owned());
         } else if opened.elapsed() > MIN_AGE_IF_BLOATED && index.size().is_bloated() {
             return Err("the key index files are much larger than the entries that they hold".to_owned());
+        }
+        let verification = disk::locked(&shared.key_index.verification).take();
+        if let Some(response) = verification.filter(|_| location(shared).is_some()) {
+            replicas.iter().for_each(|replica| _ = replica.core().indexed.send_replace(None));
+            close(shared).await;
+            index = open(shared).await.map_err(describe)?;
+            replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
+            _ = response.send(index.is_rebuilt());
         }
         let (has_progress, caught_up) = index_round(shared, &index, &replicas).await.map_err(describe)?;
         let wait = async {

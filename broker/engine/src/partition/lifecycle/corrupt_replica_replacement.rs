@@ -1,6 +1,7 @@
 //! Replacement of corrupt replicas.
 //!
 //! Lost votes or entries are detected when a replica is opened, and such a replica never runs again. A
+//! damaged segment is normally repaired in place, by `scrub`. Before the cluster's feature level allows that, a
 //! running replica whose stored records turn out to be corrupt keeps voting and accepting entries until the
 //! other in-sync replicas form a majority. Only then is it retired, and a new replica pulls a complete copy.
 //!

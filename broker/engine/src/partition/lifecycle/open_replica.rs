@@ -68,25 +68,7 @@ pub(crate) async fn open(
     local: &DesiredLocalReplica,
 ) -> Result<Arc<Replica>, ReplicaOpenError> {
     let (group, id) = (local.partition.group, local.replica.id);
-    let mark = recover_mark(shared, local).await?;
-    let identity =
-        ReplicaIdentity { group, replica: id, dir: data_dir_layout::group_dir(&shared.root, group.0, id.0) };
-    let base = shared.base_log_config();
-    let log = {
-        let config = log_config(&local.topic, base.clone());
-        let env = ReplicaLogEnv {
-            identity,
-            disk: shared.env.disk.clone(),
-            fatal: shared.env.fatal.clone(),
-            metadata: shared.metadata.clone(),
-            dirty: shared.dirty.clone(),
-            corruption_found: shared.corruption_found.clone(),
-            compaction_requested: shared.compaction_requested.clone(),
-            probe: shared.env.probe.for_replica(group.0, id.0),
-        };
-        shared.env.io.run(move || open_log(env, config, mark)).await?
-    };
-    let log = Arc::new(log);
+    let log = open_intact_log(shared, local).await?;
     let open = OpenGroupSpec {
         group,
         replica: id,
@@ -133,7 +115,7 @@ pub(crate) async fn open(
         cleanup: ArcSwap::from_pointee(local.topic.cleanup_policy()),
         indexed: watch::Sender::new(None),
         log_start_lock: Arc::default(),
-        base_log_config: base,
+        base_log_config: shared.base_log_config(),
         in_sync: AtomicUsize::new(1),
         last_health: HealthMeasurement::default(),
         proposed_bytes: AtomicU64::new(0),
@@ -145,6 +127,48 @@ pub(crate) async fn open(
         stop,
     });
     Ok(start_tasks(shared, core))
+}
+
+/// Opens a replica's log. A log that lacks records is kept for the repair, and its replica does not vote until then
+/// (I15). Other replicas can still read its intact records.
+async fn open_intact_log(
+    shared: &Arc<PartitionManagerContext>,
+    local: &DesiredLocalReplica,
+) -> Result<Arc<ReplicaLog>, ReplicaOpenError> {
+    let (group, id) = (local.partition.group, local.replica.id);
+    let mark = recover_mark(shared, local).await?;
+    let config = log_config(&local.topic, shared.base_log_config());
+    let log = if let Some(log) = shared.log(group) {
+        log.lock().log.configure(config);
+        log
+    } else {
+        let env = ReplicaLogEnv {
+            identity: ReplicaIdentity {
+                group,
+                replica: id,
+                dir: data_dir_layout::group_dir(&shared.root, group.0, id.0),
+            },
+            disk: shared.env.disk.clone(),
+            fatal: shared.env.fatal.clone(),
+            metadata: shared.metadata.clone(),
+            dirty: shared.dirty.clone(),
+            corruption_found: shared.corruption_found.clone(),
+            repair_requested: shared.scrub.repair_requested.clone(),
+            compaction_requested: shared.compaction_requested.clone(),
+            probe: shared.env.probe.for_replica(group.0, id.0),
+        };
+        Arc::new(shared.env.io.run(move || open_log(env, config, mark)).await?)
+    };
+    if let Some(reason) = log.corruption.reason() {
+        return Err(ReplicaOpenError::Corrupt(reason));
+    }
+    let Some(damage) = log.damage.findings().pop() else {
+        locked(&shared.scrub.unopened).remove(&group);
+        return Ok(log);
+    };
+    locked(&shared.scrub.unopened).insert(group, log);
+    shared.scrub.repair_requested.notify_one();
+    Err(ReplicaOpenError::Failed(format!("the replica waits for a repair: {}", damage.reason)))
 }
 
 /// Stores the topic's name in the replica's directory, for offline tools. A failure does not affect the replica.
@@ -196,7 +220,13 @@ async fn recover_mark(
     let dir = data_dir_layout::group_dir(&shared.root, group.0, id.0);
     match recovered {
         Some(recovered) if recovered.replica == id.0 && recovered.corrupt => {
-            Err(ReplicaOpenError::Corrupt("the WAL lost durable entries of this replica".to_owned()))
+            // An earlier attempt to open the replica may have set the flag.
+            let reason = locked(&shared.failures).get(&group).cloned();
+            Err(ReplicaOpenError::Corrupt(
+                reason
+                    .filter(|_| shared.wal.group_state(group.0).is_some_and(|log| !log.corrupt))
+                    .unwrap_or_else(|| "the WAL lost durable entries of this replica".to_owned()),
+            ))
         }
         Some(recovered) if recovered.replica == id.0 && has_log_gap(&recovered) => {
             let reason = "the latest checkpoint is corrupt, and the previous one leaves a gap between the \
@@ -343,7 +373,9 @@ fn open_log(
         write_mode: manifest.as_ref().map(|manifest| manifest.write_mode).unwrap_or_default(),
         transactions: manifest.as_ref().map(|manifest| manifest.transactions.clone()).unwrap_or_default(),
     };
-    Ok(ReplicaLog::new(env, inner, manifest))
+    let log = ReplicaLog::new(env, inner, manifest);
+    report.damaged.into_iter().for_each(|(base, reason)| log.damage.assume(base, reason));
+    Ok(log)
 }
 
 fn load_manifest(

@@ -300,10 +300,13 @@ async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &DesiredLoca
     let group = local.partition.group;
     match open_replica::open(shared, local).await {
         Ok(replica) => {
+            let files = replica.core().log.files.clone().try_lock_owned();
             locked(&shared.failures).remove(&group);
             shared.replicas.insert(replica);
             shared.groups.activate(group);
             open_replica::save_partition_name(shared, local).await;
+            // Until here, a scrub would report the file as missing.
+            drop(files);
         }
         Err(open_replica::ReplicaOpenError::Corrupt(reason)) => {
             corrupt_replica_replacement::replace_unopened(shared, local, &reason).await

@@ -22,6 +22,11 @@ use crate::runtime::format_error_chain;
 
 /// Permanently deletes a replica from the WAL. [`remove_files`] deletes its files later.
 pub(crate) async fn retire(shared: &PartitionManagerContext, retired: RetiredReplica) -> io::Result<()> {
+    let unopened = locked(&shared.scrub.unopened).remove(&retired.group);
+    if let Some(log) = unopened {
+        // Waits for the current step of its repair.
+        drop(log.files.lock().await);
+    }
     let saved = save_unflushed_batches(shared, retired).await;
     shared.tasks.failures().record_until_success(
         "saving the batches of an excluded replica",

@@ -157,8 +157,9 @@ async fn advance_group(
         return false;
     };
     if partition.adding.is_some()
-        && replica.core().log.corruption.reason().is_some()
+        && replica.core().log.is_damaged()
         && let Some(to) = best_successor(shared, image, partition, &status)
+        && !replica.core().log.damage.is_peer_damaged(to)
     {
         // The new replica cannot copy corrupt segments, and this replica cannot be replaced until the new one
         // has joined. Only another leader can finish the reassignment.
@@ -442,6 +443,16 @@ async fn advance_removal(
         member.replica == replica.id() || peers.liveness(member.broker) == PeerLiveness::Alive
     };
     if !status.membership_changing && 2 * remaining.iter().filter(is_alive).count() <= remaining.len() {
+        return;
+    }
+    // The leaving replica may have the only intact copy of a segment (I17).
+    let (log, is_member) =
+        (&replica.core().log, status.members.iter().any(|member| member.replica == leaver));
+    if is_member
+        && !status.membership_changing
+        && log.can_repair()
+        && !log.damage.is_verified_for_removal(leaver, &log.reader())
+    {
         return;
     }
     let change = async {

@@ -184,7 +184,8 @@ fn report_installed(log: &ReplicaLog, upto: Option<LogPosition>) {
 }
 
 fn new_installation(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> PeerSegmentInstaller {
-    let config = log.lock().log.config().clone();
+    // A local segment that the snapshot reuses may be damaged.
+    let config = LogConfig { opens_with_damage: log.can_repair(), ..log.lock().log.config().clone() };
     PeerSegmentInstaller::new(log.env.disk.clone(), &log.env.identity.dir, config, manifest.state.clone())
 }
 
@@ -204,6 +205,7 @@ fn install_segments(
         index(inner.applied) <= index(manifest.last_applied),
         "snapshot must not be older than the applied state"
     );
+    report.damaged.keys().for_each(|base| log.damage.suspect(*base));
     inner.log = installed;
     inner.applied = manifest.last_applied;
     inner.membership = manifest.membership.clone();

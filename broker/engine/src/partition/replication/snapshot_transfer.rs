@@ -189,7 +189,9 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
                 log.learner_disk_full.record(ReplicaId(range.position));
                 return Ok(Bytes::new());
             }
-            if locked(&corrupt).get(&range.base).is_some_and(|until| Instant::now() < *until) {
+            if log.damage.get(range.base).is_some()
+                || locked(&corrupt).get(&range.base).is_some_and(|until| Instant::now() < *until)
+            {
                 let message = format!("segment {} is corrupt on the leader and cannot be copied", range.base);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
@@ -205,8 +207,8 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
                 Ok(bytes) => Ok(bytes),
                 Err(error) => {
                     if !log.is_replaced(&reader).await {
-                        log.corruption.record(&error);
-                        if matches!(error, LogError::Corrupt { .. }) {
+                        log.record_read_error(&error);
+                        if matches!(error, LogError::Corrupt { .. }) && !log.can_repair() {
                             locked(&corrupt).insert(range.base, Instant::now() + CORRUPT_SEGMENT_BACKOFF);
                         }
                     }
@@ -239,7 +241,7 @@ async fn reserve_space(
     let bytes: u64 = missing.map(|segment| segment.len).sum();
     let reservation = disk_wait.reserve_for_copy(bytes.saturating_sub(pulled_bytes), is_new_replica).await;
     if reservation.is_err() {
-        log.advance_start_offsets_early(&manifest.state)?;
+        log.advance_start_offsets_early(manifest.state.log_start, manifest.state.local_start)?;
     }
     reservation
 }

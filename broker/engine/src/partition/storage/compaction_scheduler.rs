@@ -239,6 +239,7 @@ async fn run_round(
     stop: &CancellationToken,
 ) -> Result<(), LogError> {
     let log = &replica.core().log;
+    let Ok(_rewrite) = log.rewrite.try_lock() else { return Ok(()) };
     let reader = log.reader();
     let (target, mut round) = {
         let mut inner = log.lock();
@@ -298,9 +299,10 @@ async fn run_round(
                 return Ok(());
             }
             Err(error) => {
-                log.corruption.record(&error);
+                log.record_read_error(&error);
                 if let LogError::Disk(cause) = &error
                     && !cause.is_resource_exhausted()
+                    && !matches!(cause, disk::DiskError::NotFound { .. })
                 {
                     log.stop_broker(&format!(
                         "failed to compact {}: {}",

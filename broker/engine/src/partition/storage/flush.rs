@@ -269,7 +269,7 @@ pub(crate) async fn flush(shared: &Arc<PartitionManagerContext>, scope: FlushSco
     flush_replicas(shared, shared.replicas.all_by_group(), scope).await
 }
 
-async fn flush_replicas(
+pub(crate) async fn flush_replicas(
     shared: &Arc<PartitionManagerContext>,
     replicas: Vec<Arc<Replica>>,
     scope: FlushScope,
@@ -436,6 +436,9 @@ fn sync_and_write_state(
     // captured under the same lock.
     if !mutant::is_active(Mutant::CheckpointBeforeSegmentSync) {
         plan.run().map_err(state_file::StateFileError::Segments)?;
+    }
+    if let Some(base) = log.reader().deleted_active_segment().filter(|_| log.can_repair()) {
+        log.damage.suspect(base);
     }
     if log.reader().has_pending_deletions() {
         // A reader still uses a deleted segment, and an idle replica would not be flushed again.

@@ -1,10 +1,11 @@
 //! Reads and writes a replica's state files, `state-<raft index>.snap` next to its segments. The two newest
 //! are kept.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use disk::framed_file::{FramedFileError, read_framed, write_framed};
-use disk::{Disk, DiskError};
+use disk::{Disk, DiskError, locked};
 use partition_log::LogError;
 
 use super::manifest::{ManifestDecodeError, ReplicaStateManifest};
@@ -99,6 +100,46 @@ pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &ReplicaStateManifest) 
         result = Err(format_error_chain(&error));
     }
     result
+}
+
+/// Rewrites the newest state file if it is damaged, removes older ones that are, and returns their paths. The
+/// caller must hold the replica's file lock, and then write a checkpoint so that none needs a removed file.
+pub(crate) fn repair(log: &ReplicaLog) -> Result<Vec<PathBuf>, DiskError> {
+    let (disk, dir, mut repaired) = (&*log.env.disk, &log.env.identity.dir, Vec::new());
+    let Some(durable) = log.durable() else { return Ok(repaired) };
+    let newest = durable.last_applied.map_or(0, |last| last.index);
+    let mut indexes: BTreeSet<u64> = locked(&log.state_files).iter().map(|(index, _)| *index).collect();
+    indexes.extend(disk.list(dir)?.iter().filter_map(|entry| parse_index(&entry.name)));
+    let generation = |manifest: &ReplicaStateManifest| {
+        manifest.state.segments.iter().map(|segment| segment.generation).max()
+    };
+    for &index in indexes.range(..=newest).rev() {
+        let path = state_file_path(dir, index);
+        disk::evict_from_cache(disk, &path);
+        // Compaction rewrites the file under the same name, and a flush that awaits its retry may have too.
+        let is_current = |stored: &ReplicaStateManifest| {
+            index < newest || generation(stored) == generation(&durable) || log.lock().unflushed.is_some()
+        };
+        match read(disk, dir, index).or_else(|_| read(disk, dir, index)) {
+            Ok(stored)
+                if stored.last_applied.is_none_or(|last| last.index == index) && is_current(&stored) =>
+            {
+                continue;
+            }
+            Err(StateFileError::Read { source: FramedFileError::Disk(error), .. })
+                if error.is_resource_exhausted() =>
+            {
+                return Err(error);
+            }
+            _ if index == newest => write(disk, dir, &durable)?,
+            _ => {
+                disk.exists(&path).then(|| disk.remove(&path)).transpose()?;
+                locked(&log.state_files).retain(|(other, _)| *other != index);
+            }
+        }
+        repaired.push(path);
+    }
+    Ok(repaired)
 }
 
 fn remove_all_except(disk: &dyn Disk, dir: &Path, kept: &[u64]) -> Result<(), DiskError> {

@@ -1,0 +1,101 @@
+//! The background scrub: verifies each replica once per interval, as slowly as that allows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::locked;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::pass::ScrubPass;
+use super::replica_scrub::REPLICA_COST_BYTES;
+use super::report::ScrubOptions;
+use super::scrubber::ReplicaScrubber;
+use super::{broker_files, progress_file, repair_queue};
+use crate::metadata::feature_level;
+use crate::partition::apply::replica_log::ReplicaLog;
+use crate::partition::manager_context::PartitionManagerContext;
+
+/// The longest pause before the task looks for replicas that are due. It also keeps the scrub away from a start.
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
+/// How often the position of a running scrub is stored.
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Runs the background scrub and the repairs until `stop` is cancelled.
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
+    if let Some(id) = broker_files::lock_file_id(&shared).await {
+        shared.scrub.lock_file_id.get_or_init(|| id);
+    }
+    let enabled = async {
+        drop(shared.ready.subscribe().wait_for(|ready| *ready).await);
+        drop(
+            shared
+                .metadata
+                .watch_topology()
+                .wait_for(|image| image.feature_level >= feature_level::SCRUB)
+                .await,
+        );
+    };
+    if stop.run_until_cancelled(enabled).await.is_none() {
+        return;
+    }
+    progress_file::load(&shared).await;
+    let scrub_periodically = async {
+        while let Some(interval_ms) = shared.storage.scrub_interval_ms
+            && stop
+                .run_until_cancelled(sleep(MAX_PAUSE.min(Duration::from_millis(interval_ms / 4))))
+                .await
+                .is_some()
+        {
+            Box::pin(scrub_due(&shared, interval_ms, &stop)).await;
+        }
+    };
+    tokio::join!(scrub_periodically, Box::pin(repair_queue::run(&shared, stop.clone())));
+}
+
+async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop: &CancellationToken) {
+    // A time in the future comes from a wrong clock.
+    let is_due = |last_ms: i64| shared.groups.peers().time().now_ms().abs_diff(last_ms) >= interval_ms;
+    let is_replica_due = |log: &Arc<ReplicaLog>| is_due(shared.scrub.progress_of(log).scrubbed_ms);
+    let are_broker_files_due = is_due(locked(&shared.scrub.stored).broker_files_ms);
+    let mut due: Vec<_> = shared.logs().into_iter().filter(is_replica_due).collect();
+    if due.is_empty() && !are_broker_files_due {
+        return;
+    }
+    due.sort_by_cached_key(|log| shared.scrub.progress_of(log).scrubbed_ms);
+    let size = |log: &Arc<ReplicaLog>| log.lock().log.size_bytes();
+    let cost = shared.wal.pressure().outstanding
+        + shared.logs().iter().map(|log| size(log) + 2 * REPLICA_COST_BYTES).sum::<u64>();
+    let rate = (cost.saturating_mul(2_000) / interval_ms)
+        .max(MIN_BYTES_PER_SECOND)
+        .min(shared.storage.scrub_bytes_per_second);
+    let pass = Arc::new(ScrubPass::new(
+        ScrubOptions::default(),
+        Some(rate),
+        due.iter().map(size).sum(),
+        stop.child_token(),
+    ));
+    *locked(&shared.scrub.background) = Some(pass.clone());
+    // The pass can take days, and must not keep the files of removed replicas open.
+    let due: Vec<_> = due.into_iter().map(|log| log.group()).collect();
+    let scrub = async {
+        if are_broker_files_due {
+            pass.record(broker_files::scrub(shared, &pass).await);
+        }
+        for group in due {
+            if let Some(log) = shared.log(group).filter(is_replica_due) {
+                pass.record(ReplicaScrubber::new(shared, &pass, log).scrub(true).await);
+            }
+        }
+        pass.stop.cancel();
+    };
+    let save_periodically = async {
+        while pass.wait(sleep(SAVE_INTERVAL)).await.is_ok() {
+            pass.record(progress_file::save(shared).await);
+        }
+    };
+    tokio::join!(scrub, save_periodically);
+    pass.record(progress_file::save(shared).await);
+    locked(&pass.progress).is_running = false;
+}

@@ -1,0 +1,207 @@
+//! Reads offset ranges from the copies of a partition: this replica, the other replicas and remote storage.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use partition_log::{LogError, StoredRange};
+use prost::Message as _;
+use wire::ids::{Offset, TopicIdPartition};
+
+use super::pass::ScrubError;
+use super::peer_messages::{REPLICA_READ_SERVICE, ReplicaReadRequest, ReplicaReadResponse};
+use super::peer_service::{READ_BYTES, read_replica};
+use super::scrubber::ReplicaScrubber;
+use crate::metadata::image::Replica as AssignedReplica;
+use crate::partition::lifecycle::corrupt_replica_replacement::has_isr_majority_without;
+use crate::raft::PeerLiveness;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RecordSource {
+    Local,
+    Peer(AssignedReplica),
+    Remote,
+}
+
+/// What the copies have from one offset up to `end`.
+pub(super) enum RangeLookup {
+    Found {
+        end: Offset,
+        batches: Vec<Bytes>,
+        source: RecordSource,
+    },
+    /// `unavailable` is the reason why a copy that may have the offsets could not be used.
+    Missing {
+        end: Offset,
+        unavailable: Option<String>,
+    },
+}
+
+impl ReplicaScrubber<'_> {
+    /// Returns the replicas on other brokers, except those whose disk is lost.
+    pub(super) fn peers(&self) -> Vec<AssignedReplica> {
+        let image = self.shared.metadata.image();
+        let replicas =
+            image.group(self.log.group()).into_iter().flat_map(|(_, partition)| partition.all_replicas());
+        replicas.filter(|replica| replica.broker != self.shared.broker && !image.is_lost(*replica)).collect()
+    }
+
+    /// Returns all copies, the cheapest first.
+    pub(super) fn all_sources(&self) -> Vec<RecordSource> {
+        let peers = self.peers().into_iter().map(RecordSource::Peer);
+        [RecordSource::Local].into_iter().chain(peers).chain([RecordSource::Remote]).collect()
+    }
+
+    pub(super) async fn call(
+        &self,
+        peer: AssignedReplica,
+        request: ReplicaReadRequest,
+    ) -> Result<ReplicaReadResponse, String> {
+        let (peers, broker) = (self.shared.groups.peers(), peer.broker);
+        if peers.liveness(broker) == PeerLiveness::Dead {
+            return Err(format!("broker {broker} is down"));
+        }
+        let request = ReplicaReadRequest {
+            group: self.log.group().0,
+            from_replica: self.log.env.identity.replica.0,
+            to_replica: peer.id.0,
+            is_damaged: self.log.is_damaged(),
+            ..request
+        };
+        let call =
+            peers.call_bulk(broker, REPLICA_READ_SERVICE, request.encode_to_vec().into(), READ_TIMEOUT);
+        let body = self.pass.wait(Box::pin(call)).await.map_err(|_| "the scrub was stopped")?;
+        let body = body.map_err(|error| format!("the replica on broker {broker} cannot be read: {error}"))?;
+        let response = ReplicaReadResponse::decode(body).map_err(|error| error.to_string())?;
+        self.log.damage.record_peer(peer.id, response.is_damaged);
+        Ok(response)
+    }
+
+    /// Exchanges with the other replicas which of them are damaged, so that the leadership moves to an intact one.
+    pub(super) async fn announce(&self) {
+        join_all(self.peers().into_iter().map(|peer| self.call(peer, ReplicaReadRequest::default()))).await;
+        self.shared.groups.activate(self.log.group());
+    }
+
+    /// Takes the start of `offsets` from the first source whose batches `accepts` approves. If `narrows` is true,
+    /// no source is asked for more than the earlier ones lack.
+    pub(super) async fn look_up(
+        &self,
+        sources: &[RecordSource],
+        offsets: Range<Offset>,
+        narrows: bool,
+        accepts: &(dyn Fn(&[Bytes]) -> bool + Sync),
+    ) -> Result<RangeLookup, ScrubError> {
+        let (mut missing_end, mut unavailable) = (offsets.end, None);
+        for &source in sources {
+            let stored = self
+                .read_source(source, offsets.start..if narrows { missing_end } else { offsets.end })
+                .await;
+            self.pass.wait(std::future::ready(())).await?;
+            let local_start = self.reader.local_start();
+            if local_start > offsets.start {
+                // Retention has removed the offsets, so a gap takes their place.
+                return Ok(RangeLookup::Found {
+                    end: local_start,
+                    batches: Vec::new(),
+                    source: RecordSource::Local,
+                });
+            }
+            match stored {
+                Ok(Some(StoredRange { end, batches: None })) if end > offsets.start => {
+                    missing_end = missing_end.min(end)
+                }
+                Ok(Some(StoredRange { end, batches: Some(batches) }))
+                    if end > offsets.start && accepts(&batches) =>
+                {
+                    return Ok(RangeLookup::Found { end, batches, source });
+                }
+                Ok(Some(_)) => {
+                    unavailable = Some("the batches of another copy do not fit the segment".to_owned())
+                }
+                Ok(None) => {}
+                Err(reason) => unavailable = Some(reason),
+            }
+        }
+        Ok(RangeLookup::Missing { end: missing_end, unavailable })
+    }
+
+    /// Returns `None` if the source is not expected to have the offsets.
+    async fn read_source(
+        &self,
+        source: RecordSource,
+        offsets: Range<Offset>,
+    ) -> Result<Option<StoredRange>, String> {
+        let request =
+            ReplicaReadRequest { offsets: Some(offsets.clone().into()), ..ReplicaReadRequest::default() };
+        let response = match source {
+            RecordSource::Local => read_replica(self.shared, self.log.clone(), request).await?,
+            RecordSource::Peer(peer) => {
+                let response = self.call(peer, request).await?;
+                self.check_peer_copy(peer, &response, offsets.start).await?;
+                response
+            }
+            RecordSource::Remote => return Box::pin(self.read_remote(offsets)).await,
+        };
+        let batches = response.is_intact.then_some(response.batches);
+        Ok(response.range_end.map(|end| StoredRange { end: Offset(end), batches }))
+    }
+
+    /// Fails if this replica must not store the batches of a response.
+    async fn check_peer_copy(
+        &self,
+        peer: AssignedReplica,
+        theirs: &ReplicaReadResponse,
+        from: Offset,
+    ) -> Result<(), String> {
+        let (broker, group) = (peer.broker, self.log.group());
+        if theirs.local_start > from.0 {
+            let (log_start, local_start) = (Offset(theirs.log_start), Offset(theirs.local_start));
+            let advanced = self
+                .log
+                .advance_start_offsets_early(log_start, (local_start > log_start).then_some(local_start));
+            return advanced.map_err(|error| error.to_string());
+        }
+        if !theirs.is_intact {
+            return Ok(());
+        }
+        if theirs.is_altered && self.pass.options.trusted_broker != Some(broker.0) {
+            return Err(format!("the records on broker {broker} are altered"));
+        }
+        let ours = read_replica(self.shared, self.log.clone(), ReplicaReadRequest::default()).await?;
+        // An older value could outlive the tombstone of its key.
+        if from.0 < ours.compacted.end && theirs.compacted < ours.compacted {
+            return Err(format!("broker {broker} has not finished compacting the partition"));
+        }
+        if from.0 < theirs.compaction_target.end && theirs.compaction_target > ours.compaction_target {
+            let (image, id) = (self.shared.metadata.image(), self.log.env.identity.replica);
+            let is_replaceable =
+                image.group(group).is_some_and(|(_, partition)| has_isr_majority_without(partition, id));
+            if is_replaceable && self.shared.replicas.get_by_group(group).is_none() {
+                // A replica that does not run never applies the later round.
+                let reason = "the other replicas have compacted its records";
+                self.log.corruption.record(&LogError::Corrupt {
+                    segment: self.reader.segment_from(from).map_or(from, |segment| segment.base),
+                    offset: from,
+                    reason,
+                });
+            }
+            return Err(format!("broker {broker} has compacted the partition further"));
+        }
+        Ok(())
+    }
+
+    async fn read_remote(&self, offsets: Range<Offset>) -> Result<Option<StoredRange>, String> {
+        let (list, image) = (self.reader.remote_segments(), self.shared.metadata.image());
+        let Some((segment, (topic, partition))) = list.find(offsets.start).zip(image.group(self.log.group()))
+        else {
+            return Ok(None);
+        };
+        let id = TopicIdPartition { topic: topic.id, partition: partition.index };
+        let read = self.pass.wait(self.shared.remote.read_stored(id, segment, offsets, READ_BYTES)).await;
+        read.map_err(|_| "the scrub was stopped")?.map(Some).map_err(|error| error.message)
+    }
+}

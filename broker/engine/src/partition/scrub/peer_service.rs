@@ -1,0 +1,113 @@
+//! Serves the records of this broker's replicas to the scrubs and repairs of the other replicas.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use partition_log::{CompactionBounds, LogError, StoredRange};
+use prost::Message as _;
+use wire::ids::{Offset, RaftGroupId, ReplicaId};
+use wire::record::BATCH_HEADER_LEN;
+
+use super::peer_messages::{CompactionStage, REPLICA_READ_SERVICE, ReplicaReadRequest, ReplicaReadResponse};
+use crate::partition::apply::replica_log::ReplicaLog;
+use crate::partition::manager_context::PartitionManagerContext;
+use crate::raft::{Hello, PeerService};
+use crate::runtime::format_error_chain;
+
+/// The size of the batches in one response, unless a single batch is larger.
+pub(super) const READ_BYTES: usize = 1 << 20;
+/// How much longer than the sender's a segment may be for its checksum to be compared.
+const MAX_SUFFIX_BYTES: u64 = 256 << 20;
+
+struct ReplicaReadService(Weak<PartitionManagerContext>);
+
+pub(crate) fn register(shared: &Arc<PartitionManagerContext>) {
+    shared
+        .groups
+        .peers()
+        .register_service(REPLICA_READ_SERVICE, Arc::new(ReplicaReadService(Arc::downgrade(shared))));
+}
+
+impl PeerService for ReplicaReadService {
+    fn handle(&self, _from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let shared = self.0.upgrade();
+        Box::pin(async move {
+            let shared = shared.ok_or("the broker is stopping")?;
+            let request = ReplicaReadRequest::decode(body).map_err(|error| error.to_string())?;
+            let (group, sender) = (RaftGroupId(request.group), ReplicaId(request.from_replica));
+            let log = shared.log(group).filter(|log| log.env.identity.replica.0 == request.to_replica);
+            let log = log.ok_or("the replica is not open")?;
+            // A replica that an unclean recovery has excluded has another history.
+            if shared
+                .metadata
+                .image()
+                .group(group)
+                .is_none_or(|(_, partition)| partition.replica(sender).is_none())
+            {
+                return Err("the sender is not a replica of the partition".to_owned());
+            }
+            log.damage.record_peer(sender, request.is_damaged);
+            Ok(read_replica(&shared, log, request).await?.encode_to_vec().into())
+        })
+    }
+}
+
+/// Executes a request on a local log.
+pub(super) async fn read_replica(
+    shared: &PartitionManagerContext,
+    log: Arc<ReplicaLog>,
+    request: ReplicaReadRequest,
+) -> Result<ReplicaReadResponse, String> {
+    let (reader, task_log) = (log.reader(), log.clone());
+    let response = shared.env.io.run(move || read_blocking(&task_log, request)).await;
+    let response = response.map_err(|error| format_error_chain(&error))?;
+    if let Some(offsets) = request.offsets.filter(|_| response.range_end.is_some() && !response.is_intact) {
+        if log.is_replaced(&reader).await {
+            return Err("the replica has just installed a snapshot".to_owned());
+        }
+        reader.segment_from(Offset(offsets.first)).inspect(|segment| log.damage.suspect(segment.base));
+    }
+    Ok(response)
+}
+
+fn read_blocking(log: &ReplicaLog, request: ReplicaReadRequest) -> Result<ReplicaReadResponse, LogError> {
+    let stage = |bounds: CompactionBounds| CompactionStage {
+        end: bounds.end.0,
+        tombstone_end: bounds.tombstone_end.0,
+    };
+    let (is_damaged, state) = (log.is_damaged(), log.lock());
+    let reader = state.log.reader();
+    let mut response = ReplicaReadResponse {
+        is_damaged,
+        log_end: state.end().0,
+        applied_index: state.applied.map_or(0, |applied| applied.index),
+        compacted: stage(state.compaction.completed),
+        ..ReplicaReadResponse::default()
+    };
+    drop(state);
+    response.has_segment = request.segment.is_some_and(|segment| {
+        reader.has_segment_prefix(Offset(segment.base), segment.len, segment.crc, MAX_SUFFIX_BYTES)
+    });
+    if let Some(span) =
+        request.offsets.filter(|span| span.first < reader.next_offset().0 && span.first <= span.last)
+    {
+        let first = Offset(span.first);
+        let damage = reader.segment_from(first).and_then(|segment| log.damage.get(segment.base));
+        response.is_altered = damage.is_some_and(|damage| damage.is_altered);
+        match reader.read_stored(first..Offset(span.last.saturating_add(1)), READ_BYTES) {
+            Ok(StoredRange { end, batches }) => {
+                (response.range_end, response.is_intact) = (Some(end.0), batches.is_some());
+                response.batches = batches.unwrap_or_default();
+            }
+            Err(LogError::OffsetOutOfRange { .. } | LogError::BelowLocalStart { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    if request.headers_only {
+        response.batches.iter_mut().for_each(|batch| batch.truncate(BATCH_HEADER_LEN));
+    }
+    (response.log_start, response.local_start) = (reader.log_start().0, reader.local_start().0);
+    response.compaction_target = stage(log.lock().compaction.target);
+    Ok(response)
+}

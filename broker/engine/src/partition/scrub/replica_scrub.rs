@@ -1,0 +1,92 @@
+//! Scrubs one replica: its state files, all its segments and, on the leader, the remote segments.
+
+use disk::locked;
+use partition_log::PartitionName;
+use wire::ids::Offset;
+
+use super::pass::ScrubError;
+use super::report::{FindingState, ScrubFinding};
+use super::scrubber::{ReplicaScrubber, report, report_rewritten};
+use crate::partition::storage::state_file;
+
+/// What the small files of a replica count toward the rate limit.
+pub(super) const REPLICA_COST_BYTES: u64 = 128 << 10;
+
+impl ReplicaScrubber<'_> {
+    /// With `resumes`, continues the previous background scrub, and records its own position.
+    pub(super) async fn scrub(&self, resumes: bool) -> Result<(), ScrubError> {
+        let (state, end) = (&self.shared.scrub, self.reader.next_offset());
+        let (mut from, started_ms) = match state.progress_of(&self.log) {
+            stored if resumes && stored.resume_offset > 0 => {
+                (Offset(stored.resume_offset), stored.resume_started_ms)
+            }
+            _ => (Offset(0), self.shared.groups.peers().time().now_ms()),
+        };
+        self.pass.pace(REPLICA_COST_BYTES).await?;
+        self.repair_small_files().await?;
+        let count = |bytes| {
+            locked(&self.pass.progress).verified_bytes += bytes;
+            locked(&state.totals).verified_bytes += bytes;
+        };
+        while let Some(segment) = self.reader.segment_from(from).filter(|_| from < end) {
+            self.check_segment(segment.base, &count).await?;
+            from = segment.next;
+            if resumes {
+                state.update_progress(&self.log, |stored| {
+                    (stored.resume_offset, stored.resume_started_ms) = (from.0, started_ms)
+                });
+            }
+        }
+        self.verify_remote_segments().await?;
+        state.update_progress(&self.log, |stored| {
+            (stored.scrubbed_ms, stored.resume_offset) = (started_ms, 0)
+        });
+        Ok(())
+    }
+
+    async fn repair_small_files(&self) -> Result<(), ScrubError> {
+        let image = self.shared.metadata.image();
+        let (topic, partition) = image.group(self.log.group()).ok_or(ScrubError::Interrupted)?;
+        let name = PartitionName { topic: topic.name.clone(), partition: partition.index };
+        let rewritten = self
+            .with_files(move |log| {
+                let mut rewritten = log.reader().repair_auxiliary_files()?;
+                rewritten.extend(state_file::repair(log)?);
+                rewritten.extend(name.repair(&*log.env.disk, &log.env.identity.dir)?);
+                Ok(rewritten)
+            })
+            .await?;
+        report_rewritten(self.shared, Some(&self.log), &rewritten);
+        if !rewritten.is_empty() {
+            self.shared.wal.checkpoint(Vec::new()).await.map_err(|error| self.storage_error(&error))?;
+        }
+        Ok(())
+    }
+
+    async fn verify_remote_segments(&self) -> Result<(), ScrubError> {
+        let Some(leader) =
+            self.shared.replicas.get_by_group(self.log.group()).filter(|replica| replica.is_leader())
+        else {
+            return Ok(());
+        };
+        let failed = |error: wire::api_error::ApiError| {
+            ScrubError::Failed(format!(
+                "failed to verify the remote segments of {}: {}",
+                leader.name(),
+                error.message
+            ))
+        };
+        let verified =
+            self.pass.wait(leader.verify_remote_segments(self.pass.options.remote)).await?.map_err(failed)?;
+        locked(&self.pass.progress).remote_bytes += verified.bytes_read;
+        for damage in verified.damaged.into_iter().filter(|damage| damage.is_repaired) {
+            let finding = ScrubFinding::new(FindingState::Repaired, damage.reason);
+            report(
+                self.shared,
+                Some(&self.log),
+                ScrubFinding { offsets: vec![damage.offsets.into()], ..finding },
+            );
+        }
+        Ok(())
+    }
+}

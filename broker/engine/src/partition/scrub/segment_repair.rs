@@ -1,0 +1,221 @@
+//! Rebuilds one segment, taking each range from the first copy in which it is intact.
+
+use std::ops::Range;
+
+use key_index::KeyIndexError;
+use partition_log::{LogError, PartitionName, SegmentInfo, SegmentRebuild};
+use raft_store::data_dir_layout::{group_dir, quarantine_dir};
+use wire::ids::Offset;
+use wire::record::marker;
+
+use super::copies::{RangeLookup, RecordSource};
+use super::pass::ScrubError;
+use super::report::{FindingState, OffsetSpan, ScrubFinding};
+use super::scrubber::{ReplicaScrubber, relative_path};
+use crate::partition::storage::flush::{FlushScope, flush_replicas};
+
+/// The outcome of reading a segment's offsets from the copies.
+#[derive(Default)]
+struct CollectedRanges {
+    /// Taken from another copy.
+    copied: Vec<OffsetSpan>,
+    copied_bytes: u64,
+    /// Given up by the operator.
+    skipped: Vec<OffsetSpan>,
+    missing: Vec<OffsetSpan>,
+    /// Why a copy that may have missing offsets could not be used.
+    unavailable: Option<String>,
+}
+
+/// What a rebuilt segment must contain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RepairGoal {
+    /// The records that this replica has written.
+    Restore,
+    /// The records of the sources, because those of this replica are wrong.
+    Overwrite,
+}
+
+impl ReplicaScrubber<'_> {
+    /// Repairs a closed segment, and returns its new state. The caller holds the replica's rewrite lock.
+    pub(super) async fn repair(
+        &self,
+        segment: &SegmentInfo,
+        mut sources: Vec<RecordSource>,
+        goal: RepairGoal,
+        reason: &str,
+    ) -> Result<ScrubFinding, ScrubError> {
+        let finding =
+            |state, offsets, reason: String| ScrubFinding { offsets, ..ScrubFinding::new(state, reason) };
+        for _ in 0..sources.len() {
+            let (rebuild, ranges) = self.collect(segment, &sources).await?;
+            if !ranges.missing.is_empty() {
+                self.shared.env.io.run(move || drop(rebuild)).await;
+                return Ok(match ranges.unavailable {
+                    Some(cause) => {
+                        finding(FindingState::Waiting, ranges.missing, format!("{reason}; {cause}"))
+                    }
+                    None => {
+                        finding(FindingState::Lost, ranges.missing, format!("{reason}; no copy is intact"))
+                    }
+                });
+            }
+            let rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
+            let (is_compacted, matches) =
+                (segment.base < self.log.lock().compaction.target.end, rebuild.matches_original());
+            if goal == RepairGoal::Restore && !is_compacted && matches == Some(false) {
+                // One of the copies has valid but wrong batches, and does not know that yet.
+                sources.rotate_left(1);
+                continue;
+            }
+            let is_changed =
+                matches != Some(true) && (goal == RepairGoal::Overwrite || !ranges.skipped.is_empty());
+            let reason = match self.install(rebuild, is_changed).await? {
+                Some(entry) => format!("{reason}; the old file is kept in {entry}"),
+                None => reason.to_owned(),
+            };
+            let (state, offsets) = if ranges.skipped.is_empty() || !is_changed {
+                (FindingState::Repaired, ranges.copied)
+            } else {
+                (FindingState::Skipped, ranges.skipped)
+            };
+            return Ok(ScrubFinding { copied_bytes: ranges.copied_bytes, ..finding(state, offsets, reason) });
+        }
+        let reason = format!("{reason}; no copy has the records that this replica has written");
+        Ok(finding(FindingState::Diverged, vec![(segment.base..segment.next).into()], reason))
+    }
+
+    /// Writes the segment's batches up to the first missing offset, and from there on only finds what else is missing.
+    async fn collect(
+        &self,
+        segment: &SegmentInfo,
+        sources: &[RecordSource],
+    ) -> Result<(SegmentRebuild, CollectedRanges), ScrubError> {
+        let mut rebuild = self.reader.rebuild_segment(segment.base).ok_or(ScrubError::Interrupted)?;
+        let (mut ranges, mut from, options) = (CollectedRanges::default(), segment.base, &self.pass.options);
+        while from < segment.next {
+            // Most damage affects one batch. If the next one is damaged too, larger reads are faster.
+            let narrows = ranges.copied.last().is_none_or(|last| last.last + 1 < from.0);
+            let lookup = self
+                .look_up(sources, from..segment.next, narrows, &|batches| rebuild.accepts(batches))
+                .await?;
+            from = match lookup {
+                RangeLookup::Found { end, batches, source } => {
+                    if source != RecordSource::Local {
+                        let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
+                        self.pass.wait(self.shared.copy_throttle.acquire(bytes)).await?;
+                        ranges.copied_bytes += bytes;
+                        OffsetSpan::push(&mut ranges.copied, from..end);
+                        if from >= self.log.lock().compaction.target.end {
+                            // The other replica has already skipped these offsets, or has never had records there.
+                            gaps(&batches, from..end)
+                                .for_each(|gap| OffsetSpan::push(&mut ranges.skipped, gap));
+                        }
+                    }
+                    if ranges.missing.is_empty() {
+                        rebuild = self.write(rebuild, move |rebuild| rebuild.append(&batches)).await?;
+                    }
+                    end
+                }
+                RangeLookup::Missing { end, unavailable } => {
+                    if options.skip_lost.is_some_and(|span| span.covers(&(from..end)))
+                        && (options.force || unavailable.is_none())
+                    {
+                        OffsetSpan::push(&mut ranges.skipped, from..end);
+                        rebuild = self.restore_abort_markers(rebuild, from..end).await?;
+                    } else {
+                        OffsetSpan::push(&mut ranges.missing, from..end);
+                        ranges.unavailable = ranges.unavailable.or(unavailable);
+                    }
+                    end
+                }
+            };
+        }
+        Ok((rebuild, ranges))
+    }
+
+    /// Without its abort marker, a Kafka consumer would also drop the producer's later committed records.
+    async fn restore_abort_markers(
+        &self,
+        rebuild: SegmentRebuild,
+        offsets: Range<Offset>,
+    ) -> Result<SegmentRebuild, ScrubError> {
+        let aborted = self.log.aborted();
+        self.write(rebuild, move |rebuild| {
+            aborted.values().filter(|txn| offsets.contains(&Offset(txn.last))).try_for_each(|txn| {
+                let batch = marker(txn.producer, 0, false, 0).map_err(LogError::BadBatch)?;
+                rebuild.append_substitute(Offset(txn.last), batch.into())
+            })
+        })
+        .await
+    }
+
+    async fn write(
+        &self,
+        mut rebuild: SegmentRebuild,
+        step: impl FnOnce(&mut SegmentRebuild) -> Result<(), LogError> + Send + 'static,
+    ) -> Result<SegmentRebuild, ScrubError> {
+        if self.shared.disk_guard.rejects_produce() {
+            return Err(ScrubError::Failed("the disk has too little free space for the repair".to_owned()));
+        }
+        self.with_files(move |_| step(&mut rebuild).map(|()| rebuild)).await
+    }
+
+    /// Replaces the segment. If its records change, first quarantines it and returns the entry.
+    async fn install(
+        &self,
+        rebuild: SegmentRebuild,
+        changes_records: bool,
+    ) -> Result<Option<String>, ScrubError> {
+        let (group, replica, original) =
+            (self.log.group(), self.log.env.identity.replica, rebuild.original());
+        let entry = quarantine_dir(&self.shared.root)
+            .join(format!("segment-{replica}-{}-{:08x}", original.base, original.crc));
+        let dir = group_dir(&entry, group.0, replica.0);
+        let is_quarantined = self
+            .with_files(move |log| {
+                let (disk, replica_dir) = (&*log.env.disk, &log.env.identity.dir);
+                let is_quarantined = changes_records && disk.exists(&original.log_file(replica_dir));
+                if is_quarantined {
+                    disk::create_dir_durably(disk, &dir, 5)?;
+                    PartitionName::load(disk, replica_dir).map(|name| name.save(disk, &dir)).transpose()?;
+                    rebuild.copy_original_to(&dir)?;
+                }
+                let mut state = log.lock();
+                state.log.install_rebuild(rebuild);
+                state.request_flush();
+                Ok(is_quarantined)
+            })
+            .await?;
+        let has_key_index =
+            self.shared.metadata.image().group(group).is_some_and(|(topic, _)| topic.has_key_index());
+        if let Some(index) = self.shared.key_index.get().filter(|_| changes_records && has_key_index) {
+            index.mark_failed(&KeyIndexError::Corrupt("a repair has changed indexed records"));
+        }
+        Box::pin(self.persist()).await?;
+        Ok(is_quarantined.then(|| relative_path(self.shared, &entry)))
+    }
+
+    /// Stores the state that references the new segment, and deletes the old files. A replica that is not open yet
+    /// does both after it has opened.
+    async fn persist(&self) -> Result<(), ScrubError> {
+        let Some(replica) = self.shared.replicas.get_by_group(self.log.group()) else { return Ok(()) };
+        self.shared.groups.activate(replica.group());
+        if let Err(reason) = flush_replicas(self.shared, vec![replica], FlushScope::Dirty).await {
+            self.shared.env.fatal.stop(reason);
+            return Err(ScrubError::Interrupted);
+        }
+        let replacements = self.log.durable().map_or(0, |durable| durable.replacements);
+        // Afterwards neither of the two retained checkpoints references an earlier state.
+        self.shared.wal.checkpoint(Vec::new()).await.map_err(|error| self.storage_error(&error))?;
+        self.with_files(move |log| log.reader().remove_replaced(replacements + 1)).await
+    }
+}
+
+/// Returns the parts of `offsets` that none of the batches covers.
+fn gaps(batches: &[bytes::Bytes], offsets: Range<Offset>) -> impl Iterator<Item = Range<Offset>> {
+    let headers = batches.iter().filter_map(|batch| wire::record::BatchHeader::parse(batch).ok());
+    let starts = [offsets.start].into_iter().chain(headers.clone().map(|header| header.next_offset()));
+    let ends = headers.map(|header| Offset(header.base_offset)).chain([offsets.end]);
+    starts.zip(ends).map(|(start, end)| start..end).filter(|gap| !gap.is_empty())
+}
