@@ -720,6 +720,15 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         manner: CommonJobFlags,
     },
+    /// Verify all stored data now, and repair it from intact copies; if damage remains, the exit code is 10
+    ///
+    /// Each broker reads its files from the disk without a rate limit, and compares its replicas with the others.
+    /// If a broker could not verify everything, the exit code is 6. Ctrl-C stops the scrub.
+    #[command(after_help = "Examples:\n  \
+        altair-cli cluster scrub\n  \
+        altair-cli cluster scrub --topic orders --remote -o json\n  \
+        altair-cli cluster scrub --status")]
+    Scrub(crate::command::scrub::args::ScrubArgs),
     /// Monitor and finalize a rolling upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),

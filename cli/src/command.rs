@@ -33,6 +33,7 @@ mod record_format;
 pub(crate) mod schedule;
 pub(crate) mod schema;
 pub(crate) mod schema_conversion;
+pub(crate) mod scrub;
 pub(crate) mod sub;
 pub(crate) mod token;
 mod topic;

@@ -19,6 +19,7 @@ mod queues;
 mod receive_flow_control;
 mod request_context;
 mod schemas;
+mod scrubs;
 mod security;
 mod server;
 mod shared_service_impl;

@@ -28,6 +28,7 @@ use wire::pb::mirrors_server::MirrorsServer;
 use wire::pb::provisioning_server::ProvisioningServer;
 use wire::pb::queues_server::QueuesServer;
 use wire::pb::schemas_server::SchemasServer;
+use wire::pb::scrubs_server::ScrubsServer;
 use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
@@ -109,6 +110,7 @@ fn build_services(
         )
         .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(SchemasServer))
+        .add_service(serve!(ScrubsServer))
         .add_service(serve!(BackupServer))
         .add_service(serve!(MirrorReplicationServer))
         .add_service(serve!(TransactionsServer))
@@ -197,6 +199,7 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
         "altair.v1.KeyBatches",
         "altair.v1.KeyListing",
         "altair.v1.Schemas",
+        "altair.v1.Scrubs",
         "altair.v1.Security",
         "altair.v1.Backup",
         "altair.v1.Provisioning",

@@ -309,6 +309,9 @@ pub async fn call_operation(
         | Operation::SealTopics
         | Operation::UnsealTopics
         | Operation::ReleaseTopics => call_mirror_operation(api, context, operation).await,
+        Operation::StartScrub => api.start_scrub(context, Default::default()).await.map(drop),
+        Operation::DescribeScrub => api.describe_scrub(context, None, None).await.map(drop),
+        Operation::CancelScrub => api.cancel_scrub(context, 1).await.map(drop),
         Operation::EncryptionStatus => api.encryption_status(context).await.map(drop),
         Operation::RotateEncryptionKeys => api.rotate_encryption_keys(context, None).await.map(drop),
         Operation::StartJob => {

@@ -1,4 +1,4 @@
-//! The `cluster` command: status, health, rebalance, upgrade and recover.
+//! The `cluster` command: status, health, rebalance, scrub, upgrade and recover.
 
 mod fetch_status;
 mod quorum_recovery;
@@ -67,6 +67,7 @@ pub(crate) async fn run(context: &CommandContext, command: ClusterCommand) -> Re
         ClusterCommand::Rebalance { manner } => {
             job::start(context, Order::Rebalance(pb::Rebalance {}), manner).await
         }
+        ClusterCommand::Scrub(args) => super::scrub::run(context, args).await,
         ClusterCommand::Upgrade(command) => super::upgrade::run(context, command).await,
         ClusterCommand::Recover { accepts_loss, gone, yes, dry_run } => {
             quorum_recovery::run(context, accepts_loss, gone, yes, dry_run).await

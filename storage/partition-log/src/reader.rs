@@ -9,7 +9,7 @@ use bytes::Bytes;
 use disk::{locked, memory_len};
 use wire::ids::Offset;
 use wire::limits::INFLATED_BYTES_MAX;
-use wire::record::{BatchHeader, decode_records};
+use wire::record::{BatchHeader, RecordError, decode_records};
 
 use crate::LogError;
 use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
@@ -46,6 +46,28 @@ pub struct StoredRange {
     pub end: Offset,
     /// All batches with records in the range, or `None` if the range is damaged.
     pub batches: Option<Vec<Bytes>>,
+}
+
+impl StoredRange {
+    /// Describes a read that has reached `read_end`, without the batches that begin at or after `limit`.
+    ///
+    /// # Errors
+    /// Fails if a batch has an invalid header.
+    pub fn intact(
+        read: impl IntoIterator<Item = Bytes>,
+        read_end: Offset,
+        limit: Offset,
+    ) -> Result<Self, RecordError> {
+        let (mut end, mut batches) = (read_end.min(limit), Vec::new());
+        for batch in read {
+            let header = BatchHeader::parse(&batch)?;
+            if header.base_offset < limit.0 {
+                end = end.max(header.next_offset());
+                batches.extend((header.record_count > 0).then_some(batch));
+            }
+        }
+        Ok(Self { end, batches: Some(batches) })
+    }
 }
 
 /// A reader of a partition log. Clones are cheap. It stays valid while the log is appended to, segments are
@@ -224,15 +246,7 @@ impl LogReader {
             }
             step => _ = step?,
         }
-        let (mut covered, mut batches) = (Offset(read.offset).min(end), Vec::new());
-        for batch in read.batches {
-            let header = BatchHeader::parse(&batch).map_err(LogError::BadBatch)?;
-            if header.base_offset < end.0 {
-                covered = covered.max(header.next_offset());
-                batches.extend((header.record_count > 0).then_some(batch));
-            }
-        }
-        Ok(StoredRange { end: covered, batches: Some(batches) })
+        StoredRange::intact(read.batches, Offset(read.offset), end).map_err(LogError::BadBatch)
     }
 
     pub(crate) fn segment_at(&self, base: Offset) -> Option<Arc<Segment>> {

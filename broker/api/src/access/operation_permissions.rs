@@ -97,6 +97,12 @@ operations! {
     ReadQuarantinedSegment: Alter Cluster,
     /// Delete a quarantined segment.
     DiscardQuarantinedSegment: Alter Cluster,
+    /// Start a scrub. Skipping offsets or trusting a broker also requires the permission to delete the topic's records.
+    StartScrub: Alter Cluster,
+    /// Get the progress and the findings of a scrub.
+    DescribeScrub: Describe Cluster,
+    /// Stop a scrub.
+    CancelScrub: Alter Cluster,
     /// List all brokers.
     ListBrokers: Describe Cluster,
     /// Describe one broker.

@@ -12,7 +12,7 @@ use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::monitoring::throughput_history::ThroughputHistory;
 use crate::cluster::monitoring::timeseries::TimeSeriesStore;
-use crate::cluster::{Api, ApiState, DiskEncryption, encryption, metadata_quorum, rpc};
+use crate::cluster::{Api, ApiState, DiskEncryption, encryption, metadata_quorum, rpc, scrub};
 use crate::groups::ConsumerGroupLayer;
 use crate::mirrors::MirrorLayer;
 use crate::produce::ProduceHandler;
@@ -83,6 +83,7 @@ fn register(handlers: &mut PeerHandlers<Api>) {
     rpc::register(handlers);
     encryption::rpc::register(handlers);
     metadata_quorum::register(handlers);
+    scrub::register(handlers);
     handlers.nest(topics::data_loss_estimate::register, |api| api.topics.clone());
     handlers.nest(topics::key_placement::register, |api| api.topics.clone());
     handlers.nest(topics::remote_location::register, |api| api.topics.clone());
@@ -134,6 +135,7 @@ mod tests {
             "43 Control String",
             "50 Bulk Vec<u8>",
             "55 Bulk DescribeQuorumRequest",
+            "60 Bulk ScrubCall",
             "76 Control ListQueueMembersRequest",
             "77 Bulk CopyAcksRequest",
         ];

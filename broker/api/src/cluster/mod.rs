@@ -13,6 +13,7 @@ mod reassignment_jobs;
 mod replica_admin;
 pub(crate) mod resource_validation;
 mod rpc;
+pub(crate) mod scrub;
 mod status;
 mod unclean_recovery;
 pub(crate) mod upgrade;

@@ -29,6 +29,7 @@ mod record_history;
 mod record_json;
 mod scheduled_records;
 mod schema_conversion;
+mod scrubs;
 mod topics;
 mod upgrade;
 mod users;
@@ -63,6 +64,7 @@ fn operations() -> Vec<RestOperation> {
         ("Cluster", reassignment_jobs::operations()),
         ("Cluster", upgrade::operations()),
         ("Cluster", quarantined_segments::operations()),
+        ("Cluster", scrubs::operations()),
         ("Cluster", error_code_catalog::operations()),
         ("Security", login_session::operations()),
         ("Security", encryption::operations()),

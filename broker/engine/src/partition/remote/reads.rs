@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::locked;
-use partition_log::{BufferBackedBatches, RemoteSegment, RemoteSegmentList};
+use partition_log::{BufferBackedBatches, RemoteSegment, RemoteSegmentList, StoredRange};
 use remote_log::{PendingDownload, RemotePartition, RemoteReadError, TimeLookup, partition_dir};
 use tokio::time::{Instant, timeout};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::Offset;
+use wire::ids::{Offset, TopicIdPartition};
 
-use super::connection::RemoteAccess;
 use super::damage::RemoteDamage;
+use super::connection::{RemoteAccess, RemoteStorage};
 use super::read_failure::RemoteReadFailure;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::RETRY_AFTER_MS;
@@ -40,6 +40,55 @@ pub fn slow_download_error(partition: &str) -> ApiError {
     ApiError::new(ErrorCode::RemoteStorageUnavailable, message)
         .reason("the store is slow or does not respond, or other downloads fill remote_storage.cache_bytes")
         .retry_after_ms(RETRY_AFTER_MS)
+}
+
+impl RemoteStorage {
+    fn partition_access(self: &Arc<Self>, id: TopicIdPartition) -> Result<RemotePartition, ApiError> {
+        let remote = self.clone();
+        let RemoteAccess { store, cluster, keys } = remote.for_reading()?;
+        let timeout = remote.env.remote_tuning.request_timeout;
+        let observer = Arc::new(move |result: Result<u64, &RemoteReadError>| match result {
+            Ok(bytes) => remote.record_read(bytes),
+            Err(error) => remote.record_error(error),
+        });
+        Ok(RemotePartition {
+            store,
+            dir: partition_dir(cluster, id.topic, id.partition.0),
+            keys,
+            timeout,
+            observer,
+        })
+    }
+
+    /// Reads the start of `offsets` from a segment for a repair, and waits for the download.
+    pub(crate) async fn read_stored(
+        self: &Arc<Self>,
+        id: TopicIdPartition,
+        segment: &RemoteSegment,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+    ) -> Result<StoredRange, ApiError> {
+        let partition = self.partition_access(id)?;
+        loop {
+            match self.reader().read(&partition, &[*segment], offsets.start..segment.next, max_bytes) {
+                Ok((batches, next)) => {
+                    return StoredRange::intact(batches, next, offsets.end).map_err(ApiError::from);
+                }
+                Err(RemoteReadError::Pending(download)) => download.finished().await,
+                Err(RemoteReadError::Unreadable { offsets: damaged, .. })
+                    if self.status().problem.is_none() =>
+                {
+                    return Ok(StoredRange { end: damaged.end.min(offsets.end), batches: None });
+                }
+                Err(_) => {
+                    return Err(ApiError::new(
+                        ErrorCode::RemoteStorageUnavailable,
+                        "remote storage cannot be read",
+                    ));
+                }
+            }
+        }
+    }
 }
 
 impl Replica {
@@ -121,20 +170,7 @@ impl Replica {
     }
 
     fn remote_partition(&self) -> Result<RemotePartition, ApiError> {
-        let (core, remote) = (self.core(), self.core().remote.clone());
-        let RemoteAccess { store, cluster, keys } = remote.for_reading()?;
-        let timeout = remote.env.remote_tuning.request_timeout;
-        let observer = Arc::new(move |result: Result<u64, &RemoteReadError>| match result {
-            Ok(bytes) => remote.record_read(bytes),
-            Err(error) => remote.record_error(error),
-        });
-        Ok(RemotePartition {
-            store,
-            dir: partition_dir(cluster, core.topic, core.partition.0),
-            keys,
-            timeout,
-            observer,
-        })
+        self.core().remote.partition_access(self.topic_partition())
     }
 
     fn record_read_failure(&self, offset: Offset, error: &RemoteReadError) {

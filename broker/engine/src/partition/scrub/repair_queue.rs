@@ -40,7 +40,9 @@ pub(super) async fn run(shared: &Arc<PartitionManagerContext>, stop: Cancellatio
         tokio::select! {
             biased;
             () = pass.stop.cancelled() => {}
-            Some(group) = checks.next() => _ = busy.remove(&group),
+            Some(group) = checks.next() => {
+                busy.remove(&group);
+            }
             () = shared.scrub.repair_requested.notified() => {}
             () = sleep(delay) => {}
         }
