@@ -3,6 +3,7 @@
 mod health;
 mod quarantine;
 mod restore;
+mod scrub;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

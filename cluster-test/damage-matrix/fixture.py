@@ -62,6 +62,7 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         workload.set_up(cluster)
         workload.write_round(cluster)
         eventually(lambda: cluster.require_leader(LEADER, TOPICS))
+        eventually(lambda: cluster.run("cli", "cluster", "scrub"))
 
         # The files that only a start, a shutdown or a key rotation writes need an older version too.
         cluster.stop(signal.SIGTERM, *BROKERS)

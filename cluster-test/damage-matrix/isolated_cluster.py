@@ -106,12 +106,18 @@ class Cluster:
 
     def save(self, target: Path) -> None:
         """Copy the files as a simultaneous crash of all running brokers would leave them."""
+        with self.paused():
+            copy_tree(self.directory, target)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Suspend all running brokers."""
         pids = [self.processes[broker].pid for broker in self.running()]
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         for pid in pids:
             os.waitpid(pid, os.WUNTRACED)
-        copy_tree(self.directory, target)
+        yield
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from cell import Cell
 from fixture import Fixture, build_fixtures
 from isolated_cluster import UnavailableError
+from running_cell import RunningCell
 
 VARIANTS = ["plain", "encrypted"]
 
@@ -44,8 +45,9 @@ def load_fixtures(options: argparse.Namespace, variant: str) -> list[Fixture]:
 def select_cells(options: argparse.Namespace, fixtures: list[Fixture]) -> list[Cell]:
     """Return the cells that the command line selects."""
     cells = [
-        Cell(fixture, kind, damage)
+        cell_type(fixture, kind, damage)
         for fixture in fixtures
+        for cell_type in ([Cell, RunningCell] if fixture.name.endswith("leader") else [Cell])
         for kind, targets in fixture.targets.items()
         for damage in sorted({damage for target in targets for damage in target.damages})
     ]

@@ -15,6 +15,8 @@ tests:
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="disk-failing"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="replica-failed"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="task-failing"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="records-lost"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="data-damaged"}', values: "0x30 1x120" }
       - { series: 'altair_health_status{cluster="shop", instance="a"}', values: "1x30 0.5x120" }
       - { series: 'altair_messages_failed_total{cluster="shop", instance="a", reason="overloaded"}', values: "0x30 60+60x120" }
       - { series: 'altair_messages_failed_total{cluster="shop", instance="a", reason="not_leader"}', values: "0+60x150" }
@@ -67,6 +69,24 @@ tests:
             exp_annotations:
               summary: Broker a has replicas that are corrupt or cannot be opened
               runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairRecordsLost }
+      - eval_time: 2h
+        alertname: AltairRecordsLost
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: records-lost, severity: critical }
+            exp_annotations:
+              summary: Broker a has records that are lost or differ between replicas
+              runbook: docs/troubleshooting.md#a-segment-is-corrupt
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairDataDamaged }
+      - eval_time: 2h
+        alertname: AltairDataDamaged
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: data-damaged, severity: warning }
+            exp_annotations:
+              summary: Broker a has damaged files that it has not repaired
+              runbook: docs/troubleshooting.md#a-segment-is-corrupt
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairTaskFailing }
       - eval_time: 2h

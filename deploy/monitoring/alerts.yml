@@ -75,6 +75,22 @@ groups:
           summary: Broker {{ $labels.instance }} has replicas that are corrupt or cannot be opened
           runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain
+      - alert: AltairRecordsLost
+        expr: altair_health_conditions{kind=~"records-lost|replicas-diverged"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Broker {{ $labels.instance }} has records that are lost or differ between replicas
+          runbook: docs/troubleshooting.md#a-segment-is-corrupt
+          explain: altair-cli explain
+      - alert: AltairDataDamaged
+        expr: altair_health_conditions{kind="data-damaged"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Broker {{ $labels.instance }} has damaged files that it has not repaired
+          runbook: docs/troubleshooting.md#a-segment-is-corrupt
+          explain: altair-cli explain
       - alert: AltairTaskFailing
         expr: altair_health_conditions{kind="task-failing"} > 0
         for: 5m

@@ -24,6 +24,7 @@ const SEVERITY_BY_STATUS = { healthy: "good", degraded: "warn", unhealthy: "bad"
 const COMPONENT_LABELS = {
   wal: "Write-ahead log",
   partition_logs: "Partition logs",
+  stored_data: "Stored data",
   raft_groups: "Raft groups",
   metadata: "Metadata",
   peers: "Peer brokers",

@@ -36,6 +36,7 @@ import { cliCommand, curlCommand } from "./shell-commands.js";
 import { brokerStatus, topicStatus } from "./status.js";
 import { pollTopicConsumers } from "./topic-consumers.js";
 import { TOPIC_SETTING_ROWS } from "./topic-setting-table.js";
+import { topicVerification } from "./topic-verification.js";
 import {
   findTopicStats,
   formatRecordCount,
@@ -150,6 +151,7 @@ export function topicPage(page) {
     charts,
     fixedSections,
     body,
+    topicVerification(page, name),
   );
   pollDiagnosis(page, "topic", name, diagnosis);
   const chartSpecs = [

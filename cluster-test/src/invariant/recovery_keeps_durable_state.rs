@@ -36,6 +36,12 @@ impl Invariant for DurabilityInvariant {
                     Some((replica, _)) => Err(format!("the log of {replica} is missing after a restart")),
                 }
             }
+            // A broker continues if it cannot write `partition.name`, so a full disk can leave that file missing.
+            InternalBrokerEvent::DamageFound { file, reason, .. }
+                if observed.disk_intact && !file.ends_with("partition.name") =>
+            {
+                Err(format!("a scrub reports {file:?} although the disk is intact: {reason}"))
+            }
             InternalBrokerEvent::DataLost { replica, reason } if observed.disk_intact => {
                 Err(format!("{replica} is missing durable data although its disk is intact: {reason}"))
             }

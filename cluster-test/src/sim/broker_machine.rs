@@ -11,6 +11,7 @@ use broker::config::BrokerConfig;
 use broker::node::Node;
 use disk::Disk as _;
 use disk::faulty::FaultyDisk;
+use engine::partition::ScrubOptions;
 use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, WalDriver};
 use object_storage::ObjectStore;
 use raft_store::data_dir_layout;
@@ -23,6 +24,7 @@ use super::probe_event_monitor::ProbeEventMonitor;
 use super::remote_storage::{RemoteStoragePlan, SimStoreClient};
 use super::sim_cluster::{GRPC_PORT, SimCluster};
 use super::trace::{SimClock, Trace};
+use super::workload_plan::TOPIC;
 use super::{disk_latency, encrypted_brokers, health_surfaces};
 
 /// Wall-clock time of a machine without skew at the start of the simulation, in Unix milliseconds. It is one
@@ -86,6 +88,10 @@ pub(super) struct MachineState {
     pub(super) stop: CancellationToken,
     /// The response to the latest `health_request`; `None` while it is pending.
     pub(super) health_problems: Option<Vec<String>>,
+    /// The scrub that the next `health_request` runs first. Its unresolved findings count as problems.
+    pub(super) requested_scrub: Option<ScrubOptions>,
+    /// The Raft group of the first partition of the workload, as of the latest `health_request`.
+    pub(super) first_partition: Option<u64>,
     /// The mirror layer of the most recently started broker.
     mirrors: Weak<MirrorLayer>,
 }
@@ -139,6 +145,8 @@ impl SimBrokerMachine {
             skips_fsync: false,
             stop: CancellationToken::new(),
             health_problems: None,
+            first_partition: None,
+            requested_scrub: None,
             mirrors: Weak::new(),
         };
         let disk = FaultyDisk::new(seed);
@@ -292,10 +300,19 @@ impl SimBrokerMachine {
         Node::start(config, env).await.is_err() && self.disk.stats().writes == writes
     }
 
-    async fn serve_health_requests(&self, api: &api::Api) {
+    async fn serve_health_requests(&self, node: &Node) {
+        let api = node.api();
         loop {
             self.health_request.notified().await;
-            let problems = health_surfaces::reported_problems(api).await;
+            let scrub = self.state().requested_scrub.take();
+            let mut problems = match scrub {
+                Some(options) => health_surfaces::run_scrub(api, options).await,
+                None => Vec::new(),
+            };
+            problems.extend(health_surfaces::reported_problems(api).await);
+            let image = node.metadata().image();
+            self.state().first_partition =
+                image.topic(TOPIC).and_then(|topic| Some(topic.partitions.first()?.group.0));
             self.state().health_problems = Some(problems);
         }
     }
@@ -350,7 +367,7 @@ impl SimBrokerMachine {
             biased;
             reason = fatal.stopped() => return ExitReason::Fatal(reason),
             () = stop.cancelled() => {}
-            () = Box::pin(self.serve_health_requests(node.api())) => {}
+            () = Box::pin(self.serve_health_requests(&node)) => {}
         }
         node.shutdown(SHUTDOWN_TIMEOUT).await;
         fatal.reason().map_or(ExitReason::Stopped, ExitReason::Fatal)

@@ -170,6 +170,8 @@ impl StorageSettings {
         // The write buffer of the key index is merged after every second change.
         storage.key_index_cache_bytes = 64;
         storage.reject_free_bytes = 8 * MIB;
+        // Every replica is scrubbed several times during the faults.
+        storage.scrub_interval_ms = Some(5_000);
         config.limits.tail_cache_bytes = 4 * MIB;
         // The default depends on the host and is written to the metadata log, which would make runs
         // host-dependent.
@@ -330,6 +332,15 @@ impl SimPlan {
             && self.nodes == 3
             && !has_fault(FaultKind::Orders)
             && self.remote_storage.is_none()
+    }
+
+    /// Returns true if the run ends by deleting the segments of a partition.
+    pub(super) fn ends_with_damage_scenario(&self) -> bool {
+        self.seed.is_multiple_of(2)
+            && self.nodes <= 5
+            && self.remote_storage.is_none()
+            && !self.faults.kinds.contains_key(&FaultKind::Orders)
+            && !self.ends_with_rollback_scenario()
     }
 
     /// Returns true if most brokers are neither metadata voters nor replicas of any given partition.

@@ -284,6 +284,7 @@ fn is_traced(event: &InternalBrokerEvent) -> bool {
         InternalBrokerEvent::BecameLeader { .. }
             | InternalBrokerEvent::Opened { .. }
             | InternalBrokerEvent::DataLost { .. }
+            | InternalBrokerEvent::DamageFound { .. }
             | InternalBrokerEvent::Installing { .. }
             | InternalBrokerEvent::Installed { .. }
             | InternalBrokerEvent::TransferStarted { .. }

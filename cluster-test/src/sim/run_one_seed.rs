@@ -14,7 +14,7 @@ use super::broker_logs_to_trace;
 use super::broker_machine::{BrokerPhase, DATA_DIR, SimBrokerMachine};
 use super::client_machine_tasks::ClientContext;
 use super::encrypted_brokers;
-use super::nemesis::{Nemesis, run_rollback_scenario};
+use super::nemesis::{Nemesis, run_damage_scenario, run_rollback_scenario};
 use super::optional_workloads::unclean_recovery;
 use super::plan::{InitialPartitionState, SimPlan};
 use super::run_phase_signals::RunPhaseSignals;
@@ -165,15 +165,22 @@ impl SimRun {
         {
             self.signals.report_violation(format!("rollback-scenario: {finding:#}"));
         }
+        if self.world.plan.ends_with_damage_scenario()
+            && !self.has_violation()
+            && let Err(finding) = run_damage_scenario(&mut self.world)
+        {
+            self.signals.report_violation(format!("damage-scenario: {finding:#}"));
+        }
         Ok(())
     }
 
-    /// Waits until the brokers report the healed cluster as healthy.
+    /// Waits until a scrub finds no remaining damage, and the brokers report the healed cluster as healthy.
     fn check_health(&mut self) -> Result<()> {
         let deadline = self.world.elapsed() + HEALTH_TIMEOUT;
         for machine in self.world.machines.clone().into_iter().take(MAX_HEALTH_OBSERVERS) {
             loop {
                 machine.state().health_problems = None;
+                machine.state().requested_scrub = (machine.id == 1).then(Default::default);
                 machine.health_request.notify_one();
                 self.run_until(HEALTH_TIMEOUT, || machine.state().health_problems.is_some())?;
                 let problems = machine.state().health_problems.take();

@@ -54,6 +54,9 @@ causes! {
     TooFewInSync: "too-few-in-sync", Stops, "Fewer replicas are in sync than `min_insync_replicas` requires.";
     DiskFull: "disk-full", Stops, "A broker rejects writes because its disk is full.";
     NoQuorum: "no-quorum", Stops, "The metadata quorum has lost its majority.";
+    RecordsLost: "records-lost", Stops, "No replica has an intact copy of some offsets.";
+    ReplicasDiverged: "replicas-diverged", Stops, "Replicas have different records at the same offsets.";
+    DataDamaged: "data-damaged", Threatens, "A file is damaged and has not been repaired yet.";
     DiskFailing: "disk-failing", Threatens, "A broker's disk hangs, or its reads keep failing.";
     ReplicaFailed: "replica-failed", Threatens, "A replica cannot be opened, or is corrupt.";
     RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not consumed.";

@@ -131,6 +131,12 @@ impl HealthCondition {
         Self { remedy: Some(command.into()), ..self }
     }
 
+    /// Sets the remedy to the command that lists all damage, each with the command that resolves it.
+    #[must_use]
+    pub fn with_scrub_remedy(self) -> Self {
+        self.with_remedy("altair-cli cluster scrub --status")
+    }
+
     /// Sets the affected topic, and optionally one of its partitions.
     #[must_use]
     pub fn with_topic(self, topic: &str, partition: Option<u32>) -> Self {

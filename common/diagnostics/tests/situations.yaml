@@ -680,3 +680,6 @@
 - { explain: cluster, expect: broker-not-ready, facts: { conditions: [{ kind: broker-not-ready, level: degraded, message: m }] } }
 - { explain: cluster, expect: peer-connection, facts: { conditions: [{ kind: peer-connection, level: degraded, message: m }] } }
 - { explain: cluster, expect: broker-overloaded, facts: { conditions: [{ kind: broker-overloaded, level: degraded, message: m }] } }
+- { explain: cluster, expect: records-lost, facts: { conditions: [{ kind: records-lost, level: unhealthy, message: m }] } }
+- { explain: cluster, expect: replicas-diverged, facts: { conditions: [{ kind: replicas-diverged, level: unhealthy, message: m }] } }
+- { explain: cluster, expect: data-damaged, facts: { conditions: [{ kind: data-damaged, level: degraded, message: m }] } }

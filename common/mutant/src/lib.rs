@@ -293,3 +293,11 @@ mod tests {
         assert!(names.iter().all(is_kebab_case));
     }
 }
+
+/// Like [`is_active`], but true only for call number `nth` in the process, and therefore on only one broker.
+#[inline]
+#[must_use]
+pub fn is_active_once(mutant: Mutant, nth: u64) -> bool {
+    static CALLS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
+    is_active(mutant) && CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == nth
+}

@@ -1,5 +1,7 @@
 //! The replicated list of a partition's segments in remote storage.
 
+use std::ops::Range;
+
 use bytes::BufMut;
 use wire::ids::Offset;
 
@@ -75,6 +77,8 @@ pub struct RemoteSegmentList {
     pub(crate) revision: u64,
     /// The local start offset that the applied commands have set. The replica's own may be ahead of it.
     pub(crate) applied_local_start: Offset,
+    /// The offsets whose lost objects an operator has given up. The ranges are ascending and do not touch.
+    pub(crate) skipped: Vec<Range<Offset>>,
 }
 
 impl RemoteSegmentList {
@@ -126,6 +130,27 @@ impl RemoteSegmentList {
         self.revision
     }
 
+    /// Returns the offsets whose lost objects an operator has given up, in ascending order.
+    #[must_use]
+    pub fn skipped(&self) -> &[Range<Offset>] {
+        &self.skipped
+    }
+
+    /// Returns the end of the skipped range that contains `offset`.
+    #[must_use]
+    pub fn skipped_until(&self, offset: Offset) -> Option<Offset> {
+        let range = self.skipped.get(self.skipped.partition_point(|range| range.end <= offset))?;
+        range.contains(&offset).then_some(range.end)
+    }
+
+    pub(crate) fn skip(&mut self, offsets: Range<Offset>) {
+        let touching =
+            self.skipped.extract_if(.., |other| other.start <= offsets.end && offsets.start <= other.end);
+        let merged =
+            touching.fold(offsets.clone(), |all, other| all.start.min(other.start)..all.end.max(other.end));
+        self.skipped.insert(self.skipped.partition_point(|other| other.start < merged.start), merged);
+    }
+
     pub(crate) fn push(&mut self, segment: RemoteSegment) {
         self.size_bytes = self.size_bytes.saturating_add(segment.size_bytes);
         self.segments.push(segment);
@@ -133,6 +158,7 @@ impl RemoteSegmentList {
 
     /// Removes the segments that end at or below `offset`.
     pub(crate) fn remove_below(&mut self, offset: Offset) {
+        self.skipped.retain(|range| range.end > offset);
         let count = self.len() - self.segments_from(offset).len();
         for segment in self.segments.drain(..count) {
             self.size_bytes = self.size_bytes.saturating_sub(segment.size_bytes);

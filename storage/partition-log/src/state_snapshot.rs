@@ -18,6 +18,8 @@ const VERSION: u8 = 1;
 const VERSION_COMPACTED: u8 = 2;
 /// Format version for logs that have used tiered storage, which adds the local start and remote segments.
 const VERSION_TIERED: u8 = 3;
+/// Format version for logs with skipped remote offsets.
+const VERSION_SKIPPED: u8 = 4;
 const EPOCH_LEN: usize = 12;
 const SEGMENT_LEN: usize = 48;
 const PRODUCER_LEN_MIN: usize = 19;
@@ -66,7 +68,7 @@ pub struct SegmentInfo {
 ///
 /// | size | field |
 /// |---|---|
-/// | 1 | version = 1, 2 with generations, or 3 with tiered storage |
+/// | 1 | version = 1, 2 with generations, 3 with tiered storage, or 4 with skipped offsets |
 /// | 8 | log start |
 /// | 8 | next offset |
 /// | 4 | count of epochs; then each: |
@@ -83,6 +85,8 @@ pub struct SegmentInfo {
 /// | 8 | since version 3: local start, or 0 if it is the log start |
 /// | 8 + 8 | since version 3: revision of the remote segment list, local start that commands have set |
 /// | 4 | since version 3: count of remote segments; then each [`RemoteSegment`] |
+/// | 4 | since version 4: count of skipped ranges; then each: |
+/// | 8 + 8 | first offset, offset after the last |
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogStateSnapshot {
     /// The first readable offset.
@@ -106,7 +110,7 @@ pub struct LogStateSnapshot {
 pub enum StateDecodeError {
     /// The state was written by a newer version.
     #[error(
-        "unsupported partition state version {0}: this build reads versions {VERSION} to {VERSION_TIERED}"
+        "unsupported partition state version {0}: this build reads versions {VERSION} to {VERSION_SKIPPED}"
     )]
     UnsupportedVersion(u8),
     /// The input ends too early.
@@ -142,6 +146,7 @@ impl LogStateSnapshot {
         let mut out = Vec::with_capacity(64 + self.segments.len() * (SEGMENT_LEN + 4) + producers);
         let is_tiered = self.local_start.is_some() || *self.remote != RemoteSegmentList::default();
         out.push(match (is_tiered, is_compacted) {
+            _ if !self.remote.skipped.is_empty() => VERSION_SKIPPED,
             (true, _) => VERSION_TIERED,
             (false, true) => VERSION_COMPACTED,
             (false, false) => VERSION,
@@ -178,7 +183,7 @@ impl LogStateSnapshot {
     pub fn decode(bytes: &[u8]) -> Result<Self, StateDecodeError> {
         let mut input = Decoder(bytes);
         let [version] = input.take()?;
-        if !(VERSION..=VERSION_TIERED).contains(&version) {
+        if !(VERSION..=VERSION_SKIPPED).contains(&version) {
             return Err(StateDecodeError::UnsupportedVersion(version));
         }
         let (log_start, next_offset) = (input.offset()?, input.offset()?);
@@ -205,8 +210,8 @@ impl LogStateSnapshot {
             producers.push(id, producer);
         }
         let (local_start, remote) = match version {
-            VERSION_TIERED => {
-                (Some(input.offset()?).filter(|start| start.0 > 0), Arc::new(input.remote_segments()?))
+            VERSION_TIERED.. => {
+                (Some(input.offset()?).filter(|start| start.0 > 0), Arc::new(input.remote_segments(version)?))
             }
             _ => (None, Arc::default()),
         };
@@ -274,6 +279,12 @@ fn put_remote_segments(out: &mut Vec<u8>, list: &RemoteSegmentList) {
     out.extend_from_slice(&list.applied_local_start.0.to_le_bytes());
     put_count(out, list.len());
     list.segments().iter().for_each(|segment| segment.encode(out));
+    if !list.skipped.is_empty() {
+        put_count(out, list.skipped.len());
+        out.extend(
+            list.skipped.iter().flat_map(|range| [range.start.0, range.end.0]).flat_map(u64::to_le_bytes),
+        );
+    }
 }
 
 fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &ProducerEntry) {
@@ -333,11 +344,23 @@ impl Decoder<'_> {
         })
     }
 
-    fn remote_segments(&mut self) -> Result<RemoteSegmentList, StateDecodeError> {
+    fn remote_segments(&mut self, version: u8) -> Result<RemoteSegmentList, StateDecodeError> {
         let mut list = RemoteSegmentList::default();
         (list.revision, list.applied_local_start) = (self.u64()?, self.offset()?);
         for _ in 0..self.count(RemoteSegment::ENCODED_LEN)? {
             list.push(RemoteSegment::decode(&self.take()?));
+        }
+        if version >= VERSION_SKIPPED {
+            for _ in 0..self.count(2 * size_of::<u64>())? {
+                list.skipped.push(self.offset()?..self.offset()?);
+            }
+            if list.skipped.is_empty()
+                || !list.skipped.iter().flat_map(|range| [range.start, range.end]).is_sorted_by(|a, b| a < b)
+            {
+                return Err(StateDecodeError::Inconsistent(
+                    "the skipped offsets are missing or out of order",
+                ));
+            }
         }
         Ok(list)
     }

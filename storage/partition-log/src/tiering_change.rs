@@ -30,6 +30,7 @@ use crate::{LogError, PartitionLog};
 /// | 2 | set local start | offset (u64) |
 /// | 3 | fence uploads | |
 /// | 4 | discard remote segments | revision (u64), log start offset (u64) |
+/// | 5 | skip remote offsets | first offset (u64), offset after the last (u64) |
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TieringChange {
     /// Appends a segment that starts at the remote end, or contains the log start if the list is empty.
@@ -51,6 +52,13 @@ pub enum TieringChange {
         /// The proposer's local start offset. If a command has set a higher one since, that one applies.
         log_start: Offset,
     },
+    /// Makes reads pass over offsets whose objects are lost. Deletes nothing. Requires feature level 14.
+    SkipRemoteOffsets {
+        /// The first offset.
+        start: Offset,
+        /// The offset after the last.
+        end: Offset,
+    },
 }
 
 impl TieringChange {
@@ -65,6 +73,9 @@ impl TieringChange {
             }
             Self::SetLocalStart(offset) => [&[2][..], &offset.0.to_le_bytes()].concat(),
             Self::FenceUploads => vec![3],
+            Self::SkipRemoteOffsets { start, end } => {
+                [&[5][..], &start.0.to_le_bytes(), &end.0.to_le_bytes()].concat()
+            }
             Self::DiscardRemoteSegments { revision, log_start } => {
                 [&[4][..], &revision.to_le_bytes(), &log_start.0.to_le_bytes()].concat()
             }
@@ -90,6 +101,10 @@ impl TieringChange {
                 let log_start = Offset(u64::from_le_bytes(rest.try_into().ok()?));
                 Some(Self::DiscardRemoteSegments { revision: first, log_start })
             }
+            5 => Some(Self::SkipRemoteOffsets {
+                start: Offset(first),
+                end: Offset(u64::from_le_bytes(rest.try_into().ok()?)),
+            }),
             _ => None,
         }
     }
@@ -127,6 +142,9 @@ impl PartitionLog {
                 list.applied_local_start = list.applied_local_start.max(offset.min(limit));
             }
             TieringChange::FenceUploads => list.revision += 1,
+            TieringChange::SkipRemoteOffsets { start, end } if start < end && Some(end) <= list.end() => {
+                list.skip(start..end)
+            }
             TieringChange::DiscardRemoteSegments { revision, log_start: proposed }
                 if revision == list.revision =>
             {
@@ -134,7 +152,9 @@ impl PartitionLog {
                 list.remove_below(log_end);
                 new_log_start = Some(proposed.max(list.applied_local_start));
             }
-            TieringChange::AddRemoteSegment { .. } | TieringChange::DiscardRemoteSegments { .. } => {}
+            TieringChange::AddRemoteSegment { .. }
+            | TieringChange::SkipRemoteOffsets { .. }
+            | TieringChange::DiscardRemoteSegments { .. } => {}
         }
         let local_start = list.applied_local_start;
         drop(view);

@@ -6,6 +6,7 @@ mod keys;
 mod queues;
 mod remote_storage;
 mod schemas;
+mod scrub;
 mod topics;
 
 use diagnostics::{Cause, Code, HealthCondition};
@@ -99,6 +100,7 @@ pub struct ApiMetrics {
     pub(crate) uptime_seconds: Gauge,
     /// Set by the Kafka frontend.
     pub fetch_sessions: FetchSessionMetrics,
+    pub(crate) scrub: scrub::ScrubMetrics,
     pub(crate) groups: GroupMetrics,
     pub(crate) keys: keys::KeyMetrics,
     pub(crate) queues: QueueMetrics,
@@ -146,6 +148,7 @@ impl ApiMetrics {
             raft_apply_lag: Gauge::default(),
             uptime_seconds: Gauge::default(),
             fetch_sessions: FetchSessionMetrics::default(),
+            scrub: scrub::ScrubMetrics::default(),
             groups: GroupMetrics::default(),
             keys: keys::KeyMetrics::new(latency_histogram()),
             queues: QueueMetrics::default(),
@@ -167,6 +170,7 @@ impl ApiMetrics {
         metrics.register_traffic(registry);
         metrics.register_state(registry);
         metrics.fetch_sessions.register(registry);
+        metrics.scrub.register(registry);
         metrics.groups.register(registry);
         metrics.keys.register(registry);
         metrics.queues.register(registry);

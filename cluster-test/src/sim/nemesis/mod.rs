@@ -5,6 +5,7 @@
 //! broker, the plan's victim; other faults may affect any number of brokers. [`Nemesis::heal`] reverts
 //! everything, including added latency and scheduled disk errors, and starts every broker.
 
+mod damage_scenario;
 mod disk_copy_faults;
 mod disk_faults;
 mod disk_helpers;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+pub(super) use damage_scenario::run_damage_scenario;
 use disk_helpers::{DiskCopyState, DiskImage, SnapshotRollback};
 use engine::runtime::Random;
 pub(super) use rollback_scenarios::run_rollback_scenario;

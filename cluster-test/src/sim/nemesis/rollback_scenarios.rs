@@ -93,7 +93,7 @@ fn settle(world: &mut World) -> Result<()> {
     run_for(world, SETTLE_TIME)
 }
 
-fn run_for(world: &mut World, duration: Duration) -> Result<()> {
+pub(super) fn run_for(world: &mut World, duration: Duration) -> Result<()> {
     let until = world.elapsed() + duration;
     while world.elapsed() < until {
         world.step()?;
@@ -102,7 +102,7 @@ fn run_for(world: &mut World, duration: Duration) -> Result<()> {
 }
 
 /// Also returns if the condition does not hold in time.
-fn run_until(world: &mut World, condition: impl Fn() -> bool) -> Result<()> {
+pub(super) fn run_until(world: &mut World, condition: impl Fn() -> bool) -> Result<()> {
     let deadline = world.elapsed() + 2 * SETTLE_TIME;
     while world.elapsed() < deadline && !condition() {
         world.step()?;

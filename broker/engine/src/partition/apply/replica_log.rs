@@ -493,7 +493,7 @@ impl ReplicaLog {
 /// Reports the batches from offset `from` onward to the probe, as a consumer would read them.
 pub(crate) fn report_stored(probe: &ReplicaEventReporter, log: &PartitionLog, from: Offset, read_back: bool) {
     let end = log.next_offset();
-    if !probe.is_enabled() || from >= end {
+    if !probe.is_enabled() || from >= end || mutant::is_active(Mutant::ReplicaDiverges) {
         return;
     }
     // Unreadable records are reported to the consumers that read them.

@@ -518,7 +518,10 @@ fn apply_batch(
         return Ok(outcome);
     }
     let end = inner.log.next_offset();
-    let appended = inner.log.append_parsed(header, batch, epoch, time_ms, copy)?;
+    let appended = match mutant::is_active_once(Mutant::ReplicaDiverges, 50) {
+        true => inner.log.append(with_other_timestamp(&batch), epoch, time_ms)?,
+        false => inner.log.append_parsed(header, batch, epoch, time_ms, copy)?,
+    };
     assert_eq!(appended.base_offset, end, "offsets must be contiguous");
     let offsets = header.next_offset().0 - header.base_offset;
     assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");
@@ -529,6 +532,17 @@ fn apply_batch(
         }
     }
     Ok(BatchOutcome::Appended { base_offset: appended.base_offset })
+}
+
+/// Changes the base timestamp of a batch and corrects its checksum, for a mutant and for tests.
+pub(crate) fn with_other_timestamp(batch: &[u8]) -> Bytes {
+    const CRC: std::ops::Range<usize> = 17..21;
+    const LAST_TIMESTAMP_BYTE: usize = 34;
+    let mut batch = batch.to_vec();
+    batch[LAST_TIMESTAMP_BYTE] ^= 1;
+    let crc = crc32c::crc32c(&batch[CRC.end..]);
+    batch[CRC].copy_from_slice(&crc.to_be_bytes());
+    batch.into()
 }
 
 /// Appends a copied batch. Its producer id belongs to the source cluster and is not recorded, unless it is

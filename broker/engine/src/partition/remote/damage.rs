@@ -28,3 +28,10 @@ pub struct RemoteDamage {
 
 /// The unrepaired damage that a replica knows of.
 pub(crate) type DamagedRemoteSegments = BTreeMap<SegmentName, Vec<RemoteDamage>>;
+
+impl RemoteDamage {
+    /// Whether an operator has let consumers continue past the damage.
+    pub(super) fn is_skipped(&self, list: &remote_log::RemoteSegmentList) -> bool {
+        list.skipped_until(self.offsets.start) >= Some(self.offsets.end)
+    }
+}

@@ -13,6 +13,7 @@ pub(crate) mod quarantine;
 pub(crate) mod read_failure;
 pub(crate) mod reads;
 mod repair;
+mod skipped_offsets;
 mod unknown_segments;
 mod upload;
 pub(crate) mod upload_status;

@@ -97,7 +97,10 @@ impl Replica {
     #[must_use]
     pub fn remote_read_failure(&self) -> Option<RemoteReadFailure> {
         let failure = locked(&self.read_failure).clone();
-        let failure = failure.filter(|failure| failure.offset >= self.log_start());
+        let failure = failure.filter(|failure| {
+            failure.offset >= self.log_start()
+                && self.remote_segments().skipped_until(failure.offset).is_none()
+        });
         if failure.as_ref().is_some_and(|failure| failure.is_damaged) || !self.is_leader() {
             return failure;
         }
@@ -116,6 +119,9 @@ impl Replica {
         max_bytes: usize,
     ) -> Result<RemoteReadOutcome, ApiError> {
         let (list, from) = (self.remote_segments(), offsets.start);
+        if let Some(end) = list.skipped_until(from) {
+            return self.read_skipped(from..end.min(offsets.end));
+        }
         let segments = self.remote_only_segments(&list, from)?;
         match self.core().remote.reader().read(&self.remote_partition()?, segments, offsets, max_bytes) {
             Ok((batches, next)) => {
@@ -145,7 +151,22 @@ impl Replica {
         }
         // The error must reach the client before the client's own deadline.
         let wait = (deadline.saturating_duration_since(Instant::now()) / 4 * 3).min(TIME_LOOKUP_WAIT);
-        let search = Box::pin(self.core().remote.reader().find_by_time(&partition, list.segments(), lookup));
+        let search = Box::pin(async {
+            let (mut best, mut start, end) = (lookup.best, lookup.offsets.start, lookup.offsets.end);
+            for skipped in list.skipped().iter().chain([&(end..end)]) {
+                let offsets = start..skipped.start.min(end);
+                if !offsets.is_empty() {
+                    best = self
+                        .core()
+                        .remote
+                        .reader()
+                        .find_by_time(&partition, list.segments(), TimeLookup { offsets, best, ..lookup })
+                        .await?;
+                }
+                start = start.max(skipped.end);
+            }
+            Ok(best)
+        });
         let found = timeout(wait, search).await.map_err(|_| slow_download_error(&self.name()))?;
         found.map_err(|error| self.remote_error(&error))
     }

@@ -74,7 +74,12 @@ impl Replica {
         let (list, log_start) = (self.remote_segments(), self.log_start());
         let mut known = locked(&self.damaged_remote_segments);
         known.retain(|name, _| name.is_in(&list));
-        known.values().flatten().filter(|damage| damage.offsets.end > log_start).cloned().collect()
+        known
+            .values()
+            .flatten()
+            .filter(|damage| damage.offsets.end > log_start && !damage.is_skipped(&list))
+            .cloned()
+            .collect()
     }
 
     /// Returns the offset from which local records must stay, because their remote copy is damaged (I17).
@@ -215,7 +220,11 @@ impl SegmentVerifier<'_> {
             }
         }
         let is_listed = self.is_listed(name);
-        damaged.retain(|_, damage| is_listed && damage.offsets.end > replica.log_start());
+        damaged.retain(|_, damage| {
+            is_listed
+                && damage.offsets.end > replica.log_start()
+                && !damage.is_skipped(&replica.remote_segments())
+        });
         self.record(name, &damaged);
         for RemoteDamage { reason, is_repaired, .. } in damaged.values().filter(|new| !known.contains(new)) {
             tracing::warn!(partition = %replica.name(), reason, is_repaired, "found a damaged remote object");

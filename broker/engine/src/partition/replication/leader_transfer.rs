@@ -93,7 +93,13 @@ pub(super) fn transfer_target(
         return best_successor(shared, image, partition, status);
     }
     let preferred = partition.preferred;
-    if shared.groups.peers().disk_status(partition.replica(preferred)?.broker) != DiskStatus::Normal {
+    // Only an intact replica takes over, or two damaged ones would pass the leadership back and forth.
+    let damage = &replica.core().log.damage;
+    if damage.is_confirmed() {
+        return best_successor(shared, image, partition, status).filter(|to| !damage.is_peer_damaged(*to));
+    }
+    let preferred_disk = shared.groups.peers().disk_status(partition.replica(preferred)?.broker);
+    if damage.is_peer_damaged(preferred) || preferred_disk != DiskStatus::Normal {
         return None;
     }
     let wait = locked(limiter).backoff.delay(replica.group(), Instant::now());
@@ -103,7 +109,7 @@ pub(super) fn transfer_target(
 }
 
 /// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
-/// otherwise the most up-to-date one.
+/// otherwise the most up-to-date one. Damaged replicas come last.
 pub(crate) fn best_successor(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
@@ -116,8 +122,13 @@ pub(crate) fn best_successor(
         .filter(|id| *id != status.replica && partition.removing != Some(*id))
         .filter(|id| can_lead(shared, image, partition, status, *id))
         .collect();
+    let log = shared.log(partition.group);
     candidates.sort_by_key(|id| {
-        (*id != partition.preferred, std::cmp::Reverse(status.matched.get(id).copied().flatten()))
+        (
+            log.as_ref().is_some_and(|log| log.damage.is_peer_damaged(*id)),
+            *id != partition.preferred,
+            std::cmp::Reverse(status.matched.get(id).copied().flatten()),
+        )
     });
     candidates.first().copied()
 }

@@ -15,6 +15,7 @@ use super::{broker_files, progress_file, repair_queue};
 use crate::metadata::feature_level;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::manager_context::PartitionManagerContext;
+use crate::runtime::TaskSubject;
 
 /// The longest pause before the task looks for replicas that are due. It also keeps the scrub away from a start.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -43,15 +44,16 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     progress_file::load(&shared).await;
     let scrub_periodically = async {
         while let Some(interval_ms) = shared.storage.scrub_interval_ms
-            && stop
-                .run_until_cancelled(sleep(MAX_PAUSE.min(Duration::from_millis(interval_ms / 4))))
-                .await
-                .is_some()
+            && stop.run_until_cancelled(sleep(pause(interval_ms))).await.is_some()
         {
             Box::pin(scrub_due(&shared, interval_ms, &stop)).await;
         }
     };
     tokio::join!(scrub_periodically, Box::pin(repair_queue::run(&shared, stop.clone())));
+}
+
+fn pause(interval_ms: u64) -> Duration {
+    MAX_PAUSE.min(Duration::from_millis(interval_ms / 4))
 }
 
 async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop: &CancellationToken) {
@@ -97,5 +99,12 @@ async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop
     };
     tokio::join!(scrub, save_periodically);
     pass.record(progress_file::save(shared).await);
-    locked(&pass.progress).is_running = false;
+    let mut progress = locked(&pass.progress);
+    progress.is_running = false;
+    shared.tasks.failures().record_slow(
+        "the background scrub",
+        TaskSubject::Broker,
+        pause(interval_ms),
+        &progress.error.as_ref().map_or(Ok(()), Err),
+    );
 }

@@ -91,31 +91,28 @@ impl PartitionManager {
         *locked(&self.0.scrub.totals)
     }
 
-    /// Returns the damage that this broker knows of and has not repaired.
+    /// Returns the time since which all replicas that have ever been scrubbed were scrubbed again.
     #[must_use]
-    pub fn damage(&self) -> Vec<ScrubFinding> {
+    pub fn oldest_scrub_ms(&self) -> Option<i64> {
+        self.0
+            .logs()
+            .iter()
+            .map(|log| self.0.scrub.progress_of(log).scrubbed_ms)
+            .filter(|time_ms| *time_ms > 0)
+            .min()
+    }
+
+    /// Returns the unrepaired damage on this broker's disk. Never waits for the disk.
+    #[must_use]
+    pub fn local_damage(&self) -> Vec<ScrubFinding> {
         let shared = &self.0;
         let mut findings: Vec<_> = locked(&shared.scrub.broker_damage)
             .iter()
             .map(|finding| locate(shared, None, finding.clone()))
             .collect();
         for log in shared.logs() {
-            let leader = shared.replicas.get_by_group(log.group()).filter(|replica| replica.is_leader());
-            let remote = leader.iter().flat_map(|leader| leader.remote_damage()).map(|damage| {
-                let is_local = damage.offsets.start >= log.reader().local_start();
-                let state = if is_local { FindingState::Waiting } else { FindingState::Lost };
-                ScrubFinding {
-                    offsets: vec![damage.offsets.into()],
-                    ..ScrubFinding::new(state, damage.reason)
-                }
-            });
-            findings.extend(
-                log.damage
-                    .findings()
-                    .into_iter()
-                    .chain(remote)
-                    .map(|finding| locate(shared, Some(&log), finding)),
-            );
+            findings
+                .extend(log.damage.findings().into_iter().map(|finding| locate(shared, Some(&log), finding)));
         }
         findings
     }
@@ -130,7 +127,7 @@ impl PartitionManager {
         progress: ScrubProgress,
         earlier_repairs: u64,
     ) -> BrokerScrubReport {
-        let (shared, mut findings, mut verified_ms) = (&self.0, self.damage(), BTreeMap::new());
+        let (shared, mut findings, mut verified_ms) = (&self.0, self.local_damage(), BTreeMap::new());
         for DesiredLocalReplica { topic, partition, .. } in
             selected_replicas(shared, &ScrubOptions { partition: None, ..scope.clone() })
         {
@@ -144,6 +141,20 @@ impl PartitionManager {
                     partition: partition.index.0,
                     ..finding
                 });
+            }
+            if let Some(leader) = self.by_group(partition.group).filter(|replica| replica.is_leader()) {
+                findings.extend(leader.remote_damage().into_iter().map(|damage| {
+                    let is_local = damage.offsets.start >= leader.local_start();
+                    let finding = ScrubFinding::new(
+                        if is_local { FindingState::Waiting } else { FindingState::Lost },
+                        damage.reason,
+                    );
+                    locate(
+                        shared,
+                        log.as_deref(),
+                        ScrubFinding { offsets: vec![damage.offsets.into()], ..finding },
+                    )
+                }));
             }
             let oldest = verified_ms.entry(topic.name.clone()).or_insert(i64::MAX);
             *oldest = log.map_or(0, |log| shared.scrub.progress_of(&log).scrubbed_ms).min(*oldest);

@@ -48,6 +48,10 @@ impl PeerService for ReplicaReadService {
                 return Err("the sender is not a replica of the partition".to_owned());
             }
             log.damage.record_peer(sender, request.is_damaged);
+            if log.is_damaged() {
+                // The sender may now be able to lead.
+                shared.groups.activate(group);
+            }
             Ok(read_replica(&shared, log, request).await?.encode_to_vec().into())
         })
     }

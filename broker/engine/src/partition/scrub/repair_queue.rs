@@ -54,9 +54,16 @@ async fn check(scrubber: ReplicaScrubber<'_>, base: Offset) -> RaftGroupId {
     let (started, log) = (Instant::now(), &scrubber.log);
     if !scrubber.is_still_missing(base).await {
         let checked = scrubber.check_segment(base, &|_| ()).await;
-        if let Err(ScrubError::Failed(error)) = checked.and(progress_file::save(scrubber.shared).await) {
-            tracing::warn!(raft_group = %log.group(), error, "failed to check a segment, will retry");
-        }
+        let result = match checked.and(progress_file::save(scrubber.shared).await) {
+            Err(ScrubError::Failed(error)) => Err(error),
+            _ => Ok(()),
+        };
+        scrubber.shared.tasks.failures().record_slow(
+            "checking a segment",
+            log.group(),
+            MAX_RETRY_DELAY,
+            &result,
+        );
     }
     log.damage
         .postpone(base, (started.elapsed() * RETRY_DELAY_FACTOR).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY));

@@ -79,8 +79,18 @@ impl ReplicaScrubber<'_> {
         let verified =
             self.pass.wait(leader.verify_remote_segments(self.pass.options.remote)).await?.map_err(failed)?;
         locked(&self.pass.progress).remote_bytes += verified.bytes_read;
-        for damage in verified.damaged.into_iter().filter(|damage| damage.is_repaired) {
-            let finding = ScrubFinding::new(FindingState::Repaired, damage.reason);
+        for damage in verified.damaged {
+            let is_lost = damage.offsets.start < leader.local_start();
+            let state = if damage.is_repaired {
+                FindingState::Repaired
+            } else if is_lost && self.pass.options.skip_lost.is_some_and(|span| span.covers(&damage.offsets))
+            {
+                Box::pin(leader.skip_remote_offsets(damage.offsets.clone())).await.map_err(failed)?;
+                FindingState::Skipped
+            } else {
+                continue;
+            };
+            let finding = ScrubFinding::new(state, damage.reason);
             report(
                 self.shared,
                 Some(&self.log),

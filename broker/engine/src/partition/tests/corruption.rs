@@ -22,10 +22,12 @@ use crate::partition::replication::snapshot_install::install;
 use crate::partition::{Acks, Replica};
 
 /// Returns specs for three brokers, each with a simulated disk that the test can corrupt.
+/// Their feature level has no repair of single segments.
 async fn specs_with_disks() -> (Vec<TestBrokerSpec>, Vec<Arc<FaultyDisk>>) {
     let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let disks: Vec<Arc<FaultyDisk>> = specs.iter().map(|_| Arc::new(FaultyDisk::without_crashes())).collect();
     specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = disk.clone());
+    specs.iter_mut().for_each(|spec| spec.feature_level = crate::metadata::feature_level::SCRUB - 1);
     (specs, disks)
 }
 

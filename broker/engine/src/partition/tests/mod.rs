@@ -11,6 +11,7 @@ mod lost_majority;
 mod resource_exhaustion;
 mod rolled_back_disk;
 mod scripted_store;
+mod scrub;
 mod snapshot_faults;
 mod stale_data_dir;
 mod stale_read_index_responses;

@@ -9,6 +9,7 @@ mod last_minute_checks;
 mod monitor;
 mod remote_storage;
 mod storage_sample;
+mod stored_data;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -186,6 +187,7 @@ impl Api {
             ("push", self.push_health(recent)),
             ("caches", self.caches_health(recent)),
             ("partition_logs", self.partition_logs_health(&storage)),
+            ("stored_data", stored_data::stored_data_health(&parts.partitions)),
             ("raft_groups", self.raft_groups_health()),
             ("metadata", self.metadata_health()),
             ("peers", self.peers_health()),
@@ -327,6 +329,7 @@ impl Api {
         if let Some(tiering) = &self.storage_sampler.latest.load().tiering {
             tiering.update_metrics(&metrics.remote_storage);
         }
+        metrics.scrub.update(&self.access.deps().partitions);
         self.schemas.update_metrics();
         // These gauges need locks that a hung write may hold, and the alerts depend on a response.
         if is_disk_responsive {

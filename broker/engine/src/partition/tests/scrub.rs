@@ -1,0 +1,316 @@
+//! Tests that scrubs find damage that nobody reads, and that repairs use every intact copy.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use disk::faulty::{FaultAction, FaultyDisk, OpKind};
+use disk::{Disk as _, OpenOptions};
+use raft_store::data_dir_layout;
+use wire::ids::{Offset, PartitionIndex};
+
+use super::harness::{
+    TOPIC, TestBroker, TestBrokerSpec, batch, cluster_specs, expected_values, produce_to_leader, read_all,
+    start, start_all, values, wait_until,
+};
+use crate::metadata::feature_level;
+use crate::metadata::topic::config::TopicConfig;
+use crate::partition::FindingState::{self, Diverged, Lost, Repaired, Skipped, Waiting};
+use crate::partition::apply::state_machine::with_other_timestamp;
+use crate::partition::{OffsetSpan, ScrubFinding, ScrubOptions};
+
+/// A partition with the offsets 0 to 119, in four segments of three batches. No record is cached.
+struct Cluster {
+    specs: Vec<TestBrokerSpec>,
+    disks: Vec<Arc<FaultyDisk>>,
+    brokers: Vec<TestBroker>,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
+        let disks: Vec<_> = specs.iter().map(|_| Arc::new(FaultyDisk::without_crashes())).collect();
+        specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = disk.clone());
+        let mut cluster = Self { brokers: start_all(&specs).await, specs, disks };
+        wait_until("the level is raised", || {
+            cluster.brokers[0].metadata.image().feature_level >= feature_level::SCRUB
+        })
+        .await;
+        cluster.brokers[0].create_topic(1, 3, TopicConfig::default()).await;
+        for first in (0..120).step_by(10) {
+            cluster.produce(first).await;
+            for broker in cluster.brokers.iter().filter(|_| first % 30 == 20) {
+                broker
+                    .replica()
+                    .unwrap()
+                    .core()
+                    .log
+                    .lock()
+                    .log
+                    .close_segment(Offset(u64::from(first) - 20))
+                    .unwrap();
+            }
+        }
+        cluster.restart(|_| ()).await;
+        cluster.wait_until_open(120).await;
+        cluster
+    }
+
+    async fn produce(&self, first: u32) {
+        produce_to_leader(&Vec::from_iter(&self.brokers), batch(first.into(), 10, Some((7, first)))).await;
+        self.wait_until_open(u64::from(first) + 10).await;
+    }
+
+    async fn wait_until_open(&self, end: u64) {
+        let is_open = |broker: &TestBroker| {
+            broker.partitions.is_ready()
+                && broker.replica().is_some_and(|replica| replica.last_stable_offset().0 == end)
+        };
+        wait_until("every replica has all records", || self.brokers.iter().all(is_open)).await;
+    }
+
+    async fn restart(&mut self, while_stopped: impl FnOnce(&Self)) {
+        for broker in std::mem::take(&mut self.brokers) {
+            broker.partitions.shutdown(super::harness::TEST_TIMEOUT).await.unwrap();
+            broker.kill().await;
+        }
+        while_stopped(self);
+        self.brokers = start_all(&self.specs).await;
+    }
+
+    fn file(&self, broker: usize, offset: u64) -> PathBuf {
+        let log = self.brokers[broker].replica().unwrap().core().log.clone();
+        log.reader().segment_from(Offset(offset)).unwrap().log_file(&log.env.identity.dir)
+    }
+
+    /// Flips a bit in the records of the batch that starts at `offset`.
+    fn corrupt(&self, broker: usize, offset: u64) {
+        let end: usize =
+            (offset - offset % 30..=offset).step_by(10).map(|first| batch(first, 10, None).1.len()).sum();
+        assert!(self.disks[broker].flip_bit(&self.file(broker, offset), end as u64 - 3, 0));
+    }
+
+    /// Makes a replica believe that it has written another first batch into a segment.
+    fn diverge(&self, broker: usize, base: u64) {
+        let log = self.brokers[broker].replica().unwrap().core().log.clone();
+        let mut batches =
+            log.reader().read_stored(Offset(base)..Offset(base + 30), 1 << 20).unwrap().batches.unwrap();
+        batches[0] = with_other_timestamp(&batches[0]);
+        let mut rebuild = log.reader().rebuild_segment(Offset(base)).unwrap();
+        rebuild.append(&batches).unwrap();
+        rebuild.seal().unwrap();
+        log.lock().log.install_rebuild(rebuild);
+    }
+
+    async fn scrub_with(&self, broker: usize, options: ScrubOptions) -> Vec<ScrubFinding> {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let (partitions, id) = (&self.brokers[broker].partitions, NEXT_ID.fetch_add(1, Ordering::Relaxed));
+        partitions.ready().await;
+        partitions.start_scrub(id, options).unwrap();
+        let report = || partitions.requested_scrub_report(id).unwrap();
+        wait_until("the scrub has finished", || !report().progress.is_running).await;
+        assert_eq!(report().progress.error, None);
+        report().findings
+    }
+
+    async fn scrub(&self, broker: usize) -> Vec<(FindingState, String)> {
+        summarize(&self.scrub_with(broker, ScrubOptions::default()).await)
+    }
+
+    /// Scrubs until nothing remains, and requires that every replica has these records.
+    async fn assert_healed(&self, expected: Vec<String>) {
+        for index in 0..3 {
+            self.scrub(index).await;
+        }
+        wait_until("no damage remains", || {
+            self.brokers
+                .iter()
+                .all(|broker| broker.replica().is_some() && broker.partitions.local_damage().is_empty())
+        })
+        .await;
+        for (index, broker) in self.brokers.iter().enumerate() {
+            assert_eq!(self.scrub(index).await, []);
+            assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected);
+            assert_eq!(broker.fatal.reason(), None);
+        }
+    }
+
+    fn quarantine_entries(&self, broker: usize) -> usize {
+        self.disks[broker]
+            .list(&data_dir_layout::quarantine_dir(&self.specs[broker].root))
+            .unwrap_or_default()
+            .len()
+    }
+
+    async fn stop(self) {
+        for broker in self.brokers {
+            broker.kill().await;
+        }
+    }
+}
+
+fn summarize(findings: &[ScrubFinding]) -> Vec<(FindingState, String)> {
+    findings.iter().map(|finding| (finding.state(), finding.offsets_text())).collect()
+}
+
+fn one(state: FindingState, offsets: &str) -> [(FindingState, String); 1] {
+    [(state, offsets.to_owned())]
+}
+
+fn skip(first: u64, last: u64) -> ScrubOptions {
+    ScrubOptions { skip_lost: Some(OffsetSpan { first, last }), ..ScrubOptions::default() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn segment_that_is_damaged_on_every_replica_is_assembled_from_the_intact_batches() {
+    let mut cluster = Cluster::start().await;
+    let replicas = |cluster: &Cluster| {
+        cluster.brokers[0].metadata.image().partition(TOPIC, PartitionIndex(0)).unwrap().replicas.clone()
+    };
+    let (before, damaged_file) = (replicas(&cluster), cluster.file(0, 30));
+    for (broker, offset) in [(0, 40), (1, 40), (1, 50), (2, 30), (2, 50), (2, 110)] {
+        cluster.corrupt(broker, offset);
+    }
+    let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
+    assert_eq!(summarize(&findings), one(Repaired, "40-49"));
+    assert_eq!(findings[0].copied_bytes, batch(40, 10, None).1.len() as u64);
+    cluster.assert_healed(expected_values(0..120)).await;
+    cluster.produce(120).await;
+    cluster.restart(|_| ()).await;
+    cluster.wait_until_open(130).await;
+    assert_eq!(cluster.scrub(2).await, []);
+    cluster.assert_healed(expected_values(0..130)).await;
+    assert!(replicas(&cluster) == before && !cluster.disks[0].exists(&damaged_file));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_that_each_start_without_another_segment_repair_each_other_before_they_vote() {
+    let mut cluster = Cluster::start().await;
+    let files = [cluster.file(0, 0), cluster.file(1, 30), cluster.file(2, 90)];
+    cluster
+        .restart(|stopped| {
+            stopped.disks.iter().zip(&files).for_each(|(disk, file)| disk.remove(file).unwrap())
+        })
+        .await;
+    cluster.produce(120).await;
+    cluster.assert_healed(expected_values(0..130)).await;
+
+    let file = cluster.file(0, 60);
+    let (specs, disk) = (std::mem::take(&mut cluster.specs), cluster.disks[0].clone());
+    cluster.restart(|_| disk.remove(&file).unwrap()).await;
+    let alone = start(&specs[0]).await;
+    wait_until("the damage is reported", || {
+        summarize(&alone.partitions.local_damage()) == one(Waiting, "60-89")
+    })
+    .await;
+    assert!(alone.replica().is_none() && alone.groups.ids().len() == 1);
+    alone.kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unreadable_file_and_deleted_directory_are_repaired_without_a_scrub() {
+    let cluster = Cluster::start().await;
+    let file = cluster.file(0, 30);
+    cluster.disks[0].set_hook(move |op| {
+        if op.kind == OpKind::Read && op.path == file { FaultAction::Fail } else { FaultAction::Proceed }
+    });
+    cluster.brokers[0].replica().unwrap().fetch(Offset(30), 1).await.unwrap_err();
+    cluster.disks[1].remove_dir_all(cluster.file(1, 0).parent().unwrap()).unwrap();
+    cluster.produce(120).await;
+    cluster.brokers[1].partitions.flush_now(false).await.unwrap();
+    wait_until("both have repaired a segment", || {
+        cluster.brokers[..2].iter().all(|broker| broker.partitions.scrub_totals().repairs > 0)
+    })
+    .await;
+    cluster.assert_healed(expected_values(0..130)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_offsets_stay_reported_until_an_operator_skips_them() {
+    let mut cluster = Cluster::start().await;
+    (0..3).for_each(|broker| cluster.corrupt(broker, 40));
+    assert_eq!(cluster.scrub(0).await, one(Lost, "40-49"));
+    cluster.restart(|_| ()).await;
+    let is_reported =
+        |broker: &TestBroker| summarize(&broker.partitions.local_damage()) == one(Lost, "40-49");
+    wait_until("every broker reports the loss again", || cluster.brokers.iter().all(is_reported)).await;
+    assert_eq!(summarize(&cluster.scrub_with(0, skip(0, 48)).await), one(Lost, "40-49"));
+
+    cluster.brokers.pop().unwrap().kill().await;
+    assert_eq!(summarize(&cluster.scrub_with(0, skip(0, 119)).await), one(Waiting, "40-49"));
+    let forced = cluster.scrub_with(0, ScrubOptions { force: true, ..skip(0, 119) }).await;
+    assert_eq!(summarize(&forced), one(Skipped, "40-49"));
+    cluster.brokers.push(start(&cluster.specs[2]).await);
+    cluster.assert_healed([expected_values(0..40), expected_values(50..120)].concat()).await;
+    assert_eq!([0, 1, 2].map(|broker| cluster.quarantine_entries(broker)), [1; 3]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn majority_does_not_overwrite_records_that_it_has_skipped() {
+    let mut cluster = Cluster::start().await;
+    cluster.brokers.pop().unwrap().kill().await;
+    (0..2).for_each(|broker| cluster.corrupt(broker, 40));
+    cluster.scrub_with(0, ScrubOptions { force: true, ..skip(40, 49) }).await;
+    cluster.scrub(1).await;
+    cluster.brokers.push(start(&cluster.specs[2]).await);
+    cluster.produce(120).await;
+    assert_eq!(cluster.scrub(2).await, one(Diverged, "40-49"));
+    for broker in 0..3 {
+        cluster.scrub_with(broker, ScrubOptions { trusted_broker: Some(3), ..ScrubOptions::default() }).await;
+    }
+    cluster.assert_healed(expected_values(0..130)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_valid_but_different_records_is_outvoted_and_quarantined() {
+    let cluster = Cluster::start().await;
+    cluster.diverge(1, 60);
+    assert_eq!(cluster.scrub(0).await, []);
+    // A repair must not take the wrong batch from the first replica that it asks.
+    for broker in [0, 2] {
+        cluster.corrupt(broker, 60);
+        assert_eq!(cluster.scrub(broker).await[0].0, Repaired);
+    }
+    assert_eq!(cluster.scrub(1).await, one(Repaired, "60-69"));
+    assert_eq!([0, 1, 2].map(|broker| cluster.quarantine_entries(broker)), [0, 1, 0]);
+
+    // Here only the file changes, and the replica still knows the checksum of what it has written.
+    let file = cluster.disks[0]
+        .open(&cluster.file(0, 0), OpenOptions { write: true, ..OpenOptions::default() })
+        .unwrap();
+    let mut first = vec![0; batch(0, 10, None).1.len()];
+    file.read_exact_at(&mut first, 0).unwrap();
+    file.write_at(&with_other_timestamp(&first), 0).unwrap();
+    assert_eq!(cluster.scrub(0).await, one(Repaired, "0-9"));
+    for broker in &cluster.brokers {
+        assert!(read_all(&broker.replica().unwrap()).await.iter().all(|record| record.timestamp_ms == 1_000));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_restarts_after_a_scrub_has_restored_its_own_files() {
+    let mut cluster = Cluster::start().await;
+    cluster.produce(120).await;
+    let (disk, root) = (&cluster.disks[0], &cluster.specs[0].root);
+    let mut files = vec![data_dir_layout::meta_properties(root), data_dir_layout::wal_end_marker(root)];
+    files.extend(["index", "sealed"].map(|suffix| cluster.file(0, 0).with_extension(suffix)));
+    files.push(data_dir_layout::wal_file(root, *cluster.brokers[0].groups.wal().live_files().end()));
+    files.iter().for_each(|file| disk.remove(file).unwrap());
+    let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
+    for file in files {
+        assert!(
+            findings.iter().any(|finding| root.join(&finding.file) == file && finding.state() == Repaired),
+            "{file:?}: {findings:?}"
+        );
+    }
+    cluster.brokers.remove(0).kill().await;
+    cluster.brokers.insert(0, start(&cluster.specs[0]).await);
+    cluster.wait_until_open(130).await;
+    assert_eq!(cluster.scrub(0).await, []);
+    cluster.stop().await;
+}
