@@ -326,6 +326,11 @@ impl Node {
         &self.api
     }
 
+    /// Returns the broker's handle to the cluster metadata.
+    pub fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
     /// Waits until the broker can serve clients.
     ///
     /// # Cancel safety

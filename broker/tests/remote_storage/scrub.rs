@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use api::TransactionOutcome;
 use disk::Disk as _;
-use engine::transaction::TransactionOutcome;
 
 use super::*;
 use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
