@@ -284,6 +284,11 @@ worker-speed BINARY_DIR="target/release" JOBS="20000":
 share-speed BINARY="target/release/altair" RECORDS="300000":
     cluster-test/kafka/share-speed "${CARGO_TARGET_DIR:-target}/kafka" "{{BINARY}}" {{RECORDS}}
 
+# Measure scrubs and repairs on 10 GiB in TMPDIR, with the release binaries in BINARY_DIR.
+[group('benchmark')]
+scrub-speed BINARY_DIR="target/release" *ARGS:
+    unshare --map-root-user python3 -Bu cluster-test/damage-matrix/scrub_benchmark.py "{{BINARY_DIR}}/altair" "${CARGO_TARGET_DIR:-target}/scrub-speed" {{ARGS}}
+
 # Measure tiered storage against MinIO, with the release binaries in BINARY_DIR: `just tiered-storage-bench target/release read`.
 [group('benchmark')]
 tiered-storage-bench BINARY_DIR="target/release" *ARGS:

@@ -52,7 +52,7 @@ class RunningCell(Cell):
                 eventually(write)
             outcome = self.judge(cluster, scrub(cluster), damaged_files)
 
-            # A start reads the files that a running broker does not need. It is also the remedy `needs_restart`.
+            # A start reads files that a running broker does not need, and is the remedy for `needs_restart`.
             assert victim in cluster.running(), "the damage has stopped the broker"
             cluster.stop(signal.SIGKILL, victim)
             (logs / f"{victim}.log").rename(logs / f"{victim}-before-restart.log")
@@ -88,11 +88,17 @@ class RunningCell(Cell):
                     files[path] = read_sparse(data_dir / path)
         return files
 
-    def judge(self, cluster: Cluster, findings: list[Document], damaged: dict[Path, tuple[int, bytes]]) -> str:
+    def judge(
+        self, cluster: Cluster, findings: list[Document], damaged: dict[Path, tuple[int, bytes]]
+    ) -> str:
         """Return the outcome of the scrub."""
-        assert {finding["broker"] for finding in findings} <= {self.fixture.victim}, f"false alarm: {findings}"
+        assert {finding["broker"] for finding in findings} <= {self.fixture.victim}, (
+            f"false alarm: {findings}"
+        )
         if remaining := [finding for finding in findings if not finding["resolved"]]:
-            assert all(finding["state"] == "needs_restart" for finding in remaining), f"unrepaired: {remaining}"
+            assert all(finding["state"] == "needs_restart" for finding in remaining), (
+                f"unrepaired: {remaining}"
+            )
             assert cluster.call("cluster/health")["health"] != "healthy", "health does not report the damage"
             return "reported with a remedy"
         if findings:

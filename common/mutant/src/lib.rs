@@ -279,6 +279,14 @@ mod chosen {
     }
 }
 
+/// Like [`is_active`], but true only for call number `nth` in the process, and therefore on only one broker.
+#[inline]
+#[must_use]
+pub fn is_active_once(mutant: Mutant, nth: u64) -> bool {
+    static CALLS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
+    is_active(mutant) && CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == nth
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -292,12 +300,4 @@ mod tests {
         let is_kebab_case = |name: &&str| name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
         assert!(names.iter().all(is_kebab_case));
     }
-}
-
-/// Like [`is_active`], but true only for call number `nth` in the process, and therefore on only one broker.
-#[inline]
-#[must_use]
-pub fn is_active_once(mutant: Mutant, nth: u64) -> bool {
-    static CALLS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(1);
-    is_active(mutant) && CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == nth
 }

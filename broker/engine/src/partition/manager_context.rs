@@ -24,8 +24,8 @@ use super::replication::segment_copy_throttle::SegmentCopyThrottle;
 use super::scrub::broker_state::BrokerScrubState;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
-use crate::raft::{ActiveGroups, DiskStatus, RaftGroups};
 use crate::metadata::{Metadata, feature_level};
+use crate::raft::{ActiveGroups, DiskStatus, RaftGroups};
 use crate::runtime::{Env, TaskScope, memory_limit, open_files_max};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits

@@ -50,6 +50,8 @@ pub struct Replica {
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
     pub(crate) damaged_remote_segments: Mutex<DamagedRemoteSegments>,
+    /// The last epoch in which this replica, as the leader, has checked the remote copies of its local records.
+    pub(crate) remote_copies_epoch: Mutex<Option<LeaderEpoch>>,
     pub(crate) description_stall: UploadStallTracker,
     pub(crate) read_failure: Mutex<Option<RemoteReadFailure>>,
     pub(crate) read_index_rounds: ReadIndexRounds,
@@ -64,6 +66,7 @@ impl Replica {
             last_lease: AtomicU64::new(0),
             readers: FetchClientTracker::default(),
             damaged_remote_segments: Mutex::default(),
+            remote_copies_epoch: Mutex::default(),
             description_stall: UploadStallTracker::default(),
             read_failure: Mutex::default(),
             read_index_rounds: ReadIndexRounds::default(),

@@ -123,7 +123,7 @@ impl ObjectCleanup<'_> {
         let list = leader.replica.remote_segments();
         let found = leader.remote.list_segments(&access, leader.replica.topic_partition()).await?;
         if found.iter().filter(|name| name.is_in(&list)).count() < list.len() {
-            leader.segment_missed.notify_one();
+            leader.verification_requested.notify_one();
         }
         self.last_listing = Some(now);
         Ok(found)

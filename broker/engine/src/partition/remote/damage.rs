@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use partition_log::RemoteSegmentList;
 use remote_log::SegmentName;
 use wire::ids::Offset;
 
@@ -31,7 +32,7 @@ pub(crate) type DamagedRemoteSegments = BTreeMap<SegmentName, Vec<RemoteDamage>>
 
 impl RemoteDamage {
     /// Whether an operator has let consumers continue past the damage.
-    pub(super) fn is_skipped(&self, list: &remote_log::RemoteSegmentList) -> bool {
+    pub(super) fn is_skipped(&self, list: &RemoteSegmentList) -> bool {
         list.skipped_until(self.offsets.start) >= Some(self.offsets.end)
     }
 }

@@ -67,8 +67,8 @@ pub(super) struct TieredLeaderContext {
     pub recent_uploads: tokio::sync::Mutex<Vec<SegmentName>>,
     /// A random number that identifies the uploads of this term.
     pub upload_id_prefix: u64,
-    /// Starts a verification, because a listing lacks one of the partition's segments.
-    pub segment_missed: Notify,
+    /// Starts a verification of the partition's listing.
+    pub verification_requested: Notify,
 }
 
 impl TieredLeaderContext {

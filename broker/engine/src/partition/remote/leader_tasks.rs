@@ -39,7 +39,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
                 limits,
                 recent_uploads,
                 upload_id_prefix,
-                segment_missed: tokio::sync::Notify::new(),
+                verification_requested: tokio::sync::Notify::new(),
             });
             running.insert(leader.replica.group(), Arc::downgrade(&leader));
             shared.tasks.spawn_until_stopped("remote-leader", run_for_term(leader));

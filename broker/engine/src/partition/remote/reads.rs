@@ -15,8 +15,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition};
 
-use super::damage::RemoteDamage;
 use super::connection::{RemoteAccess, RemoteStorage};
+use super::damage::RemoteDamage;
 use super::read_failure::RemoteReadFailure;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::RETRY_AFTER_MS;

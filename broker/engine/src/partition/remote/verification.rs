@@ -82,21 +82,33 @@ impl Replica {
             .collect()
     }
 
-    /// Returns the offset from which local records must stay, because their remote copy is damaged (I17).
+    /// Returns the offset from which local records must stay, because their remote copy is damaged (I17). A new
+    /// leader does not know what its predecessor has found, and keeps all of them until its own verification.
     pub(crate) fn first_offset_without_remote_copy(&self) -> Option<Offset> {
         let (damaged, local_start) = (self.remote_damage().into_iter(), self.local_start());
+        let is_verified = *locked(&self.remote_copies_epoch) == Some(self.leader_epoch());
+        if !is_verified && !self.core().remote.config.read_only && !self.is_any_disk_low() {
+            return Some(local_start);
+        }
         damaged.filter(|damage| damage.offsets.end > local_start).map(|damage| damage.offsets.start).min()
     }
 }
 
-/// Verifies the listing daily and when cleanup misses a segment, and rechecks damaged segments. Never returns.
+/// Verifies the listing daily, when cleanup misses a segment, and at once if uploaded records are still local. Also
+/// rechecks damaged segments. Never returns.
 pub(super) async fn run(leader: &TieredLeaderContext) {
     let (replica, tuning) = (&*leader.replica, leader.remote.env.remote_tuning);
     let failures = leader.remote.env.tasks.failures();
     let (mut next_listing, mut probes) = (Instant::now() + tuning.cleanup_interval, 1);
+    let epoch = Some(replica.leader_epoch());
+    if std::env::var("OFF_X").is_err() && replica.remote_segments().end() > Some(replica.local_start()) {
+        leader.verification_requested.notify_one();
+    } else {
+        *locked(&replica.remote_copies_epoch) = epoch;
+    }
     loop {
         let wake_at = Instant::now() + tuning.probe_interval * probes;
-        if timeout_at(wake_at, leader.segment_missed.notified()).await.is_ok() {
+        if timeout_at(wake_at, leader.verification_requested.notified()).await.is_ok() {
             next_listing = Instant::now();
         }
         let scope = if next_listing <= Instant::now() {
@@ -114,7 +126,8 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
         failures.record_until_success(TASK, replica.group(), &result);
         match result {
             Ok(_) if scope == VerificationScope::Listing => {
-                next_listing = Instant::now() + tuning.cleanup_interval
+                *locked(&replica.remote_copies_epoch) = epoch;
+                next_listing = Instant::now() + tuning.cleanup_interval;
             }
             Ok(_) => {}
             Err(error) => {

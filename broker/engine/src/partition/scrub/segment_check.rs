@@ -48,6 +48,9 @@ impl ReplicaScrubber<'_> {
             let step;
             (step, verifier) = self.shared.env.io.run(move || (verifier.step(STEP_BYTES), verifier)).await;
             let damage = step.map_err(|error| self.storage_error(&error))?;
+            if let Some(SegmentDamage::InvalidBatch(error)) = &damage {
+                self.shared.disk_guard.health().record_read_failure(self.log.group(), error);
+            }
             on_progress(remaining - if damage.is_some() { 0 } else { verifier.remaining_bytes() });
             if damage.is_some() || verifier.remaining_bytes() == 0 || !verifier.is_in_log() {
                 return Ok(damage.filter(|_| verifier.is_in_log()));

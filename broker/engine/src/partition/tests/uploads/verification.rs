@@ -126,3 +126,19 @@ async fn description_that_cannot_be_stored_counts_as_a_stalled_upload() {
     wait_until("the stall ends", || replica.upload_status().last_error.is_none()).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_leader_keeps_the_local_records_of_a_missing_chunk() {
+    let (mut cluster, replica, names) = uploaded(NEVER).await;
+    cluster.store.remove(names[1].chunk_object(&cluster.dir, 2)).await.unwrap();
+    cluster.store.set_rule(|operation, _| (operation == "put").then_some(RequestFault::Misdirect));
+    drop(replica);
+    cluster.brokers.remove(0).kill().await;
+    cluster
+        .brokers
+        .push(start_with_store(&cluster.specs[0], Some(cluster.store.clone()), cluster.tuning).await);
+    let replica = wait_for_leader(&cluster.brokers).await.replica().unwrap();
+    cluster.delete_local_records(&replica).await;
+    assert_eq!(replica.local_start(), Offset(12));
+    cluster.stop().await;
+}

@@ -1,0 +1,128 @@
+"""Measures the speed of a requested scrub, the size of a repair, and the CPU time of the background scrub."""
+
+import argparse
+import json
+import os
+import signal
+import statistics
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from isolated_cluster import BROKERS, Cluster, Document, eventually, isolated_cluster, require
+
+MIB = 1 << 20
+SEGMENT_BYTES = 64 * MIB
+ROUNDS = 3
+
+
+def cli(cluster: Cluster, command: str) -> Document:
+    """Run a command of the CLI."""
+    return dict(json.loads(cluster.run("cli", *command.split(), "-o", "json")))
+
+
+def segments(directory: Path) -> list[Path]:
+    """Return the segment files below a directory."""
+    return sorted(directory.glob("**/groups/**/*.log"))
+
+
+def fill(cluster: Cluster, total_bytes: int) -> None:
+    """Write to the only partition until the brokers together store this many bytes."""
+    while sum(path.stat().st_size for path in segments(cluster.directory)) < total_bytes:
+        cli(cluster, "bench produce --topic stored --duration 1s --warmup 0s")
+
+
+def restart(cluster: Cluster, scrub_interval: str) -> None:
+    """Flush all records, and make the brokers forget what they have verified."""
+    cluster.stop(signal.SIGTERM, *cluster.running())
+    for path in cluster.directory.glob("*/scrub-progress"):
+        path.unlink()
+    cluster.settings["storage.scrub_interval_ms"] = scrub_interval
+    cluster.start(*BROKERS)
+    eventually(cluster.require_health)
+
+
+def measure_repair(cluster: Cluster) -> None:
+    """Delete one segment of one broker, and print how much its repair copies."""
+    files = segments(cluster.directory / "1")
+    size = files[1].stat().st_size
+    files[1].unlink()
+    copied = sum(finding["copied_bytes"] for finding in cli(cluster, "cluster scrub")["findings"])
+    print(f"repair of 1 of {len(files)} segments: {copied / size:.2f} times the segment's size was copied")
+
+
+def measure_speed(cluster: Cluster) -> None:
+    """Compare a scrub with one reader per broker that bypasses the page cache and checks nothing."""
+
+    def read_directly(broker: int) -> None:
+        for path in segments(cluster.directory / str(broker)):
+            command = ["dd", f"if={path}", "of=/dev/null", "bs=8M", "iflag=direct", "status=none"]
+            subprocess.run(command, check=True)
+
+    mib = sum(path.stat().st_size for path in segments(cluster.directory)) / MIB
+    disk_rates, scrub_rates = [], []
+    for _ in range(ROUNDS):
+        started = time.monotonic()
+        with ThreadPoolExecutor(len(BROKERS)) as pool:
+            list(pool.map(read_directly, BROKERS))
+        middle = time.monotonic()
+        cli(cluster, "cluster scrub")
+        disk_rates.append(mib / (middle - started))
+        scrub_rates.append(mib / (time.monotonic() - middle))
+    disk, scrub = statistics.median(disk_rates), statistics.median(scrub_rates)
+    print(f"scrub of {mib:.0f} MiB: {scrub:.0f} MiB/s, {scrub / disk:.2f} times the disk's {disk:.0f} MiB/s")
+
+
+def cpu_under_load(cluster: Cluster) -> float:
+    """Return the brokers' CPU seconds for 32 seconds of 500 records per second with a consumer."""
+
+    def cpu_seconds() -> float:
+        stats = [Path(f"/proc/{process.pid}/stat").read_text() for process in cluster.processes.values()]
+        return sum(int(ticks) for stat in stats for ticks in stat.split()[13:15]) / os.sysconf("SC_CLK_TCK")
+
+    before = cpu_seconds()
+    cli(cluster, "bench e2e --topic live --rate 500 --record-size 100 --linger 0ms --duration 30s")
+    return cpu_seconds() - before
+
+
+def measure_background(cluster: Cluster) -> None:
+    """Compare the CPU time under a light load with and without a running background scrub."""
+
+    def require_scrub() -> None:
+        require(all(broker["running"] for broker in cluster.call("scrubs")["brokers"]), "no scrub is running")
+
+    ratios = []
+    for _ in range(ROUNDS):
+        restart(cluster, "7d")
+        # The scrub begins a minute after the start.
+        without = cpu_under_load(cluster)
+        assert not cluster.call("scrubs")["running"], "the scrub has begun too early"
+        eventually(require_scrub)
+        ratios.append(cpu_under_load(cluster) / without)
+        require_scrub()
+    print("CPU time with the background scrub:", ", ".join(f"{ratio:.3f}" for ratio in sorted(ratios)))
+
+
+def main() -> None:
+    """Run all measurements on one cluster, whose files are in TMPDIR."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("logs", type=Path)
+    parser.add_argument("--gib", type=int, default=10, help="the size of all replicas together")
+    options = parser.parse_args()
+    with isolated_cluster(options.binary.resolve(), options.logs) as cluster:
+        cluster.settings = {key: value for key, value in cluster.settings.items() if "security" in key}
+        restart(cluster, "none")
+        cli(cluster, f"topic create stored --partitions 1 --rf 3 -c segment_bytes={SEGMENT_BYTES}")
+        cli(cluster, "topic create live --partitions 12 --rf 3")
+        for divisor in (10, 1):
+            fill(cluster, (options.gib << 30) // divisor)
+            restart(cluster, "none")
+            measure_repair(cluster)
+        measure_speed(cluster)
+        measure_background(cluster)
+
+
+if __name__ == "__main__":
+    main()
