@@ -116,6 +116,7 @@ async fn consumers_continue_after_a_lost_remote_object_is_skipped() {
     }
     let report = scrub(&broker, "", 10).await;
     assert_eq!(report["findings"][0]["offsets"], json!([{ "first": 0, "last": 0 }]));
+    wait_for_condition(&broker, &broker, "records-lost", "offsets 0-0 are lost").await;
     run_remedy(&broker, &report["findings"][0]).await;
     broker.stop().await;
 

@@ -527,7 +527,7 @@ mod tests {
             LogStateSnapshot::decode(&[&bytes[..], &[0]].concat()),
             Err(StateDecodeError::TrailingBytes)
         );
-        assert_eq!(LogStateSnapshot::decode(&[4]), Err(StateDecodeError::UnsupportedVersion(4)));
+        assert_eq!(LogStateSnapshot::decode(&[5]), Err(StateDecodeError::UnsupportedVersion(5)));
     }
 
     #[test]

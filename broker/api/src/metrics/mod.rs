@@ -56,8 +56,15 @@ struct ConditionLabel {
 }
 
 /// The kinds of conditions that have their own alert. Their series exist even while they are zero.
-const ALERTED_CONDITIONS: &[Code] =
-    &[Code::DiskFull, Code::DiskFailing, Code::ReplicaFailed, Code::TaskFailing];
+const ALERTED_CONDITIONS: &[Code] = &[
+    Code::DiskFull,
+    Code::DiskFailing,
+    Code::ReplicaFailed,
+    Code::RecordsLost,
+    Code::ReplicasDiverged,
+    Code::DataDamaged,
+    Code::TaskFailing,
+];
 
 /// Labels of the rejected connections counter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -251,12 +251,13 @@ impl PartitionManagerContext {
         open.or_else(|| locked(&self.scrub.unopened).get(&group).cloned())
     }
 
-    /// Returns every [log](Self::log), except those of deleted topics.
+    /// Returns every [log](Self::log), except the open ones of deleted topics.
     pub(crate) fn logs(&self) -> Vec<Arc<ReplicaLog>> {
-        let mut logs: Vec<_> = locked(&self.scrub.unopened).values().cloned().collect();
-        logs.extend(self.replicas.all_by_group().iter().map(|replica| replica.core().log.clone()));
+        let mut logs: Vec<_> =
+            self.replicas.all_by_group().iter().map(|replica| replica.core().log.clone()).collect();
         let image = self.metadata.image();
         logs.retain(|log| image.group(log.group()).is_some_and(|(topic, _)| topic.deleted_ms.is_none()));
+        logs.extend(locked(&self.scrub.unopened).values().cloned());
         logs
     }
 

@@ -77,16 +77,20 @@ impl PartitionPlan {
         let (quarantined, mut later): (Vec<_>, Vec<_>) =
             unlisted.into_iter().partition(|segment| source.is_quarantined(topic.id, index, *segment));
         match quarantined.first() {
-    Some(first) if source.options.prefer_quarantined => {
-        // The logs diverge here, so the outcomes of transactions may differ too.
-        (listed_end, description) = (first.base.0, RemotePartitionDescription::default());
-        segments.retain(|(segment, _)| segment.base.0 < listed_end);
-        log_start = log_start.filter(|_| !segments.is_empty()).map(|start| start.min(listed_end));
-        later = quarantined;
-    }
-    Some(first) => source.notify(format!("skipped the quarantined segments of {name} from offset {}; --prefer-quarantined restores them", first.base)),
-    None => {}
-}
+            Some(first) if source.options.prefer_quarantined => {
+                // The logs diverge here, so the outcomes of transactions may differ too.
+                (listed_end, description) = (first.base.0, RemotePartitionDescription::default());
+                segments.retain(|(segment, _)| segment.base.0 < listed_end);
+                log_start = log_start.filter(|_| !segments.is_empty()).map(|start| start.min(listed_end));
+                later = quarantined;
+            }
+            Some(first) => {
+                let skipped =
+                    format!("skipped the quarantined segments of {name} from offset {}", first.base);
+                source.notify(format!("{skipped}; --prefer-quarantined restores them"));
+            }
+            None => {}
+        }
         let is_later = |segment: &SegmentName| segment.next.0 > listed_end;
         let uploaded_end = later.iter().map(|segment| segment.next.0).max().unwrap_or_default();
         segments.extend(later.into_iter().filter(is_later).map(|segment| (segment, None)));

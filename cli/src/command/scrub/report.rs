@@ -120,9 +120,8 @@ fn command(finding: &pb::ScrubFinding) -> Option<String> {
         _ => return None,
     };
     let pb::PartitionRef { topic, partition } = finding.partition.as_ref()?;
-    Some(with_connection_flags(&format!(
-        "altair-cli cluster scrub --topic {topic} --partition {partition} {decision}"
-    )))
+    let scrub = format!("altair-cli cluster scrub --topic {topic} --partition {partition}");
+    Some(with_connection_flags(&format!("{scrub} {decision}")))
 }
 
 fn error_text(broker: &pb::BrokerScrubProgress) -> Option<String> {

@@ -524,7 +524,10 @@ impl Replica {
             .retry_after_ms(RETRY_AFTER_MS);
         }
         tracing::error!(partition = %self.name(), error = format_error_chain(error), "failed to read stored records");
-        self.core().disk_guard.health().record_read_failure(self.group(), error);
+        // Otherwise the check of the segment counts the error, once for all consumers.
+        if !self.core().log.can_repair() {
+            self.core().disk_guard.health().record_read_failure(self.group(), error);
+        }
         self.core().log.record_read_error(error);
         ApiError::new(ErrorCode::StorageFault, format!("failed to read {} on this broker", self.name()))
             .reason(format_error_chain(error))

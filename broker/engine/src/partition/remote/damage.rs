@@ -25,6 +25,8 @@ pub struct RemoteDamage {
     pub reason: String,
     /// True if the leader has stored the object again.
     pub is_repaired: bool,
+    /// True if the leader lacks the records to do that.
+    pub is_lost: bool,
 }
 
 /// The unrepaired damage that a replica knows of.

@@ -10,9 +10,9 @@ use remote_log::{ChunkInfo, SegmentIndex, SegmentName, decrypt_object, encode_ob
 use wire::api_error::ApiError;
 use wire::ids::Offset;
 
-use super::verification::{DamagedObjects, SegmentVerifier};
+use super::verification::{DamagedObjects, RemoteSegmentVerifier};
 
-impl SegmentVerifier<'_> {
+impl RemoteSegmentVerifier<'_> {
     /// Repairs as many objects as possible, and marks them in `damaged`. `index` is `None` if it is damaged.
     pub(super) async fn repair(
         &mut self,
@@ -85,7 +85,13 @@ impl SegmentVerifier<'_> {
     async fn read_local(&self, from: Offset, end: Offset, max_bytes: usize) -> Option<Bytes> {
         let reader = self.replica.core().log.reader();
         let from = Some(from.max(reader.local_start())).filter(|from| *from < end)?;
-        let read = move || reader.read_once(from, end, max_bytes).ok().map(|batches| batches.to_contiguous());
-        self.remote.env.io.run(read).await
+        let read = move || reader.read_once(from, end, max_bytes).map(|batches| batches.to_contiguous());
+        self.remote
+            .env
+            .io
+            .run(read)
+            .await
+            .inspect_err(|error| self.replica.core().log.record_read_error(error))
+            .ok()
     }
 }

@@ -87,24 +87,26 @@ impl Replica {
     pub(crate) fn first_offset_without_remote_copy(&self) -> Option<Offset> {
         let (damaged, local_start) = (self.remote_damage().into_iter(), self.local_start());
         let is_verified = *locked(&self.remote_copies_epoch) == Some(self.leader_epoch());
-        if !is_verified && !self.core().remote.config.read_only && !self.is_any_disk_low() {
+        let remote = &self.core().remote;
+        if !is_verified && remote.is_configured() && !remote.config.read_only && !self.is_any_disk_low() {
             return Some(local_start);
         }
         damaged.filter(|damage| damage.offsets.end > local_start).map(|damage| damage.offsets.start).min()
     }
 }
 
-/// Verifies the listing daily, when cleanup misses a segment, and at once if uploaded records are still local. Also
-/// rechecks damaged segments. Never returns.
+/// Verifies the listing at the start of the term, daily, and when cleanup misses a segment. Also rechecks damaged
+/// segments. Never returns.
 pub(super) async fn run(leader: &TieredLeaderContext) {
     let (replica, tuning) = (&*leader.replica, leader.remote.env.remote_tuning);
     let failures = leader.remote.env.tasks.failures();
     let (mut next_listing, mut probes) = (Instant::now() + tuning.cleanup_interval, 1);
     let epoch = Some(replica.leader_epoch());
-    if std::env::var("OFF_X").is_err() && replica.remote_segments().end() > Some(replica.local_start()) {
-        leader.verification_requested.notify_one();
-    } else {
+    if replica.remote_segments().end() <= Some(replica.local_start()) {
         *locked(&replica.remote_copies_epoch) = epoch;
+    }
+    if !replica.remote_segments().is_empty() {
+        leader.verification_requested.notify_one();
     }
     loop {
         let wake_at = Instant::now() + tuning.probe_interval * probes;
@@ -146,7 +148,7 @@ async fn verify(replica: &Replica, scope: VerificationScope) -> Result<RemoteVer
     }
     let access = remote.for_reading()?;
     let dir = access.partition_dir(replica.topic_partition());
-    let mut verifier = SegmentVerifier { replica, remote, access, dir, scope, bytes_read: 0 };
+    let mut verifier = RemoteSegmentVerifier { replica, remote, access, dir, scope, bytes_read: 0 };
     let (mut listings, mut damaged) = (verifier.list_partition(&list).await?, Vec::new());
     for segment in list.segments() {
         let name = SegmentName::from(segment);
@@ -160,7 +162,7 @@ async fn verify(replica: &Replica, scope: VerificationScope) -> Result<RemoteVer
 }
 
 /// One pass over the remote segments of a partition.
-pub(super) struct SegmentVerifier<'a> {
+pub(super) struct RemoteSegmentVerifier<'a> {
     pub replica: &'a Replica,
     pub remote: &'a RemoteStorage,
     pub access: RemoteAccess,
@@ -172,7 +174,7 @@ pub(super) struct SegmentVerifier<'a> {
 /// The damaged objects of one segment, by chunk number. `None` stands for the index.
 pub(super) type DamagedObjects = BTreeMap<Option<usize>, RemoteDamage>;
 
-impl SegmentVerifier<'_> {
+impl RemoteSegmentVerifier<'_> {
     async fn list_partition(
         &self,
         list: &RemoteSegmentList,
@@ -227,8 +229,16 @@ impl SegmentVerifier<'_> {
             Err(damage) => [(None, damage.clone())].into(),
         };
         if !damaged.is_empty() && self.confirm_needed(name).await? {
-            self.record(name, &damaged);
-            if let Err(error) = self.repair(segment, index.ok(), &mut damaged).boxed().await {
+            if known.is_empty() {
+                self.record(name, &damaged);
+            }
+            let repaired = self.repair(segment, index.ok(), &mut damaged).boxed().await;
+            // A local segment that awaits its own repair may still provide the records.
+            let is_final = repaired.is_ok() && !replica.core().log.damage.has_pending_checks();
+            for (chunk, damage) in damaged.iter_mut().filter(|(_, damage)| !damage.is_repaired) {
+                damage.is_lost = is_final || chunk.is_some() && damage.offsets.start < replica.local_start();
+            }
+            if let Err(error) = repaired {
                 tracing::debug!(partition = %replica.name(), %error, "failed to repair a remote segment");
             }
         }
@@ -307,6 +317,7 @@ impl SegmentVerifier<'_> {
             offsets,
             reason: format!("remote object {object} {problem}"),
             is_repaired: false,
+            is_lost: false,
         }))
     }
 

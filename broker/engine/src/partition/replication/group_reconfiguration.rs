@@ -31,7 +31,7 @@ use crate::metadata::job::JobSpec;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::SharedReplicaState;
-use crate::raft::{PeerLiveness, RaftGroupStatus, RaftHandle, RaftMember};
+use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus, RaftHandle, RaftMember};
 
 /// Interval between checks of the groups that this broker leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -156,13 +156,17 @@ async fn advance_group(
     let Some(status) = shared.groups.status(replica.group()).filter(RaftGroupStatus::is_leader) else {
         return false;
     };
-    if partition.adding.is_some()
-        && replica.core().log.is_damaged()
+    if partition.removing.is_none() {
+        replica.core().log.damage.forget_removal();
+    }
+    if (partition.adding.is_some() || partition.removing.is_some())
+        && (replica.core().log.is_damaged() || shared.disk_status() == DiskStatus::Unreadable)
         && let Some(to) = best_successor(shared, image, partition, &status)
         && !replica.core().log.damage.is_peer_damaged(to)
+        && partition.removing != Some(to)
     {
-        // The new replica cannot copy corrupt segments, and this replica cannot be replaced until the new one
-        // has joined. Only another leader can finish the reassignment.
+        // A new replica cannot copy corrupt segments, and a removal waits until the leader's segments are intact.
+        // Only another leader can finish the change.
         try_transfer(shared, replica, partition, to, limiter).await;
     } else if let Some(adding) = partition.adding {
         // Wait until the image shows the current leader. From then on, reports from an earlier leader about
@@ -451,7 +455,7 @@ async fn advance_removal(
     if is_member
         && !status.membership_changing
         && log.can_repair()
-        && !log.damage.is_verified_for_removal(leaver, &log.reader())
+        && !log.damage.is_verified_for_removal(leaver, replica.leader_epoch(), &log.reader())
     {
         return;
     }

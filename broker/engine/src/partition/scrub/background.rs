@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::locked;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::pass::ScrubPass;
-use super::replica_scrub::REPLICA_COST_BYTES;
-use super::report::ScrubOptions;
+use super::replica_scrub::{REPLICA_COST_BYTES, ReplicaScrubKind};
+use super::report::{FindingState, ScrubOptions};
 use super::scrubber::ReplicaScrubber;
 use super::{broker_files, progress_file, repair_queue};
 use crate::metadata::feature_level;
@@ -17,7 +17,7 @@ use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::runtime::TaskSubject;
 
-/// The longest pause before the task looks for replicas that are due. It also keeps the scrub away from a start.
+/// The maximum interval between checks for replicas that are due, and the delay after startup.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
 /// How often the position of a running scrub is stored.
@@ -60,7 +60,10 @@ async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop
     // A time in the future comes from a wrong clock.
     let is_due = |last_ms: i64| shared.groups.peers().time().now_ms().abs_diff(last_ms) >= interval_ms;
     let is_replica_due = |log: &Arc<ReplicaLog>| is_due(shared.scrub.progress_of(log).scrubbed_ms);
-    let are_broker_files_due = is_due(locked(&shared.scrub.stored).broker_files_ms);
+    let is_wal_damaged = locked(&shared.scrub.broker_damage)
+        .iter()
+        .any(|finding| finding.state() == FindingState::NeedsNewDisk);
+    let are_broker_files_due = is_wal_damaged || is_due(locked(&shared.scrub.stored).broker_files_ms);
     let mut due: Vec<_> = shared.logs().into_iter().filter(is_replica_due).collect();
     if due.is_empty() && !are_broker_files_due {
         return;
@@ -87,7 +90,9 @@ async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop
         }
         for group in due {
             if let Some(log) = shared.log(group).filter(is_replica_due) {
-                pass.record(ReplicaScrubber::new(shared, &pass, log).scrub(true).await);
+                pass.record(
+                    ReplicaScrubber::new(shared, &pass, log).scrub(ReplicaScrubKind::Background).await,
+                );
             }
         }
         pass.stop.cancel();
@@ -97,6 +102,7 @@ async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop
             pass.record(progress_file::save(shared).await);
         }
     };
+    let started = Instant::now();
     tokio::join!(scrub, save_periodically);
     pass.record(progress_file::save(shared).await);
     let mut progress = locked(&pass.progress);
@@ -104,7 +110,7 @@ async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop
     shared.tasks.failures().record_slow(
         "the background scrub",
         TaskSubject::Broker,
-        pause(interval_ms),
+        started.elapsed() + pause(interval_ms),
         &progress.error.as_ref().map_or(Ok(()), Err),
     );
 }

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use wire::ids::RaftGroupId;
 
 use super::pass::ScrubPass;
+use super::replica_damage::DamagedSegment;
 use super::report::{ScrubFinding, ScrubTotals};
 use crate::partition::apply::replica_log::ReplicaLog;
 
@@ -67,9 +68,9 @@ pub(super) struct ReplicaScrubProgress {
     /// The start of that scrub.
     #[prost(int64, tag = "3")]
     pub resume_started_ms: i64,
-    /// The base offsets of the segments that are not repaired yet.
-    #[prost(uint64, repeated, tag = "4")]
-    pub damaged_segments: Vec<u64>,
+    /// The segments that are not repaired yet, by base offset.
+    #[prost(btree_map = "uint64, message", tag = "4")]
+    pub damaged_segments: BTreeMap<u64, DamagedSegment>,
 }
 
 impl BrokerScrubState {

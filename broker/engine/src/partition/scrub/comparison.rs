@@ -55,7 +55,7 @@ impl ReplicaScrubber<'_> {
         let (mut peers, trusted) = (self.peers(), self.pass.options.trusted_broker);
         let image = self.shared.metadata.image();
         let (_, partition) = image.group(self.log.group()).ok_or(ScrubError::Interrupted)?;
-        // A replica that is being added only repeats its leader.
+        // A replica that is being added copies its leader, so its vote is not independent.
         peers.retain(|peer| {
             trusted.map_or(partition.adding != Some(*peer), |trusted| peer.broker.0 == trusted)
         });
@@ -158,7 +158,7 @@ impl ReplicaScrubber<'_> {
             };
             let local_request = ReplicaReadRequest { headers_only: false, ..request(their_end) };
             let Ok(ours) = read_replica(self.shared, self.log.clone(), local_request).await else { break };
-            self.pass.pace(ours.batches.iter().map(|batch| batch.len() as u64).sum()).await?;
+            self.pass.throttle(ours.batches.iter().map(|batch| batch.len() as u64).sum()).await?;
             let end = Offset(ours.range_end.unwrap_or(ours.local_start)).min(their_end).min(segment.next);
             if end <= from {
                 break;

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use partition_log::{LogError, StoredRange};
 use prost::Message as _;
 use wire::ids::{Offset, TopicIdPartition};
+use wire::record::BatchHeader;
 
 use super::pass::ScrubError;
 use super::peer_messages::{REPLICA_READ_SERVICE, ReplicaReadRequest, ReplicaReadResponse};
@@ -32,12 +33,13 @@ pub(super) enum RangeLookup {
         end: Offset,
         batches: Vec<Bytes>,
         source: RecordSource,
+        /// True if compaction may have removed some of the records.
+        is_compacted: bool,
+        /// The other offsets without a batch, which the source has skipped or has never had.
+        gaps: Vec<Range<Offset>>,
     },
     /// `unavailable` is the reason why a copy that may have the offsets could not be used.
-    Missing {
-        end: Offset,
-        unavailable: Option<String>,
-    },
+    Missing { end: Offset, unavailable: Option<String> },
 }
 
 impl ReplicaScrubber<'_> {
@@ -95,7 +97,7 @@ impl ReplicaScrubber<'_> {
         narrows: bool,
         accepts: &(dyn Fn(&[Bytes]) -> bool + Sync),
     ) -> Result<RangeLookup, ScrubError> {
-        let (mut missing_end, mut unavailable) = (offsets.end, None);
+        let (mut missing_end, mut unavailable, mut with_gaps) = (offsets.end, None, None);
         for &source in sources {
             let stored = self
                 .read_source(source, offsets.start..if narrows { missing_end } else { offsets.end })
@@ -108,33 +110,51 @@ impl ReplicaScrubber<'_> {
                     end: local_start,
                     batches: Vec::new(),
                     source: RecordSource::Local,
+                    is_compacted: false,
+                    gaps: Vec::new(),
                 });
             }
             match stored {
-                Ok(Some(StoredRange { end, batches: None })) if end > offsets.start => {
+                Ok((Some(StoredRange { end, batches: None }), _)) if end > offsets.start => {
                     missing_end = missing_end.min(end)
                 }
-                Ok(Some(StoredRange { end, batches: Some(batches) }))
+                Ok((Some(StoredRange { end, batches: Some(batches) }), compacted_end))
                     if end > offsets.start && accepts(&batches) =>
                 {
-                    return Ok(RangeLookup::Found { end, batches, source });
+                    let is_new =
+                        |gap: &Range<Offset>| source != RecordSource::Local && gap.end > compacted_end;
+                    let gaps: Vec<_> = gaps(&batches, offsets.start..end).filter(is_new).collect();
+                    let is_final = gaps.is_empty() || self.pass.options.trusted_broker.is_some();
+                    let found = RangeLookup::Found {
+                        end,
+                        batches,
+                        source,
+                        is_compacted: offsets.start < compacted_end,
+                        gaps,
+                    };
+                    if is_final {
+                        return Ok(found);
+                    }
+                    // A later source may still have the records.
+                    with_gaps.get_or_insert(found);
                 }
-                Ok(Some(_)) => {
+                Ok((Some(_), _)) => {
                     unavailable = Some("the batches of another copy do not fit the segment".to_owned())
                 }
-                Ok(None) => {}
+                Ok((None, _)) => {}
                 Err(reason) => unavailable = Some(reason),
             }
         }
-        Ok(RangeLookup::Missing { end: missing_end, unavailable })
+        Ok(with_gaps.unwrap_or(RangeLookup::Missing { end: missing_end, unavailable }))
     }
 
-    /// Returns `None` if the source is not expected to have the offsets.
+    /// Returns `None` if the source is not expected to have the offsets, and the offset below which it may have
+    /// compacted them.
     async fn read_source(
         &self,
         source: RecordSource,
         offsets: Range<Offset>,
-    ) -> Result<Option<StoredRange>, String> {
+    ) -> Result<(Option<StoredRange>, Offset), String> {
         let request =
             ReplicaReadRequest { offsets: Some(offsets.clone().into()), ..ReplicaReadRequest::default() };
         let response = match source {
@@ -144,10 +164,14 @@ impl ReplicaScrubber<'_> {
                 self.check_peer_copy(peer, &response, offsets.start).await?;
                 response
             }
-            RecordSource::Remote => return Box::pin(self.read_remote(offsets)).await,
+            RecordSource::Remote => {
+                let stored = Box::pin(self.read_remote(offsets)).await?;
+                return Ok((stored, self.log.lock().compaction.target.end));
+            }
         };
         let batches = response.is_intact.then_some(response.batches);
-        Ok(response.range_end.map(|end| StoredRange { end: Offset(end), batches }))
+        let stored = response.range_end.map(|end| StoredRange { end: Offset(end), batches });
+        Ok((stored, Offset(response.compaction_target.end)))
     }
 
     /// Fails if this replica must not store the batches of a response.
@@ -176,12 +200,14 @@ impl ReplicaScrubber<'_> {
         if from.0 < ours.compacted.end && theirs.compacted < ours.compacted {
             return Err(format!("broker {broker} has not finished compacting the partition"));
         }
-        if from.0 < theirs.compaction_target.end && theirs.compaction_target > ours.compaction_target {
+        // The other replica may have removed a tombstone whose older values this replica still has.
+        if from.0.max(ours.compacted.end) < theirs.compaction_target.tombstone_end
+            && theirs.range_end > Some(ours.compacted.end)
+        {
             let (image, id) = (self.shared.metadata.image(), self.log.env.identity.replica);
             let is_replaceable =
                 image.group(group).is_some_and(|(_, partition)| has_isr_majority_without(partition, id));
-            if is_replaceable && self.shared.replicas.get_by_group(group).is_none() {
-                // A replica that does not run never applies the later round.
+            if is_replaceable && !self.peers().iter().any(|peer| self.log.damage.is_peer_damaged(peer.id)) {
                 let reason = "the other replicas have compacted its records";
                 self.log.corruption.record(&LogError::Corrupt {
                     segment: self.reader.segment_from(from).map_or(from, |segment| segment.base),
@@ -204,4 +230,12 @@ impl ReplicaScrubber<'_> {
         let read = self.pass.wait(self.shared.remote.read_stored(id, segment, offsets, READ_BYTES)).await;
         read.map_err(|_| "the scrub was stopped")?.map(Some).map_err(|error| error.message)
     }
+}
+
+/// Returns the parts of `offsets` that none of the batches covers.
+fn gaps(batches: &[Bytes], offsets: Range<Offset>) -> impl Iterator<Item = Range<Offset>> {
+    let headers = batches.iter().filter_map(|batch| BatchHeader::parse(batch).ok());
+    let starts = [offsets.start].into_iter().chain(headers.clone().map(|header| header.next_offset()));
+    let ends = headers.map(|header| Offset(header.base_offset)).chain([offsets.end]);
+    starts.zip(ends).map(|(start, end)| start..end).filter(|gap| !gap.is_empty())
 }

@@ -11,6 +11,7 @@ use wire::ids::RaftGroupId;
 
 use super::broker_state::{MAX_FINDINGS, RequestedScrub};
 use super::pass::{ScrubError, ScrubPass};
+use super::replica_scrub::ReplicaScrubKind;
 use super::report::{
     BrokerScrubReport, FindingState, ScrubFinding, ScrubOptions, ScrubProgress, ScrubTotals,
 };
@@ -25,7 +26,7 @@ const MAX_RUNNING_SCRUBS: usize = 4;
 const MAX_KEPT_SCRUBS: usize = 32;
 /// The number of replicas that a scrub reads at the same time, so that the disk works while checksums are computed.
 const MAX_CONCURRENT_REPLICAS: usize = 3;
-/// How often a scrub begins a replica whose files are being replaced by snapshots.
+/// The maximum number of attempts to scrub a replica that is installing snapshots.
 const MAX_ATTEMPTS: usize = 3;
 
 impl PartitionManager {
@@ -38,10 +39,19 @@ impl PartitionManager {
         if !shared.is_ready() {
             return Err(ApiError::new(ErrorCode::NotReady, "the broker is still opening its replicas"));
         }
-        let groups: Vec<_> =
-            selected_replicas(shared, &options).iter().map(|local| local.partition.group).collect();
-        let total_bytes =
-            groups.iter().filter_map(|group| shared.log(*group)).map(|log| log.lock().log.size_bytes()).sum();
+        let kind = |local: &DesiredLocalReplica| match local.partition.leader {
+            Some(leader) if leader != local.replica.id => ReplicaScrubKind::Requested,
+            _ => ReplicaScrubKind::RequestedWithRemoteSegments,
+        };
+        let groups: Vec<_> = selected_replicas(shared, &options)
+            .iter()
+            .map(|local| (local.partition.group, kind(local)))
+            .collect();
+        let total_bytes = groups
+            .iter()
+            .filter_map(|(group, _)| shared.log(*group))
+            .map(|log| log.lock().log.size_bytes())
+            .sum();
         let is_running = |scrub: &RequestedScrub| locked(&scrub.pass.progress).is_running;
         let mut requested = locked(&shared.scrub.requested);
         if requested.iter().filter(|scrub| is_running(scrub)).count() == MAX_RUNNING_SCRUBS {
@@ -91,7 +101,7 @@ impl PartitionManager {
         *locked(&self.0.scrub.totals)
     }
 
-    /// Returns the time since which all replicas that have ever been scrubbed were scrubbed again.
+    /// Returns the oldest time at which a replica was last scrubbed, ignoring those that never were.
     #[must_use]
     pub fn oldest_scrub_ms(&self) -> Option<i64> {
         self.0
@@ -117,6 +127,25 @@ impl PartitionManager {
         findings
     }
 
+    /// Returns the unrepaired damage to the remote segments of the partitions that this broker leads.
+    #[must_use]
+    pub fn remote_damage(&self) -> Vec<ScrubFinding> {
+        let mut findings = Vec::new();
+        for leader in self.0.replicas.all_by_group().into_iter().filter(|replica| replica.is_leader()) {
+            for damage in leader.remote_damage() {
+                let state = if damage.is_lost { FindingState::Lost } else { FindingState::Waiting };
+                let mut finding = ScrubFinding::new(state, damage.reason);
+                if damage.is_lost && damage.offsets.end > leader.local_start() {
+                    finding.reason +=
+                        "; some of its records are still on disk, so read them before you skip it";
+                }
+                finding.offsets.push(damage.offsets.into());
+                findings.push(locate(&self.0, Some(&leader.core().log), finding));
+            }
+        }
+        findings
+    }
+
     fn requested_scrub(&self, id: u64) -> Option<RequestedScrub> {
         locked(&self.0.scrub.requested).iter().find(|scrub| scrub.id == id).cloned()
     }
@@ -128,6 +157,7 @@ impl PartitionManager {
         earlier_repairs: u64,
     ) -> BrokerScrubReport {
         let (shared, mut findings, mut verified_ms) = (&self.0, self.local_damage(), BTreeMap::new());
+        findings.extend(self.remote_damage());
         for DesiredLocalReplica { topic, partition, .. } in
             selected_replicas(shared, &ScrubOptions { partition: None, ..scope.clone() })
         {
@@ -141,20 +171,6 @@ impl PartitionManager {
                     partition: partition.index.0,
                     ..finding
                 });
-            }
-            if let Some(leader) = self.by_group(partition.group).filter(|replica| replica.is_leader()) {
-                findings.extend(leader.remote_damage().into_iter().map(|damage| {
-                    let is_local = damage.offsets.start >= leader.local_start();
-                    let finding = ScrubFinding::new(
-                        if is_local { FindingState::Waiting } else { FindingState::Lost },
-                        damage.reason,
-                    );
-                    locate(
-                        shared,
-                        log.as_deref(),
-                        ScrubFinding { offsets: vec![damage.offsets.into()], ..finding },
-                    )
-                }));
             }
             let oldest = verified_ms.entry(topic.name.clone()).or_insert(i64::MAX);
             *oldest = log.map_or(0, |log| shared.scrub.progress_of(&log).scrubbed_ms).min(*oldest);
@@ -181,13 +197,18 @@ fn selected_replicas(shared: &PartitionManagerContext, scope: &ScrubOptions) -> 
     replicas
 }
 
-async fn run(shared: Arc<PartitionManagerContext>, pass: Arc<ScrubPass>, groups: Vec<RaftGroupId>) {
+async fn run(
+    shared: Arc<PartitionManagerContext>,
+    pass: Arc<ScrubPass>,
+    groups: Vec<(RaftGroupId, ReplicaScrubKind)>,
+) {
     let (shared, pass) = (&shared, &*pass);
     if pass.options.topic.is_none() {
         pass.record(Box::pin(broker_files::scrub(shared, pass)).await);
         pass.record(broker_files::verify_key_index(shared, pass).await);
     }
-    let scrub = |group| async move { pass.record(Box::pin(scrub_replica(shared, pass, group)).await) };
+    let scrub =
+        |(group, kind)| async move { pass.record(Box::pin(scrub_replica(shared, pass, group, kind)).await) };
     futures::stream::iter(groups).for_each_concurrent(MAX_CONCURRENT_REPLICAS, scrub).await;
     pass.record(progress_file::save(shared).await);
     let mut progress = locked(&pass.progress);
@@ -201,10 +222,11 @@ async fn scrub_replica(
     shared: &Arc<PartitionManagerContext>,
     pass: &ScrubPass,
     group: RaftGroupId,
+    kind: ReplicaScrubKind,
 ) -> Result<(), ScrubError> {
     for _ in 0..MAX_ATTEMPTS {
         let Some(log) = shared.log(group) else { return Ok(()) };
-        match ReplicaScrubber::new(shared, pass, log).scrub(false).await {
+        match ReplicaScrubber::new(shared, pass, log).scrub(kind).await {
             Err(ScrubError::Interrupted) => {}
             result => return result,
         }

@@ -1,4 +1,4 @@
-//! The options, the pace and the progress of one pass over some of a broker's data.
+//! The options, the rate limit and the progress of one pass over some of a broker's data.
 
 use std::error::Error;
 use std::sync::Mutex;
@@ -55,7 +55,7 @@ impl ScrubPass {
     }
 
     /// Waits until this many bytes may be read.
-    pub(super) async fn pace(&self, bytes: u64) -> Result<(), ScrubError> {
+    pub(super) async fn throttle(&self, bytes: u64) -> Result<(), ScrubError> {
         match &self.throttle {
             Some(throttle) => self.wait(throttle.acquire(bytes)).await,
             None => self.wait(tokio::task::yield_now()).await,

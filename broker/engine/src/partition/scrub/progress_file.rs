@@ -23,9 +23,10 @@ pub(super) async fn load(shared: &PartitionManagerContext) {
     };
     locked(&shared.scrub.stored).clone_from(&stored);
     for log in shared.logs() {
-        let damaged = shared.scrub.progress_of(&log).damaged_segments.into_iter().map(Offset);
-        for base in damaged.filter(|base| log.damage.get(*base).is_none()) {
-            log.damage.assume(base, format!("segment {base} was damaged before the broker restarted"));
+        for (base, segment) in shared.scrub.progress_of(&log).damaged_segments {
+            if log.damage.get(Offset(base)).is_none() {
+                log.damage.confirm(Offset(base), segment);
+            }
         }
     }
     *shared.scrub.saved.lock().await = Some(stored);
@@ -35,7 +36,7 @@ pub(super) async fn load(shared: &PartitionManagerContext) {
 pub(super) async fn save(shared: &PartitionManagerContext) -> Result<(), ScrubError> {
     let mut saved = shared.scrub.saved.lock().await;
     for log in shared.logs() {
-        let damaged = log.damage.damaged_segments().iter().map(|base| base.0).collect();
+        let damaged = log.damage.damaged_segments();
         shared.scrub.update_progress(&log, |progress| progress.damaged_segments = damaged);
     }
     let assigned = shared.metadata.image().local_replicas(shared.broker);

@@ -6,20 +6,23 @@ use std::time::Duration;
 
 use disk::locked;
 use partition_log::LogReader;
+use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use wire::ids::{Offset, ReplicaId};
+use wire::ids::{LeaderEpoch, Offset, ReplicaId};
 
 use super::report::{FindingState, ScrubFinding};
 
-/// How long another replica counts as damaged after it last said so.
-const PEER_REPORT_LIFETIME: Duration = Duration::from_secs(30);
+/// How long another replica counts as damaged after it last said so. It repeats that with every retry.
+const PEER_REPORT_LIFETIME: Duration = Duration::from_secs(180);
 
-/// A segment that has failed its check.
-#[derive(Debug, Clone)]
+/// A segment that has failed its check. The progress file stores it.
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DamagedSegment {
+    #[prost(message, required, tag = "1")]
     pub finding: ScrubFinding,
     /// True if its batches are wrong although they are valid, so that no repair may use them.
+    #[prost(bool, tag = "2")]
     pub is_altered: bool,
 }
 
@@ -36,8 +39,8 @@ struct DamageTables {
     next_checks: BTreeMap<Offset, Instant>,
     confirmed: BTreeMap<Offset, DamagedSegment>,
     damaged_peers: BTreeMap<ReplicaId, Instant>,
-    /// The replica for whose removal all segments were scheduled for a check.
-    leaver: Option<ReplicaId>,
+    /// The replica for whose removal all segments were scheduled for a check, and the leader epoch of that time.
+    leaver: Option<(ReplicaId, LeaderEpoch)>,
 }
 
 impl ReplicaDamage {
@@ -89,8 +92,8 @@ impl ReplicaDamage {
         !locked(&self.tables).confirmed.is_empty()
     }
 
-    pub(super) fn damaged_segments(&self) -> Vec<Offset> {
-        locked(&self.tables).confirmed.keys().copied().collect()
+    pub(super) fn damaged_segments(&self) -> BTreeMap<u64, DamagedSegment> {
+        locked(&self.tables).confirmed.iter().map(|(base, segment)| (base.0, segment.clone())).collect()
     }
 
     pub(crate) fn findings(&self) -> Vec<ScrubFinding> {
@@ -111,13 +114,28 @@ impl ReplicaDamage {
     }
 
     /// Returns true once every segment has passed a check that began after the first call for `leaver`.
-    pub(crate) fn is_verified_for_removal(&self, leaver: ReplicaId, reader: &LogReader) -> bool {
-        if locked(&self.tables).leaver.replace(leaver) != Some(leaver) {
+    pub(crate) fn is_verified_for_removal(
+        &self,
+        leaver: ReplicaId,
+        epoch: LeaderEpoch,
+        reader: &LogReader,
+    ) -> bool {
+        if locked(&self.tables).leaver.replace((leaver, epoch)) != Some((leaver, epoch)) {
             let segments = std::iter::successors(reader.segment_from(Offset(0)), |last| {
                 reader.segment_from(last.next).filter(|next| next.base > last.base)
             });
             segments.for_each(|segment| self.suspect(segment.base));
         }
-        locked(&self.tables).next_checks.is_empty()
+        !self.has_pending_checks()
+    }
+
+    /// Makes the next removal verify all segments again.
+    pub(crate) fn forget_removal(&self) {
+        locked(&self.tables).leaver = None;
+    }
+
+    /// Returns true if a segment is suspect or damaged.
+    pub(crate) fn has_pending_checks(&self) -> bool {
+        !locked(&self.tables).next_checks.is_empty()
     }
 }

@@ -12,9 +12,18 @@ use crate::partition::storage::state_file;
 /// What the small files of a replica count toward the rate limit.
 pub(super) const REPLICA_COST_BYTES: u64 = 128 << 10;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReplicaScrubKind {
+    /// Continues the previous background scrub, and records its own position.
+    Background,
+    Requested,
+    /// Verifies the remote segments also on a follower, because the leader's scrub may have ended before it led.
+    RequestedWithRemoteSegments,
+}
+
 impl ReplicaScrubber<'_> {
-    /// With `resumes`, continues the previous background scrub, and records its own position.
-    pub(super) async fn scrub(&self, resumes: bool) -> Result<(), ScrubError> {
+    pub(super) async fn scrub(&self, kind: ReplicaScrubKind) -> Result<(), ScrubError> {
+        let resumes = kind == ReplicaScrubKind::Background;
         let (state, end) = (&self.shared.scrub, self.reader.next_offset());
         let (mut from, started_ms) = match state.progress_of(&self.log) {
             stored if resumes && stored.resume_offset > 0 => {
@@ -22,7 +31,7 @@ impl ReplicaScrubber<'_> {
             }
             _ => (Offset(0), self.shared.groups.peers().time().now_ms()),
         };
-        self.pass.pace(REPLICA_COST_BYTES).await?;
+        self.pass.throttle(REPLICA_COST_BYTES).await?;
         self.repair_small_files().await?;
         let count = |bytes| {
             locked(&self.pass.progress).verified_bytes += bytes;
@@ -37,7 +46,7 @@ impl ReplicaScrubber<'_> {
                 });
             }
         }
-        self.verify_remote_segments().await?;
+        self.verify_remote_segments(kind).await?;
         state.update_progress(&self.log, |stored| {
             (stored.scrubbed_ms, stored.resume_offset) = (started_ms, 0)
         });
@@ -63,29 +72,34 @@ impl ReplicaScrubber<'_> {
         Ok(())
     }
 
-    async fn verify_remote_segments(&self) -> Result<(), ScrubError> {
-        let Some(leader) =
-            self.shared.replicas.get_by_group(self.log.group()).filter(|replica| replica.is_leader())
+    async fn verify_remote_segments(&self, kind: ReplicaScrubKind) -> Result<(), ScrubError> {
+        let Some(replica) =
+            self.shared.replicas.get_by_group(self.log.group()).filter(|replica| {
+                replica.is_leader() || kind == ReplicaScrubKind::RequestedWithRemoteSegments
+            })
         else {
             return Ok(());
         };
         let failed = |error: wire::api_error::ApiError| {
             ScrubError::Failed(format!(
-                "failed to verify the remote segments of {}: {}",
-                leader.name(),
-                error.message
+                "failed to verify the remote segments of Raft group {}: {}",
+                replica.group(),
+                error.message.replace(&*replica.name(), "the partition")
             ))
         };
-        let verified =
-            self.pass.wait(leader.verify_remote_segments(self.pass.options.remote)).await?.map_err(failed)?;
+        let verified = self
+            .pass
+            .wait(replica.verify_remote_segments(self.pass.options.remote))
+            .await?
+            .map_err(failed)?;
         locked(&self.pass.progress).remote_bytes += verified.bytes_read;
         for damage in verified.damaged {
-            let is_lost = damage.offsets.start < leader.local_start();
             let state = if damage.is_repaired {
                 FindingState::Repaired
-            } else if is_lost && self.pass.options.skip_lost.is_some_and(|span| span.covers(&damage.offsets))
+            } else if damage.is_lost
+                && self.pass.options.skip_lost.is_some_and(|span| span.covers(&damage.offsets))
             {
-                Box::pin(leader.skip_remote_offsets(damage.offsets.clone())).await.map_err(failed)?;
+                Box::pin(replica.skip_remote_offsets(damage.offsets.clone())).await.map_err(failed)?;
                 FindingState::Skipped
             } else {
                 continue;

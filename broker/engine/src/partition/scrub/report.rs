@@ -78,7 +78,7 @@ impl ScrubOptions {
     }
 }
 
-/// What has become of a piece of damage.
+/// The repair state of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum FindingState {
@@ -131,7 +131,8 @@ impl FindingState {
             Self::Diverged => "compare the records of the replicas, and scrub again with the broker to trust",
             Self::NeedsRestart => "restart the broker",
             Self::NeedsNewDisk => {
-                "move the broker's data directory aside, and start the broker with an empty one"
+                "back up the topics that have no intact replica on another broker; then move the broker's data \
+                 directory aside, and start the broker with an empty one"
             }
         }
     }
@@ -178,7 +179,7 @@ impl ScrubFinding {
     }
 }
 
-/// How far a scrub has come on one broker.
+/// The progress of a scrub on one broker.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ScrubProgress {
     /// False once the scrub has ended.

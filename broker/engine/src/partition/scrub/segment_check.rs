@@ -44,13 +44,10 @@ impl ReplicaScrubber<'_> {
         let Some(mut verifier) = self.reader.verifier(base) else { return Ok(None) };
         loop {
             let remaining = verifier.remaining_bytes();
-            self.pass.pace(remaining.clamp(MIN_STEP_COST_BYTES, STEP_BYTES)).await?;
+            self.pass.throttle(remaining.clamp(MIN_STEP_COST_BYTES, STEP_BYTES)).await?;
             let step;
             (step, verifier) = self.shared.env.io.run(move || (verifier.step(STEP_BYTES), verifier)).await;
             let damage = step.map_err(|error| self.storage_error(&error))?;
-            if let Some(SegmentDamage::InvalidBatch(error)) = &damage {
-                self.shared.disk_guard.health().record_read_failure(self.log.group(), error);
-            }
             on_progress(remaining - if damage.is_some() { 0 } else { verifier.remaining_bytes() });
             if damage.is_some() || verifier.remaining_bytes() == 0 || !verifier.is_in_log() {
                 return Ok(damage.filter(|_| verifier.is_in_log()));
@@ -74,7 +71,10 @@ impl ReplicaScrubber<'_> {
             return Ok(());
         };
         let (is_altered, reason) = match damage {
-            SegmentDamage::InvalidBatch(error) => (false, format_error_chain(&error)),
+            SegmentDamage::InvalidBatch(error) => {
+                self.shared.disk_guard.health().record_read_failure(self.log.group(), &error);
+                (false, format_error_chain(&error))
+            }
             SegmentDamage::Altered => {
                 (true, format!("segment {base} has valid batches that differ from those written"))
             }
@@ -129,13 +129,8 @@ impl ReplicaScrubber<'_> {
         let SegmentComparison::Differs { peers, offsets, is_outvoted } = comparison else {
             let is_unknown = matches!(comparison, SegmentComparison::Unknown);
             locked(&self.pass.progress).uncompared_segments += u64::from(is_unknown);
-            if !is_unknown
-                || self
-                    .log
-                    .damage
-                    .get(base)
-                    .is_none_or(|known| known.finding.state() != FindingState::Diverged)
-            {
+            let state = self.log.damage.get(base).map(|known| known.finding.state());
+            if !is_unknown || !matches!(state, Some(FindingState::Diverged | FindingState::NeedsNewDisk)) {
                 self.clear(base);
             }
             return Ok(());

@@ -20,6 +20,8 @@ struct CollectedRanges {
     /// Taken from another copy.
     copied: Vec<OffsetSpan>,
     copied_bytes: u64,
+    /// True if a source may have compacted its range.
+    is_compacted: bool,
     /// Given up by the operator.
     skipped: Vec<OffsetSpan>,
     missing: Vec<OffsetSpan>,
@@ -61,8 +63,10 @@ impl ReplicaScrubber<'_> {
                 });
             }
             let rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
-            let (is_compacted, matches) =
-                (segment.base < self.log.lock().compaction.target.end, rebuild.matches_original());
+            let (is_compacted, matches) = (
+                ranges.is_compacted || segment.base < self.log.lock().compaction.target.end,
+                rebuild.matches_original(),
+            );
             if goal == RepairGoal::Restore && !is_compacted && matches == Some(false) {
                 // One of the copies has valid but wrong batches, and does not know that yet.
                 sources.rotate_left(1);
@@ -100,17 +104,14 @@ impl ReplicaScrubber<'_> {
                 .look_up(sources, from..segment.next, narrows, &|batches| rebuild.accepts(batches))
                 .await?;
             from = match lookup {
-                RangeLookup::Found { end, batches, source } => {
+                RangeLookup::Found { end, batches, source, is_compacted, gaps } => {
+                    ranges.is_compacted |= is_compacted;
+                    gaps.into_iter().for_each(|gap| OffsetSpan::push(&mut ranges.skipped, gap));
                     if source != RecordSource::Local {
                         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
                         self.pass.wait(self.shared.copy_throttle.acquire(bytes)).await?;
                         ranges.copied_bytes += bytes;
                         OffsetSpan::push(&mut ranges.copied, from..end);
-                        if from >= self.log.lock().compaction.target.end {
-                            // The other replica has already skipped these offsets, or has never had records there.
-                            gaps(&batches, from..end)
-                                .for_each(|gap| OffsetSpan::push(&mut ranges.skipped, gap));
-                        }
                     }
                     if ranges.missing.is_empty() {
                         rebuild = self.write(rebuild, move |rebuild| rebuild.append(&batches)).await?;
@@ -210,12 +211,4 @@ impl ReplicaScrubber<'_> {
         self.shared.wal.checkpoint(Vec::new()).await.map_err(|error| self.storage_error(&error))?;
         self.with_files(move |log| log.reader().remove_replaced(replacements + 1)).await
     }
-}
-
-/// Returns the parts of `offsets` that none of the batches covers.
-fn gaps(batches: &[bytes::Bytes], offsets: Range<Offset>) -> impl Iterator<Item = Range<Offset>> {
-    let headers = batches.iter().filter_map(|batch| wire::record::BatchHeader::parse(batch).ok());
-    let starts = [offsets.start].into_iter().chain(headers.clone().map(|header| header.next_offset()));
-    let ends = headers.map(|header| Offset(header.base_offset)).chain([offsets.end]);
-    starts.zip(ends).map(|(start, end)| start..end).filter(|gap| !gap.is_empty())
 }

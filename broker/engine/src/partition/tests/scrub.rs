@@ -4,16 +4,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use disk::{Disk as _, OpenOptions};
 use raft_store::data_dir_layout;
 use wire::ids::{Offset, PartitionIndex};
+use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 
 use super::harness::{
-    TOPIC, TestBroker, TestBrokerSpec, batch, cluster_specs, expected_values, produce_to_leader, read_all,
-    start, start_all, values, wait_until,
+    TEST_TIMEOUT, TOPIC, TestBroker, TestBrokerSpec, batch, cluster_specs, expected_values,
+    produce_to_leader, read_all, start, start_all, values, wait_for_leader, wait_until,
 };
 use crate::metadata::feature_level;
+use crate::metadata::image::Replica as AssignedReplica;
 use crate::metadata::topic::config::TopicConfig;
 use crate::partition::FindingState::{self, Diverged, Lost, Repaired, Skipped, Waiting};
 use crate::partition::apply::state_machine::with_other_timestamp;
@@ -71,7 +74,7 @@ impl Cluster {
 
     async fn restart(&mut self, while_stopped: impl FnOnce(&Self)) {
         for broker in std::mem::take(&mut self.brokers) {
-            broker.partitions.shutdown(super::harness::TEST_TIMEOUT).await.unwrap();
+            broker.partitions.shutdown(TEST_TIMEOUT).await.unwrap();
             broker.kill().await;
         }
         while_stopped(self);
@@ -92,10 +95,18 @@ impl Cluster {
 
     /// Makes a replica believe that it has written another first batch into a segment.
     fn diverge(&self, broker: usize, base: u64) {
+        self.rewrite(broker, base, |batches| batches[0] = with_other_timestamp(&batches[0]));
+    }
+
+    fn replicas(&self) -> Vec<AssignedReplica> {
+        self.brokers[0].metadata.image().partition(TOPIC, PartitionIndex(0)).unwrap().replicas.clone()
+    }
+
+    fn rewrite(&self, broker: usize, base: u64, change: impl FnOnce(&mut Vec<Bytes>)) {
         let log = self.brokers[broker].replica().unwrap().core().log.clone();
         let mut batches =
             log.reader().read_stored(Offset(base)..Offset(base + 30), 1 << 20).unwrap().batches.unwrap();
-        batches[0] = with_other_timestamp(&batches[0]);
+        change(&mut batches);
         let mut rebuild = log.reader().rebuild_segment(Offset(base)).unwrap();
         rebuild.append(&batches).unwrap();
         rebuild.seal().unwrap();
@@ -164,10 +175,7 @@ fn skip(first: u64, last: u64) -> ScrubOptions {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn segment_that_is_damaged_on_every_replica_is_assembled_from_the_intact_batches() {
     let mut cluster = Cluster::start().await;
-    let replicas = |cluster: &Cluster| {
-        cluster.brokers[0].metadata.image().partition(TOPIC, PartitionIndex(0)).unwrap().replicas.clone()
-    };
-    let (before, damaged_file) = (replicas(&cluster), cluster.file(0, 30));
+    let (before, damaged_file) = (cluster.replicas(), cluster.file(0, 30));
     for (broker, offset) in [(0, 40), (1, 40), (1, 50), (2, 30), (2, 50), (2, 110)] {
         cluster.corrupt(broker, offset);
     }
@@ -180,7 +188,7 @@ async fn segment_that_is_damaged_on_every_replica_is_assembled_from_the_intact_b
     cluster.wait_until_open(130).await;
     assert_eq!(cluster.scrub(2).await, []);
     cluster.assert_healed(expected_values(0..130)).await;
-    assert!(replicas(&cluster) == before && !cluster.disks[0].exists(&damaged_file));
+    assert!(cluster.replicas() == before && !cluster.disks[0].exists(&damaged_file));
     cluster.stop().await;
 }
 
@@ -312,5 +320,60 @@ async fn broker_restarts_after_a_scrub_has_restored_its_own_files() {
     cluster.brokers.insert(0, start(&cluster.specs[0]).await);
     cluster.wait_until_open(130).await;
     assert_eq!(cluster.scrub(0).await, []);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repair_prefers_records_to_the_gap_of_a_replica_that_has_skipped_them() {
+    let mut cluster = Cluster::start().await;
+    let first = cluster.replicas()[0].broker.0 as usize - 1;
+    cluster.rewrite(first, 30, |batches| drop(batches.remove(1)));
+    let damaged = (first + 1) % 3;
+    cluster.corrupt(damaged, 40);
+    assert_eq!(cluster.scrub(damaged).await, one(Repaired, "40-49"));
+
+    // Without a majority for either version, the difference stays reported while no other replica responds.
+    cluster.diverge(damaged, 30);
+    assert_eq!(cluster.scrub(first).await[0].0, Diverged);
+    let specs = std::mem::take(&mut cluster.specs);
+    cluster.restart(|_| ()).await;
+    cluster.brokers.push(start(&specs[first]).await);
+    wait_until("the finding is loaded", || {
+        cluster.brokers[0].partitions.local_damage().iter().any(|finding| finding.state() == Diverged)
+    })
+    .await;
+    assert_eq!(cluster.scrub(0).await[0].0, Diverged);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction_round() {
+    let mut cluster = Cluster::start().await;
+    let keyed = |value: &str| {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.push(1_000, Some(b"key"), Some(value.as_bytes()), &[]);
+        let bytes = builder.build().unwrap();
+        (BatchHeader::parse(&bytes).unwrap(), bytes)
+    };
+    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("old")).await;
+    cluster.wait_until_open(121).await;
+    let (before, file, stopped) = (cluster.replicas(), cluster.file(2, 120), cluster.brokers.remove(2));
+    stopped.partitions.shutdown(TEST_TIMEOUT).await.unwrap();
+    stopped.kill().await;
+    cluster.disks[2].remove(&file).unwrap();
+
+    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("new")).await;
+    let leader = wait_for_leader(&cluster.brokers).await.replica().unwrap();
+    leader.request_compaction(true, None).await.unwrap();
+    let is_compacted = |broker: &TestBroker| {
+        broker.replica().is_some_and(|replica| replica.core().log.lock().compaction.completed.end.0 >= 122)
+    };
+    wait_until("two replicas have compacted", || cluster.brokers.iter().all(is_compacted)).await;
+    cluster.brokers.push(start(&cluster.specs[2]).await);
+    wait_until("the third replica has compacted", || is_compacted(&cluster.brokers[2])).await;
+    let id = cluster.brokers[2].replica().unwrap().id();
+    assert!(before.iter().any(|replica| replica.id == id), "the replica was replaced");
+    assert_eq!(cluster.quarantine_entries(2), 0);
+    cluster.assert_healed(values(&read_all(&leader).await)).await;
     cluster.stop().await;
 }

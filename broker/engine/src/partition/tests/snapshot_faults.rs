@@ -161,11 +161,7 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
     });
     let lagging = start(&cluster.specs[cluster.lagging]).await;
     wait_until("the source reports the corruption", || {
-        source
-            .partitions
-            .failures()
-            .get(&replica.group())
-            .is_some_and(|reason| reason.contains("segment 0 is corrupt"))
+        source.partitions.local_damage().iter().any(|finding| finding.reason.contains("segment 0 is corrupt"))
     })
     .await;
     let (attempts, copies) = (opens.load(Ordering::SeqCst), removals.load(Ordering::SeqCst));

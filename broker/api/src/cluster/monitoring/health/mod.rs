@@ -675,14 +675,18 @@ fn disk_health(parts: &ApiDependencies, sample: &StorageSample) -> ComponentHeal
         bytes: storage.reject_free_bytes,
         percent: u64::from(storage.reject_free_percent),
     };
-    let component = match &sample.space { Some(Ok(space)) => ComponentHealth::new(
-            json!({ "free_bytes": space.free, "total_bytes": space.total, "quarantine_entries": quarantined }),
-        )
-        .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
-        ,
-Some(Err(error)) => ComponentHealth::new(json!({})).report([HealthCondition::unhealthy(Code::DiskFailing, error)]),
-None => ComponentHealth::new(json!({})),
-};
+    let component = match &sample.space {
+        Some(Ok(space)) => ComponentHealth::new(json!({
+            "free_bytes": space.free,
+            "total_bytes": space.total,
+            "quarantine_entries": quarantined,
+        }))
+        .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) })),
+        Some(Err(error)) => {
+            ComponentHealth::new(json!({})).report([HealthCondition::unhealthy(Code::DiskFailing, error)])
+        }
+        None => ComponentHealth::new(json!({})),
+    };
     // The cluster status rates a full disk by the partitions that the broker still leads.
     let full = parts.partitions.rejection_reason();
     component.report(full.map(|reason| HealthCondition::unhealthy(Code::DiskFull, reason).with_scope(Local)))

@@ -1,4 +1,4 @@
-//! The `stored_data` component of `/health`: the damage that reads and scrubs have found on this broker's disk.
+//! The `stored_data` component of `/health`: the damage that reads and scrubs have found.
 
 use diagnostics::{Code, ConditionScope, HealthCondition};
 use engine::partition::{FindingState, PartitionManager, ScrubFinding};
@@ -8,7 +8,11 @@ use serde_json::json;
 use super::component_status::ComponentHealth;
 
 pub(super) fn stored_data_health(partitions: &PartitionManager) -> ComponentHealth {
-    let (damage, totals) = (partitions.local_damage(), partitions.scrub_totals());
+    let (mut damage, totals) = (partitions.local_damage(), partitions.scrub_totals());
+    // The `remote_storage` component reports the objects that can still be repaired.
+    damage.extend(
+        partitions.remote_damage().into_iter().filter(|finding| finding.state() == FindingState::Lost),
+    );
     let details = json!({ "damaged": damage.len(), "repairs": totals.repairs, "verified_bytes": totals.verified_bytes });
     let reported = damage.iter().filter(|_| !mutant::is_active(Mutant::DamageNotReported));
     ComponentHealth::new(details).report(reported.map(to_condition))

@@ -4,6 +4,7 @@ use futures::FutureExt as _;
 
 use super::*;
 use crate::partition::storage::retention::enforce_retention;
+use crate::partition::{FindingState, OffsetSpan, ScrubOptions};
 
 /// Returns a broker with three remote segments of ten chunks each, which are still local too.
 async fn uploaded(cleanup_interval: Duration) -> (UploadTestCluster, Arc<Replica>, Vec<SegmentName>) {
@@ -140,5 +141,26 @@ async fn new_leader_keeps_the_local_records_of_a_missing_chunk() {
     let replica = wait_for_leader(&cluster.brokers).await.replica().unwrap();
     cluster.delete_local_records(&replica).await;
     assert_eq!(replica.local_start(), Offset(12));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chunk_is_lost_if_the_local_records_cannot_replace_it() {
+    let (cluster, replica, names) = uploaded(NEVER).await;
+    let (log, partitions) = (&replica.core().log, &cluster.brokers[0].partitions);
+    let mut without_records = log.reader().rebuild_segment(Offset(0)).unwrap();
+    without_records.seal().unwrap();
+    log.lock().log.install_rebuild(without_records);
+    cluster.store.remove(names[0].chunk_object(&cluster.dir, 2)).await.unwrap();
+    assert_eq!(verify(&replica, false).await, [(2, 3, false)]);
+    assert_eq!(
+        partitions.background_scrub_report(&ScrubOptions::default()).findings[0].state(),
+        FindingState::Lost
+    );
+
+    let skip_lost = Some(OffsetSpan { first: 2, last: 2 });
+    partitions.start_scrub(1, ScrubOptions { skip_lost, ..ScrubOptions::default() }).unwrap();
+    cluster.delete_local_records(&replica).await;
+    wait_until("local retention continues", || replica.local_start() == Offset(31)).await;
     cluster.stop().await;
 }
