@@ -179,7 +179,10 @@ class Cluster:
             status, response = self.send(broker, "/health/ready")
             require(status == 200, f"broker {broker} is not ready: {response}")
             response = self.send(broker, "cluster/health")[1]
-            require(response.get("health") == "healthy", f"broker {broker} reports {response}")
+            # A fixture that is older than ten minutes makes uploads wait until the time is confirmed.
+            reasons = response.get("reasons")
+            is_only_old = reasons and all("the time jumped" in reason for reason in reasons)
+            require(response.get("health") == "healthy" or is_only_old, f"broker {broker} reports {response}")
 
     def require_leader(self, broker: int, topics: list[str]) -> None:
         """Require that a broker leads the nonempty partitions of these topics, and request it if not."""

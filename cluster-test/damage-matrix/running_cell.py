@@ -24,6 +24,8 @@ REWRITTEN = (
 )
 # These files have bytes that nothing ever reads.
 PARTLY_UNUSED = ("wal/recycle-", "key-index/")
+# A segment reads only its own batches from a linked WAL file. The recovery check shows whether any is missing.
+PARTLY_UNUSED_EXTENTS = ("older", "zero-header")
 
 
 class RunningCell(Cell):
@@ -99,11 +101,14 @@ class RunningCell(Cell):
             assert all(finding["state"] == "needs_restart" for finding in remaining), (
                 f"unrepaired: {remaining}"
             )
-            assert cluster.call("cluster/health")["health"] != "healthy", "health does not report the damage"
+            kinds = [condition["kind"] for condition in cluster.call("cluster/health")["conditions"]]
+            assert "data-damaged" in kinds, "health does not report the damage"
             return "reported with a remedy"
         if findings:
             return "found and repaired"
-        if self.kind.startswith(PARTLY_UNUSED):
+        if self.kind.startswith(PARTLY_UNUSED) or (
+            ".extents/" in self.kind and self.damage in PARTLY_UNUSED_EXTENTS
+        ):
             return "no data affected"
         assert self.kind.startswith(REWRITTEN), "the scrub has found nothing"
         eventually(lambda: require(self.read_files(cluster) != damaged, "the scrub has found nothing"))

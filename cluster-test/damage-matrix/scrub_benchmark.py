@@ -2,10 +2,10 @@
 
 import argparse
 import json
+import mmap
 import os
 import signal
 import statistics
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -22,14 +22,15 @@ def cli(cluster: Cluster, command: str) -> Document:
     return dict(json.loads(cluster.run("cli", *command.split(), "-o", "json")))
 
 
-def segments(directory: Path) -> list[Path]:
-    """Return the segment files below a directory."""
-    return sorted(directory.glob("**/groups/**/*.log"))
+def record_files(data_dir: Path) -> list[Path]:
+    """Return a broker's large files with records, each hard-linked one once."""
+    paths = [path for path in data_dir.glob("groups/**/*") if path.stat().st_size > MIB]
+    return list({path.stat().st_ino: path for path in paths}.values())
 
 
 def fill(cluster: Cluster, total_bytes: int) -> None:
-    """Write to the only partition until the brokers together store this many bytes."""
-    while sum(path.stat().st_size for path in segments(cluster.directory)) < total_bytes:
+    """Write records of 1 KiB until the three replicas together have this many bytes."""
+    while cluster.call("topics/stored")["partitions"][0]["high_watermark"] * 1024 * 3 < total_bytes:
         cli(cluster, "bench produce --topic stored --duration 1s --warmup 0s")
 
 
@@ -45,30 +46,37 @@ def restart(cluster: Cluster, scrub_interval: str) -> None:
 
 def measure_repair(cluster: Cluster) -> None:
     """Delete one segment of one broker, and print how much its repair copies."""
-    files = segments(cluster.directory / "1")
-    size = files[1].stat().st_size
+    files = sorted(cluster.directory.glob("1/groups/*/*/*.log"))
     files[1].unlink()
     copied = sum(finding["copied_bytes"] for finding in cli(cluster, "cluster scrub")["findings"])
-    print(f"repair of 1 of {len(files)} segments: {copied / size:.2f} times the segment's size was copied")
+    print(f"repair of 1 of {len(files)} segments: copied {copied / SEGMENT_BYTES:.2f} segments")
 
 
 def measure_speed(cluster: Cluster) -> None:
     """Compare a scrub with one reader per broker that bypasses the page cache and checks nothing."""
 
-    def read_directly(broker: int) -> None:
-        for path in segments(cluster.directory / str(broker)):
-            command = ["dd", f"if={path}", "of=/dev/null", "bs=8M", "iflag=direct", "status=none"]
-            subprocess.run(command, check=True)
+    def read_directly(paths: list[Path]) -> None:
+        aligned = mmap.mmap(-1, 8 * MIB)
+        for path in paths:
+            with open(os.open(path, os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file:
+                while file.readinto(aligned) == len(aligned):
+                    pass
 
-    mib = sum(path.stat().st_size for path in segments(cluster.directory)) / MIB
+    def mib_from_disk() -> float:
+        counters = [Path(f"/proc/{process.pid}/io").read_text() for process in cluster.processes.values()]
+        return sum(int(text.split("read_bytes:")[1].split()[0]) for text in counters) / MIB
+
+    files = [record_files(cluster.directory / str(broker)) for broker in BROKERS]
+    files_mib = sum(path.stat().st_size for paths in files for path in paths) / MIB
     disk_rates, scrub_rates = [], []
     for _ in range(ROUNDS):
         started = time.monotonic()
         with ThreadPoolExecutor(len(BROKERS)) as pool:
-            list(pool.map(read_directly, BROKERS))
-        middle = time.monotonic()
-        cli(cluster, "cluster scrub")
-        disk_rates.append(mib / (middle - started))
+            list(pool.map(read_directly, files))
+        middle, read_before = time.monotonic(), mib_from_disk()
+        mib = cli(cluster, "cluster scrub")["verified_bytes"] / MIB
+        assert mib_from_disk() - read_before >= 0.99 * mib, "the scrub has read from the page cache"
+        disk_rates.append(files_mib / (middle - started))
         scrub_rates.append(mib / (time.monotonic() - middle))
     disk, scrub = statistics.median(disk_rates), statistics.median(scrub_rates)
     print(f"scrub of {mib:.0f} MiB: {scrub:.0f} MiB/s, {scrub / disk:.2f} times the disk's {disk:.0f} MiB/s")

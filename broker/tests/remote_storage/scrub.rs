@@ -126,3 +126,24 @@ async fn consumers_continue_after_a_lost_remote_object_is_skipped() {
     assert_eq!(list_offset(&broker, 0, false, 0).await, 1);
     assert_eq!(scrub(&broker, "--remote", 0).await["result"], "intact");
 }
+
+#[tokio::test]
+async fn corrupt_remote_object_stays_reported_after_a_restart_until_it_is_put_back() {
+    let (machine, store) = (machine_without_cache(), Arc::<MemoryStore>::default());
+    let broker = machine.start("s3://a", &store).await;
+    broker.topic("t", 1).await;
+    produce(&broker, "value").await;
+    enable(&broker).await;
+    wait_for_local_start(&broker, 1).await;
+    let name = object_names(&store).await.into_iter().find(|name| name.ends_with("/000000")).unwrap();
+    let intact = store.get(name.clone()).await.unwrap();
+    store.put(name.clone(), vec![0; intact.len()].into()).await.unwrap();
+    scrub(&broker, "--remote", 10).await;
+    broker.stop().await;
+
+    let broker = machine.start("s3://a", &store).await;
+    wait_for_condition(&broker, &broker, "records-lost", "offsets 0-0 are lost").await;
+    store.put(name, intact).await.unwrap();
+    scrub(&broker, "", 0).await;
+    wait_until_healthy(&broker).await;
+}

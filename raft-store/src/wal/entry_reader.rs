@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::memory_len;
+use disk::{locked, memory_len};
 
 use super::error::WalError;
 use super::file_format::FRAME_HEADER_LEN;
@@ -77,8 +77,11 @@ impl WalShared {
     fn retry_read(&self, group: &WalGroup, index: u64, old: &EntrySlot) -> Option<Result<Payload, WalError>> {
         let slot = group.lock().slot(index).filter(|slot| slot.append_id == old.append_id).cloned()?;
         let location = slot.location?;
-        let corrupt = WalError::CorruptEntry { group: group.group, index, file: location.file };
-        Some(read_slot(&self.files, &slot, location).and_then(|payload| payload.ok_or(corrupt)))
+        let corrupt = || {
+            *locked(&self.corrupt_reads).entry(group.group).or_default() += 1;
+            WalError::CorruptEntry { group: group.group, index, file: location.file }
+        };
+        Some(read_slot(&self.files, &slot, location).and_then(|payload| payload.ok_or_else(corrupt)))
     }
 }
 

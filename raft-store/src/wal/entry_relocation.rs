@@ -24,7 +24,13 @@ impl WalShared {
     pub(super) async fn relocate_stragglers(self: &Arc<Self>) -> Result<u64, WalError> {
         let (mut relocated_count, mut pending_bytes) = (0, 0);
         for straggler in self.find_stragglers() {
-            relocated_count += self.relocate(&straggler.group).await?;
+            match self.relocate(&straggler.group).await {
+                // The file stays until the group has purged the entry.
+                Err(error @ WalError::CorruptEntry { .. }) => {
+                    tracing::error!(%error, "failed to relocate entries")
+                }
+                relocated => relocated_count += relocated?,
+            }
             pending_bytes += straggler.bytes;
             if pending_bytes > self.config.max_write_bytes {
                 self.wait_durable().await?;

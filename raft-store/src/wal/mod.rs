@@ -149,6 +149,7 @@ impl Wal {
             markers_enabled: AtomicBool::new(disk.exists(&data_dir_layout::wal_end_marker(root))),
             pending_commit_hints: Mutex::new(recovered.pending_commit_hints),
             roll_requested: AtomicBool::new(false),
+            corrupt_reads: Mutex::default(),
             recovered_lsn,
             acknowledged_lsn: AtomicU64::new(if config.fsync { recovered_lsn } else { 0 }),
             root: root.to_path_buf(),

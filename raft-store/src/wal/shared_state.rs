@@ -43,6 +43,8 @@ pub(crate) struct WalShared {
     pub(super) markers_enabled: AtomicBool,
     /// Whether the next write must start a new file.
     pub(crate) roll_requested: AtomicBool,
+    /// The number of reads that have met a corrupt entry, by group.
+    pub(crate) corrupt_reads: Mutex<BTreeMap<u64, u64>>,
     /// The last LSN that recovery found.
     pub(super) recovered_lsn: u64,
     /// The last LSN of the newest durable write that had requests, or 0 if fsync is disabled.

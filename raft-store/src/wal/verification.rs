@@ -1,11 +1,12 @@
 //! Verifies the files of a running WAL, and repairs them from memory before a restart depends on them.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use disk::{DiskError, OpenOptions, evict_from_cache, memory_len};
+use disk::{DiskError, OpenOptions, evict_from_cache, locked, memory_len};
 
 use super::file_format::{BLOCK_SIZE, FileHeader};
 use super::file_manager::LiveFile;
@@ -22,6 +23,12 @@ impl Wal {
     #[must_use]
     pub fn live_files(&self) -> RangeInclusive<u64> {
         self.shared.files.oldest().unwrap_or(1)..=self.shared.files.newest()
+    }
+
+    /// Returns the number of reads that have met a corrupt entry, by group.
+    #[must_use]
+    pub fn corrupt_reads(&self) -> BTreeMap<u64, u64> {
+        locked(&self.shared.corrupt_reads).clone()
     }
 
     /// Reads every frame of a file from the disk. Returns the number of bytes, or `None` if the file is damaged.

@@ -158,6 +158,14 @@ impl Segment {
         };
         file.set_len(info.len)?;
         let index_written = if rebuilt { 0 } else { index.len() };
+        if index_written == 0 {
+            // The creation of these files may have been interrupted.
+            for path in ["index", "timeindex"].map(|suffix| segment_file(&log_dir.dir, base, suffix)) {
+                if log_dir.disk.exists(&path) {
+                    log_dir.disk.remove(&path)?;
+                }
+            }
+        }
         let growing = file.clone();
         let kind = SegmentKind::Growing { file: growing, index, index_written, writeback_end: info.len };
         let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
@@ -333,8 +341,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Makes the log bytes durable, and writes the new index entries without syncing them, since they can be
-    /// rebuilt.
+    /// Makes the log bytes durable, and writes the new index entries. Those can be rebuilt, so only the first
+    /// are synced.
     pub(crate) fn flush(&self) -> Result<(), LogError> {
         let (file, from, bytes) = match &*self.lock() {
             SegmentState { kind: SegmentKind::Growing { file, index, index_written, .. }, .. } => {
@@ -350,7 +358,12 @@ impl Segment {
             [("index", OFFSET_ENTRY_LEN, &bytes.0), ("timeindex", TIME_ENTRY_LEN, &bytes.1)]
         {
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-            self.log_dir.open(self.base, suffix, options)?.write_at(bytes, (from * entry_len) as u64)?;
+            let file = self.log_dir.open(self.base, suffix, options)?;
+            file.write_at(bytes, (from * entry_len) as u64)?;
+            if from == 0 {
+                // A power loss could otherwise tear the header of an encrypted file, which a scrub reports as damage.
+                file.sync_data()?;
+            }
         }
         if let SegmentKind::Growing { index, index_written, .. } = &mut self.lock().kind {
             *index_written = from + bytes.0.len() / OFFSET_ENTRY_LEN;
@@ -550,6 +563,7 @@ impl Segment {
             let file = self.log_dir.open(self.base, suffix, options)?;
             file.write_at(&bytes, 0)?;
             file.set_len(bytes.len() as u64)?;
+            file.sync_data()?;
         }
         self.lock().kind = SegmentKind::Sealed(info);
         Ok(())

@@ -10,7 +10,7 @@ use wire::ids::Offset;
 use wire::record::{BatchHeader, stamp};
 
 use crate::batch_scanner::{CRC_START, MAX_READ_BYTES};
-use crate::paths::segment_file;
+use crate::paths::{extents_dir, segment_file};
 use crate::replacement_writer::ReplacementWriter;
 use crate::segment::Segment;
 use crate::{LogError, LogReader, PartitionLog, SegmentDamage, SegmentInfo, SegmentVerifier};
@@ -132,13 +132,14 @@ impl SegmentRebuild {
         (is_identical || !self.has_gap).then_some(is_identical)
     }
 
-    /// Durably copies what is readable of the original log file into `dir`, which must exist.
+    /// Durably copies what is readable of the original log file into `dir`, which must exist. A read error may be
+    /// temporary, so after one the files themselves are also linked into the subdirectory `unreadable`.
     ///
     /// # Errors
     /// [`LogError::Disk`].
     pub fn copy_original_to(&self, dir: &Path) -> Result<(), LogError> {
         let source = match self.original.reopen_file() {
-            Err(error) if !error.is_resource_exhausted() => return Ok(()),
+            Err(error) if !error.is_resource_exhausted() => return self.link_original_to(dir),
             source => source?,
         };
         let (disk, options) = (
@@ -147,15 +148,35 @@ impl SegmentRebuild {
         );
         let copy = disk.open(&segment_file(dir, self.original.base(), "log"), options)?;
         let (mut buffer, mut position, len) = (vec![0; MAX_READ_BYTES], 0, source.len()?);
+        let mut is_complete = true;
         while position < len {
             let read = source
                 .read_at(&mut buffer, position)
                 .or_else(|_| source.read_at(&mut buffer[..DIRECT_ALIGN], position));
+            is_complete &= read.is_ok();
             let read = read.unwrap_or(0);
             copy.write_at(&buffer[..read], position)?;
             position += if read == 0 { DIRECT_ALIGN } else { read } as u64;
         }
         copy.sync_data()?;
-        Ok(disk.sync_dir(dir)?)
+        disk.sync_dir(dir)?;
+        if is_complete { Ok(()) } else { self.link_original_to(dir) }
+    }
+
+    fn link_original_to(&self, dir: &Path) -> Result<(), LogError> {
+        let (disk, base, dir) =
+            (&*self.writer.shared.log_dir.disk, self.original.base(), dir.join("unreadable"));
+        let [(from_log, from_extents), (to_log, to_extents)] =
+            [self.original.dir(), &dir].map(|dir| (segment_file(dir, base, "log"), extents_dir(dir, base)));
+        disk.remove_dir_all(&dir)?;
+        disk::create_dir_durably(disk, &to_extents, 2)?;
+        disk.hard_link(&from_log, &to_log)?;
+        if disk.exists(&from_extents) {
+            for entry in disk.list(&from_extents)? {
+                disk.hard_link(&from_extents.join(&entry.name), &to_extents.join(&entry.name))?;
+            }
+        }
+        disk.sync_dir(&to_extents)?;
+        Ok(disk.sync_dir(&dir)?)
     }
 }

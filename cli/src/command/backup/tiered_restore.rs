@@ -18,7 +18,7 @@ use crate::stderr_messages;
 
 kind! {
     pub(super) TOPICS = "topics" [
-        name "TOPIC", partition_count "PARTITIONS" Number, records "RECORDS" Count, size_bytes "SIZE" Size,
+        name "TOPIC", partition_count "PARTITIONS" Number, records "OFFSETS" Count, size_bytes "SIZE" Size,
         source_cluster "SOURCE CLUSTER", topic_id "SOURCE TOPIC" + wide
     ] topic(restored: &RestoredTieredTopic)
     name: "string", "name of the restored topic" = restored.name;

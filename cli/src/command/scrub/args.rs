@@ -20,7 +20,7 @@ pub(crate) struct ScrubArgs {
     /// Give up those of these offsets that have no intact copy, so that consumers continue after them
     #[arg(long, value_name = "FIRST-LAST", value_parser = parse_span, requires = "partition")]
     pub skip_lost: Option<OffsetSpan>,
-    /// Skip the offsets although a replica or remote storage does not respond and may have a copy
+    /// Skip the offsets of a damaged local segment although another copy does not respond
     #[arg(long, requires = "skip_lost")]
     pub force: bool,
     /// Where replicas differ, keep the records of this broker and quarantine the others

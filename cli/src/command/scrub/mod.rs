@@ -56,7 +56,14 @@ pub(crate) async fn run(context: &CommandContext, args: ScrubArgs) -> Result<(),
             "the scrub was stopped before it had finished",
         ));
     };
-    report::show(context, &finished?)
+    let finished = finished?;
+    if skip_lost.is_some() && finished.findings.iter().all(|finding| finding.state != "skipped") {
+        stderr_messages::note(
+            "nothing was skipped: the range must include all lost offsets of a segment, and a copy that does not \
+             respond requires --force",
+        );
+    }
+    report::show(context, &finished)
 }
 
 /// Polls until every broker has finished, or has not responded for the command's timeout.

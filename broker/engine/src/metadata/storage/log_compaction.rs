@@ -54,7 +54,7 @@ impl LogSinceSnapshot {
 /// Takes snapshots when they are due, until `token` is cancelled.
 pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut first_change: Option<Instant> = None;
-    let mut covered_bytes = 0;
+    let (mut covered_bytes, mut corrupt_reads) = (0, None);
     loop {
         tokio::select! {
             biased;
@@ -63,18 +63,21 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
         }
         let snapshot_index = core.shared.snapshot_position().map_or(0, |position| position.index);
         let (version, applied_bytes) = (core.image.borrow().version, core.shared.applied_bytes());
-        if version <= snapshot_index {
+        let earlier_reads =
+            std::mem::replace(&mut corrupt_reads, core.wal.corrupt_reads().remove(&RaftGroupId::METADATA.0));
+        let is_corrupt = corrupt_reads != earlier_reads;
+        if version <= snapshot_index && !is_corrupt {
             (first_change, covered_bytes) = (None, applied_bytes);
             continue;
         }
         let log = LogSinceSnapshot {
-            entries: version - snapshot_index,
+            entries: version.saturating_sub(snapshot_index),
             bytes: applied_bytes - covered_bytes,
             age: first_change.get_or_insert_with(Instant::now).elapsed(),
         };
-        if log.needs_snapshot(core.shared.snapshot_bytes(), || wal_needs_space(&core.wal)) {
+        if is_corrupt || log.needs_snapshot(core.shared.snapshot_bytes(), || wal_needs_space(&core.wal)) {
             let started = Instant::now();
-            let result = snapshot_and_purge(&core).await;
+            let result = snapshot_and_purge(&core, is_corrupt).await;
             core.env.tasks.failures().record_slow(
                 "taking a metadata snapshot",
                 TaskSubject::Broker,
@@ -96,11 +99,15 @@ fn wal_needs_space(wal: &Wal) -> bool {
     pressure.disk_full || pressure.outstanding > pressure.max / 2
 }
 
-/// Takes a snapshot, writes a checkpoint and purges the log.
-async fn snapshot_and_purge(core: &SharedMetadataContext) -> Result<(), String> {
-    let previous = core.shared.snapshot_position();
-    core.group.trigger().snapshot().await.map_err(|error| error.to_string())?;
-    let Some(position) = wait_for_snapshot(core, previous).await else {
+/// Takes a snapshot, writes a checkpoint and purges the log. The entries after the previous snapshot stay as a
+/// fallback, unless one of them `is_corrupt`.
+async fn snapshot_and_purge(core: &SharedMetadataContext, is_corrupt: bool) -> Result<(), String> {
+    let (mut newest, version) = (core.shared.snapshot_position(), core.image.borrow().version);
+    if newest.is_none_or(|newest| newest.index < version) {
+        core.group.trigger().snapshot().await.map_err(|error| error.to_string())?;
+        newest = wait_for_snapshot(core, newest).await;
+    }
+    let Some(position) = newest else {
         return Err("timed out waiting for the snapshot to be written".to_owned());
     };
     let mark = ReplicaFlushPosition {
@@ -114,7 +121,7 @@ async fn snapshot_and_purge(core: &SharedMetadataContext) -> Result<(), String> 
     };
     core.wal.checkpoint(vec![mark]).await.map_err(|error| error.to_string())?;
     let fallback = core.shared.fallback_index().map_err(|error| error.to_string())?;
-    if let Some(upto) = fallback {
+    if let Some(upto) = if is_corrupt { Some(position.index) } else { fallback } {
         core.group.trigger().purge_log(upto).await.map_err(|error| error.to_string())?;
     }
     Ok(())

@@ -4,7 +4,7 @@
 //! and both Raft groups confirm afterwards that the partition still needs the object. An outage, a missing mount,
 //! a listing that lags, retention and a change of leader therefore cause an error at worst.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -101,7 +101,7 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
     let (replica, tuning) = (&*leader.replica, leader.remote.env.remote_tuning);
     let failures = leader.remote.env.tasks.failures();
     let (mut next_listing, mut probes) = (Instant::now() + tuning.cleanup_interval, 1);
-    let epoch = Some(replica.leader_epoch());
+    let (epoch, mut checked_suspects) = (Some(replica.leader_epoch()), Vec::new());
     if replica.remote_segments().end() <= Some(replica.local_start()) {
         *locked(&replica.remote_copies_epoch) = epoch;
     }
@@ -113,9 +113,10 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
         if timeout_at(wake_at, leader.verification_requested.notified()).await.is_ok() {
             next_listing = Instant::now();
         }
+        let suspects = replica.core().log.damage.remote_suspects();
         let scope = if next_listing <= Instant::now() {
             VerificationScope::Listing
-        } else if replica.remote_damage().is_empty() {
+        } else if replica.remote_damage().is_empty() && suspects == checked_suspects {
             failures.clear(TASK, replica.group());
             probes = 1;
             continue;
@@ -131,7 +132,7 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
                 *locked(&replica.remote_copies_epoch) = epoch;
                 next_listing = Instant::now() + tuning.cleanup_interval;
             }
-            Ok(_) => {}
+            Ok(_) => checked_suspects = suspects,
             Err(error) => {
                 probes = probes.min(MAX_RETRY_PROBES);
                 leader.log_failure("verification", &error);
@@ -148,7 +149,15 @@ async fn verify(replica: &Replica, scope: VerificationScope) -> Result<RemoteVer
     }
     let access = remote.for_reading()?;
     let dir = access.partition_dir(replica.topic_partition());
-    let mut verifier = RemoteSegmentVerifier { replica, remote, access, dir, scope, bytes_read: 0 };
+    let mut suspects: BTreeSet<_> =
+        replica.core().log.damage.remote_suspects().into_iter().map(Offset).collect();
+    suspects.extend(
+        locked(&replica.read_failure)
+            .iter()
+            .filter(|failure| failure.is_damaged)
+            .map(|failure| failure.offset),
+    );
+    let mut verifier = RemoteSegmentVerifier { replica, suspects, remote, access, dir, scope, bytes_read: 0 };
     let (mut listings, mut damaged) = (verifier.list_partition(&list).await?, Vec::new());
     for segment in list.segments() {
         let name = SegmentName::from(segment);
@@ -169,6 +178,8 @@ pub(super) struct RemoteSegmentVerifier<'a> {
     pub dir: String,
     scope: VerificationScope,
     bytes_read: u64,
+    /// The objects with these offsets are downloaded in every scope.
+    suspects: BTreeSet<Offset>,
 }
 
 /// The damaged objects of one segment, by chunk number. `None` stands for the index.
@@ -200,7 +211,9 @@ impl RemoteSegmentVerifier<'_> {
     ) -> Result<Vec<RemoteDamage>, ApiError> {
         let (name, replica) = (SegmentName::from(segment), self.replica);
         let known = locked(&replica.damaged_remote_segments).get(&name).cloned().unwrap_or_default();
-        if self.scope == VerificationScope::KnownDamage && known.is_empty() {
+        let suspects: Vec<Offset> = self.suspects.range(segment.base..segment.next).copied().collect();
+        let is_trusted = known.is_empty() && suspects.is_empty();
+        if self.scope == VerificationScope::KnownDamage && is_trusted {
             return Ok(Vec::new());
         }
         let listing = match listing {
@@ -208,7 +221,7 @@ impl RemoteSegmentVerifier<'_> {
             None => self.remote.request(self.access.store.list_files(name.dir(&self.dir))).await?.into(),
         };
         let download = self.scope == VerificationScope::Content;
-        if !download && known.is_empty() && listing.is_complete(segment) {
+        if !download && is_trusted && listing.is_complete(segment) {
             return Ok(Vec::new());
         }
         let (object, keys) = (name.index_object(&self.dir), self.access.keys.clone());
@@ -220,9 +233,11 @@ impl RemoteSegmentVerifier<'_> {
                 // A listing cannot show that a corrupt chunk was replaced.
                 let was_damaged = |last: Offset| known.iter().any(|damage| damage.offsets.contains(&last));
                 let is_suspect = |number: usize| {
+                    let chunk = index.chunks[number];
                     download
                         || !listing.has_chunk(index, number)
-                        || was_damaged(Offset(index.chunks[number].next.0 - 1))
+                        || suspects.iter().any(|offset| (chunk.base..chunk.next).contains(offset))
+                        || was_damaged(Offset(chunk.next.0 - 1))
                 };
                 self.check_chunks(name, index, is_suspect).await?
             }
@@ -252,7 +267,9 @@ impl RemoteSegmentVerifier<'_> {
         for RemoteDamage { reason, is_repaired, .. } in damaged.values().filter(|new| !known.contains(new)) {
             tracing::warn!(partition = %replica.name(), reason, is_repaired, "found a damaged remote object");
         }
-        if damaged.values().all(|damage| damage.is_repaired) && (download || !damaged.is_empty()) {
+        if damaged.values().all(|damage| damage.is_repaired)
+            && (download || !suspects.is_empty() || !damaged.is_empty())
+        {
             locked(&replica.read_failure).take_if(|failure| (name.base..name.next).contains(&failure.offset));
         }
         Ok(damaged.into_values().collect())

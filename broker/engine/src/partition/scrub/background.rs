@@ -1,5 +1,6 @@
 //! The background scrub: verifies each replica once per interval, as slowly as that allows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::pass::ScrubPass;
 use super::replica_scrub::{REPLICA_COST_BYTES, ReplicaScrubKind};
-use super::report::{FindingState, ScrubOptions};
+use super::report::ScrubOptions;
 use super::scrubber::ReplicaScrubber;
 use super::{broker_files, progress_file, repair_queue};
 use crate::metadata::feature_level;
@@ -43,10 +44,13 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     }
     progress_file::load(&shared).await;
     let scrub_periodically = async {
+        let mut corrupt_reads = BTreeMap::new();
         while let Some(interval_ms) = shared.storage.scrub_interval_ms
             && stop.run_until_cancelled(sleep(pause(interval_ms))).await.is_some()
         {
-            Box::pin(scrub_due(&shared, interval_ms, &stop)).await;
+            let is_wal_damaged =
+                std::mem::replace(&mut corrupt_reads, shared.wal.corrupt_reads()) != corrupt_reads;
+            Box::pin(scrub_due(&shared, interval_ms, is_wal_damaged, &stop)).await;
         }
     };
     tokio::join!(scrub_periodically, Box::pin(repair_queue::run(&shared, stop.clone())));
@@ -56,13 +60,15 @@ fn pause(interval_ms: u64) -> Duration {
     MAX_PAUSE.min(Duration::from_millis(interval_ms / 4))
 }
 
-async fn scrub_due(shared: &Arc<PartitionManagerContext>, interval_ms: u64, stop: &CancellationToken) {
+async fn scrub_due(
+    shared: &Arc<PartitionManagerContext>,
+    interval_ms: u64,
+    is_wal_damaged: bool,
+    stop: &CancellationToken,
+) {
     // A time in the future comes from a wrong clock.
     let is_due = |last_ms: i64| shared.groups.peers().time().now_ms().abs_diff(last_ms) >= interval_ms;
     let is_replica_due = |log: &Arc<ReplicaLog>| is_due(shared.scrub.progress_of(log).scrubbed_ms);
-    let is_wal_damaged = locked(&shared.scrub.broker_damage)
-        .iter()
-        .any(|finding| finding.state() == FindingState::NeedsNewDisk);
     let are_broker_files_due = is_wal_damaged || is_due(locked(&shared.scrub.stored).broker_files_ms);
     let mut due: Vec<_> = shared.logs().into_iter().filter(is_replica_due).collect();
     if due.is_empty() && !are_broker_files_due {

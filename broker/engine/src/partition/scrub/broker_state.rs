@@ -71,6 +71,9 @@ pub(super) struct ReplicaScrubProgress {
     /// The segments that are not repaired yet, by base offset.
     #[prost(btree_map = "uint64, message", tag = "4")]
     pub damaged_segments: BTreeMap<u64, DamagedSegment>,
+    /// An offset in each remote object that was damaged.
+    #[prost(uint64, repeated, tag = "5")]
+    pub remote_suspects: Vec<u64>,
 }
 
 impl BrokerScrubState {

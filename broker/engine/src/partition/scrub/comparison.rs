@@ -45,6 +45,8 @@ pub(super) struct RecordDifferences {
     digest: u64,
     /// True if the other replica has no record at one of them.
     lacks_records: bool,
+    /// True if this replica has no record at one of them.
+    has_more_records: bool,
     /// True if a part of the segment could not be compared.
     is_partial: bool,
 }
@@ -55,6 +57,15 @@ impl ReplicaScrubber<'_> {
         let (mut peers, trusted) = (self.peers(), self.pass.options.trusted_broker);
         let image = self.shared.metadata.image();
         let (_, partition) = image.group(self.log.group()).ok_or(ScrubError::Interrupted)?;
+        // Whatever the majority has, a replica that is being removed must not take the last copy of a record along (I17).
+        if let Some(&leaver) =
+            peers.iter().find(|peer| trusted.is_none() && partition.removing == Some(peer.id))
+            && !self.has_same_checksum(leaver, segment).await?
+            && let RecordDifferences { offsets, has_more_records: true, .. } =
+                self.find_differences(leaver, segment).await?
+        {
+            return Ok(SegmentComparison::Differs { peers: vec![leaver], offsets, is_outvoted: false });
+        }
         // A replica that is being added copies its leader, so its vote is not independent.
         peers.retain(|peer| {
             trusted.map_or(partition.adding != Some(*peer), |trusted| peer.broker.0 == trusted)
@@ -109,7 +120,7 @@ impl ReplicaScrubber<'_> {
     ) -> Result<bool, ScrubError> {
         let checksum = SegmentChecksum { base: segment.base.0, len: segment.len, crc: segment.crc };
         let request = ReplicaReadRequest { segment: Some(checksum), ..ReplicaReadRequest::default() };
-        let mut response = self.call(peer, request).await;
+        let mut response = self.call(peer, request.clone()).await;
         if response.as_ref().is_ok_and(|theirs| {
             !theirs.has_segment && (segment.base.0..segment.next.0).contains(&theirs.log_end)
         }) {
@@ -199,6 +210,7 @@ impl RecordDifferences {
                 OffsetSpan::push(&mut self.offsets, *offset..Offset(offset.0 + 1));
                 self.digest = self.digest.rotate_left(1) ^ their_hash.unwrap_or(&0);
                 self.lacks_records |= their_hash.is_none();
+                self.has_more_records |= our_hash.is_none();
             }
         }
         self

@@ -9,7 +9,7 @@ use super::report::OffsetSpan;
 pub(super) const REPLICA_READ_SERVICE: u8 = 3;
 
 /// A request without `offsets` and `segment` only exchanges the state of both replicas.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct ReplicaReadRequest {
     #[prost(uint64, tag = "1")]
     pub group: u64,
@@ -29,6 +29,9 @@ pub(super) struct ReplicaReadRequest {
     /// Asks whether the replica has written the same bytes.
     #[prost(message, optional, tag = "7")]
     pub segment: Option<SegmentChecksum>,
+    /// An offset in each remote object that the sender has found damaged.
+    #[prost(uint64, repeated, tag = "8")]
+    pub remote_suspects: Vec<u64>,
 }
 
 /// The CRC-32C of the first `len` bytes of a segment.

@@ -10,6 +10,7 @@ use wire::ids::{Offset, RaftGroupId, ReplicaId};
 use wire::record::BATCH_HEADER_LEN;
 
 use super::peer_messages::{CompactionStage, REPLICA_READ_SERVICE, ReplicaReadRequest, ReplicaReadResponse};
+use super::progress_file;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::raft::{Hello, PeerService};
@@ -48,6 +49,10 @@ impl PeerService for ReplicaReadService {
                 return Err("the sender is not a replica of the partition".to_owned());
             }
             log.damage.record_peer(sender, request.is_damaged);
+            if !request.remote_suspects.is_empty() {
+                log.damage.set_remote_suspects(request.remote_suspects.clone());
+                drop(progress_file::save(&shared).await);
+            }
             if log.is_damaged() {
                 // The sender may now be able to lead.
                 shared.groups.activate(group);
@@ -63,10 +68,10 @@ pub(super) async fn read_replica(
     log: Arc<ReplicaLog>,
     request: ReplicaReadRequest,
 ) -> Result<ReplicaReadResponse, String> {
-    let (reader, task_log) = (log.reader(), log.clone());
-    let response = shared.env.io.run(move || read_blocking(&task_log, request)).await;
+    let (reader, task_log, offsets) = (log.reader(), log.clone(), request.offsets);
+    let response = shared.env.io.run(move || read_blocking(&task_log, &request)).await;
     let response = response.map_err(|error| format_error_chain(&error))?;
-    if let Some(offsets) = request.offsets.filter(|_| response.range_end.is_some() && !response.is_intact) {
+    if let Some(offsets) = offsets.filter(|_| response.range_end.is_some() && !response.is_intact) {
         if log.is_replaced(&reader).await {
             return Err("the replica has just installed a snapshot".to_owned());
         }
@@ -75,7 +80,7 @@ pub(super) async fn read_replica(
     Ok(response)
 }
 
-fn read_blocking(log: &ReplicaLog, request: ReplicaReadRequest) -> Result<ReplicaReadResponse, LogError> {
+fn read_blocking(log: &ReplicaLog, request: &ReplicaReadRequest) -> Result<ReplicaReadResponse, LogError> {
     let stage = |bounds: CompactionBounds| CompactionStage {
         end: bounds.end.0,
         tombstone_end: bounds.tombstone_end.0,

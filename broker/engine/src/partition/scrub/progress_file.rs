@@ -23,7 +23,9 @@ pub(super) async fn load(shared: &PartitionManagerContext) {
     };
     locked(&shared.scrub.stored).clone_from(&stored);
     for log in shared.logs() {
-        for (base, segment) in shared.scrub.progress_of(&log).damaged_segments {
+        let progress = shared.scrub.progress_of(&log);
+        log.damage.set_remote_suspects(progress.remote_suspects);
+        for (base, segment) in progress.damaged_segments {
             if log.damage.get(Offset(base)).is_none() {
                 log.damage.confirm(Offset(base), segment);
             }
@@ -36,8 +38,10 @@ pub(super) async fn load(shared: &PartitionManagerContext) {
 pub(super) async fn save(shared: &PartitionManagerContext) -> Result<(), ScrubError> {
     let mut saved = shared.scrub.saved.lock().await;
     for log in shared.logs() {
-        let damaged = log.damage.damaged_segments();
-        shared.scrub.update_progress(&log, |progress| progress.damaged_segments = damaged);
+        let damaged = (log.damage.damaged_segments(), log.damage.remote_suspects());
+        shared.scrub.update_progress(&log, |progress| {
+            (progress.damaged_segments, progress.remote_suspects) = damaged
+        });
     }
     let assigned = shared.metadata.image().local_replicas(shared.broker);
     let current = {

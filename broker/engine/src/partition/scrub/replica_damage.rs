@@ -39,6 +39,7 @@ struct DamageTables {
     next_checks: BTreeMap<Offset, Instant>,
     confirmed: BTreeMap<Offset, DamagedSegment>,
     damaged_peers: BTreeMap<ReplicaId, Instant>,
+    remote_suspects: Vec<u64>,
     /// The replica for whose removal all segments were scheduled for a check, and the leader epoch of that time.
     leaver: Option<(ReplicaId, LeaderEpoch)>,
 }
@@ -98,6 +99,16 @@ impl ReplicaDamage {
 
     pub(crate) fn findings(&self) -> Vec<ScrubFinding> {
         locked(&self.tables).confirmed.values().map(|segment| segment.finding.clone()).collect()
+    }
+
+    /// Returns an offset in each remote object that a leader's scrub has found damaged. A later leader downloads these
+    /// objects, because a listing does not show corruption.
+    pub(crate) fn remote_suspects(&self) -> Vec<u64> {
+        locked(&self.tables).remote_suspects.clone()
+    }
+
+    pub(super) fn set_remote_suspects(&self, offsets: Vec<u64>) {
+        locked(&self.tables).remote_suspects = offsets;
     }
 
     pub(super) fn record_peer(&self, peer: ReplicaId, is_damaged: bool) {

@@ -1,10 +1,13 @@
 //! Scrubs one replica: its state files, all its segments and, on the leader, the remote segments.
 
 use disk::locked;
+use futures::future::join_all;
 use partition_log::PartitionName;
 use wire::ids::Offset;
 
+use super::broker_state::MAX_FINDINGS;
 use super::pass::ScrubError;
+use super::peer_messages::ReplicaReadRequest;
 use super::report::{FindingState, ScrubFinding};
 use super::scrubber::{ReplicaScrubber, report, report_rewritten};
 use crate::partition::storage::state_file;
@@ -46,6 +49,12 @@ impl ReplicaScrubber<'_> {
                 });
             }
         }
+        // A restart would otherwise return to segments that compaction has replaced, and that were not verified.
+        let replacements = self.log.lock().log.replacement_count();
+        if self.log.durable().is_some_and(|durable| durable.replacements < replacements) {
+            self.log.lock().request_flush();
+            Box::pin(self.persist()).await?;
+        }
         self.verify_remote_segments(kind).await?;
         state.update_progress(&self.log, |stored| {
             (stored.scrubbed_ms, stored.resume_offset) = (started_ms, 0)
@@ -72,6 +81,14 @@ impl ReplicaScrubber<'_> {
         Ok(())
     }
 
+    async fn share_remote_suspects(&self, remote_suspects: Vec<u64>) {
+        self.log.damage.set_remote_suspects(remote_suspects.clone());
+        if !remote_suspects.is_empty() {
+            let request = ReplicaReadRequest { remote_suspects, ..ReplicaReadRequest::default() };
+            join_all(self.peers().into_iter().map(|peer| self.call(peer, request.clone()))).await;
+        }
+    }
+
     async fn verify_remote_segments(&self, kind: ReplicaScrubKind) -> Result<(), ScrubError> {
         let Some(replica) =
             self.shared.replicas.get_by_group(self.log.group()).filter(|replica| {
@@ -93,6 +110,11 @@ impl ReplicaScrubber<'_> {
             .await?
             .map_err(failed)?;
         locked(&self.pass.progress).remote_bytes += verified.bytes_read;
+        let unrepaired = verified.damaged.iter().filter(|damage| !damage.is_repaired);
+        self.share_remote_suspects(
+            unrepaired.map(|damage| damage.offsets.end.0 - 1).take(MAX_FINDINGS).collect(),
+        )
+        .await;
         for damage in verified.damaged {
             let state = if damage.is_repaired {
                 FindingState::Repaired

@@ -125,9 +125,11 @@ impl FindingState {
         match self {
             Self::Repaired | Self::Skipped => "",
             Self::Waiting => {
-                "the repair continues by itself once the other replicas respond and the disk has space"
+                "the repair continues by itself once the other replicas respond and the disk works and has space"
             }
-            Self::Lost => "put back an intact copy of the file and scrub again, or skip the lost offsets",
+            Self::Lost => {
+                "make the file readable or put back an intact copy, and scrub again; or else skip the lost offsets"
+            }
             Self::Diverged => "compare the records of the replicas, and scrub again with the broker to trust",
             Self::NeedsRestart => "restart the broker",
             Self::NeedsNewDisk => {

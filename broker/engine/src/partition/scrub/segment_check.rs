@@ -27,7 +27,10 @@ impl ReplicaScrubber<'_> {
     ) -> BoxFuture<'a, Result<(), ScrubError>> {
         Box::pin(async move {
             if self.verify(base, on_progress).await?.is_some() {
-                return self.handle_damage(base).await;
+                self.handle_damage(base).await?;
+                if self.log.damage.get(base).is_some() {
+                    return Ok(());
+                }
             }
             let rewritten = self.with_files(move |log| log.reader().repair_indexes(base)).await?;
             report_rewritten(self.shared, Some(&self.log), &rewritten);

@@ -199,7 +199,7 @@ impl ReplicaScrubber<'_> {
 
     /// Stores the state that references the new segment, and deletes the old files. A replica that is not open yet
     /// does both after it has opened.
-    async fn persist(&self) -> Result<(), ScrubError> {
+    pub(super) async fn persist(&self) -> Result<(), ScrubError> {
         let Some(replica) = self.shared.replicas.get_by_group(self.log.group()) else { return Ok(()) };
         self.shared.groups.activate(replica.group());
         if let Err(reason) = flush_replicas(self.shared, vec![replica], FlushScope::Dirty).await {

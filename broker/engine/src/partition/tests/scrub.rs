@@ -15,6 +15,7 @@ use super::harness::{
     TEST_TIMEOUT, TOPIC, TestBroker, TestBrokerSpec, batch, cluster_specs, expected_values,
     produce_to_leader, read_all, start, start_all, values, wait_for_leader, wait_until,
 };
+use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::Replica as AssignedReplica;
 use crate::metadata::topic::config::TopicConfig;
@@ -265,7 +266,8 @@ async fn majority_does_not_overwrite_records_that_it_has_skipped() {
     cluster.scrub(1).await;
     cluster.brokers.push(start(&cluster.specs[2]).await);
     cluster.produce(120).await;
-    assert_eq!(cluster.scrub(2).await, one(Diverged, "40-49"));
+    cluster.corrupt(2, 50);
+    assert_eq!(cluster.scrub(2).await, [one(Diverged, "40-49"), one(Repaired, "50-59")].concat());
     for broker in 0..3 {
         cluster.scrub_with(broker, ScrubOptions { trusted_broker: Some(3), ..ScrubOptions::default() }).await;
     }
@@ -375,5 +377,57 @@ async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction
     assert!(before.iter().any(|replica| replica.id == id), "the replica was replaced");
     assert_eq!(cluster.quarantine_entries(2), 0);
     cluster.assert_healed(values(&read_all(&leader).await)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipped_file_that_cannot_be_read_is_kept_whole() {
+    let cluster = Cluster::start().await;
+    (1..3).for_each(|broker| cluster.corrupt(broker, 40));
+    let (disk, file) = (&cluster.disks[0], cluster.file(0, 30));
+    let original = disk.file_id(&file).unwrap();
+    let in_entry = file
+        .strip_prefix(&cluster.specs[0].root)
+        .unwrap()
+        .with_file_name("unreadable")
+        .join(file.file_name().unwrap());
+    disk.set_hook(move |op| {
+        if op.kind == OpKind::Read && op.path == file { FaultAction::Fail } else { FaultAction::Proceed }
+    });
+    let findings = cluster.scrub_with(0, skip(40, 49)).await;
+    let (_, entry) = findings[0].reason.split_once("the old file is kept in ").unwrap();
+    assert_eq!(disk.file_id(&cluster.specs[0].root.join(entry).join(in_entry)).unwrap(), original);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wal_files_are_replaced_although_their_entries_are_not_in_memory() {
+    let cluster = Cluster::start().await;
+    let (wal, write) =
+        (cluster.brokers[0].groups.wal(), OpenOptions { write: true, ..OpenOptions::default() });
+    for seq in wal.live_files().rev().skip(1) {
+        let path = data_dir_layout::wal_file(&cluster.specs[0].root, seq);
+        cluster.disks[0].open(&path, write).unwrap().set_len(0).unwrap();
+    }
+    let findings = cluster.scrub(0).await;
+    assert!(
+        !wal.corrupt_reads().is_empty() && findings.iter().all(|(state, _)| *state == Repaired),
+        "{findings:?}"
+    );
+    cluster.assert_healed(expected_values(0..120)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_the_only_copy_of_records_is_not_removed() {
+    let cluster = Cluster::start().await;
+    (0..2).for_each(|broker| cluster.rewrite(broker, 30, |batches| drop(batches.remove(1))));
+    let leaver = cluster.brokers[2].replica().unwrap();
+    let command = Command::DropReplica { group: leaver.group(), replica: leaver.id() };
+    cluster.brokers[0].metadata.propose(command, TEST_TIMEOUT).await.unwrap();
+    let reports =
+        |broker: &TestBroker| summarize(&broker.partitions.local_damage()) == one(Diverged, "40-49");
+    wait_until("the leader reports the difference", || cluster.brokers[..2].iter().any(reports)).await;
+    assert_eq!(cluster.replicas().len(), 3);
     cluster.stop().await;
 }
