@@ -24,7 +24,7 @@ REWRITTEN = (
 )
 # These files have bytes that nothing ever reads.
 PARTLY_UNUSED = ("wal/recycle-", "key-index/")
-# A segment reads only its own batches from a linked WAL file. The recovery check shows whether any is missing.
+# A segment reads only its own batches from a linked WAL file. The recovery check shows if any is missing.
 PARTLY_UNUSED_EXTENTS = ("older", "zero-header")
 
 

@@ -142,13 +142,13 @@ impl SegmentRebuild {
             Err(error) if !error.is_resource_exhausted() => return self.link_original_to(dir),
             source => source?,
         };
+        let Ok(len) = source.len() else { return self.link_original_to(dir) };
         let (disk, options) = (
             &self.writer.shared.log_dir.disk,
             OpenOptions { create: true, write: true, ..OpenOptions::default() },
         );
         let copy = disk.open(&segment_file(dir, self.original.base(), "log"), options)?;
-        let (mut buffer, mut position, len) = (vec![0; MAX_READ_BYTES], 0, source.len()?);
-        let mut is_complete = true;
+        let (mut buffer, mut position, mut is_complete) = (vec![0; MAX_READ_BYTES], 0, true);
         while position < len {
             let read = source
                 .read_at(&mut buffer, position)

@@ -82,7 +82,8 @@ impl ReplicaScrubber<'_> {
                 (true, format!("segment {base} has valid batches that differ from those written"))
             }
         };
-        if self.log.damage.get(base).is_none_or(|known| known.finding.offsets.is_empty()) {
+        // A finding with a file is the result of an earlier attempt, and says more.
+        if self.log.damage.get(base).is_none_or(|known| known.finding.file.is_empty()) {
             self.report_segment(&segment, ScrubFinding::new(FindingState::Waiting, &reason), is_altered);
             self.announce().await;
         }

@@ -395,17 +395,25 @@ async fn skipped_file_that_cannot_be_read_is_kept_whole() {
         if op.kind == OpKind::Read && op.path == file { FaultAction::Fail } else { FaultAction::Proceed }
     });
     let findings = cluster.scrub_with(0, skip(40, 49)).await;
-    let (_, entry) = findings[0].reason.split_once("the old file is kept in ").unwrap();
+    let (_, entry) =
+        findings[0].reason.split_once("the old file is kept in ").unwrap_or_else(|| panic!("{findings:?}"));
     assert_eq!(disk.file_id(&cluster.specs[0].root.join(entry).join(in_entry)).unwrap(), original);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wal_files_are_replaced_although_their_entries_are_not_in_memory() {
-    let cluster = Cluster::start().await;
+    let mut cluster = Cluster::start().await;
+    // A start does not read the entries that a snapshot covers.
+    let snapshots =
+        || cluster.disks[0].list(&data_dir_layout::metadata_dir(&cluster.specs[0].root)).unwrap_or_default();
+    wait_until("the metadata has a snapshot", || snapshots().iter().any(|file| file.name.ends_with(".snap")))
+        .await;
+    cluster.restart(|_| ()).await;
+    cluster.wait_until_open(120).await;
     let (wal, write) =
         (cluster.brokers[0].groups.wal(), OpenOptions { write: true, ..OpenOptions::default() });
-    for seq in wal.live_files().rev().skip(1) {
+    for seq in wal.live_files() {
         let path = data_dir_layout::wal_file(&cluster.specs[0].root, seq);
         cluster.disks[0].open(&path, write).unwrap().set_len(0).unwrap();
     }
