@@ -213,7 +213,8 @@ impl EncryptedFile {
         let (last_block, used) = (round_down(len, BLOCK), memory_len(len % BLOCK));
         let mut stored = [0; 2 * BLOCK_BYTES];
         let stored = &mut stored[..used + BLOCK_BYTES];
-        self.buffered.read_exact_at(stored, state.header.content_start() + last_block)?;
+        // The padding is missing if something else has emptied the open file.
+        self.buffered.read_at(stored, state.header.content_start() + last_block)?;
         let padding = &stored[used.next_multiple_of(BLOCK_BYTES)..];
         if *padding != ZEROS[..padding.len()] {
             self.buffered.write_at(
@@ -306,6 +307,13 @@ impl DiskFile for EncryptedFile {
         }
         let state = self.state_for_write()?;
         let _guard = locked(&state.write_lock);
+        // Recovery keeps a file by setting its length. A power loss before its first sync can have torn a header copy.
+        if let Some(intact) = FileHeader::find_damaged_copy(&*self.buffered) {
+            match self.buffered.write_at(&intact, 0) {
+                Err(DiskError::Full { .. }) => {}
+                written => written.and_then(|()| self.buffered.sync_data())?,
+            }
+        }
         if len >= self.content_len(state)? {
             return self.grow(state, len);
         }

@@ -274,3 +274,25 @@ fn concurrent_appends_hole_filling_and_reads_do_not_disturb_each_other() {
     });
     assert!(content(&*reader) == (0..RECORDS).flat_map(record).collect::<Vec<_>>());
 }
+
+#[test]
+fn setting_the_length_restores_a_torn_header_copy() {
+    let raw = new_disk(1);
+    let disk = unlock(&raw, &[1]);
+    disk.enable_second_header_block();
+    write(&disk, "file", &[7; 100]);
+    let intact = read(&raw, "file");
+    open(&raw, "file").write_at(&[0; 4096], 0).unwrap();
+    open(&disk, "file").set_len(100).unwrap();
+    assert!(read(&raw, "file") == intact);
+}
+
+#[test]
+fn open_file_accepts_writes_after_its_stored_file_was_emptied() {
+    let raw = new_disk(1);
+    let file = open(&unlock(&raw, &[1]), "file");
+    file.write_at(&[7; 100], 0).unwrap();
+    open(&raw, "file").set_len(0).unwrap();
+    file.write_at(&[8; 100], 4096).unwrap();
+    assert!(content(&*file) == [&[0; 4096][..], &[8; 100]].concat());
+}
