@@ -530,7 +530,8 @@ impl Replica {
         }
         self.core().log.record_read_error(error);
         ApiError::new(ErrorCode::StorageFault, format!("failed to read {} on this broker", self.name()))
-            .reason(format_error_chain(error)).hint("retry, because an intact replica takes over; otherwise `altair-cli cluster scrub` names the remedy")
+            .reason(format_error_chain(error))
+            .hint("retry, because an intact replica takes over; otherwise a scrub names the remedy")
     }
 }
 
