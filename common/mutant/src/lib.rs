@@ -54,7 +54,7 @@ mutants! {
     ConflictIgnored = "conflict-ignored", violates "I17 the last copy is overwritten":
         "a follower accepts a leader whose log lacks entries that the follower has committed";
     ReplicaDiverges = "replica-diverges", violates "I6 replicas differ":
-        "one replica stores another timestamp, with a valid checksum, and only a scrub is told about it";
+        "one replica stores another timestamp, with a valid checksum, which only a scrub can detect";
     DamageNotReported = "damage-not-reported", violates "I15 missing data":
         "the cluster stays healthy although a segment is damaged on every replica";
     VoteNotPersisted = "vote-not-persisted", violates "I2 two votes in one term":
