@@ -58,6 +58,10 @@ impl SsoProvider for SsoClient {
         &self.sso.console_url
     }
 
+    fn allows_local_users(&self) -> bool {
+        self.sso.allow_local_users
+    }
+
     fn session_ttl_ms(&self) -> i64 {
         i64::try_from(self.sso.session_ttl_ms).unwrap_or_default()
     }

@@ -10,7 +10,7 @@ use wire::pb::groups_client::GroupsClient;
 use wire::pb::partition_offset_query::At;
 use wire::pb::reset_offsets_request::To;
 
-use crate::support::{TEST_TIMEOUT, TestBroker, config, record, start_on, start_with_clock};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, record, start_on, start_with_clock};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
@@ -96,7 +96,14 @@ async fn records_and_groups_survive_wrong_timestamps_and_clock_jumps() {
     assert_eq!(offsets.into_inner().partitions[0].offset, Some(1));
     let health: serde_json::Value = serde_json::from_str(&broker.get("/health").await.1).unwrap();
     let clock = &health["components"]["clock"];
-    assert_eq!(clock["status"], "healthy", "long downtime is not a clock fault");
+    assert_eq!(clock["status"], "degraded");
+    for (path, expected) in [
+        ("/api/v1/cluster/health", "warning: broker 1: the time jumped"),
+        ("/api/v1/explain/cluster", "records expire early"),
+        ("/metrics", "altair_health_conditions{kind=\"wrong-clock\"} 1"),
+    ] {
+        poll_until(async || broker.get(path).await.1, |body| body.contains(expected)).await;
+    }
     assert!(clock["details"]["removal_waits_seconds"].as_u64().unwrap() > 3_000);
     broker.stop().await;
 

@@ -10,6 +10,7 @@ export const DENIAL_TEXT = "<img src=x> is not assigned";
 
 /** @type {Record<string, string[]>} */
 const GROUPS_BY_USER = {
+  admin: [],
   ann: ["platform"],
   bob: ["readers", "admin"],
   max: Array.from({ length: 300 }, (_, index) => `group-${index}`),

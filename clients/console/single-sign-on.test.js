@@ -178,6 +178,7 @@ test("only the response to this login is accepted, once, and logins are audited"
     [{ ...valid, code: Reflect.get(other, "code") }, /invalid_grant/],
     [await authorize(page, "bob", { nonce: "other" }), /`nonce`/],
     [await authorize(page, "max"), /300 roles do not fit/],
+    [await authorize(page, "admin"), /belongs to a local user/],
   ];
   // Concurrently, because the broker delays each rejection.
   await Promise.all(rejected.map(async ([body, error]) => assert.match((await finish(body)).detail, error)));
@@ -195,16 +196,17 @@ test("only the response to this login is accepted, once, and logins are audited"
   });
 });
 
-test("a public client logs in, and its session expires", testOptions, async (t) => {
+test("a public client logs in as a local user, and its session expires", testOptions, async (t) => {
   const broker = await startSecuredBroker({
     "http.addr": new URL(publicUrl).host,
     "security.sso.client_id": "public",
     "security.sso.console_url": publicUrl,
     "security.sso.session_ttl_ms": "3s",
+    "security.sso.allow_local_users": "true",
   });
   const page = await openConsole(t, publicUrl);
-  const [callback] = await Promise.all([page.waitForResponse(/sso-callback/), logIn(page, "ann")]);
-  assert.equal((await callback.json()).user, "ann");
+  const [callback] = await Promise.all([page.waitForResponse(/sso-callback/), logIn(page, "admin")]);
+  assert.equal((await callback.json()).user, "admin");
   const cookie = (await page.context().cookies(publicUrl)).map(({ name, value }) => `${name}=${value}`).join("; ");
   assert.match(cookie, /altair_session=/);
   await waitUntil(async () => (await fetchSession(broker, { cookie })).user === null);

@@ -32,6 +32,7 @@ tests:
       - { series: 'altair_group_lag_seconds{cluster="shop", instance="a", group="billing", topic="orders"}', values: "60x30 600x120" }
       - { series: 'altair_group_lag_seconds{cluster="shop", instance="b", group="billing", topic="orders"}', values: "60x150" }
       - { series: 'altair_queue_oldest_seconds{cluster="shop", instance="a", group="packing"}', values: "60x30 7200x120" }
+      - { series: 'altair_queue_lost{cluster="shop", instance="a", group="packing"}', values: "5x30 6+1x120" }
       - { series: 'altair_queue_dead{cluster="shop", instance="a", group="packing"}', values: "5x30 6+1x120" }
       - { series: 'altair_push_circuits_open{cluster="shop", instance="a"}', values: "0x30 1x120" }
       - { series: 'altair_mirror_lag_seconds{cluster="shop", instance="a", mirror="eu", topic="orders"}', values: "1x30 600x120" }
@@ -221,6 +222,15 @@ tests:
           - exp_labels: { cluster: shop, group: packing, severity: warning }
             exp_annotations:
               summary: Queue packing has a record that is still unacknowledged after 2h 0m 0s
+              runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
+              explain: altair-cli explain queue packing
+      - { eval_time: 30m, alertname: AltairQueueLostRecords }
+      - eval_time: 2h
+        alertname: AltairQueueLostRecords
+        exp_alerts:
+          - exp_labels: { cluster: shop, group: packing, severity: critical }
+            exp_annotations:
+              summary: Records of queue packing were removed before a worker acknowledged them
               runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain queue packing
       - { eval_time: 30m, alertname: AltairDeadLetters }

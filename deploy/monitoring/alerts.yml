@@ -173,6 +173,13 @@ groups:
           summary: 'Queue {{ $labels.group }} has a record that is still unacknowledged after {{ $value | humanizeDuration }}'
           runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain queue {{ $labels.group }}
+      - alert: AltairQueueLostRecords
+        expr: sum by (cluster, group) (increase(altair_queue_lost[15m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Records of queue {{ $labels.group }} were removed before a worker acknowledged them
+          runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
+          explain: altair-cli explain queue {{ $labels.group }}
       - alert: AltairDeadLetters
         # A broker counts from when it became the partition's leader, so the value drops after a leader change.
         expr: sum by (cluster, group) (increase(altair_queue_dead[15m])) > 0

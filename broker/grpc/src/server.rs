@@ -111,7 +111,8 @@ fn build_services(
         .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(SchemasServer))
         .add_service(serve!(ScrubsServer))
-        .add_service(serve!(BackupServer))
+        // A snapshot has the offsets of all groups, which the limits of the metadata bound.
+        .add_service(BackupServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(MirrorReplicationServer))
         .add_service(serve!(TransactionsServer))
         .add_service(health)

@@ -24,6 +24,8 @@ use crate::source::{
 
 /// Long enough for a TLS handshake between continents.
 const CONNECT_TIMEOUT_MS: u32 = 3_000;
+/// One response has the committed offsets of all groups, each with the name of its topic.
+const MAX_RESPONSE_BYTES: u32 = 1 << 30;
 
 /// An Altair cluster as the source of one mirror.
 pub(crate) struct AltairSource {
@@ -40,6 +42,7 @@ impl AltairSource {
         let mut client = ClientConfig {
             client_id: "altair-mirror".to_owned(),
             connect_timeout_ms: CONNECT_TIMEOUT_MS,
+            message_bytes_max: MAX_RESPONSE_BYTES,
             // The mirror retries by itself, and reports the error in the meantime.
             retry: RetryConfig { retries: 2, ..RetryConfig::default() },
             random_seed: Some(env.random.u64()),

@@ -26,6 +26,8 @@ pub(crate) async fn sync(context: &MirrorContext, cached: &mut UserExport) -> Re
     }
     if export.version != cached.version {
         *cached = export;
+    } else {
+        cached.upstream_cluster = export.upstream_cluster;
     }
     let copied = context.api.mirrors.copy_users(context.id, cached.clone(), local_deadline()).await;
     let skipped = copied.map_err(|error| prefix_error("users", error))?;
@@ -40,7 +42,7 @@ pub(crate) async fn sync(context: &MirrorContext, cached: &mut UserExport) -> Re
     Ok(warnings)
 }
 
-/// Requests an export from the source. Fails if the source copies its users from `local_cluster`.
+/// Requests an export from the source. Fails if the source copies its users from `local_cluster`, even indirectly.
 pub(crate) async fn read(
     source: &Client,
     local_cluster: &str,
@@ -50,10 +52,11 @@ pub(crate) async fn read(
     let call = security.export_users(pb::ExportUsersRequest { known_version }).map_err(ClientError::into_api);
     let pb::ExportUsersResponse { version, entries, origins, cluster_id, upstream_cluster } =
         call_source(call).await.map_err(|error| prefix_error("users", error))?;
-    if upstream_cluster == local_cluster {
+    let entries = entries.into_iter().map(|(path, text)| (path, SecretText(text))).collect();
+    let export = UserExport { version, entries, origins, cluster_id, upstream_cluster };
+    if export.upstream_clusters().any(|id| id == local_cluster) {
         let message = "cannot copy users: the source cluster copies its users from this cluster";
         return Err(ApiError::new(ErrorCode::MirrorSource, message).hint("copy users in only one direction"));
     }
-    let entries = entries.into_iter().map(|(path, text)| (path, SecretText(text))).collect();
-    Ok(UserExport { version, entries, origins, cluster_id, upstream_cluster })
+    Ok(export)
 }

@@ -1,6 +1,6 @@
 //! The `security.sso` configuration section: the console's registration at the identity provider.
 
-use settings::setting_types::{MillisSetting, StringSetting};
+use settings::setting_types::{BoolSetting, MillisSetting, StringSetting};
 use settings::{AllowedRange, SecretSettingType, SecretText, section};
 
 section! {
@@ -20,5 +20,8 @@ section! {
         pub discovery_url: String as StringSetting [AllowedRange::Any] = String::new();
         /// Lifetime of a session. Changes to a user at the provider take effect at the next login.
         pub session_ttl_ms: u64 as MillisSetting [AllowedRange::Between(1_000, 43_200_000)] = 3_600_000;
+        /// Whether a provider's user may log in as the Altair user with the same name, even `admin`. Enable it
+        /// only if users cannot choose their names at the provider.
+        pub allow_local_users: bool as BoolSetting [AllowedRange::Any] = false;
     }
 }

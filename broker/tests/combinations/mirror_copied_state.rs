@@ -306,3 +306,29 @@ async fn patterns_and_regular_expressions_skip_a_detached_topic() {
     assert_eq!(joined.subscription.topics.iter().map(String::as_str).collect::<Vec<_>>(), ["local.old"]);
     join(source.stop(), target.stop()).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_offsets_beyond_the_message_size_are_mirrored_and_backed_up() {
+    let (source, target) = two_clusters(&[]).await;
+    source.0[0].topic("t", 50).await;
+    let metadata = "m".repeat(engine::group::COMMIT_METADATA_BYTES_MAX);
+    let groups = 0..=wire::limits::MESSAGE_BYTES_MAX / (50 * metadata.len());
+    for group in groups.clone() {
+        let offset =
+            |partition| json!({ "topic": "t", "partition": partition, "offset": 0, "metadata": metadata });
+        source
+            .send(
+                &format!("POST groups/g{group}/offsets"),
+                json!({ "offsets": Vec::from_iter((0..50).map(offset)) }),
+            )
+            .await;
+    }
+    target.mirror(&source, &["t"]).await;
+    for group in groups {
+        poll_until(async || committed_offset(&target, &format!("g{group}"), "t"), Option::is_some).await;
+    }
+    target.stop().await;
+    let dir = tempfile::tempdir().unwrap();
+    crate::queues::cli::run_ok(&source.0[0], &format!("backup create b --to {}", dir.path().display())).await;
+    source.stop().await;
+}

@@ -15,6 +15,8 @@ mod mirror_operator;
 mod mirror_read_only;
 mod mirrored_copy;
 mod read_checks;
+mod recreated_topic;
+mod schedule_compaction;
 mod scripted_log;
 mod tiered_log;
 mod tiering_settings;

@@ -141,5 +141,12 @@ async fn apply_needs_confirmation_only_to_disable_tiering() {
     let output = run(broker, &format!("topic update t -c {}", changes.join(" -c ")), "").await;
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(changes.iter().all(|change| text.contains(&change.replace('=', " is now "))), "{text}");
+    assert_reports(
+        broker,
+        "topic update t -c remote_storage_enable=true",
+        true,
+        "remote_log_delete_on_disable is true",
+    )
+    .await;
     cluster.stop().await;
 }

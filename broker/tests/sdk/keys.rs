@@ -434,6 +434,11 @@ async fn misplaced_keys_are_reported_until_tombstones_delete_them() {
         write_everywhere(ProducerRecord::tombstone("t", key)).await;
     }
     poll_until(causes, |causes| !causes.contains("misplaced-keys")).await;
+    let delete = async || {
+        write_everywhere(ProducerRecord::tombstone("t", "c")).await;
+        causes().await
+    };
+    poll_until(delete, |causes| causes.contains("the tombstone deleted nothing")).await;
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 

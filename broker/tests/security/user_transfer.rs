@@ -149,12 +149,21 @@ async fn mirror_follows_credentials_through_failover_failback_and_switchover() {
     CliSession::with_token(&us_broker, &token).run("user whoami");
     CliSession::with_token(&us_broker, &eu_token).check("user whoami", 5, "invalid API token");
 
-    us.run("mirror failover eu --yes");
+    let (_asia_broker, asia, asia_token) = start_with_admin().await;
+    asia.run(&format!("{} t", create("us", &us, &us_token)));
+    wait_for_users(&asia, "admin app fired own").await;
+    eu.check(
+        &format!("{} other", create("asia", &asia, &asia_token)),
+        2,
+        "copies its users from this cluster",
+    );
+
+    us.check("mirror failover eu --yes", 0, "a transaction can be incomplete");
     us.run("mirror delete eu --yes");
     set_password(&us_broker, "app", "second").await;
     us.run("user delete fired --yes");
     eu.run("user create late --no-password");
-    eu.run(&format!("{} t --failback", create("us", &us, &us_token)));
+    eu.check(&format!("{} t --failback", create("us", &us, &us_token)), 0, "repeat such revocations");
     wait_for_users(&eu, "admin app late own").await;
     CliSession::with_password(&eu_broker, "app", "second").run("user whoami");
 
@@ -213,4 +222,6 @@ async fn level_12_rejects_unsupported_restores_mirrors_and_owners_before_any_cha
     std::fs::write(&file, "{owner: shop, topics: [{name: orders}]}").unwrap();
     old.check(&format!("apply -f {}", file.display()), 2, "resource owners are not available until");
     assert_eq!(old.run("topic list -q"), "");
+    old.run("topic create locks --partitions 1 --cleanup compact --config key_index=true");
+    old.check("produce locks --key k v --ttl 5m --if-absent", 2, "until every broker is upgraded");
 }

@@ -124,7 +124,14 @@ pub async fn restore(
         }
     }
     let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
-        let TopicRestorePoint { time_ms, warnings, run, .. } = topic.selected;
+        let TopicRestorePoint { time_ms, mut warnings, run, .. } = topic.selected;
+        if topic.target.source.config.get("key_index").is_some_and(|value| value == "true") {
+            warnings.push(format!(
+                "new records of topic {:?} reuse the offsets that were assigned after the backup: clients must \
+                 discard their ETags and fencing tokens",
+                topic.target.name
+            ));
+        }
         TopicRestoreResult {
             name: topic.target.name,
             source: topic.target.source,

@@ -7,7 +7,7 @@ prints() { { "${@:2}" 2>&1 || true; } | tee last.log | grep -E -- "$1"; }
 until_prints() { until prints "$@"; do sleep 0.3; done; }
 cli() { command altair-cli "$@"; }
 http() { curl -sS --write-out '\nstatus %{http_code}\n' "127.0.0.1:8080/$1"; }
-doctor() { altair doctor --config .altair-dev/broker-1/altair.yaml; }
+doctor() { altair doctor --config .altair-dev/broker-1/altair.yaml "$@"; }
 
 check_offsets_and_sizes() {
   until_prints '"local_start_offset":1000,"remote_end_offset":1000,"remote_bytes":[1-9]' http api/v1/topics/events
@@ -18,6 +18,9 @@ check_offsets_and_sizes() {
   prints '^altair_remote_uploaded_bytes_total [1-9]' http metrics
   prints 'the new retention deletes about' cli topic update events --retention-bytes 1KiB --dry-run
   prints 'No problems found' cli explain topic events
+  prints 'written, read and deleted' doctor --write-test
+  test -z "$(find remote -name 'doctor-*')"
+  prints 'the write test failed' doctor --write-test --set "remote_storage.url=file://$PWD/last.log"
   prints '^altair_remote_read_bytes_total 0' http metrics
 }
 

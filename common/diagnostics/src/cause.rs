@@ -103,7 +103,7 @@ causes! {
     BrokerDown: "broker-down", Threatens, "A broker is down, and other brokers have taken over its work.";
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
     MisplacedKeys: "misplaced-keys", Threatens, "A topic with a key index has keys in the wrong partition, where key lookups do not find them.";
-    WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong, so the broker suspends time-based retention.";
+    WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong or has jumped, so the broker suspends time-based retention.";
     DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
     TaskFailing: "task-failing", Threatens, "A background task, such as compaction, keeps failing.";
     UnderReplicated: "under-replicated", Threatens, "Replicas on running brokers are not in sync.";

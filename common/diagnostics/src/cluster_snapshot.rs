@@ -222,6 +222,8 @@ facts! {
         key_index_behind: bool,
         /// The number of indexed keys that have a value in this partition, but belong in another one.
         misplaced_keys: u64,
+        /// The offset of a recent tombstone that deleted nothing, because its key belongs in another partition.
+        misplaced_tombstone: Option<u64>,
     }
 
     /// A transaction that is open in a partition.

@@ -5,6 +5,8 @@
 //! remaining records to new segments, oldest first. Each new segment replaces its input segments as soon as
 //! it is durable. Empty filler batches cover the offsets of removed batches, so that offsets stay contiguous.
 //!
+//! [`CompactionRound::removing_offsets`] selects the records by offset instead, and the rules for keys do not apply.
+//!
 //! - **Invariant:** a record is removed only if a newer record with its key is below the same bound, or if it
 //!   is a tombstone that every replica has applied. The last record below the bound is always kept.
 //! - **Invariant:** the result depends only on the records and the bounds, not on segment boundaries or
@@ -66,6 +68,8 @@ pub struct CompactionRound {
     bounds: CompactionBounds,
     /// Offset ranges of aborted transactions by producer, in ascending order.
     aborted: BTreeMap<ProducerId, Vec<Range<u64>>>,
+    /// If set, the round removes the records in these ascending ranges, and ignores keys.
+    selected: Option<Vec<Range<u64>>>,
     segment_bytes: u64,
     /// Longest time that the records of merged segments may span; `None` without time retention.
     roll_interval_ms: Option<u64>,
@@ -120,6 +124,7 @@ impl PartitionLog {
         Ok(CompactionRound {
             bounds,
             aborted: by_producer,
+            selected: None,
             segment_bytes: self.config().segment_bytes,
             roll_interval_ms: self.roll_interval_ms(),
             inputs: segments,
@@ -138,6 +143,12 @@ impl PartitionLog {
 }
 
 impl CompactionRound {
+    /// Makes the round remove the records in these ascending ranges of offsets, instead of superseded records.
+    #[must_use]
+    pub fn removing_offsets(self, ranges: Vec<Range<u64>>) -> Self {
+        Self { selected: Some(ranges), ..self }
+    }
+
     /// Performs one bounded step of the round. Blocks on disk I/O.
     ///
     /// # Errors
@@ -191,7 +202,7 @@ impl CompactionRound {
                 }
             };
             let (header, batch) = found;
-            let mut batch_keys = Vec::new();
+            let (mut batch_keys, mut selected) = (Vec::new(), Vec::new());
             let mut ordinal = self.seen;
             if header.is_control() || is_aborted(&self.aborted, &header) {
                 // Commit markers are no longer needed. An abort marker is kept as long as a tombstone,
@@ -209,7 +220,9 @@ impl CompactionRound {
                 continue;
             }
             let parsed = keys(&batch, |record| {
-                if let Some(key) = record.key {
+                if let Some(ranges) = &self.selected {
+                    selected.extend(contains_offset(ranges, record.offset.0).then_some(ordinal));
+                } else if let Some(key) = record.key {
                     let is_expired = record.offset < self.bounds.tombstone_end
                         || mutant::is_active(Mutant::TombstoneEarly);
                     batch_keys.push((key.to_vec(), ordinal, record.is_tombstone && is_expired));
@@ -218,6 +231,7 @@ impl CompactionRound {
             });
             // A batch that cannot be decoded is kept unchanged.
             if parsed.is_ok() {
+                selected.into_iter().try_for_each(|ordinal| key_set.add_removed(ordinal))?;
                 batch_keys
                     .iter()
                     .try_for_each(|(key, ordinal, remove)| key_set.add(key, *ordinal, *remove))?;
@@ -325,10 +339,12 @@ fn can_merge(older: &Segment, newer: &Segment, roll_interval_ms: Option<u64>) ->
 fn is_aborted(aborted: &BTreeMap<ProducerId, Vec<Range<u64>>>, header: &BatchHeader) -> bool {
     let ranges =
         header.producer().filter(|_| header.is_transactional()).and_then(|stamp| aborted.get(&stamp.id));
-    ranges.is_some_and(|ranges| {
-        let index = ranges.partition_point(|range| range.end <= header.base_offset);
-        ranges.get(index).is_some_and(|range| range.contains(&header.base_offset))
-    })
+    ranges.is_some_and(|ranges| contains_offset(ranges, header.base_offset))
+}
+
+fn contains_offset(ascending: &[Range<u64>], offset: u64) -> bool {
+    let index = ascending.partition_point(|range| range.end <= offset);
+    ascending.get(index).is_some_and(|range| range.contains(&offset))
 }
 
 fn open_scan(segment: &Segment) -> Result<BatchScanner, LogError> {

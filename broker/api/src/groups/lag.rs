@@ -25,7 +25,7 @@ impl ConsumerGroupLayer {
         for group in groups {
             let mut total = Some(ConsumerLag::default());
             for (partition, result) in group.partitions.iter_mut().zip(&mut results) {
-                let position = result.map(|range| group_position(partition, &range));
+                let position = result.map(|range| group_position(image, partition, &range));
                 let lag = position.as_ref().ok().map(|position| position.lag);
                 total = total.zip(lag).map(|(total, lag)| total.merge(lag));
                 partition.position = Some(position);
@@ -44,10 +44,15 @@ fn lag_query(partition: &GroupPartitionDescription) -> OffsetRangeQuery {
     }
 }
 
-fn group_position(partition: &GroupPartitionDescription, range: &PartitionOffsetRange) -> GroupPartitionLag {
+fn group_position(
+    image: &MetadataImage,
+    partition: &GroupPartitionDescription,
+    range: &PartitionOffsetRange,
+) -> GroupPartitionLag {
     let (log_start, high_watermark) = (range.log_start, range.high_watermark);
     let committed = partition.committed.as_ref().map(|committed| committed.offset);
-    let next = committed.unwrap_or(if partition.is_new_partition { Offset(0) } else { log_start });
+    let new_in = image.topic(&partition.topic_partition.topic).filter(|_| partition.is_new_partition);
+    let next = committed.unwrap_or(new_in.map_or(log_start, |topic| topic.attributes.initial_offset));
     let lag = ConsumerLag::from_offsets(next.0, log_start.0, high_watermark.0, range.age_ms).with_loss(
         &partition.loss,
         next,

@@ -67,7 +67,9 @@ impl ConsumerGroupLayer {
                 }
                 let mut total = ConsumerLag::default();
                 for partition in led {
-                    let default_offset = || image.is_newer_than_group(id, partition.id).then_some(Offset(0));
+                    let default_offset = || {
+                        image.is_newer_than_group(id, partition.id).then_some(topic.attributes.initial_offset)
+                    };
                     let committed = entry.committed(partition.id).map(|committed| committed.offset);
                     let (start, end) = (partition.start, partition.end);
                     let next = committed.or_else(default_offset).unwrap_or(start);

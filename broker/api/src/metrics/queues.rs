@@ -22,6 +22,7 @@ pub(crate) struct QueueMetrics {
     pub(crate) oldest_age_seconds: Family<QueueLabel, FloatGauge>,
     pub(crate) dead_lettered: Family<QueueLabel, Gauge>,
     pub(crate) discarded: Family<QueueLabel, Counter>,
+    pub(crate) lost: Family<QueueLabel, Gauge>,
     pub(crate) members: Family<QueueLabel, Gauge>,
     pub(crate) scheduled: Gauge,
 }
@@ -54,6 +55,7 @@ impl QueueMetrics {
             "Records that this broker discarded because their queue has no dead-letter topic",
             self.discarded.clone(),
         );
+        registry.register("altair_queue_lost", "Unacknowledged records that were removed since this broker became the leader of their partitions", self.lost.clone());
         registry.register(
             "altair_queue_members",
             "Kafka share consumers of a queue, reported by the group coordinator",

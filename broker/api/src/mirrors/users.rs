@@ -15,7 +15,7 @@ use wire::error_code::ErrorCode;
 use super::MirrorLayer;
 use crate::access::auth::authorize::may_administer;
 use crate::access::auth::user_import_plan::{MARK_PREFIX, ProtectedAdmins, UserImportPlan, write};
-use crate::access::auth::user_transfer::{MAX_AUDITED_PATHS, UserExport};
+use crate::access::auth::user_transfer::{MAX_AUDITED_PATHS, UPSTREAM_PATH, UserExport};
 use crate::invalid;
 
 /// The security entry with the id of the last mirror that completed a pass. Only the first pass takes over the
@@ -40,6 +40,16 @@ impl MirrorLayer {
             else {
                 return Err(ApiError::new(ErrorCode::NotReady, "the mirror is not copying users"));
             };
+            let upstream = SecretText(export.upstream_clusters().collect::<Vec<_>>().join(" "));
+            if image.feature_level >= feature_level::USER_MIRROR_CYCLES
+                && let Some(change) = write(
+                    &image.security_entries,
+                    UPSTREAM_PATH,
+                    Some(&upstream).filter(|ids| !ids.0.is_empty()),
+                )
+            {
+                self.access.commit_security_changes(vec![change], deadline).await?;
+            }
             let first_pass =
                 write(&image.security_entries, LAST_MIRROR_PATH, Some(&SecretText(id.0.to_string())));
             let mut plan = self.plan_user_copy(&image, &export, first_pass.is_some());

@@ -1,10 +1,12 @@
 //! Writes one record by its key, optionally only if the key is in a given state.
 
+use engine::metadata::feature_level::KEY_EXPIRY;
 use engine::partition::KeyWrite;
 use engine::security::{QuotaMetric, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use crate::produce::{ProduceHandler, add_trace_headers, produce_span_facts};
 use crate::queues::runtime::delayed_record_delivery;
@@ -66,6 +68,14 @@ impl ProduceHandler {
         )
     }
 
+    fn check_key_expiry_supported(&self) -> Result<(), ApiError> {
+        let levels = self.access.deps().metadata.supported_levels();
+        let Some((broker, _)) = levels.iter().find(|(_, level)| **level < KEY_EXPIRY) else { return Ok(()) };
+        Err(ApiError::new(ErrorCode::NotSupported, "a key cannot have a TTL until every broker is upgraded")
+            .reason(format!("broker {broker} runs a version that returns expired keys"))
+            .hint("upgrade the remaining brokers"))
+    }
+
     async fn submit_key_write(
         &self,
         context: &RequestContext,
@@ -91,6 +101,9 @@ impl ProduceHandler {
         }
         if record.value.is_none() && !record.ttl.is_zero() {
             return Err(invalid("a delete by key cannot have a TTL", "set the TTL when you write the value"));
+        }
+        if !record.ttl.is_zero() && image.feature_level < KEY_EXPIRY {
+            self.check_key_expiry_supported()?;
         }
         let record = delayed_record_delivery::with_expiry(record, self.access.now_ms());
         let items =

@@ -39,6 +39,7 @@ impl QueueLayer {
                     leased,
                     report.dead_lettered,
                     report.discarded,
+                    report.partitions.values().map(|(status, _)| status.lost).sum::<u64>(),
                 ));
             }
         }
@@ -48,6 +49,7 @@ impl QueueLayer {
         metrics.oldest_age_seconds.clear();
         metrics.dead_lettered.clear();
         metrics.discarded.clear();
+        metrics.lost.clear();
         metrics.members.clear();
         if self.groups.coordinator() == Some(self.access.broker_id) {
             for (group, size) in self.registry.share_members().group_sizes().take(SERIES_MAX) {
@@ -57,7 +59,8 @@ impl QueueLayer {
                     .set(to_gauge(size as u64));
             }
         }
-        for (oldest_ms, group, backlog, leased, dead, discarded) in samples.into_iter().take(SERIES_MAX) {
+        for (oldest_ms, group, backlog, leased, dead, discarded, lost) in samples.into_iter().take(SERIES_MAX)
+        {
             let label = QueueLabel { group };
             #[expect(clippy::cast_precision_loss, reason = "52 bits of precision are enough for a metric")]
             let seconds = oldest_ms as f64 / 1_000.0;
@@ -67,6 +70,7 @@ impl QueueLayer {
             drop(metrics.members.get_or_create(&label));
             metrics.leased.get_or_create(&label).set(to_gauge(leased));
             metrics.dead_lettered.get_or_create(&label).set(to_gauge(dead));
+            metrics.lost.get_or_create(&label).set(to_gauge(lost));
             metrics.discarded.get_or_create(&label).inner().store(discarded, Ordering::Relaxed);
         }
     }

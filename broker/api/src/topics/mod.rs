@@ -602,6 +602,7 @@ impl TopicLayer {
                         .hint("create a topic with more partitions and copy the records to it")
                 })?;
                 if after.is_tiered() && !before.is_tiered() {
+                    warnings.extend(settings_stored_in_labels::tiering_warnings(&after));
                     self.prepare_remote_storage(request.dry_run, deadline).await?;
                 }
                 warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);

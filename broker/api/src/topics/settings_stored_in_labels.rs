@@ -12,7 +12,8 @@ use engine::metadata::topic::config::kafka_only_settings::{
 };
 use engine::metadata::topic::config::parse_setting;
 use engine::metadata::topic::setting_table::{
-    COMPACTION_LAG_MS, MAX_COMPACTION_LAG_MS, REMOTE_STORAGE_ENABLE, override_value,
+    COMPACTION_LAG_MS, MAX_COMPACTION_LAG_MS, REMOTE_LOG_COPY_DISABLE, REMOTE_LOG_DELETE_ON_DISABLE,
+    REMOTE_STORAGE_ENABLE, override_value,
 };
 use engine::metadata::topic::tiering::{self, TIERING_SETTINGS};
 use wire::api_error::ApiError;
@@ -100,6 +101,18 @@ fn extract_label_settings(
         warnings.append(&mut tiering_warnings);
     }
     Ok(warnings)
+}
+
+/// Warns about the settings that remain from switching tiered storage off, for a topic that is being tiered.
+pub(super) fn tiering_warnings(topic: &Topic) -> impl Iterator<Item = String> {
+    let effects = [
+        (REMOTE_LOG_DELETE_ON_DISABLE, "disabling tiered storage will delete the remote records"),
+        (REMOTE_LOG_COPY_DISABLE, "no segments are uploaded"),
+    ];
+    effects
+        .into_iter()
+        .filter(|(key, _)| tiering::label_value(&topic.attributes.labels, key).as_deref() == Some("true"))
+        .map(|(key, effect)| format!("{key} is true, so {effect}; set it to false unless you intend that"))
 }
 
 fn canonical_value(name: &str, text: &str) -> Result<String, ApiError> {

@@ -100,6 +100,8 @@ features! {
     SECOND_HEADER_BLOCK = 13, "encrypted files survive a bad sector in their header";
     /// Also, `min_insync_replicas` can exceed the replication factor, and the label limit excludes Kafka's settings.
     WIDER_TOPIC_SETTINGS = 13, "records of up to 11 MiB, and more of the values that Kafka accepts for topic settings";
+    /// Needs only the support of every broker. An older leader would return expired keys.
+    KEY_EXPIRY = 13, "keys that expire";
     RESOURCE_OWNERS = 13, "owners for the resources that are managed with resource files";
     GROUP_CONFIGS = 13, "group settings that outlive their group, and more settings for Kafka share groups";
     /// Older brokers would store [`crate::group::NO_OFFSET`] as a position.
@@ -133,6 +135,12 @@ features! {
     LOST_DATA_DETECTION = crate::raft::LOST_DATA_DETECTION_LEVEL, "a broker detects missing, truncated and outdated files before it votes";
     /// Replicas read each other's segments, and the data directory gets a file with the progress of the scrub.
     SCRUB = 14, "brokers verify their data, and repair single segments from other copies";
+    /// Older brokers would compact the schedule topic by key, and lose pending records.
+    SCHEDULE_COMPACTION = 14, "a long delay does not keep other delayed records on disk";
+    /// Topics get an initial offset, and metadata snapshots list the names that have had a key index.
+    INITIAL_OFFSETS = 14, "a recreated topic does not reuse the offsets of a topic with a key index";
+    /// Adds a security entry with the clusters from which a mirror's source copies its users.
+    USER_MIRROR_CYCLES = 14, "mirrors of users cannot form a cycle through other clusters";
     /// Adds [`Command::Fenced`] and [`crate::queue::AckChange::Copy`].
     MIRROR_FENCING = 14, "a delayed write of a mirror has no effect after a switchover or failover";
     /// Remote storage gets quarantine marks and process markers.

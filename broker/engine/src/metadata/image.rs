@@ -24,6 +24,7 @@ use super::storage::tagged_fields::{TaggedFields, two_addresses};
 use super::topic::attributes::TopicAttributes;
 use super::topic::cleanup_policy::CleanupPolicy;
 use super::topic::config::{RESTORING, TopicConfig};
+use super::topic::indexed_names::IndexedNames;
 use super::topic::setting_table::{CLEANUP_POLICY, KEY_INDEX, TIMESTAMP_TYPE, override_value};
 use super::topic::tiering::TieringPolicy;
 use crate::chunked_map::ChunkedMap;
@@ -422,6 +423,8 @@ pub struct MetadataImage {
     pub schemas: SchemaRegistry,
     /// Mirrors, and the roles of the topics that take part in one.
     pub mirrors: MirrorRegistry,
+    /// The names of former topics with a key index.
+    pub indexed_names: Arc<IndexedNames>,
     /// The owners of resources.
     pub claims: Arc<ChunkedMap<ClaimedResource, Claim>>,
     /// The cluster-wide state of tiered storage.

@@ -44,3 +44,6 @@ pub use topic_cycle_detection::{find_cycle, has_same_edges};
 
 /// Maximum number of queues in a cluster. Every broker keeps the settings of all of them in memory.
 pub const QUEUES_MAX: usize = 10_000;
+/// The internal queue that delivers the delayed records of the schedule topic.
+pub const SCHEDULE_QUEUE_ID: QueueId =
+    QueueId(uuid::Uuid::from_u128(0x7363_6865_6475_6c65_0000_0000_0000_0001));

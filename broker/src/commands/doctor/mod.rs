@@ -2,7 +2,7 @@
 //!
 //! It can run with or without a running broker. It changes nothing, apart from a small temporary file that is
 //! unlinked before it is written, and it contacts only addresses named in the configuration. It runs
-//! `encryption.keys_command` if that is set.
+//! `encryption.keys_command` if that is set. `--write-test` adds a temporary object in remote storage.
 
 mod certificates;
 mod encryption_keys;
@@ -33,6 +33,9 @@ pub(crate) struct DoctorArgs {
     /// Output format.
     #[arg(long, short, value_enum, default_value_t = CommandOutputFormat::Table)]
     output: CommandOutputFormat,
+    /// Also write, read and delete one small object in remote storage, to test the permissions.
+    #[arg(long)]
+    write_test: bool,
 }
 
 /// Runs all checks and prints the report. The exit code is 10 if any check finds a problem.
@@ -41,7 +44,7 @@ pub(crate) struct DoctorArgs {
 /// Fails if the configuration is invalid.
 pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let loaded = args.config.load()?;
-    let findings = run_checks(&loaded);
+    let findings = run_checks(&loaded, args.write_test);
     let text = match args.output {
         CommandOutputFormat::Table => format_table(&findings),
         CommandOutputFormat::Json => format_json(&loaded, &findings),
@@ -53,7 +56,7 @@ pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(cli::exit_codes::UNHEALTHY) })
 }
 
-fn run_checks(loaded: &LoadedConfig) -> Vec<NamedFinding> {
+fn run_checks(loaded: &LoadedConfig, write_test: bool) -> Vec<NamedFinding> {
     let config = &loaded.config;
     let file = match &loaded.file {
         Some(file) => format!("{} is valid", file.display()),
@@ -75,7 +78,7 @@ fn run_checks(loaded: &LoadedConfig) -> Vec<NamedFinding> {
     findings.extend(certificates::check(&config.tls).into_iter().map(|finding| ("certificates", finding)));
     findings.extend(network::check(config, running.as_ref()));
     findings.extend(
-        remote_storage::check(config, running.is_some())
+        remote_storage::check(config, running.is_some(), write_test)
             .into_iter()
             .map(|finding| ("remote storage", finding)),
     );

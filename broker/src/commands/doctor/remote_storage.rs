@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use broker::config::{BrokerConfig, open_remote_store};
 use broker::tls_cert_reloading;
+use bytes::Bytes;
 use disk::OsDisk;
+use engine::runtime::Clock;
 use raft_store::NodeIdentity;
 
 use super::finding::{Finding, ok, warning};
@@ -14,7 +16,7 @@ use crate::commands::health_probe;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Contacts remote storage only if `remote_storage.url` is set.
-pub(super) fn check(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
+pub(super) fn check(config: &BrokerConfig, is_running: bool, write_test: bool) -> Vec<Finding> {
     // The check of the ports reports a runtime that cannot be created.
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
         return Vec::new();
@@ -22,6 +24,9 @@ pub(super) fn check(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !config.remote_storage.url.is_empty() {
         findings.push(runtime.block_on(check_store(config)));
+    }
+    if write_test {
+        findings.push(runtime.block_on(check_writes(config)));
     }
     if is_running {
         findings.extend(runtime.block_on(reported_problem(config)));
@@ -45,6 +50,29 @@ async fn check_store(config: &BrokerConfig) -> Finding {
         ),
         (Ok(_), _) => ok(format!("{url} is reachable")),
     }
+}
+
+async fn check_writes(config: &BrokerConfig) -> Finding {
+    if config.remote_storage.read_only {
+        return warning("the write test was skipped, because remote_storage.read_only is set", "");
+    }
+    let name = format!("doctor-{}-{}", Clock::system().now_ms(), std::process::id());
+    let result = tokio::time::timeout(REQUEST_TIMEOUT, write_and_delete(config, &name)).await;
+    match result.unwrap_or_else(|_| Err("the request timed out".to_owned())) {
+        Ok(()) => ok("a test object was written, read and deleted"),
+        Err(reason) => warning(
+            format!("the write test failed: {reason}"),
+            format!("allow the broker to put, get and delete objects, and delete {name} if it exists"),
+        ),
+    }
+}
+
+async fn write_and_delete(config: &BrokerConfig, name: &str) -> Result<(), String> {
+    let store = open_remote_store(&config.remote_storage).map_err(|error| error.message)?;
+    let store = store.ok_or("remote_storage.url is not set")?;
+    store.put(name.to_owned(), Bytes::from_static(b"test")).await.map_err(|error| error.to_string())?;
+    let read = store.get(name.to_owned()).await;
+    read.and(store.remove(name.to_owned()).await).map_err(|error| error.to_string())
 }
 
 async fn list_clusters(config: &BrokerConfig) -> Result<Vec<String>, String> {

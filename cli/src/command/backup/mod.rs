@@ -56,7 +56,9 @@ pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Res
 }
 
 fn connect(context: &CommandContext) -> Result<ClusterClients, CommandFailure> {
-    Ok(ClusterClients::connect(context.config()?, context.timeout())?)
+    // One response has the committed offsets of all groups.
+    let config = client::ClientConfig { message_bytes_max: 1 << 30, ..context.config()? };
+    Ok(ClusterClients::connect(config, context.timeout())?)
 }
 
 /// Opens the store at `location`, with encryption if there are keys. An empty variable is an error, so that a

@@ -26,6 +26,10 @@ use crate::value_syntax::pluralize;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const AFTER_PROMOTION: &str = "the topics are writable; point the clients at this cluster and restart the \
     clients";
+const FAILOVER_WARNING: &str = "if records were not copied, a transaction can be incomplete, and new records \
+    reuse their offsets: clients must discard the ETags and fencing tokens of the source cluster";
+const USER_FAILBACK_WARNING: &str = "a failback with --users undoes the changes to this cluster's users, API \
+    tokens and ACLs that were not copied before a failover: repeat such revocations in the source cluster";
 
 pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Result<(), CommandFailure> {
     let is_unseal = matches!(command, MirrorCommand::Unseal { .. });
@@ -125,6 +129,9 @@ async fn create(
     // The request is logged before the credentials are added.
     let request = context.log_request("Mirrors/CreateMirror", request);
     let request = pb::CreateMirrorRequest { security: security.read()?, ..request };
+    if failback && users {
+        stderr_messages::warn(&[USER_FAILBACK_WARNING.to_owned()]);
+    }
     // Scripts get no question. The response has the same warnings.
     if failback && !yes && std::io::stdin().is_terminal() {
         let renames = match admin.preview_mirror(request.clone()).await {
@@ -286,6 +293,7 @@ async fn failover(
     let mirror = describe(context, admin, &name).await?;
     mirror.topics.iter().for_each(|topic| stderr_messages::note(&failover_loss(topic)));
     stderr_messages::warn(&mirror.warnings);
+    stderr_messages::warn(&[FAILOVER_WARNING.to_owned()]);
     let question =
         format!("fail over mirror {name}: make its topics writable without the records that were not copied");
     confirm(&question, yes, "if the source cluster is reachable, use `altair-cli mirror switchover`")?;

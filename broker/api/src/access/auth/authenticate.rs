@@ -308,7 +308,9 @@ impl AccessLayer {
                 let issuer = &self.deps().config.oidc.issuer;
                 let user =
                     security.signing_key.as_ref().and_then(|key| sso_session::verify(key, issuer, token));
-                user.ok_or_else(|| login_failed("invalid bearer token"))?
+                let user = user.ok_or_else(|| login_failed("invalid bearer token"))?;
+                self.check_sso_user_name(&user.name)?;
+                user
             }
             None => {
                 let session =

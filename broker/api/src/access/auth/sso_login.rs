@@ -101,6 +101,18 @@ impl AccessLayer {
         }
     }
 
+    /// Rejects the name of a stored user. Every use of a session is checked, because that user can be newer.
+    pub(super) fn check_sso_user_name(&self, name: &str) -> Result<(), ApiError> {
+        let is_allowed = self.auth_state.sso.get().is_some_and(|provider| provider.allows_local_users());
+        if is_allowed || !self.security().users.contains_key(name) {
+            return Ok(());
+        }
+        Err(login_failed(&format!(
+            "single sign-on cannot use the name {name:?}, which belongs to a local user"
+        ))
+        .hint("log in with that user's password, or set security.sso.allow_local_users"))
+    }
+
     fn require_sso(&self) -> Result<(Arc<dyn SsoProvider>, SessionSigningKey), ApiError> {
         let provider = self.auth_state.sso.get().cloned().ok_or_else(|| {
             ApiError::new(ErrorCode::InvalidRequest, "single sign-on is not configured")

@@ -10,6 +10,9 @@ pub trait SsoProvider: Send + Sync {
     /// The console's registered URL, to which the provider redirects browsers.
     fn console_url(&self) -> &str;
 
+    /// Whether a session may have the name of a user that the cluster stores, and so act as that user.
+    fn allows_local_users(&self) -> bool;
+
     /// Lifetime of a console session.
     fn session_ttl_ms(&self) -> i64;
 

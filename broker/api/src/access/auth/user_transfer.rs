@@ -23,6 +23,9 @@ use crate::{Operation, RequestContext};
 const BATCH_BYTES: usize = 256 << 10;
 /// Maximum number of paths in the audit entry of an import.
 pub(crate) const MAX_AUDITED_PATHS: usize = 500;
+/// The security entry with the ids of the clusters from which the source of this cluster's users copies its own,
+/// separated by spaces. An export has it in `origins`.
+pub(crate) const UPSTREAM_PATH: &str = "upstream-clusters";
 
 /// The users, API keys, ACLs and quotas of a cluster.
 #[derive(Debug, Clone, Default)]
@@ -37,6 +40,14 @@ pub struct UserExport {
     pub cluster_id: String,
     /// The id of the cluster whose users the exporting cluster mirrors, or empty.
     pub upstream_cluster: String,
+}
+
+impl UserExport {
+    /// The ids of the clusters whose users the exporting cluster mirrors, directly or through other clusters.
+    pub fn upstream_clusters(&self) -> impl Iterator<Item = &str> {
+        let lists = std::iter::once(&self.upstream_cluster).chain(self.origins.get(UPSTREAM_PATH));
+        lists.flat_map(|ids| ids.split_whitespace())
+    }
 }
 
 /// A request to restore exported entries.
@@ -90,6 +101,8 @@ impl AccessLayer {
         for (path, text) in image.security_entries.iter() {
             if let Some(path) = path.strip_prefix(MARK_PREFIX) {
                 origins.insert(path.to_owned(), text.0.clone());
+            } else if path == UPSTREAM_PATH && image.mirrors.user_owner().is_some() {
+                origins.insert(path.clone(), text.0.clone());
             } else if is_portable(path, Some(text)) {
                 entries.insert(path.clone(), text.clone());
             }

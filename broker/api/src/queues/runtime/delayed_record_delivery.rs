@@ -8,6 +8,7 @@
 pub(crate) use crate::invalid;
 pub(crate) use crate::records::produce_types::DELIVER_AT_HEADER;
 pub(crate) use crate::records::produce_types::EXPIRES_AT_HEADER;
+pub(crate) use engine::queue::SCHEDULE_QUEUE_ID;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +19,12 @@ use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::config::{BASELINE_BATCH_BYTES_MAX, TopicConfig};
-use engine::queue::{Backoff, QueueDefinition, QueueId, QueueSettings};
+use engine::queue::{Backoff, QueueDefinition, QueueSettings};
 use engine::runtime::{TaskScope, TaskSubject};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
-use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, PartitionIndex, TopicId, TopicPartition};
@@ -50,11 +50,8 @@ const TARGET_PARTITION_HEADER: &str = "altair-schedule-partition";
 pub(crate) const SCHEDULE_TOPIC: &str = topic_name::SCHEDULE;
 /// Partition count of the schedule topic: enough to spread the work over the brokers of a large cluster.
 pub(crate) const SCHEDULE_PARTITIONS: u32 = wire::limits::SCHEDULE_PARTITIONS;
-/// Segment size of the schedule topic. It is small because only leading segments whose records are all
-/// acknowledged can be deleted.
+/// Segment size of the schedule topic. It is small because a segment is deleted or rewritten as a whole.
 const SEGMENT_BYTES: u64 = 64 << 20;
-pub(crate) const SCHEDULE_QUEUE_ID: QueueId =
-    QueueId(Uuid::from_u128(0x7363_6865_6475_6c65_0000_0000_0000_0001));
 
 /// Maximum number of due records that one broker writes to their topics concurrently.
 const MAX_CONCURRENT_WRITES: usize = 256;

@@ -223,12 +223,12 @@ impl MetadataState {
         match command {
             Command::CreateTopic(topic) => {
                 self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
-                    state.create_topic(topic, TopicAttributes::default())
+                    state.create_writable_topic(topic, TopicAttributes::default())
                 })
             }
             Command::CreateTopicWithAttributes { topic, tagged_fields } => {
                 self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
-                    state.create_topic(topic, TopicAttributes::from_fields(tagged_fields.clone()))
+                    state.create_writable_topic(topic, TopicAttributes::from_fields(tagged_fields.clone()))
                 })
             }
             Command::DeleteTopic { id, time_ms } => {

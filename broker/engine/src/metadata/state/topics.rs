@@ -23,7 +23,7 @@ use crate::metadata::replica_limit::ReplicaCountsByBroker;
 use crate::metadata::topic::attributes::TopicAttributes;
 use crate::metadata::topic::auto_partitions::AutoPartitionPolicy;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
-use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig, kafka_only_settings};
+use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, RESTORING, TopicConfig, kafka_only_settings};
 use crate::metadata::topic::setting_table::{AUTO_PARTITIONS_MAX, KEY_INDEX};
 
 /// Maximum number of partitions in a topic.
@@ -35,6 +35,25 @@ pub const NAME_BYTES_MAX: usize = 249;
 const MAX_PURGED_TOMBSTONES: usize = 100_000;
 
 impl MetadataState {
+    /// Creates a topic that is not a mirror's copy. Copies and restored topics have the offsets of their source.
+    pub(super) fn create_writable_topic(
+        &mut self,
+        topic: &CreateTopic,
+        mut attributes: TopicAttributes,
+    ) -> Result<CommandReply, MetadataCommandError> {
+        if !topic.overridden.contains(RESTORING) {
+            attributes.initial_offset = self.image.indexed_names.initial_offset(&topic.name, topic.time_ms);
+        }
+        self.create_topic(topic, attributes)
+    }
+
+    /// Keeps later topics with the same name from reusing the offsets of `topic`, if it has a key index.
+    fn reserve_offsets(&mut self, topic: &Topic) {
+        if topic.has_key_index() && self.image.feature_level >= feature_level::INITIAL_OFFSETS {
+            Arc::make_mut(&mut self.image.indexed_names).insert(&topic.name, topic.attributes.initial_offset);
+        }
+    }
+
     pub(super) fn create_topic(
         &mut self,
         topic: &CreateTopic,
@@ -125,6 +144,7 @@ impl MetadataState {
                 reduces_retention: false,
             });
         }
+        self.reserve_offsets(&topic.clone());
         let topic = self.topic_mut(id)?;
         if allows_backdating && topic.deleted_ms.is_some_and(|deleted| time_ms < deleted) {
             topic.deleted_ms = Some(time_ms);
@@ -232,6 +252,9 @@ impl MetadataState {
         if config != before.config || overridden != before.overridden {
             let topic = self.topic_mut(change.id)?;
             (topic.config, topic.overridden) = (config, overridden);
+            if !topic.has_key_index() {
+                self.reserve_offsets(&before);
+            }
         }
         if attributes != *before.attributes {
             self.topic_mut(change.id)?.attributes = Arc::new(attributes);

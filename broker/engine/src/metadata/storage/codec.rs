@@ -54,6 +54,8 @@ pub(crate) const CLAIMS: u8 = 21;
 pub(crate) const REMOTE_STORAGE: u8 = 22;
 /// Envelope kind of the snapshot section with the terms of the applied entries.
 pub(crate) const TERM_HISTORY: u8 = 23;
+/// The snapshot part with the names of former topics with a key index.
+pub(crate) const INDEXED_NAMES: u8 = 24;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -137,6 +137,9 @@ impl AppliedMetadataState {
         if image.remote_storage != Arc::default() {
             codec::append(codec::REMOTE_STORAGE, &*image.remote_storage, &mut bytes)?;
         }
+        if image.indexed_names != Arc::default() {
+            codec::append(codec::INDEXED_NAMES, &*image.indexed_names, &mut bytes)?;
+        }
         if self.terms != TermHistory::default() {
             codec::append(codec::TERM_HISTORY, &self.terms, &mut bytes)?;
         }
@@ -277,6 +280,7 @@ impl SnapshotDecoder {
                     .extend(claims.into_iter().map(|claim| (claim.resource.clone(), claim)));
             }
             codec::REMOTE_STORAGE => image.remote_storage = Arc::new(part.decode()?),
+            codec::INDEXED_NAMES => image.indexed_names = Arc::new(part.decode()?),
             codec::TERM_HISTORY => self.terms = part.decode()?,
             codec::MIXED_GROUP => self.consumer_groups.decode_mixed_part(part)?,
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,

@@ -1,9 +1,10 @@
-//! Topic attributes besides the settings: labels, deletion protection and the tiering epoch.
+//! Topic attributes besides the settings: labels, deletion protection, the tiering epoch and the initial offset.
 
 use std::collections::BTreeMap;
 
 use raft_store::envelope_codec::CodecError;
 use serde::{Deserialize, Serialize};
+use wire::ids::Offset;
 
 use crate::metadata::storage::tagged_fields::TaggedFields;
 
@@ -13,6 +14,8 @@ const LABELS_TAG: u32 = 1;
 const PROTECTED_TAG: u32 = 2;
 /// Tag of the topic field with the tiering epoch, a `u32`. If it is absent, the topic was never tiered.
 const TIERING_EPOCH_TAG: u32 = 3;
+/// Tag of the topic field with the initial offset, a `u64`. If it is absent, the offset is 0.
+const INITIAL_OFFSET_TAG: u32 = 4;
 
 /// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
 /// topic format was released.
@@ -24,6 +27,8 @@ pub struct TopicAttributes {
     pub protected: bool,
     /// How often tiered storage was switched on or off. The state machine maintains it.
     pub(crate) tiering_epoch: u32,
+    /// The offset at which every partition starts. The state machine sets it when it creates the topic.
+    pub initial_offset: Offset,
     /// Fields written by a later version, preserved unchanged.
     unknown_fields: TaggedFields,
 }
@@ -60,7 +65,8 @@ impl TopicAttributes {
         let labels = fields.take(LABELS_TAG).unwrap_or_default();
         let protected = fields.take(PROTECTED_TAG).unwrap_or_default();
         let tiering_epoch = fields.take(TIERING_EPOCH_TAG).unwrap_or_default();
-        Self { labels, protected, tiering_epoch, unknown_fields: fields }
+        let initial_offset = Offset(fields.take(INITIAL_OFFSET_TAG).unwrap_or_default());
+        Self { labels, protected, tiering_epoch, initial_offset, unknown_fields: fields }
     }
 
     /// Encodes the attributes as tagged fields. Attributes with default values are omitted.
@@ -75,6 +81,9 @@ impl TopicAttributes {
         if self.protected {
             fields = fields.with(PROTECTED_TAG, &true)?;
         }
+        if self.initial_offset > Offset(0) {
+            fields = fields.with(INITIAL_OFFSET_TAG, &self.initial_offset.0)?;
+        }
         if self.tiering_epoch > 0 {
             fields = fields.with(TIERING_EPOCH_TAG, &self.tiering_epoch)?;
         }
@@ -83,7 +92,7 @@ impl TopicAttributes {
 
     /// True if there is nothing to store.
     pub fn is_empty(&self) -> bool {
-        self.labels.is_empty() && !self.protected && self.tiering_epoch == 0 && self.unknown_fields.is_empty()
+        *self == Self::default()
     }
 
     /// Returns the attributes with `change` applied.

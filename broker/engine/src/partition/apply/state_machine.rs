@@ -33,6 +33,7 @@ use crate::partition::storage::disk_guard::ExhaustedResource;
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::partition::transaction::state::{TransactionChange, decode_transaction_changes};
+use crate::queue::SCHEDULE_QUEUE_ID;
 use crate::queue::{AckChange, decode_changes};
 use crate::raft::{SnapshotMeta, TypeConfig, TypeErasedValue};
 use crate::runtime::{InternalBrokerEvent, format_error_chain};
@@ -308,6 +309,11 @@ fn apply_command(
         Command::Compact { time_ms, target, completed_by_all } => {
             let end = inner.log.next_offset();
             inner.compaction.apply_request(target, completed_by_all, end, time_ms);
+            if inner.ack_states.get(SCHEDULE_QUEUE_ID).is_some() {
+                // New acknowledgements need another round, even if the target is the same.
+                inner.compaction.completed = partition_log::CompactionBounds::default();
+                inner.compaction_stats.schedule_requests += 1;
+            }
             // All replicas have compacted away the aborted records below this offset.
             inner.transactions.prune_aborted(inner.compaction.completed_by_all);
             Ok(EntryApplyReply::default())

@@ -13,8 +13,18 @@ use crate::partition::replica::Replica;
 const READ_BYTES: usize = 1 << 20;
 /// A scan stops once it has found this many keys, which bounds its memory.
 const MAX_COUNTED_KEYS: usize = 100_000;
+/// How long a misplaced tombstone is reported after it was written.
+const TOMBSTONE_REPORT_MS: i64 = 3_600_000;
 
 impl Replica {
+    /// Returns the offset of a recent tombstone that deleted nothing because its key belongs in another partition.
+    #[must_use]
+    pub fn misplaced_tombstone(&self) -> Option<u64> {
+        let offset = self.core().indexed.borrow().as_ref()?.misplaced_tombstone?;
+        let written_ms = self.core().log.lock().log.append_time_at(offset)?.last_ms;
+        (self.core().now_ms().saturating_sub(written_ms) < TOMBSTONE_REPORT_MS).then_some(offset.0)
+    }
+
     /// Returns the number of misplaced keys among the indexed records.
     #[must_use]
     pub fn indexed_misplaced_keys(&self) -> u64 {

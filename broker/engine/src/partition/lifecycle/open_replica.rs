@@ -157,7 +157,8 @@ async fn open_intact_log(
             compaction_requested: shared.compaction_requested.clone(),
             probe: shared.env.probe.for_replica(group.0, id.0),
         };
-        Arc::new(shared.env.io.run(move || open_log(env, config, mark)).await?)
+        let initial_offset = local.topic.attributes.initial_offset;
+        Arc::new(shared.env.io.run(move || open_log(env, config, mark, initial_offset)).await?)
     };
     if let Some(reason) = log.corruption.reason() {
         return Err(ReplicaOpenError::Corrupt(reason));
@@ -336,6 +337,7 @@ fn open_log(
     env: ReplicaLogEnv,
     config: LogConfig,
     mark: Option<ReplicaFlushPosition>,
+    initial_offset: Offset,
 ) -> Result<ReplicaLog, ReplicaOpenError> {
     let (identity, disk) = (&env.identity, &env.disk);
     let failed = |error: LogError| to_open_error(&env.fatal, &error);
@@ -350,7 +352,7 @@ fn open_log(
         .transpose()?;
     let (manifest, cut) = restored.unzip();
     let state = manifest.as_ref().map(|manifest: &Arc<ReplicaStateManifest>| manifest.state.clone());
-    let (log, report) =
+    let (mut log, report) =
         PartitionLog::open(disk.clone(), &identity.dir, config, state, cut).map_err(failed)?;
     let end = manifest.as_ref().map_or(Offset(0), |manifest| manifest.state.next_offset);
     assert_eq!(
@@ -358,6 +360,8 @@ fn open_log(
         end,
         "log must open at the manifest's end offset; later entries are replayed from the WAL"
     );
+    // Has an effect only before the first entry is applied, so all replicas assign the same offsets.
+    log.set_initial_offset(initial_offset).map_err(failed)?;
     tracing::debug!(raft_group = %identity.group, ?report, "opened partition log");
     let inner = AppliedReplicaState {
         log,

@@ -13,6 +13,7 @@ use super::peer_messages::{CompactionStage, REPLICA_READ_SERVICE, ReplicaReadReq
 use super::progress_file;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::manager_context::PartitionManagerContext;
+use crate::queue::SCHEDULE_QUEUE_ID;
 use crate::raft::{Hello, PeerService};
 use crate::runtime::format_error_chain;
 
@@ -87,11 +88,13 @@ fn read_blocking(log: &ReplicaLog, request: &ReplicaReadRequest) -> Result<Repli
     };
     let (is_damaged, state) = (log.is_damaged(), log.lock());
     let reader = state.log.reader();
+    // In the schedule topic, replicas that have completed the same round can have removed different records.
+    let is_schedule = state.ack_states.get(SCHEDULE_QUEUE_ID).is_some();
     let mut response = ReplicaReadResponse {
         is_damaged,
         log_end: state.end().0,
         applied_index: state.applied.map_or(0, |applied| applied.index),
-        compacted: stage(state.compaction.completed),
+        compacted: stage(if is_schedule { CompactionBounds::default() } else { state.compaction.completed }),
         ..ReplicaReadResponse::default()
     };
     drop(state);

@@ -11,12 +11,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use partition_log::{CompactionBounds, CompactionStepOutcome, LogError};
+use partition_log::{CompactionBounds, CompactionRound, CompactionStepOutcome, LogError};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::Offset;
+use wire::topic_name::SCHEDULE;
 
 use super::compaction_state::{CompactionState, CompactionStats};
 use super::disk_guard::DiskSpaceState;
@@ -163,7 +164,7 @@ impl Replica {
         self.propose_compaction(target, completed_by_all).await
     }
 
-    async fn propose_compaction(
+    pub(super) async fn propose_compaction(
         &self,
         target: CompactionBounds,
         completed_by_all: Offset,
@@ -232,6 +233,33 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     }
 }
 
+/// A new round, with the state that it covers. See [`CompactionStats`] for the counts.
+struct StartedRound {
+    round: CompactionRound,
+    target: CompactionBounds,
+    acked_offsets: u64,
+    schedule_requests: u64,
+}
+
+fn start_round(replica: &Replica) -> Result<StartedRound, LogError> {
+    let mut inner = replica.core().log.lock();
+    let target = inner.compaction.target;
+    let aborted = inner.transactions.aborted().clone();
+    let aborted = aborted.values().map(|txn| (txn.producer, txn.first..txn.last));
+    let round = inner.log.start_compaction(target, aborted)?;
+    let acked = inner.acked_schedule_offsets(target.end);
+    Ok(StartedRound {
+        target,
+        acked_offsets: acked.iter().map(|range| range.end - range.start).sum(),
+        schedule_requests: inner.compaction_stats.schedule_requests,
+        round: if **replica.core().topic_name.load() == SCHEDULE {
+            round.removing_offsets(acked)
+        } else {
+            round
+        },
+    })
+}
+
 async fn run_round(
     shared: &PartitionManagerContext,
     replica: &Arc<Replica>,
@@ -241,13 +269,7 @@ async fn run_round(
     let log = &replica.core().log;
     let Ok(_rewrite) = log.rewrite.try_lock() else { return Ok(()) };
     let reader = log.reader();
-    let (target, mut round) = {
-        let mut inner = log.lock();
-        let target = inner.compaction.target;
-        let aborted = inner.transactions.aborted().clone();
-        let aborted = aborted.values().map(|txn| (txn.producer, txn.first..txn.last));
-        (target, inner.log.start_compaction(target, aborted)?)
-    };
+    let StartedRound { mut round, target, acked_offsets, schedule_requests } = start_round(replica)?;
     let started = Instant::now();
     loop {
         if shared.disk_guard.space_state() > DiskSpaceState::Ample {
@@ -280,12 +302,17 @@ async fn run_round(
             }
             Ok(CompactionStepOutcome::Done { removed, retained: left, freed }) => {
                 let mut inner = log.lock();
-                inner.compaction.completed = target;
+                if inner.compaction_stats.schedule_requests == schedule_requests {
+                    inner.compaction.completed = target;
+                }
                 let freed_bytes = inner.compaction_stats.freed_bytes + freed;
                 inner.compaction_stats = CompactionStats {
                     last_finished: Some(Instant::now()),
                     retained_records: left,
                     freed_bytes,
+                    retained_bytes: inner.log.bytes_between(Offset(0)..target.end),
+                    acked_offsets,
+                    ..inner.compaction_stats
                 };
                 // The leader waits until this progress is durable, so force a flush.
                 inner.request_flush();

@@ -4,7 +4,8 @@ use partition_log::CompactionBounds;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
-/// Compaction progress of a partition. The offsets never decrease.
+/// Compaction progress of a partition. The offsets never decrease, except that each request resets `completed` in
+/// the schedule topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CompactionState {
     /// The bounds up to which every replica must compact.
@@ -92,6 +93,12 @@ pub struct CompactionStats {
     pub retained_records: u64,
     /// Total bytes freed by all rounds.
     pub freed_bytes: u64,
+    /// Size of the log below the target after the last round.
+    pub(crate) retained_bytes: u64,
+    /// Number of acknowledged offsets of the schedule topic that the last round covered.
+    pub(crate) acked_offsets: u64,
+    /// Number of rounds that were requested for the schedule topic.
+    pub(crate) schedule_requests: u64,
 }
 
 #[cfg(test)]

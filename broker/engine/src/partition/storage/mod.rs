@@ -11,5 +11,6 @@ pub(crate) mod manifest;
 pub(crate) mod page_cache_limiter;
 pub(crate) mod remote_segments;
 pub(crate) mod retention;
+pub(crate) mod schedule_compaction;
 pub(crate) mod state_file;
 pub(crate) mod wait_for_disk_space;

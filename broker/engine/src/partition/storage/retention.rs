@@ -18,6 +18,7 @@ use wire::topic_name::{AUDIT, is_internal};
 
 use super::disk_guard::DiskSpaceState;
 use super::log_config::log_config;
+use super::schedule_compaction;
 use crate::metadata::mirror::TopicRole;
 use crate::partition::apply::command::Command;
 use crate::partition::manager_context::PartitionManagerContext;
@@ -97,6 +98,7 @@ pub(crate) async fn enforce_retention(replica: &Replica) {
     if let Some(log_start) = retention_log_start(core, now_ms) {
         advance_log_start(replica, log_start).await;
     }
+    schedule_compaction::request_if_due(replica).await;
 }
 
 async fn advance_local_start(replica: &Replica) {

@@ -275,6 +275,12 @@ impl ClusterTime {
         }
     }
 
+    /// Returns true once a time has been restored, adopted or taken from the local clock.
+    #[must_use]
+    pub fn has_trusted_time(&self) -> bool {
+        locked(&self.table).trusted.is_some()
+    }
+
     /// Completes when a time has been restored, adopted or taken from the local clock. For a single waiter.
     pub(crate) async fn first_trusted(&self) {
         let notify = locked(&self.table).first_trusted.clone();

@@ -215,6 +215,7 @@ impl Api {
             transaction: blocking_transaction(&image, replica, append_lead_ms),
             key_index_behind: has_key_index && replica.is_indexing(),
             misplaced_keys: replica.indexed_misplaced_keys(),
+            misplaced_tombstone: replica.misplaced_tombstone(),
             readers: replica.readers.all().iter().map(|entry| reader(entry, now)).collect(),
             ..Partition::default()
         }

@@ -3,6 +3,7 @@
 //! To add a condition, pass it to [`ComponentHealth::report`] in the check of its component.
 
 mod certificate_expiry;
+mod clock;
 mod component_status;
 mod history;
 mod last_minute_checks;
@@ -20,7 +21,7 @@ use disk::FreeSpaceReserve;
 use engine::config::StorageMode;
 use engine::metadata::image::{BrokerState, MetadataImage};
 use engine::partition::{DiskSpaceState, PartitionHealth};
-use engine::raft::{ClockUncertainty, PeerLiveness, format_skew};
+use engine::raft::PeerLiveness;
 use engine::runtime::{TaskSubject, memory_limit, memory_used};
 use futures::future::BoxFuture;
 use prometheus_client::encoding::text::encode;
@@ -191,7 +192,7 @@ impl Api {
             ("raft_groups", self.raft_groups_health()),
             ("metadata", self.metadata_health()),
             ("peers", self.peers_health()),
-            ("clock", self.clock_health()),
+            ("clock", clock::clock_health(&parts.groups.peers().time(), self.access.broker_id)),
             ("disk", disk_health(parts, &storage).report(self.failing_disk())),
             ("background_tasks", self.background_tasks_health()),
         ]);
@@ -512,47 +513,6 @@ impl Api {
                 quorum_problem
                     .map(|message| HealthCondition::unhealthy(Code::NoQuorum, message).with_scope(Peers)),
             )
-    }
-
-    fn clock_health(&self) -> ComponentHealth {
-        let time = self.access.deps().groups.peers().time();
-        // Pausing retention after a long downtime is not a fault, but report it so that an operator can see
-        // why disk space is not being freed.
-        let retention_delay_secs = match time.for_removal() {
-            Err(ClockUncertainty::UnconfirmedJump(remaining)) => remaining.as_secs(),
-            _ => 0,
-        };
-        let problems = self.clock_skew_problems();
-        let details =
-            json!({ "time": format_timestamp(time.now_ms()), "removal_waits_seconds": retention_delay_secs });
-        ComponentHealth::new(details).report(
-            problems
-                .into_iter()
-                .map(|message| HealthCondition::degraded(Code::WrongClock, message).with_scope(Cluster)),
-        )
-    }
-
-    /// Returns one message for each clock skew problem in the cluster.
-    fn clock_skew_problems(&self) -> Vec<String> {
-        let time = self.access.deps().groups.peers().time();
-        let mut skews = time.skewed_peers();
-        match time.for_removal() {
-            Err(ClockUncertainty::NoMajority) => {
-                let reason = "the brokers' clocks disagree and no majority agrees on the time: time-based \
-                         retention is suspended";
-                return vec![reason.to_owned()];
-            }
-            Err(ClockUncertainty::LocalSkew(skew_ms)) => drop(skews.insert(self.access.broker_id, skew_ms)),
-            Err(ClockUncertainty::UnconfirmedJump(_)) | Ok(_) => {}
-        }
-        let messages = skews.into_iter().map(|(broker, skew_ms)| {
-            let skew = format_skew(skew_ms);
-            format!(
-                "the clock of broker {broker} is {skew} the other brokers: time-based retention is \
-                 suspended on that broker"
-            )
-        });
-        messages.collect()
     }
 
     fn peers_health(&self) -> ComponentHealth {

@@ -313,6 +313,7 @@ fn topic_attributes_are_stored_separately_and_keep_unknown_tags() {
 mod claims;
 mod group_configs;
 mod groups;
+mod indexed_names;
 mod maximum_sizes;
 mod mirrors;
 mod remote_storage;
