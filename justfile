@@ -228,6 +228,12 @@ damage-matrix *ARGS:
     cargo build --release --locked --bin altair
     bash .ci/damage-matrix "${CARGO_TARGET_DIR:-target}/damage-matrix" "${CARGO_TARGET_DIR:-target}/release" {{ARGS}}
 
+# Run three brokers with 512 MiB each under churn, and require that their use of resources levels off.
+[group('full')]
+soak SECONDS="3600":
+    cargo build --release --locked --bin altair --bin altair-cli
+    bash .ci/soak "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/soak" "${CARGO_TARGET_DIR:-target}/release" {{SECONDS}}
+
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
 [group('full')]
 kafka-suites:
