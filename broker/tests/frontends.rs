@@ -102,6 +102,7 @@ async fn per_address_connection_limit_applies_across_frontends() {
     let (status, body) = parse_response(&broker.send_raw(http, get).await);
     assert_eq!(status, 429, "{body}");
     assert!(body.contains("limits.connections_per_address"), "{body}");
+    assert_eq!(broker.get("/health/live").await.0, 200, "the limit does not apply to health checks");
     let mut rejected = TcpStream::connect(grpc).await.unwrap();
     let mut received = Vec::new();
     let _ = tokio::time::timeout(TEST_TIMEOUT, rejected.read_to_end(&mut received))

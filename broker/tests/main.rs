@@ -23,6 +23,7 @@ mod log_gaps;
 mod queues;
 mod remote_reads;
 mod remote_storage;
+mod resource_usage;
 mod rest;
 mod retention_clock;
 mod sdk;

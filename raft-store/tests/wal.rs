@@ -485,3 +485,22 @@ async fn writers_wait_while_a_hung_disk_has_a_full_queue() {
     writer.step(WriterStepWaitMode::NonBlocking);
     assert!(wal.pending_write() > hung && waiting.now_or_never().is_some());
 }
+
+#[tokio::test]
+async fn corrupt_reads_are_forgotten_with_their_group() {
+    let disk = Arc::new(FaultyDisk::new(1));
+    let config = WalConfig { file_bytes: 4 << 20, tail_cache_bytes: 0, ..small_config() };
+    let (wal, _thread, _) = open_with_thread(disk.clone(), root(), config);
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
+    for index in 0..20 {
+        append(&mut log, vec![entry(1, index, &[7; 300_000])]).await.unwrap();
+    }
+    let options = disk::OpenOptions { write: true, ..Default::default() };
+    let file = disk::Disk::open(&*disk, &raft_store::data_dir_layout::wal_file(root(), 1), options).unwrap();
+    file.write_at(b"damage", 100_000).unwrap();
+    assert!(log.limited_get_log_entries(0, 1).await.is_err());
+    assert_eq!(wal.corrupt_reads().len(), 1);
+    wal.delete_group(1, 101).await.unwrap();
+    assert!(wal.corrupt_reads().is_empty());
+}

@@ -17,21 +17,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::runtime::{
-    AcceptLoop, AcceptedConnection, BoxStream, BrokerTlsContext, Listener, Net, TaskScope,
+    AcceptLoop, AcceptedConnection, BoxStream, BrokerTlsContext, FileDescriptorBudget, Listener, Net,
+    TaskScope,
 };
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use wire::api_error::ApiError;
 
 use crate::Api;
 use crate::access::connection_limits::{ConnectionLimiter, ConnectionPermit};
 
-/// Maximum number of rejection responses in progress per frontend. Further clients are disconnected without a
-/// response, so that rejecting stays cheap.
-const MAX_CONCURRENT_REJECTIONS: usize = 64;
-/// Time that a rejected client has to send its request and read the response.
+/// Time that a rejected client has for each of the handshake, its request and reading the response.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error returned when a frontend fails to start.
@@ -52,6 +51,11 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     /// closed immediately.
     fn rejection_response(&self, _error: &ApiError) -> Bytes {
         Bytes::new()
+    }
+
+    /// The response to a rejected client whose first bytes are a health check, which the limits must not fail.
+    fn health_check_response<'a>(&'a self, _request: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
+        std::future::ready(None).boxed()
     }
 }
 
@@ -244,7 +248,8 @@ impl RunningFrontend {
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let accept_loop = AcceptLoop::new(listener, name, tasks.token(), connections.error_counter());
-        let rejection_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REJECTIONS));
+        let rejection_permits =
+            Arc::new(Semaphore::new(FileDescriptorBudget::current().rejected_connections()));
         let acceptor =
             ClientAcceptor { name, handler, tls, connections, tasks: tasks.clone(), rejection_permits };
         tasks.spawn("accept", 0, acceptor.run(accept_loop));
@@ -277,6 +282,7 @@ struct ClientAcceptor {
     tls: Option<Arc<BrokerTlsContext>>,
     connections: ConnectionLimiter,
     tasks: TaskScope,
+    /// Further clients are disconnected without a response, so that rejecting stays cheap.
     rejection_permits: Arc<Semaphore>,
 }
 
@@ -315,7 +321,7 @@ impl ClientAcceptor {
             tokio::select! {
                 () = handler.serve(AdmittedClientConnection { stream, peer_addr, listener, admission, tasks, tls_info }) => {}
                 () = revoked.cancelled() => {
-                    tracing::debug!(listener, from = %peer_addr, "closed connection because its credentials expired or were revoked");
+                    tracing::debug!(listener, from = %peer_addr, "closed connection for its credentials or its file descriptor");
                 }
             }
         });
@@ -328,21 +334,36 @@ impl ClientAcceptor {
             return;
         }
         let Ok(permit) = self.rejection_permits.clone().try_acquire_owned() else { return };
+        let (handler, tls) = (self.handler.clone(), self.tls.clone());
         self.tasks.spawn("refusal", 0, async move {
             // Best effort: it does not matter whether the client receives the response.
-            let _ = tokio::time::timeout(REJECTION_TIMEOUT, respond_and_close(stream, response)).await;
+            let _ = respond_to_rejected(stream, tls, &*handler, response).await;
             drop(permit);
         });
     }
 }
 
-/// Waits for the client's first bytes, sends `response` and closes the connection.
-async fn respond_and_close(mut stream: BoxStream, response: Bytes) -> io::Result<()> {
-    let mut buffer = [0; 1024];
+/// Waits for the client's first bytes, and sends `rejection` unless they are a health check.
+async fn respond_to_rejected(
+    mut stream: BoxStream,
+    tls: Option<Arc<BrokerTlsContext>>,
+    handler: &dyn ConnectionHandler,
+    rejection: Bytes,
+) -> io::Result<()> {
+    if let Some(tls) = tls {
+        stream = timeout(REJECTION_TIMEOUT, tls.accept(stream, handler.alpn_protocol())).await??.stream;
+    }
+    let mut request = Vec::with_capacity(1024);
     // Most clients ignore a response that arrives before they have sent a request.
-    if stream.read(&mut buffer).await? == 0 {
+    if timeout(REJECTION_TIMEOUT, stream.read_buf(&mut request)).await?? == 0 {
         return Ok(());
     }
+    let response = handler.health_check_response(&request).await.unwrap_or(rejection);
+    timeout(REJECTION_TIMEOUT, respond_and_close(stream, response)).await?
+}
+
+async fn respond_and_close(mut stream: BoxStream, response: Bytes) -> io::Result<()> {
+    let mut buffer = [0; 1024];
     stream.write_all(&response).await?;
     stream.shutdown().await?;
     // Drain the socket: closing it with unread bytes resets the connection, and the client would lose the

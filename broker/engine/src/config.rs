@@ -173,8 +173,10 @@ section! {
         pub url: String as StringSetting [AllowedRange::Any] = String::new();
         /// URL of an S3-compatible server other than Amazon S3, such as `https://minio.example.com:9000`.
         pub endpoint: String as StringSetting [AllowedRange::Any] = String::new();
-        /// Memory for data that is downloaded from remote storage, including downloads in progress.
-        pub cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(16 * MIB, 1024 * GIB)] = 256 * MIB;
+        /// Memory for data that is downloaded from remote storage, including downloads in progress. With a
+        /// memory limit below 2 GiB, the default is an eighth of that limit.
+        pub cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(16 * MIB, 1024 * GIB)] =
+            (memory_limit().bytes / 8).clamp(16 * MIB, 256 * MIB);
         /// Rate limit for uploads, in bytes per second. Shared by all partitions that this broker leads.
         pub upload_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
         /// Never upload or delete objects. Set it while you move the objects to another URL, and in a cluster that
@@ -371,7 +373,7 @@ section! {
     /// Resource limits that prevent one client from starving the others.
     pub struct LimitsConfig = "limits" {
         /// Maximum number of open client connections, including those of Kafka clients. Capped at half of the
-        /// process's open file limit.
+        /// process's open file limit, and at the [file descriptors](limits.md#file-descriptors) that replicas leave.
         pub connections: u32 as U32Setting [AllowedRange::AtLeast(1)] = 10_000;
         /// Maximum number of open connections per client address. IPv6 addresses are grouped by their /64
         /// prefix, which usually belongs to one machine. `0` means unlimited. `none` means 90% of the total
@@ -391,7 +393,7 @@ section! {
         pub tail_cache_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 0;
         /// Maximum number of partition replicas on this broker. New topics and partitions that would exceed
         /// the limit are rejected. `none` allows one replica per 1.5 MiB of the broker's memory limit, up to
-        /// three quarters of its open file limit.
+        /// about two thirds of its open file limit.
         pub replicas: Option<u32> as OptionalNumber [AllowedRange::AtLeast(1)] = None;
     }
 }

@@ -4,9 +4,11 @@ use std::future::Future;
 use std::time::Duration;
 
 use api::{Api, RequestContext};
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
+use http_body_util::BodyExt as _;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -23,12 +25,35 @@ const JSON: &str = "application/json";
 /// Returns the health and metrics routes.
 pub(super) fn routes(api: &Api) -> Vec<Route> {
     vec![
-        Route::new(Method::GET, "/health", ROUTE_TIMEOUT, with_api(api, health)).allow_any_host(),
-        Route::new(Method::GET, "/health/live", ROUTE_TIMEOUT, with_api(api, liveness)).allow_any_host(),
-        Route::new(Method::GET, "/health/ready", ROUTE_TIMEOUT, with_api(api, readiness)).allow_any_host(),
-        Route::new(Method::GET, "/health/startup", ROUTE_TIMEOUT, with_api(api, startup)).allow_any_host(),
+        Route::new(Method::GET, "/health", ROUTE_TIMEOUT, with_api(api, |api, _| health(api)))
+            .allow_any_host(),
+        Route::new(Method::GET, "/health/live", ROUTE_TIMEOUT, with_api(api, |_, _| liveness()))
+            .allow_any_host(),
+        Route::new(Method::GET, "/health/ready", ROUTE_TIMEOUT, with_api(api, |api, _| readiness(api)))
+            .allow_any_host(),
+        Route::new(Method::GET, "/health/startup", ROUTE_TIMEOUT, with_api(api, |api, _| startup(api)))
+            .allow_any_host(),
         Route::new(Method::GET, "/metrics", ROUTE_TIMEOUT, with_api(api, metrics)),
     ]
+}
+
+/// Returns the encoded response if `request` begins with the request line of a health probe.
+pub(super) async fn raw_probe_response(api: Api, request: &[u8]) -> Option<Bytes> {
+    let response = match request.strip_prefix(b"GET ")?.split(|byte| b" ?".contains(byte)).next()? {
+        b"/health" => tokio::time::timeout(ROUTE_TIMEOUT, health(api)).await.ok()?,
+        b"/health/live" => liveness().await,
+        b"/health/ready" => readiness(api).await,
+        b"/health/startup" => startup(api).await,
+        _ => return None,
+    };
+    let status = response.status();
+    let body = response.into_body().collect().await.ok()?.to_bytes();
+    let head = format!(
+        "HTTP/1.1 {status}\r\ncontent-type: {JSON}\r\ncache-control: no-store\r\nconnection: close\r\n\
+         content-length: {}\r\n\r\n",
+        body.len()
+    );
+    Some([head.as_bytes(), &body].concat().into())
 }
 
 /// Turns a function that takes the `Api` into a route handler.
@@ -40,22 +65,22 @@ fn with_api<F: Future<Output = HttpResponse> + Send + 'static>(
     move |request| handler(api.clone(), request).boxed()
 }
 
-async fn health(api: Api, _: HttpRequest) -> HttpResponse {
+async fn health(api: Api) -> HttpResponse {
     let report = api.health().await;
     let status = if report.is_unhealthy() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     full_response(status, JSON, format!("{:#}\n", report.to_json()))
 }
 
 /// The liveness probe. It always succeeds, because restarting the process would not restore a lost quorum.
-async fn liveness(_: Api, _: HttpRequest) -> HttpResponse {
+async fn liveness() -> HttpResponse {
     full_response(StatusCode::OK, JSON, json!({ "status": "alive" }).to_string())
 }
 
-async fn readiness(api: Api, _: HttpRequest) -> HttpResponse {
+async fn readiness(api: Api) -> HttpResponse {
     probe_response(api.readiness(), "ready")
 }
 
-async fn startup(api: Api, _: HttpRequest) -> HttpResponse {
+async fn startup(api: Api) -> HttpResponse {
     probe_response(api.startup(), "started")
 }
 

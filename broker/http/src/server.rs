@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{AdmittedClientConnection, ConnectionHandler, UnboundFrontend};
+use api::{AdmittedClientConnection, Api, ConnectionHandler, UnboundFrontend};
 use bytes::Bytes;
 use engine::config::LimitsConfig;
 use futures::FutureExt as _;
@@ -51,28 +51,39 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
         let routes = routes.into_iter().flatten().collect();
         let (hosts, allow_cleartext_passwords) =
             (Some(AllowedHosts::new(&hosts, api)), api.access.allows_cleartext_passwords());
-        Ok(Arc::new(HttpServer(Arc::new(Router { routes, hosts, allow_cleartext_passwords }))))
+        Ok(Arc::new(HttpServer {
+            router: Arc::new(Router { routes, hosts, allow_cleartext_passwords }),
+            api: Some(api.clone()),
+        }))
     })
     .advertise(&config.advertise)
 }
 
 /// An HTTP server for a table of routes.
-pub struct HttpServer(Arc<Router>);
+pub struct HttpServer {
+    router: Arc<Router>,
+    /// Serves health checks above the connection limits.
+    api: Option<Api>,
+}
 
 impl HttpServer {
     /// Creates a server that serves `routes` and rejects all other requests.
     pub fn new(routes: Vec<Route>) -> Self {
-        Self(Arc::new(Router { routes, hosts: None, allow_cleartext_passwords: false }))
+        Self { router: Arc::new(Router { routes, hosts: None, allow_cleartext_passwords: false }), api: None }
     }
 }
 
 impl ConnectionHandler for HttpServer {
     fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()> {
-        serve_connection(self.0.clone(), client).boxed()
+        serve_connection(self.router.clone(), client).boxed()
     }
 
     fn rejection_response(&self, error: &ApiError) -> Bytes {
         problem_json::raw_error_response(error)
+    }
+
+    fn health_check_response<'a>(&'a self, request: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
+        async move { monitoring_routes::raw_probe_response(self.api.clone()?, request).await }.boxed()
     }
 }
 

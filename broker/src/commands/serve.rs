@@ -16,6 +16,7 @@ use disk::Disk;
 use disk::faulty::FaultyDisk;
 use engine::runtime::{
     BrokerEventReporter, Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver, disk_io,
+    memory_limit,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -39,6 +40,9 @@ const TARGET_FILE_LIMIT: u64 = 1 << 20;
 /// the OS, in milliseconds. With the default of one second, a loaded broker keeps releasing and reacquiring
 /// the same memory, which costs an eighth of its throughput.
 const PURGE_DELAY_ENV: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "10000");
+/// Below this memory limit, the allocator returns freed memory at once, although that costs CPU time. With a delay,
+/// it builds mostly empty pages from memory that is still resident, and the process slowly grows far beyond its data.
+const MIN_MEMORY_FOR_PURGE_DELAY: u64 = 1 << 30;
 
 /// Environment variable that makes the broker exit when its parent process does. Set by local supervisors
 /// (`altair dev`, `altair demo` and tests).
@@ -215,8 +219,10 @@ impl StopSignals {
 /// Sets the allocator's purge delay, unless the user has set one. The allocator reads its settings from the
 /// environment before `main`, so the process has to re-execute itself.
 fn set_allocator_purge_delay() {
-    if std::env::var_os(PURGE_DELAY_ENV.0).is_none() {
-        let error = reexec(Some(PURGE_DELAY_ENV));
+    let (name, delay) = PURGE_DELAY_ENV;
+    if std::env::var_os(name).is_none() {
+        let delay = if memory_limit().bytes < MIN_MEMORY_FOR_PURGE_DELAY { "0" } else { delay };
+        let error = reexec(Some((name, delay)));
         tracing::debug!(%error, "failed to set the allocator's purge delay; using its default");
     }
 }

@@ -1,4 +1,4 @@
-//! Deadlines after the clocks of all brokers were corrected backwards.
+//! Deadlines after the clocks of all brokers have jumped or were corrected backwards.
 
 use std::sync::Arc;
 
@@ -57,5 +57,37 @@ async fn locks_and_queue_ttls_follow_the_corrected_time() {
         })
         .await;
     }
+    cluster.stop().await;
+}
+
+/// A broker cannot tell a long outage from a wrong clock. A lock must not outlast the outage, and a wrong clock
+/// must not delete a key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_expire_but_are_not_deleted_while_the_time_is_uncertain() {
+    let disk = Arc::new(FaultyDisk::without_crashes());
+    let start =
+        async |clock| TestCluster(vec![start_with_clock(config(), disk.clone(), clock).await.unwrap()]);
+    let lookup = async |cluster: &TestCluster, key: &str| {
+        let path = format!("/api/v1/topics/locks/keys/{key}");
+        poll_until(async || rest::get(rest::http(&cluster.0[0]), &path).await.0, |status| *status < 500).await
+    };
+    let cluster = start(Clock::system()).await;
+    let settings = json!({ "cleanup_policy": "compact", "key_index": "true" });
+    cluster.send("POST topics", json!({ "name": "locks", "partitions": 1, "config": settings })).await;
+    for (key, ttl) in [("short", "1h"), ("long", "3h")] {
+        cluster
+            .send("POST messages", json!({ "topic": "locks", "key": key, "value": "w", "ttl": ttl }))
+            .await;
+    }
+    cluster.stop().await;
+
+    let cluster = start(Clock::simulated(|| Clock::system().now_ms() + 2 * HOUR_MS)).await;
+    let health = rest::get(rest::http(&cluster.0[0]), "/health").await.1;
+    assert!(health["components"]["clock"]["details"]["removal_waits_seconds"].as_u64() > Some(0));
+    assert_eq!((lookup(&cluster, "long").await, lookup(&cluster, "short").await), (200, 404));
+    cluster.stop().await;
+
+    let cluster = start(Clock::system()).await;
+    assert_eq!(lookup(&cluster, "short").await, 200);
     cluster.stop().await;
 }

@@ -107,3 +107,14 @@ async fn controller_that_resumes_after_a_failover_changes_nothing() {
     assert_eq!(committed_offset(&target, "billing", "jobs"), Some(2));
     join(source.stop(), target.stop()).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metadata_leader_without_a_quorum_stops_controlling_mirrors() {
+    let mut cluster = TestCluster::start(3).await;
+    let find = async || cluster.0.iter().position(|broker| broker.node.api().mirrors.is_controller());
+    let position = poll_until(find, Option::is_some).await.unwrap();
+    let leader = cluster.0.remove(position);
+    cluster.stop().await;
+    poll_until(async || leader.node.api().mirrors.is_controller(), |is_controller| !is_controller).await;
+    leader.stop().await;
+}

@@ -15,6 +15,8 @@ use crate::wal_event_observer::{GroupReplicaId, RecoveredEntry, WalEvent};
 
 /// Memory overhead per entry in bytes, in addition to its body. It counts against the tail cache limit.
 const SLOT_OVERHEAD_BYTES: u64 = 64;
+/// A queue of up to this many slots is never shrunk.
+const MIN_SLOTS: usize = 256;
 
 /// The location of a frame: the sequence number of its WAL file and its byte offset in that file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -178,6 +180,10 @@ impl WalGroupState {
             self.first_index += 1;
             self.evicted = self.evicted.saturating_sub(1);
         }
+        // A group must not keep the memory of its longest backlog.
+        if self.slots.capacity() > MIN_SLOTS.max(4 * self.slots.len()) {
+            self.slots.shrink_to(MIN_SLOTS.max(2 * self.slots.len()));
+        }
         if self.purged.is_none_or(|purged| purged.index < upto.index) {
             self.purged = Some(upto);
         }
@@ -322,5 +328,12 @@ mod tests {
         assert_eq!(state.lookup(1, 5, 0).len(), 1);
         assert_eq!(state.lookup(1, 5, 250).len(), 2);
         assert_eq!(state.lookup(7, 9, 250).len(), 0);
+    }
+
+    #[test]
+    fn purge_frees_the_slots_of_a_backlog() {
+        let mut state = state_with_entries(0..10_000);
+        state.purge(LogPosition { term: 1, index: 9_990 });
+        assert!(state.slots.capacity() <= MIN_SLOTS);
     }
 }

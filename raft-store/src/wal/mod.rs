@@ -255,6 +255,7 @@ impl Wal {
                 state.clear()
             };
             self.shared.release_cache_bytes(freed);
+            disk::locked(&self.shared.corrupt_reads).remove(&group);
             self.shared.submit(WalOp::Delete { group: removed })?
         };
         self.shared.wait_for_completion(receiver).await

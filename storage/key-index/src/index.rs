@@ -247,6 +247,20 @@ impl KeyIndex {
         size.unwrap_or_default()
     }
 
+    /// Estimates the memory of the write buffer and the caches. sled does not report its cache, so the estimate
+    /// assumes that it holds as many of the stored entries as fit.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        let bytes = self.read(|open| {
+            let stored: u64 = open.marker.tables.values().map(|table| table.entries).sum();
+            let in_maps = (open.buffer.len() + locked(&open.recent_reads).len()) as u64;
+            // The nodes of a map are about two thirds full.
+            Ok(in_maps * BUFFERED_CHANGE_BYTES * 3 / 2
+                + self.config.cache_bytes.min(stored.saturating_mul(ENTRY_LEN as u64)))
+        });
+        bytes.unwrap_or(0)
+    }
+
     /// True after an error. A failed index serves no lookups and must be discarded.
     #[must_use]
     pub fn has_failed(&self) -> bool {

@@ -97,6 +97,10 @@ impl SegmentIndex {
         self.entries.len()
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<IndexEntry>()
+    }
+
     /// Returns the largest timestamp of all recorded batches.
     pub(crate) fn max_timestamp(&self) -> i64 {
         self.max_timestamp

@@ -93,6 +93,7 @@ pub use producer_state::{
     MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable, RecentBatches,
     SequenceCheckResult,
 };
+pub use read_buffer::pooled_read_buffer_bytes;
 pub use reader::{
     LogReader, ReadOutcome, StoredRange, WRITEBACK_BYTES_MIN, find_record_by_time, max_timestamp_from,
 };

@@ -48,6 +48,12 @@ impl OpenSegmentCache {
         self.lock().by_key.len()
     }
 
+    /// Returns the memory of the open segments' indexes.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.lock().by_key.values().map(|(_, segment)| segment.index.memory_bytes()).sum()
+    }
+
     /// True if no segment is open.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -16,6 +16,12 @@ const MAX_FREE_BUFFERS: usize = 16;
 /// The pool that all logs of the process share.
 pub(crate) static READ_BUFFERS: ReadBufferPool = ReadBufferPool::new();
 
+/// Returns the memory of the unused buffers that the process keeps for later reads.
+#[must_use]
+pub fn pooled_read_buffer_bytes() -> usize {
+    locked(&READ_BUFFERS.free).len() * POOLED_BUFFER_BYTES
+}
+
 /// Keeps unused buffers for later reads.
 pub(crate) struct ReadBufferPool {
     /// The most recently used buffer is last, and is the most likely to be in the CPU cache.

@@ -253,6 +253,16 @@ impl LogReader {
         self.shared.view().segments.get(&base.0).cloned()
     }
 
+    /// Returns the memory of the local and remote segment lists, with the indexes of unsealed segments.
+    #[must_use]
+    pub fn segment_memory_bytes(&self) -> usize {
+        let view = self.shared.view();
+        let (local, remote): (Vec<_>, _) =
+            (view.segments.values().cloned().collect(), size_of_val(view.remote.segments()));
+        drop(view);
+        remote + local.iter().map(|segment| segment.memory_bytes()).sum::<usize>()
+    }
+
     /// Returns the base offset of the newest segment if its log file no longer exists. Appends to the open file
     /// would still succeed.
     #[must_use]

@@ -569,6 +569,13 @@ impl Segment {
         Ok(())
     }
 
+    /// Returns the memory of the segment, without an index that is in the cache of open segments.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let index =
+            if let SegmentKind::Growing { index, .. } = &self.lock().kind { index.memory_bytes() } else { 0 };
+        size_of::<Self>() + index
+    }
+
     fn lock(&self) -> MutexGuard<'_, SegmentState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.state)

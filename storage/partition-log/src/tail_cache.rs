@@ -11,6 +11,11 @@ use crate::offset_assigned_batch::OffsetAssignedBatch;
 /// Batches shorter than this are copied. A slice would keep alive the entire peer receive buffer, which is
 /// four times this size, and an idle partition keeps its batches for days.
 const COPY_THRESHOLD_BYTES: usize = 16 << 10;
+/// Memory of a cached batch in addition to its data: its slot, the queue's spare capacity and its reference count.
+/// This is more than the data of a batch with one short record.
+const BATCH_OVERHEAD_BYTES: usize = 128;
+/// A queue of up to this many slots is never shrunk.
+const MIN_SLOTS: usize = 64;
 
 /// A memory limit for the tail caches of many logs together. Clones share it.
 ///
@@ -107,8 +112,8 @@ impl TailCache {
         };
         let end = self.batches.back().map_or(batch.base, |last| last.next);
         assert_eq!(end, batch.base, "cached batches must be contiguous");
-        self.bytes += bytes.len();
-        self.budget.0.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        self.bytes += bytes.len() + BATCH_OVERHEAD_BYTES;
+        self.budget.0.bytes.fetch_add(bytes.len() + BATCH_OVERHEAD_BYTES, Ordering::Relaxed);
         self.batches.push_back(OffsetAssignedBatch { batch: bytes, ..batch });
         self.shrink();
     }
@@ -160,8 +165,11 @@ impl TailCache {
 
     fn evict_oldest(&mut self) {
         if let Some(first) = self.batches.pop_front() {
-            self.bytes -= first.len();
-            self.budget.0.bytes.fetch_sub(first.len(), Ordering::Relaxed);
+            self.bytes -= first.len() + BATCH_OVERHEAD_BYTES;
+            self.budget.0.bytes.fetch_sub(first.len() + BATCH_OVERHEAD_BYTES, Ordering::Relaxed);
+        }
+        if self.batches.capacity() > MIN_SLOTS.max(4 * self.batches.len()) {
+            self.batches.shrink_to(2 * self.batches.len());
         }
         assert!(self.bytes == 0 || !self.batches.is_empty(), "an empty cache must account for zero bytes");
     }
@@ -176,7 +184,7 @@ mod tests {
     /// Pushes five batches of two records and ten bytes, starting at offset 10, into a cache that holds
     /// three.
     fn example() -> TailCache {
-        let mut cache = TailCache::new(35, TailCacheBudget::default());
+        let mut cache = TailCache::new(35 + 3 * BATCH_OVERHEAD_BYTES, TailCacheBudget::default());
         for n in 0..5_u8 {
             let base = 10 + 2 * u64::from(n);
             let batch = Bytes::from(vec![n; 10]);
@@ -228,7 +236,7 @@ mod tests {
     /// are added, and then all are written again.
     #[test]
     fn many_logs_stay_within_the_shared_budget() {
-        const BUDGET_BYTES: usize = 10_000;
+        const BUDGET_BYTES: usize = 1_000 * (10 + BATCH_OVERHEAD_BYTES);
         let budget = TailCacheBudget::new(BUDGET_BYTES);
         let write = |cache: &mut TailCache| {
             let begin = cache.batches.back().map_or(0, |last| last.next);
@@ -240,7 +248,7 @@ mod tests {
         };
         let mut caches: Vec<TailCache> = Vec::new();
         for _ in 0..50 {
-            let mut cache = TailCache::new(4_000, budget.clone());
+            let mut cache = TailCache::new(BUDGET_BYTES / 5 * 2, budget.clone());
             write(&mut cache);
             caches.push(cache);
         }
@@ -257,5 +265,19 @@ mod tests {
         assert_eq!(cache.batches.front().map(|first| first.base), Some(16));
         cache.set_bytes_max(0);
         assert_eq!((cache.batches.len(), cache.bytes), (0, 0));
+    }
+
+    #[test]
+    fn slots_of_tiny_batches_count_against_the_limit_and_are_freed() {
+        let mut cache = TailCache::new(100_000, TailCacheBudget::default());
+        for base in 0..10_000 {
+            let batch = Bytes::from_static(&[0; 70]);
+            cache.push(OffsetAssignedBatch { base, next: base + 1, epoch: LeaderEpoch(1), batch });
+        }
+        assert!(
+            cache.batches.capacity() * size_of::<OffsetAssignedBatch>() + cache.batches.len() * 70 <= 100_000
+        );
+        cache.evict_below(10_000);
+        assert!(cache.batches.capacity() <= MIN_SLOTS);
     }
 }

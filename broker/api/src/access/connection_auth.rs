@@ -153,6 +153,13 @@ impl OpenConnectionRegistry {
             }
         }
     }
+
+    /// Closes all connections except the `count` oldest.
+    pub(crate) fn close_all_but_oldest(&self, count: usize) {
+        // Dropping the last reference to a connection locks the registry, so the lock is released first.
+        let newest: Vec<_> = lock(&self.open).values().skip(count).cloned().collect();
+        newest.iter().filter_map(Weak::upgrade).for_each(|connection| connection.revoked.cancel());
+    }
 }
 
 impl ConnectionAuth {
@@ -172,7 +179,8 @@ impl ConnectionAuth {
         client
     }
 
-    /// A token that is cancelled when the connection must close because its credentials are no longer valid.
+    /// A token that is cancelled when the connection must close, because its credentials are no longer valid or
+    /// a replica needs its file descriptor.
     #[must_use]
     pub fn revocation_token(&self) -> CancellationToken {
         self.revoked.clone()

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine::config::{LimitsConfig, SecurityConfig};
-use engine::runtime::{memory_limit, open_files_max};
+use engine::partition::PartitionManager;
+use engine::runtime::memory_limit;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -21,9 +22,14 @@ const RETRY_AFTER_MS: u32 = 100;
 const MAX_TOTAL_IN_FLIGHT_BYTES: usize = 512 << 20;
 
 /// Enforces the connection limits. Shared by all frontends and cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct ConnectionLimiter {
     permits: Arc<Semaphore>,
+    /// `limits.connections`. The budget of file descriptors can be lower.
+    max_connections: usize,
+    /// `limits.connections_per_address`.
+    max_per_address: Option<usize>,
+    partitions: Option<PartitionManager>,
     addresses: Arc<PerAddressConnectionLimiter>,
     metrics: ApiMetrics,
     requests_per_connection: usize,
@@ -65,17 +71,13 @@ impl ConnectionLimiter {
     /// an additional limit.
     pub fn new(limits: &LimitsConfig, security: &SecurityConfig, metrics: ApiMetrics) -> Self {
         let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        // Leave half of the file descriptors for files.
-        let fd_budget = usize::try_from(open_files_max() / 2).unwrap_or(usize::MAX);
-        let max_connections = count(limits.connections).min(fd_budget);
-        let per_address = match limits.connections_per_address {
-            None => (max_connections - max_connections / 10).max(1),
-            Some(0) => usize::MAX,
-            Some(max) => count(max),
-        };
+        let max_connections = count(limits.connections);
         Self {
             permits: Arc::new(Semaphore::new(max_connections)),
-            addresses: Arc::new(PerAddressConnectionLimiter { limit: per_address, open: Mutex::default() }),
+            max_connections,
+            max_per_address: limits.connections_per_address.map(count),
+            partitions: None,
+            addresses: Arc::default(),
             metrics,
             requests_per_connection: count(limits.in_flight_requests),
             bytes_per_connection: limits.in_flight_bytes,
@@ -101,20 +103,30 @@ impl ConnectionLimiter {
     /// `Overloaded` if the total or a per-address limit is reached. The caller must close the connection.
     pub fn admit(&self, from: IpAddr) -> Result<ConnectionPermit, ApiError> {
         self.metrics.connections.inc();
+        let max = self.current_max();
+        let cap =
+            if max < self.max_connections { ", and the open file limit (ulimit -n) lowers it" } else { "" };
         let reject = |limit: &'static str, message: String| {
             self.metrics.connection_errors.inc();
             self.metrics.connections_refused(limit).inc();
             ApiError::new(ErrorCode::Overloaded, message)
-                .reason(format!("limits.{limit} limits the number of open connections"))
+                .reason(format!("limits.{limit} limits the number of open connections{cap}"))
                 .retry_after_ms(RETRY_AFTER_MS)
         };
         // Trusted proxies are exempt from per-address limits, because each of their connections may belong to
         // a different client.
         let is_proxy = self.registry.is_proxy(from);
-        let Some(address) = self.addresses.clone().try_acquire(from, is_proxy) else {
+        let max_per_address = match self.max_per_address {
+            _ if is_proxy => usize::MAX,
+            None => (max - max / 10).max(1),
+            Some(0) => usize::MAX,
+            Some(configured) => configured,
+        };
+        let Some(address) = self.addresses.clone().try_acquire(from, max_per_address) else {
             return Err(reject(CONNECTIONS_PER_ADDRESS, format!("too many connections from {from}")));
         };
-        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
+        let Some(permit) = self.permits.clone().try_acquire_owned().ok().filter(|_| self.admitted() <= max)
+        else {
             return Err(reject(ALL_CONNECTIONS, "the broker has too many connections".to_owned()));
         };
         let max_unauthenticated = self.max_unauthenticated.filter(|_| !is_proxy);
@@ -141,8 +153,32 @@ impl ConnectionLimiter {
     /// Returns the number of open connections and the limit.
     pub(crate) fn usage(&self) -> (u64, u64) {
         let open = u64::try_from(self.metrics.active_connections.get()).unwrap_or_default();
-        let free = u64::try_from(self.permits.available_permits()).unwrap_or(u64::MAX);
-        (open, open.saturating_add(free))
+        (open, self.current_max() as u64)
+    }
+
+    /// Makes the limit follow the file descriptors that the replicas of `partitions` leave.
+    pub(crate) fn sharing_descriptors_with(self, partitions: PartitionManager) -> Self {
+        Self { partitions: Some(partitions), ..self }
+    }
+
+    /// Closes the newest connections if replicas that were added since need their file descriptors.
+    pub(crate) fn close_excess(&self) {
+        let max = self.current_max();
+        if self.admitted() > max {
+            tracing::warn!(max, "closing client connections, because replicas need their file descriptors");
+            self.registry.close_all_but_oldest(max);
+        }
+    }
+
+    fn admitted(&self) -> usize {
+        self.max_connections - self.permits.available_permits()
+    }
+
+    fn current_max(&self) -> usize {
+        self.partitions
+            .as_ref()
+            .map_or(usize::MAX, PartitionManager::connection_budget)
+            .min(self.max_connections)
     }
 
     /// The counter that the accept loop increments when an accept fails.
@@ -152,9 +188,8 @@ impl ConnectionLimiter {
 }
 
 /// Counts open connections per client address.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct PerAddressConnectionLimiter {
-    limit: usize,
     /// Addresses without connections are removed, so the map is bounded by the number of open connections.
     open: Mutex<BTreeMap<IpAddr, usize>>,
 }
@@ -164,11 +199,11 @@ impl PerAddressConnectionLimiter {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn try_acquire(self: Arc<Self>, from: IpAddr, is_exempt: bool) -> Option<PerAddressConnectionPermit> {
+    fn try_acquire(self: Arc<Self>, from: IpAddr, limit: usize) -> Option<PerAddressConnectionPermit> {
         let address = address_limit_key(from);
         let mut counts = self.open();
         let open = counts.get(&address).copied().unwrap_or_default();
-        if open >= self.limit && !is_exempt {
+        if open >= limit {
             return None;
         }
         counts.insert(address, open + 1);

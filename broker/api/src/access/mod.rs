@@ -104,7 +104,8 @@ impl AccessLayer {
         let EngineConfig { limits, security, .. } = &*deps.config;
         Self(Arc::new(AccessLayerState {
             broker_id: BrokerId(deps.config.node.id),
-            connections: ConnectionLimiter::new(limits, security, deps.metrics.clone()),
+            connections: ConnectionLimiter::new(limits, security, deps.metrics.clone())
+                .sharing_descriptors_with(deps.partitions.clone()),
             security_cache: ParsedSecurityStateCache::default(),
             auth_state: BrokerAuthCaches::default(),
             quota_usage: QuotaUsageTracker::default(),

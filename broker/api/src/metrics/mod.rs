@@ -43,7 +43,7 @@ struct AcksLabel {
     acks: &'static str,
 }
 
-/// Labels of the component health gauge.
+/// Labels of the gauges for the health and the memory of a component.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ComponentLabel {
     component: &'static str,
@@ -100,6 +100,7 @@ pub struct ApiMetrics {
     pub(crate) disk_total_bytes: Gauge,
     pub(crate) memory_bytes: Gauge,
     pub(crate) memory_limit_bytes: Gauge,
+    component_memory: Family<ComponentLabel, Gauge>,
     pub(crate) segment_wal_bytes: Gauge,
     pub(crate) raft_groups: Gauge,
     pub(crate) raft_leaders: Gauge,
@@ -149,6 +150,7 @@ impl ApiMetrics {
             disk_total_bytes: Gauge::default(),
             memory_bytes: Gauge::default(),
             memory_limit_bytes: Gauge::default(),
+            component_memory: Family::default(),
             segment_wal_bytes: Gauge::default(),
             raft_groups: Gauge::default(),
             raft_leaders: Gauge::default(),
@@ -180,11 +182,19 @@ impl ApiMetrics {
         metrics.scrub.register(registry);
         metrics.groups.register(registry);
         metrics.keys.register(registry);
+        let help = "Estimated memory of a cache or table";
+        registry.register("altair_memory_component_bytes", help, metrics.component_memory.clone());
         metrics.queues.register(registry);
         metrics.remote_storage.register(registry);
         metrics.schemas.register(registry);
         metrics.topics.register(registry);
         metrics
+    }
+
+    pub(crate) fn set_component_memory(&self, component: &'static str, bytes: u64) {
+        self.component_memory
+            .get_or_create(&ComponentLabel { component })
+            .set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
     /// Registers the write-ahead log's metrics, plus aliases for the fsync latency that users of other

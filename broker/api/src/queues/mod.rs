@@ -76,7 +76,7 @@ pub struct QueueLayer {
     pub(crate) topics: Arc<TopicLayer>,
     pub(crate) records: Arc<RecordsLayer>,
     pub(crate) groups: Arc<ConsumerGroupLayer>,
-    registry: Arc<QueueTaskRegistry>,
+    pub(crate) registry: Arc<QueueTaskRegistry>,
 }
 
 impl QueueLayer {

@@ -56,6 +56,11 @@ pub struct SchemaLayer {
 }
 
 impl SchemaLayer {
+    /// Estimates the memory of the parsed schemas.
+    pub(crate) fn cache_bytes(&self) -> usize {
+        self.cache.memory_bytes()
+    }
+
     pub(crate) fn new(access: AccessLayer) -> Self {
         Self {
             access,

@@ -2,9 +2,10 @@
 //! not affect startup.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use disk::locked;
+use engine::runtime::memory_limit;
 use engine::schema::{
     SchemaErrorKind as Kind, SchemaFormat, SchemaReference, SchemaRegistry, StoredSchema, VersionSelector,
 };
@@ -19,8 +20,11 @@ use wire::error_code::ErrorCode;
 use crate::schemas::stored_schemas::{decompress, stored};
 use crate::schemas::types::{SchemaDefinition, validate_subject};
 
-/// Capacity of the cache, measured in schema text. A parsed schema is about ten times as large.
-const CACHE_TEXT_BYTES: usize = 8 << 20;
+/// A parsed schema is about this many times as large as its text.
+const PARSED_SIZE_FACTOR: usize = 10;
+/// Capacity of the cache, measured in schema text.
+static CACHE_TEXT_BYTES: LazyLock<usize> =
+    LazyLock::new(|| memory_limit().fraction(16, 80 << 20) / PARSED_SIZE_FACTOR);
 /// Minimum weight of a cache entry, which bounds the number of entries.
 const CACHE_ENTRY_BYTES_MIN: usize = 2 << 10;
 const ZSTD_LEVEL: i32 = 3;
@@ -45,6 +49,10 @@ struct CacheEntry {
 }
 
 impl ParsedSchemaCache {
+    pub(super) fn memory_bytes(&self) -> usize {
+        locked(&self.0).weight * PARSED_SIZE_FACTOR
+    }
+
     pub(super) fn get(&self, id: u32, source: &Arc<StoredSchema>) -> Option<Arc<Schema>> {
         let CacheState { entries, clock, .. } = &mut *locked(&self.0);
         let entry = entries.get_mut(&id).filter(|entry| Arc::ptr_eq(&entry.source, source))?;
@@ -66,7 +74,7 @@ impl ParsedSchemaCache {
         let entry_weight = text_bytes.max(CACHE_ENTRY_BYTES_MIN);
         let CacheState { entries, weight, clock } = &mut *locked(&self.0);
         *weight -= entries.remove(&id).map_or(0, |replaced| replaced.weight);
-        while *weight + entry_weight > CACHE_TEXT_BYTES
+        while *weight + entry_weight > *CACHE_TEXT_BYTES
             && let Some((&oldest, _)) = entries.iter().min_by_key(|(_, entry)| entry.last_used)
         {
             *weight -= entries.remove(&oldest).map_or(0, |evicted| evicted.weight);

@@ -28,6 +28,7 @@ use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
 use super::storage::{compaction_scheduler, disk_watchdog, flush, retention};
 use super::transaction::marker_writer;
+use crate::runtime::FileDescriptorBudget;
 
 /// Maximum number of concurrent leadership transfers during shutdown.
 const MAX_CONCURRENT_TRANSFERS: usize = 32;
@@ -137,6 +138,13 @@ impl PartitionManager {
     #[must_use]
     pub fn tail_cache_budget(&self) -> &TailCacheBudget {
         &self.0.tail_budget
+    }
+
+    /// The number of client connections for which the replicas and peers leave file descriptors.
+    #[must_use]
+    pub fn connection_budget(&self) -> usize {
+        let peers = self.0.metadata.image().brokers.len().saturating_sub(1);
+        FileDescriptorBudget::current().connections(self.0.replicas.len(), peers)
     }
 
     /// Number of segments that are open for reading.

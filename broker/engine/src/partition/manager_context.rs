@@ -26,7 +26,7 @@ use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::{Metadata, feature_level};
 use crate::raft::{ActiveGroups, DiskStatus, RaftGroups};
-use crate::runtime::{Env, TaskScope, memory_limit, open_files_max};
+use crate::runtime::{Env, FileDescriptorBudget, TaskScope, memory_limit};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
 /// two maximum-size messages.
@@ -141,7 +141,9 @@ impl PartitionManagerContext {
             disk_guard: DiskGuard::new(),
             produce_budget: Arc::new(Semaphore::new(broker_bytes)),
             copy_throttle: Arc::new(SegmentCopyThrottle::new(args.replica.copy_bytes_per_second)),
-            cache: OpenSegmentCache::new(segments.max(SEGMENTS_OPEN_MIN).min(max_open_segments())),
+            cache: OpenSegmentCache::new(
+                segments.max(SEGMENTS_OPEN_MIN).min(FileDescriptorBudget::current().cached_segments()),
+            ),
             tail_budget: TailCacheBudget::new(tail_bytes),
             wal_usage: WalBytesReferencedByFile::default(),
             replicas: ReplicaMap::new(),
@@ -299,9 +301,4 @@ impl PartitionManagerContext {
     pub(crate) fn mark_ready(&self) {
         self.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
     }
-}
-
-/// Maximum number of old segments kept open for readers: each may also hold a few WAL files open.
-fn max_open_segments() -> usize {
-    usize::try_from(open_files_max() / 32).unwrap_or(usize::MAX).max(1)
 }

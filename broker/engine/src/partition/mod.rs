@@ -22,6 +22,7 @@ mod leader_epoch;
 pub(crate) mod lifecycle;
 mod manager;
 mod manager_context;
+mod memory_usage;
 pub(crate) mod mirror;
 pub(crate) mod produce;
 mod record_loss_report;

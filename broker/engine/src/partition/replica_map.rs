@@ -63,6 +63,10 @@ impl ReplicaMap {
         Self { by_partition: ShardedIndex::new(), by_group: ShardedIndex::new() }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.by_group.0.iter().map(|shard| shard.read().unwrap_or_else(PoisonError::into_inner).len()).sum()
+    }
+
     /// The replica of a partition.
     pub(crate) fn get(&self, topic: TopicId, partition: PartitionIndex) -> Option<Arc<Replica>> {
         self.by_partition.get(partition_hash(topic, partition), &(topic, partition))

@@ -31,7 +31,7 @@ use std::sync::Arc;
 pub use accept_loop::AcceptLoop;
 pub use disk_io::disk_io;
 pub use fatal_shutdown::{FatalShutdown, format_error_chain};
-pub use fd_limit::{check_open_files, open_files_max, required_open_files};
+pub use fd_limit::{FileDescriptorBudget, check_open_files, open_files_max, required_open_files};
 pub use http_executor::HttpExecutor;
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
 pub use openraft_async_runtime::{RaftRuntime, RaftTaskError, RaftTaskHandle, set_raft_seed};

@@ -4,6 +4,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::fd_limit::FileDescriptorBudget;
+
 /// A memory limit and its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemoryLimit {
@@ -42,11 +44,12 @@ pub fn memory_limit() -> MemoryLimit {
 /// Memory of a replica that has processed a few thousand Raft entries, rounded up.
 const REPLICA_BYTES: u64 = 1 << 20;
 
-/// The replica limit of a broker that does not configure one. Replicas may use two thirds of its memory and three
-/// quarters of its file descriptors; the rest is for caches, requests and connections.
+/// The replica limit of a broker that does not configure one. Replicas may use two thirds of its memory and their
+/// share of its file descriptors; the rest is for caches, requests and connections.
 #[must_use]
 pub fn default_replica_limit(memory_bytes: u64, open_files: u64) -> u32 {
-    let limit = (memory_bytes / 3 * 2 / REPLICA_BYTES).min(open_files / 4 * 3);
+    let limit =
+        (memory_bytes / 3 * 2 / REPLICA_BYTES).min(FileDescriptorBudget::new(open_files).replicas() as u64);
     u32::try_from(limit).unwrap_or(u32::MAX).max(1)
 }
 
@@ -113,7 +116,7 @@ mod tests {
     #[test]
     fn default_replica_limit_follows_the_scarcer_resource() {
         assert_eq!(default_replica_limit(512 << 20, 1 << 20), 341);
-        assert_eq!(default_replica_limit(64 << 30, 1024), 768);
+        assert_eq!(default_replica_limit(64 << 30, 1024), 640);
         assert_eq!(default_replica_limit(0, 0), 1);
     }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod explain;
 pub(super) mod health;
+mod memory_metrics;
 pub(super) mod throughput_history;
 mod throughput_sampler;
 mod tiering_report;

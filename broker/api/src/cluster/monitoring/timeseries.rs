@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine::metadata::image::MetadataImage;
+use wire::ids::GroupId;
 
 /// Duration of one step, in milliseconds.
 pub(super) const STEP_MS: i64 = 10_000;
@@ -128,6 +129,10 @@ impl TimeSeriesStore {
         names.iter().enumerate().map(series).collect()
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.lock().by_scope.values().map(|stored| stored.counts.capacity() * size_of::<u32>()).sum()
+    }
+
     /// Returns the events of `scope`, oldest first.
     pub(crate) fn events(&self, scope: &TimeSeriesScope) -> Vec<TimelineEvent> {
         let state = self.lock();
@@ -191,6 +196,15 @@ impl TimeSeriesState {
         let idle = self.by_scope.iter().find(|(other, stored)| is_same_kind(other) && is_idle(stored));
         let idle = idle.map(|(other, _)| other.clone());
         idle.is_some_and(|idle| self.by_scope.remove(&idle).is_some())
+    }
+
+    /// Drops the series of deleted topics and groups, which would take the places of new ones for an hour.
+    pub(super) fn remove_deleted(&mut self, image: &MetadataImage) {
+        self.by_scope.retain(|scope, _| match scope {
+            TimeSeriesScope::Cluster => true,
+            TimeSeriesScope::Topic(name) => image.topic(name).is_some(),
+            TimeSeriesScope::Group(name) => image.consumer_groups.get(&GroupId(name.clone())).is_some(),
+        });
     }
 
     pub(super) fn record_event(&mut self, scope: TimeSeriesScope, event: TimelineEvent) {

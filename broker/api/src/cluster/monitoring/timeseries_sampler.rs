@@ -107,6 +107,7 @@ impl Api {
         for topic in topics {
             state.add(TimeSeriesScope::Topic(topic.name.clone()), step, &[topic.records_in, topic.bytes_in]);
         }
+        state.remove_deleted(&image);
         let Some(previous_image) = state.previous_image.replace(image.clone()) else { return };
         for (id, entry) in image.consumer_groups.all() {
             let mut sums = [0; 3];

@@ -69,6 +69,10 @@ impl RecordCache {
         }
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        locked(&self.contents).bytes
+    }
+
     pub(super) fn get(&self, version: &LogVersion, offset: Offset) -> Option<OwnedRecord> {
         let mut contents = locked(&self.contents);
         if !contents.has_version(version) {
@@ -163,6 +167,12 @@ fn copy_record(record: &OwnedRecord) -> OwnedRecord {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use disk::faulty::FaultyDisk;
+    use partition_log::{LogConfig, PartitionLog};
+
     use super::*;
 
     fn record(offset: u64) -> OwnedRecord {
@@ -198,5 +208,25 @@ mod tests {
         cache.insert(&compacted, &record(1), &[]);
         assert_eq!(cache.get(&compacted, Offset(0)), None);
         assert_eq!(cache.get(&version(2), Offset(0)), Some(record(0)));
+    }
+
+    #[test]
+    fn records_of_a_replaced_reader_are_not_served() {
+        let open = || {
+            let disk = Arc::new(FaultyDisk::without_crashes());
+            Arc::new(
+                PartitionLog::open(disk, Path::new("/log"), LogConfig::default(), None, None)
+                    .unwrap()
+                    .0
+                    .reader(),
+            )
+        };
+        let [old, new] =
+            [open(), open()].map(|reader| LogVersion { reader: Arc::downgrade(&reader), ..version(1) });
+        let cache = RecordCache::new(1 << 20);
+        cache.insert(&old, &record(0), &[]);
+        assert_eq!((cache.get(&old, Offset(0)), cache.get(&new, Offset(0))), (Some(record(0)), None));
+        cache.insert(&new, &record(1), &[]);
+        assert_eq!(cache.get(&new, Offset(0)), None);
     }
 }

@@ -3,6 +3,7 @@
 
 mod conditional_writes;
 mod corruption;
+mod delayed_apply;
 mod harness;
 mod initial_offset;
 mod key_index_lag;

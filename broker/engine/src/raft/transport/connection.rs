@@ -37,7 +37,7 @@ const HANDSHAKE_HEADER_LEN: usize = 16;
 const MAX_HANDSHAKE_BYTES: usize = 64 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size of a read buffer. Frames are slices of the buffer, so it stays allocated while any of them is alive.
-const READ_BUFFER_BYTES: usize = 64 << 10;
+pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
 /// With less free space than this, a new buffer is allocated: a smaller read is not worth the system call.
 const MIN_READ_BYTES: usize = 16 << 10;
 

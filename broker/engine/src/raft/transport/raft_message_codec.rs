@@ -29,6 +29,7 @@ use raft_store::raft_type_codec::{self, RaftTypeDecodeError};
 use raft_store::{Entry, LogId, StoredMembership, Vote};
 
 use super::super::openraft_config::Payload;
+use super::connection::READ_BUFFER_BYTES;
 
 use super::super::openraft_config::{SnapshotMeta, TypeConfig};
 
@@ -222,15 +223,20 @@ impl AppendRequestBody {
     }
 }
 
-/// Decodes an entry. A payload that is only a small part of the body is copied, so that it does not keep the
-/// whole message in memory while it is in the log's cache.
+/// Decodes an entry. A payload that is only a small part of the body or of the connection's read buffer is
+/// copied. The log's cache counts only the payload, and keeps the entries of a quiet group for many minutes, so a
+/// slice would keep the traffic of all other groups in memory.
 fn get_entry(body: &mut Bytes, body_len: usize) -> Result<Entry> {
     let log_id = decode_item(body, raft_type_codec::decode_log_id)?;
     ensure_remaining(body, 5)?;
     let kind = body.get_u8();
     let len = body.get_u32_le();
     let slice = get_bytes(body, len)?;
-    let owned = if slice.len() < body_len / 4 { Bytes::copy_from_slice(&slice) } else { slice };
+    let owned = if slice.len() < body_len.max(READ_BUFFER_BYTES) / 4 {
+        Bytes::copy_from_slice(&slice)
+    } else {
+        slice
+    };
     let payload = raft_type_codec::decode_payload(kind, owned)
         .map_err(|_| MalformedMessageError("invalid entry payload"))?;
     Ok(Entry { log_id, payload })
@@ -484,6 +490,20 @@ mod tests {
             let index = index % bytes.len();
             bytes[index] = byte;
             let _ = AppendRequestBody::decode(Bytes::from(bytes));
+        }
+    }
+
+    #[test]
+    fn small_entry_does_not_keep_the_read_buffer_allocated() {
+        for (len, is_copied) in [(200, true), (READ_BUFFER_BYTES / 2, false)] {
+            let mut sent = append();
+            let EntryPayload::Normal(data) = &mut sent.entries[1].payload else {
+                panic!("expected a normal entry")
+            };
+            data.body = vec![7; len].into();
+            let buffer = Bytes::from(joined(&sent.encode()).to_vec());
+            let decoded = AppendRequestBody::decode(buffer.clone()).unwrap();
+            assert_eq!((buffer.is_unique(), decoded.payload_bytes()), (is_copied, sent.payload_bytes()));
         }
     }
 }

@@ -205,7 +205,9 @@ impl LastMinuteCounterDeltas {
             }))
             .thresholds(json!({ "open": threshold }))
             .report_if(open > threshold, || {
-                let message = format!("{open} connections are open, and limits.connections allows {max}");
+                let message = format!(
+                    "{open} connections are open, and limits.connections and the open file limit allow {max}"
+                );
                 HealthCondition::warning(Code::BrokerOverloaded, message)
             })
     }

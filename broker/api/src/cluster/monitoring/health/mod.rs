@@ -336,6 +336,7 @@ impl Api {
         if is_disk_responsive {
             metrics.keys.set_index_stats(self.access.deps().partitions.key_index_stats());
             self.update_topic_metrics(&metrics.topics);
+            self.update_memory_metrics();
             self.groups.update_group_metrics(&metrics.groups).await;
             self.queues.update_queue_metrics(&metrics.queues).await;
         }

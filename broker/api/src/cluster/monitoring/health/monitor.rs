@@ -24,6 +24,7 @@ impl Api {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(SNAPSHOT_INTERVAL) => {}
                 }
+                api.access.connections().close_excess();
                 api.0.counter_history.record(api.health_counters());
                 drop(api.health().await);
             }

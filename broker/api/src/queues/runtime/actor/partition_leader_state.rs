@@ -255,8 +255,12 @@ impl BrokerReadAheadBudget {
         Self { used: AtomicUsize::new(0), limit }
     }
 
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn has_capacity(&self) -> bool {
-        self.used.load(Ordering::Relaxed) < self.limit
+        self.used_bytes() < self.limit
     }
 }
 

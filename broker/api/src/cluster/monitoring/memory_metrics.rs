@@ -1,0 +1,36 @@
+//! The gauge with the memory of each cache and table.
+
+use crate::Api;
+
+/// Typical memory of an entry of a metadata table, with its name and its index entries.
+const METADATA_ENTRY_BYTES: usize = 320;
+/// Typical memory of a partition in a Kafka fetch session.
+const SESSION_PARTITION_BYTES: usize = 128;
+
+impl Api {
+    pub(super) fn update_memory_metrics(&self) {
+        let (deps, metrics) = (self.access.deps(), self.access.metrics());
+        let image = deps.metadata.image();
+        let other_entries = image.topics.len()
+            + image.groups.len()
+            + image.queues.len()
+            + image.group_configs.len()
+            + image.security_entries.len()
+            + image.claims.len();
+        let session_partitions = usize::try_from(metrics.fetch_sessions.partitions.get()).unwrap_or(0);
+        let components = [
+            ("groups", image.consumer_groups.bytes()),
+            ("transactional_ids", image.transactions.iter().count() * METADATA_ENTRY_BYTES),
+            ("schemas", image.schemas.stored_bytes()),
+            ("other_metadata", other_entries * METADATA_ENTRY_BYTES),
+            ("parsed_schemas", self.schemas.cache_bytes()),
+            ("queue_read_ahead", self.queues.registry.read_ahead.used_bytes()),
+            ("fetch_sessions", session_partitions * SESSION_PARTITION_BYTES),
+            ("time_series", self.0.time_series.memory_bytes()),
+        ];
+        let components = components.into_iter().map(|(component, bytes)| (component, bytes as u64));
+        for (component, bytes) in components.chain(deps.partitions.memory_usage()) {
+            metrics.set_component_memory(component, bytes);
+        }
+    }
+}

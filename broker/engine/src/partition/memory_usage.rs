@@ -1,0 +1,46 @@
+//! The memory of the caches and tables of this broker's replicas.
+
+use partition_log::{ProducerEntry, pooled_read_buffer_bytes};
+
+use super::manager::PartitionManager;
+
+/// A table takes about this many times the size of its entries, because of its nodes and spare capacity.
+const TABLE_FACTOR: u64 = 2;
+/// Size of an acknowledged range, or of the retry state of a record.
+const ACK_ENTRY_BYTES: usize = 24;
+
+impl PartitionManager {
+    /// Returns the bytes of each component. Tables are estimated from their lengths. Locks each replica's log.
+    #[must_use]
+    pub fn memory_usage(&self) -> Vec<(&'static str, u64)> {
+        let (mut producers, mut transactions, mut acks, mut key_records) = (0, 0, 0, None);
+        let mut segments = self.0.cache.memory_bytes();
+        for replica in self.all() {
+            let core = replica.core();
+            segments += core.log.reader().segment_memory_bytes();
+            // All replicas share one record cache.
+            key_records =
+                key_records.or_else(|| Some(core.indexed.borrow().as_ref()?.records.memory_bytes()));
+            let state = core.log.lock();
+            producers += state.log.producers().len() * size_of::<(u64, ProducerEntry)>();
+            transactions += state.transactions.estimated_bytes();
+            acks += state
+                .ack_states
+                .iter()
+                .map(|(_, queue)| 1 + queue.done.len() + queue.retries.len())
+                .sum::<usize>();
+        }
+        vec![
+            ("tail_cache", self.0.tail_budget.bytes() as u64),
+            ("wal_cache", self.0.wal.metrics().cached_bytes.get()),
+            ("remote_cache", self.0.remote.cached_bytes()),
+            ("read_buffers", pooled_read_buffer_bytes() as u64),
+            ("segments", segments as u64),
+            ("key_index", self.0.key_index.get().map_or(0, |index| index.memory_bytes())),
+            ("key_records", key_records.unwrap_or(0) as u64),
+            ("producers", producers as u64 * TABLE_FACTOR),
+            ("partition_transactions", transactions * TABLE_FACTOR),
+            ("queue_acks", (acks * ACK_ENTRY_BYTES) as u64 * TABLE_FACTOR),
+        ]
+    }
+}

@@ -1,0 +1,107 @@
+//! Tests the budget of file descriptors, and the accounting of memory.
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tonic::transport::Endpoint;
+use wire::pb;
+use wire::pb::admin_client::AdminClient;
+use wire::pb::broker_client::BrokerClient;
+
+use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::{self, poll_until, rest};
+
+/// Clients take all the connections that they can get, both before and after the replicas are created.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_leave_file_descriptors_for_replicas_and_health_checks() {
+    const PARTITIONS: u32 = 50;
+    let dir = tempfile::tempdir().unwrap();
+    let (serve, mut limited) = (serve_command(dir.path()), Command::new("sh"));
+    limited
+        .args(["-c", r#"ulimit -n 128 && exec "$@""#, "sh"])
+        .arg(serve.get_program())
+        .args(serve.get_args());
+    let (child, mut log, started) = spawn_broker(limited.arg("--set=limits.connections_per_address=0"));
+    let _broker = BrokerProcess(child);
+    std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
+    let started: Value = serde_json::from_str(&started).unwrap();
+    let fields = started.get("fields").unwrap_or(&started);
+    let [grpc, http, kafka] =
+        ["grpc", "http", "kafka"].map(|name| fields[name].as_str().unwrap().parse::<SocketAddr>().unwrap());
+    poll_until(async || rest::get(http, "/health/ready").await.0, |status| *status == 200).await;
+    // The oldest connection is never closed.
+    let channel = Endpoint::from_shared(format!("http://{grpc}")).unwrap().connect().await.unwrap();
+    let mut admin = AdminClient::new(channel.clone());
+    let topic = |name: &str, partitions| pb::CreateTopicRequest {
+        name: name.into(),
+        partitions,
+        ..Default::default()
+    };
+    assert!(
+        admin.create_topic(topic("too-large", 60)).await.unwrap_err().message().contains("limits.replicas")
+    );
+
+    let mut idle = Vec::new();
+    let mut fill_connections = async |max: u64| {
+        let connect = async || {
+            let streams = join_all((0..16).map(|_| TcpStream::connect(kafka))).await;
+            (streams, rest::get(http, "/health").await.1["components"]["connections"]["details"].take())
+        };
+        for _ in 0..6 {
+            idle.push(connect().await.0);
+        }
+        let is_full = |details: &Value| *details == json!({ "open": max, "max": max });
+        idle.push(poll_until(connect, |(_, details)| is_full(details)).await.0);
+    };
+    fill_connections(64).await;
+    admin.create_topic(topic("orders", PARTITIONS)).await.unwrap();
+    fill_connections(18).await;
+
+    for partition in 0..PARTITIONS {
+        let records = vec![support::record("k", "v")];
+        let item = pb::PartitionProduce {
+            topic: "orders".into(),
+            partition: Some(partition),
+            records,
+            ..Default::default()
+        };
+        let request = pb::ProduceRequest { partitions: vec![item], timeout_ms: 10_000, ..Default::default() };
+        let produce =
+            async || BrokerClient::new(channel.clone()).produce(request.clone()).await.unwrap().into_inner();
+        poll_until(produce, |response| response.results[0].error.is_none()).await;
+    }
+    assert_eq!(rest::get(http, "/health/live").await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn memory_of_a_topic_is_reported_and_freed_with_it() {
+    let mut config = support::config();
+    config.topics.delete_retention_ms = 0;
+    let broker = support::start_with(config).await;
+    let http = rest::http(&broker);
+    let usage = async || {
+        let text = broker.get("/metrics").await.1;
+        ["tail_cache", "segments", "producers", "key_index", "key_records", "time_series"].map(|component| {
+            let series = format!("altair_memory_component_bytes{{component=\"{component}\"}} ");
+            text.lines().find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
+        })
+    };
+    let settings = json!({ "cleanup_policy": "compact", "key_index": "true" });
+    let topic = json!({ "name": "table", "partitions": 1, "config": settings });
+    assert_eq!(rest::send(http, "POST /api/v1/topics", topic).await.0, 201);
+    let use_topic = async || {
+        rest::call(http, "PUT /api/v1/topics/table/keys/read", "idempotency-key: once\r\n", "v").await;
+        rest::call(http, "PUT /api/v1/topics/table/keys/written", "", "v").await;
+        rest::get(http, "/api/v1/topics/table/keys/read").await;
+        usage().await
+    };
+    // The cluster has four series with 361 steps of four bytes.
+    let unused = [0, 0, 0, 0, 0, 4 * 361 * 4].map(Some);
+    poll_until(use_topic, |used| used.iter().zip(&unused).all(|(used, unused)| used > unused)).await;
+    assert!(rest::call(http, "DELETE /api/v1/topics/table", "", "").await.0 < 300);
+    poll_until(usage, |used| *used == unused).await;
+    broker.stop().await;
+}
