@@ -201,6 +201,14 @@ impl TestBroker {
         }
     }
 
+    /// Waits until a checkpoint on disk refers to a metadata snapshot.
+    pub(super) async fn wait_for_metadata_checkpoint(&self) {
+        let wal = self.groups.wal();
+        let mark = || wal.group_state(wire::ids::RaftGroupId::METADATA.0)?.flush_mark;
+        wait_until("the metadata has a snapshot", || mark().is_some()).await;
+        wal.checkpoint(Vec::from_iter(mark())).await.unwrap();
+    }
+
     /// Simulates SIGKILL: stops all tasks and closes all sockets at once; only what is on disk remains.
     pub(super) async fn kill(mut self) {
         self.tasks.kill();

@@ -404,11 +404,8 @@ async fn skipped_file_that_cannot_be_read_is_kept_whole() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wal_files_are_replaced_although_their_entries_are_not_in_memory() {
     let mut cluster = Cluster::start().await;
-    // A start does not read the entries that a snapshot covers.
-    let snapshots =
-        || cluster.disks[0].list(&data_dir_layout::metadata_dir(&cluster.specs[0].root)).unwrap_or_default();
-    wait_until("the metadata has a snapshot", || snapshots().iter().any(|file| file.name.ends_with(".snap")))
-        .await;
+    // A start does not read the entries that a checkpoint covers.
+    cluster.brokers[0].wait_for_metadata_checkpoint().await;
     cluster.restart(|_| ()).await;
     cluster.wait_until_open(120).await;
     let (wal, write) =
