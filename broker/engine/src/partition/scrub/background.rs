@@ -45,9 +45,9 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     progress_file::load(&shared).await;
     let scrub_periodically = async {
         let mut corrupt_reads = BTreeMap::new();
-        while let Some(interval_ms) = shared.storage.scrub_interval_ms
-            && stop.run_until_cancelled(sleep(pause(interval_ms))).await.is_some()
-        {
+        // With periodic scrubs off, only a corrupt read from the WAL starts one.
+        let interval_ms = shared.storage.scrub_interval_ms.unwrap_or(u64::MAX);
+        while stop.run_until_cancelled(sleep(pause(interval_ms))).await.is_some() {
             let is_wal_damaged =
                 std::mem::replace(&mut corrupt_reads, shared.wal.corrupt_reads()) != corrupt_reads;
             Box::pin(scrub_due(&shared, interval_ms, is_wal_damaged, &stop)).await;
