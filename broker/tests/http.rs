@@ -31,13 +31,14 @@ async fn ready_broker_reports_every_component_healthy() {
         "push",
         "caches",
         "background_tasks",
+        "limits",
         "stored_data",
     ] {
         let report = &document["components"][component];
         assert_eq!(report["status"], "healthy", "{component}: {body}");
         assert_eq!(report["history"].as_array().and_then(|all| all.last()).unwrap()["status"], "healthy");
     }
-    assert_eq!(document["summary"]["total_components"], 13);
+    assert_eq!(document["summary"]["total_components"], 14);
     let writes = &document["components"]["writes"];
     assert_eq!(
         (&writes["details"]["success_rate"], &writes["thresholds"]["success_rate"]),

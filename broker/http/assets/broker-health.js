@@ -36,6 +36,7 @@ const COMPONENT_LABELS = {
   push: "Webhooks",
   caches: "Caches",
   background_tasks: "Background tasks",
+  limits: "Size limits",
 };
 
 /**

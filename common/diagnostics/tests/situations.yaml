@@ -676,6 +676,7 @@
 
 - { explain: cluster, expect: from-a-newer-broker, state: stopped, facts: { conditions: [{ kind: from-a-newer-broker, level: unhealthy, scope: new, message: m }] } }
 - { explain: cluster, expect: disk-failing, facts: { conditions: [{ kind: disk-failing, level: degraded, message: m }] } }
+- { explain: cluster, expect: size-limit, facts: { conditions: [{ kind: size-limit, level: degraded, message: m }] } }
 - { explain: cluster, expect: task-failing, facts: { conditions: [{ kind: task-failing, level: degraded, message: m }] } }
 - { explain: cluster, expect: broker-not-ready, facts: { conditions: [{ kind: broker-not-ready, level: degraded, message: m }] } }
 - { explain: cluster, expect: peer-connection, facts: { conditions: [{ kind: peer-connection, level: degraded, message: m }] } }

@@ -1,4 +1,4 @@
-//! Small checksummed files that are replaced atomically: checkpoints, state files and identity files.
+//! Checksummed files that are replaced atomically: checkpoints, state files and identity files.
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -20,6 +20,8 @@ use crate::{Disk, DiskError, OpenOptions};
 pub const FRAME_HEADER_LEN: usize = 24;
 
 const HEADER_LEN_FIELD: u16 = 24;
+/// A larger payload is written in several steps, so that it is never copied as a whole.
+const MAX_WRITE_BYTES: usize = 4 << 20;
 
 /// An error from reading a framed file.
 #[derive(Debug, thiserror::Error)]
@@ -46,19 +48,17 @@ pub enum FramedFileError {
 /// Encodes a framed file: the header followed by `payload`.
 #[must_use]
 pub fn encode(magic: [u8; 8], version: u16, payload: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(FRAME_HEADER_LEN + payload.len());
+    [&encode_header(magic, version, payload), payload].concat()
+}
+
+fn encode_header(magic: [u8; 8], version: u16, payload: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(FRAME_HEADER_LEN);
     bytes.extend_from_slice(&magic);
     bytes.extend_from_slice(&version.to_le_bytes());
     bytes.extend_from_slice(&HEADER_LEN_FIELD.to_le_bytes());
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&(payload.len() as u64).to_le_bytes());
-    bytes.extend_from_slice(payload);
-    assert_eq!(
-        bytes.len(),
-        FRAME_HEADER_LEN + payload.len(),
-        "the frame must consist of exactly the header and the payload"
-    );
-    let crc = checksum(&bytes);
+    let crc = crc32c::crc32c_append(checksum(&bytes), payload);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     bytes
 }
@@ -101,13 +101,12 @@ pub fn write_framed(
     let temporary = temporary_path(path);
     let file = disk.open(&temporary, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
     file.set_len(0)?;
-    let bytes = encode(magic, version, payload);
-    debug_assert_eq!(
-        decode(&bytes, magic),
-        Ok((version, payload)),
-        "the encoded frame must decode to the same payload"
-    );
-    file.write_at(&bytes, 0)?;
+    let mut chunks = payload.chunks(MAX_WRITE_BYTES);
+    let first = [&encode_header(magic, version, payload), chunks.next().unwrap_or_default()].concat();
+    file.write_at(&first, 0)?;
+    for (index, chunk) in chunks.enumerate() {
+        file.write_at(chunk, (first.len() + index * MAX_WRITE_BYTES) as u64)?;
+    }
     file.sync_data()?;
     drop(file);
     disk.rename(&temporary, path)?;
@@ -128,8 +127,9 @@ pub fn read_framed(disk: &dyn Disk, path: &Path, magic: [u8; 8]) -> Result<(u16,
     let len = usize::try_from(len).map_err(|_| corrupt("file is too large to load into memory"))?;
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, 0).map_err(FramedFileError::Disk)?;
-    let (version, payload) = decode(&bytes, magic).map_err(corrupt)?;
-    Ok((version, payload.to_vec()))
+    let (version, _) = decode(&bytes, magic).map_err(corrupt)?;
+    bytes.drain(..FRAME_HEADER_LEN);
+    Ok((version, bytes))
 }
 
 /// Returns the temporary path to which a new version of `path` is written before the rename.

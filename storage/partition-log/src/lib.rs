@@ -67,6 +67,7 @@ mod sealed_segment_footer;
 mod segment;
 mod segment_append_times;
 mod segment_data_file;
+mod segment_pin;
 mod segment_rebuild;
 mod segment_verifier;
 mod shared_log_state;
@@ -86,12 +87,12 @@ pub use error::LogError;
 pub use flush::FlushPlan;
 pub use install::{IncomingSegmentWriter, PeerSegmentInstaller, discard_incoming, prune_incoming};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
-pub use log::{AppendedOffsets, PartitionLog};
+pub use log::{AppendedOffsets, MAX_SMALL_SEGMENTS, PartitionLog};
 pub use open_segment_cache::OpenSegmentCache;
 pub use partition_name_file::PartitionName;
 pub use producer_state::{
-    MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable, RecentBatches,
-    SequenceCheckResult,
+    MAX_TRACKED_BATCHES, PRODUCERS_MAX, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable,
+    RecentBatches, SequenceCheckResult,
 };
 pub use read_buffer::pooled_read_buffer_bytes;
 pub use reader::{
@@ -101,6 +102,7 @@ pub use recovery::LogRecoveryReport;
 pub use remote_segment_list::{MAX_REMOTE_SEGMENTS, RemoteSegment, RemoteSegmentList};
 pub use segment_append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
 pub use segment_data_file::{WalBatchLocation, open_segment};
+pub use segment_pin::SegmentPin;
 pub use segment_rebuild::SegmentRebuild;
 pub use segment_verifier::{SegmentDamage, SegmentVerifier};
 pub use state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};

@@ -28,6 +28,10 @@ use crate::{LogConfig, LogError};
 
 /// Maximum segment size, because index positions have 32 bits.
 const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
+/// A log with this many segments rolls no segment below `LARGE_SEGMENT_BYTES`, whatever its settings are. The disk
+/// then bounds the number of segments.
+pub const MAX_SMALL_SEGMENTS: usize = 100_000;
+const LARGE_SEGMENT_BYTES: u64 = 1 << 30;
 
 /// A segment is rolled once its append times span the retention time divided by this number. Otherwise a slow
 /// trickle of new records would retain old records forever.
@@ -337,12 +341,13 @@ impl PartitionLog {
         let first = view.segments.keys().next();
         assert!(first.is_none_or(|first| *first <= start), "every readable offset must be in a segment");
         view.tail.evict_below(start);
+        // A pinned segment must be in one of the two lists at all times.
+        locked(&self.shared.pending_deletion).append(&mut obsolete);
         drop(view);
         self.unsealed.retain(|segment| !is_obsolete(segment));
         if self.active.as_ref().is_some_and(is_obsolete) {
             self.active = None;
         }
-        locked(&self.shared.pending_deletion).append(&mut obsolete);
     }
 
     /// Estimates append times for segments that have none, or whose times are wrong: too far ahead of
@@ -547,7 +552,8 @@ impl PartitionLog {
             self.roll_interval_ms().is_some_and(|span| u64::try_from(age_ms).is_ok_and(|age| age >= span));
         let too_large = active.len().saturating_add(len) > self.config.segment_bytes.min(SEGMENT_BYTES_MAX);
         let too_many_offsets = next - active.base() > u64::from(u32::MAX);
-        active.len() > 0 && (too_old || too_large || too_many_offsets)
+        let may_roll = || active.len() >= LARGE_SEGMENT_BYTES || self.segment_count() < MAX_SMALL_SEGMENTS;
+        active.len() > 0 && (too_many_offsets || (too_old || too_large) && may_roll())
     }
 }
 

@@ -28,7 +28,7 @@ pub const MAX_TRACKED_BATCHES: usize = 16;
 /// a client that invents producer ids cannot exhaust the broker's memory. Above this limit, the sixteenth of
 /// producers that have been idle longest is evicted. The broker's internal idempotency keys have a separate
 /// limit of the same size, so they never evict a client.
-const PRODUCERS_MAX: usize = 1 << 16;
+pub const PRODUCERS_MAX: usize = 1 << 16;
 
 /// Producer ids per chunk of the table. A chunk is copied when it first changes after a flush.
 const IDS_PER_CHUNK: u64 = 256;
@@ -319,6 +319,14 @@ impl ProducerStateTable {
     #[must_use]
     pub fn internal_len(&self) -> usize {
         self.internal_len
+    }
+
+    /// Counts the producers that have appended since `since_ms`, without the broker's internal idempotency keys.
+    #[must_use]
+    pub fn count_active_since(&self, since_ms: i64) -> usize {
+        self.iter()
+            .filter(|(id, entry)| entry.last_append_ms >= since_ms && !is_internal(id.0, entry.epoch))
+            .count()
     }
 
     fn internal_entries(&self) -> impl Iterator<Item = &ProducerEntry> {

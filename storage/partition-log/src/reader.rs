@@ -453,15 +453,7 @@ impl LogReader {
         position: u64,
         len: usize,
     ) -> Result<Bytes, LogError> {
-        let is_match =
-            |segment: &&Arc<Segment>| segment.base() == base.0 && segment.info().generation == generation;
-        let segment = self.shared.view().segments.get(&base.0).filter(is_match).cloned();
-        // The persisted state that was offered to the peer may still reference a segment that compaction has
-        // replaced.
-        let replaced =
-            || locked(&self.shared.replaced).iter().map(|(_, segment)| segment).find(is_match).cloned();
-        let segment = segment.or_else(replaced);
-        let found = match segment {
+        let found = match self.segment_on_disk(base, generation) {
             Some(segment) => segment.read_range(position, len)?,
             None => None,
         };

@@ -7,7 +7,7 @@ use wire::ids::Offset;
 
 use crate::segment_append_times::AppendTimeRange;
 
-/// Uploads stop at this many remote segments, so that a snapshot fits into one message between brokers.
+/// Uploads stop at this many remote segments, because every replica keeps the list in memory and in each state file.
 pub const MAX_REMOTE_SEGMENTS: usize = 100_000;
 
 /// An offset range whose batches are in remote storage. It is independent of any replica's segment files.

@@ -11,4 +11,5 @@ mod model;
 mod producers;
 mod real_files;
 mod resource_exhaustion;
+mod segment_limit;
 mod tiering;

@@ -152,8 +152,9 @@ fn trickle_is_uploaded_less_often_as_the_list_grows() {
     assert!((180..=200).contains(&log.remote_segments().len()), "{}", log.remote_segments().len());
 }
 
+// Limit: Remote segments per partition
 #[test]
-fn full_list_stops_uploads_and_fits_into_half_a_message() {
+fn full_list_stops_uploads() {
     let (host, _) = tiered_log(0);
     let end = MAX_REMOTE_SEGMENTS as u64;
     let state =

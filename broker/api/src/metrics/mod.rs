@@ -64,12 +64,12 @@ const ALERTED_CONDITIONS: &[Code] = &[
     Code::ReplicasDiverged,
     Code::DataDamaged,
     Code::TaskFailing,
+    Code::SizeLimit,
 ];
 
-/// Labels of the rejected connections counter.
+/// Labels of the rejected connections counter, and of the limit usage gauge.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ConnectionLimitLabel {
-    /// The limit that was reached: `connections`, `connections_per_address` or `connections_before_login`.
+struct LimitLabel {
     limit: &'static str,
 }
 
@@ -92,10 +92,11 @@ pub struct ApiMetrics {
     pub(crate) health_status: FloatGauge,
     component_health: Family<ComponentLabel, FloatGauge>,
     conditions: Family<ConditionLabel, Gauge>,
+    limit_usage: Family<LimitLabel, FloatGauge>,
     pub(crate) active_connections: Gauge,
     pub(crate) connections: Counter,
     pub(crate) connection_errors: Counter,
-    connections_refused: Family<ConnectionLimitLabel, Counter>,
+    connections_refused: Family<LimitLabel, Counter>,
     pub(crate) disk_free_bytes: Gauge,
     pub(crate) disk_total_bytes: Gauge,
     pub(crate) memory_bytes: Gauge,
@@ -142,6 +143,7 @@ impl ApiMetrics {
             health_status: FloatGauge::default(),
             component_health: Family::default(),
             conditions: Family::default(),
+            limit_usage: Family::default(),
             active_connections: Gauge::default(),
             connections: Counter::default(),
             connection_errors: Counter::default(),
@@ -265,6 +267,11 @@ impl ApiMetrics {
             "Conditions that /health lists, by kind",
             self.conditions.clone(),
         );
+        registry.register(
+            "altair_limit_used_ratio",
+            "Used share of each limit that fills over time",
+            self.limit_usage.clone(),
+        );
         let gauges = [
             ("altair_disk_free_bytes", "Free space on the data directory's disk", &self.disk_free_bytes),
             ("altair_disk_total_bytes", "Size of the data directory's disk", &self.disk_total_bytes),
@@ -298,7 +305,7 @@ impl ApiMetrics {
     }
 
     pub(crate) fn connections_refused(&self, limit: &'static str) -> Counter {
-        self.connections_refused.get_or_create_owned(&ConnectionLimitLabel { limit })
+        self.connections_refused.get_or_create_owned(&LimitLabel { limit })
     }
 
     pub(crate) fn record_failed(&self, code: ErrorCode, records: u64) {
@@ -327,6 +334,12 @@ impl ApiMetrics {
             } else {
                 self.conditions.remove(&label);
             }
+        }
+    }
+
+    pub(crate) fn set_limit_usage(&self, used_ratios: &std::collections::BTreeMap<&'static str, f64>) {
+        for (limit, ratio) in used_ratios {
+            self.limit_usage.get_or_create_owned(&LimitLabel { limit }).set(*ratio);
         }
     }
 

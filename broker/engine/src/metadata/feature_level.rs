@@ -128,6 +128,8 @@ features! {
 
     /// Older brokers would apply the command that exceeds the limit.
     TRANSACTION_GROUP_LIMIT = 14, "group names count toward the size limit of a transaction's offsets";
+    /// Replicas pull a manifest in ranges, and replacing a security entry does not count as adding one.
+    STATE_LIMITS = 14, "partition snapshots of any size can be transferred", "a partition tracks at most 4,000,000 aborted transactions";
     /// Leaders propose `partition::Command::AppendWithChecksums`, and internal writes carry a checksum of their source.
     CONTENT_CHECKSUMS = 14, "a producer's batch is a duplicate only if its records are the same";
     /// The data directory gets an end marker for the WAL, heartbeats carry the durable end of the WAL, and metadata

@@ -39,7 +39,8 @@ use super::replication::pending_leader_requests::{
 use super::replication::proposer;
 use super::replication::proposer::ProposalLimits;
 use super::replication::rpc_service::MetadataRpcService;
-use super::replication::state_machine::{MetadataRaftStateMachine, MetadataSnapshotTransfer};
+use super::replication::snapshot_transfer::MetadataSnapshotTransfer;
+use super::replication::state_machine::MetadataRaftStateMachine;
 use super::shared_context::{METADATA_SERVICE, MetadataConfig, SharedMetadataContext};
 use super::storage::log_compaction;
 use super::storage::snapshot_store::{SnapshotLoadError, SnapshotStore};
@@ -180,9 +181,8 @@ impl Metadata {
             .peers()
             .incarnations()
             .add_registered(stale_data_dir_check::starts_in_log(&wal, open.replica).await);
-        let group = groups
-            .open(open, BoxedStateMachine::new(machine), Arc::new(MetadataSnapshotTransfer(shared.clone())))
-            .await?;
+        let snapshots = Arc::new(MetadataSnapshotTransfer::new(env.io.clone()));
+        let group = groups.open(open, BoxedStateMachine::new(machine), snapshots).await?;
         let (queue, commands) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
         let (commits, commit_rx) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
         let (heartbeats, heartbeat_rx) = mpsc::channel(heartbeat_forwarding::QUEUE_CAPACITY);
@@ -273,6 +273,7 @@ impl Metadata {
         deadline: Instant,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<AppliedCommandReply, ApiError> {
+        super::limits::check_command(&self.image(), &command)?;
         let command = match MirrorFence::current() {
             Some(fence) if self.image().feature_level >= MIRROR_FENCING => {
                 Command::Fenced(fence, Box::new(command))

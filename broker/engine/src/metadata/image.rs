@@ -409,8 +409,12 @@ pub struct MetadataImage {
     pub starts: Arc<BTreeMap<BrokerId, RegisteredBrokerStart>>,
     /// Queues, which are groups that distribute individual records instead of partitions.
     pub queues: Arc<BTreeMap<GroupId, Arc<QueueDefinition>>>,
+    /// The total size of the settings of `queues`, for their limit. Not stored.
+    pub queue_bytes: usize,
     /// Users, ACLs and API keys, in the text form that [`crate::security`] parses.
     pub security_entries: Arc<ChunkedMap<String, SecretText>>,
+    /// The total size of `security_entries`, for their limit. Not stored.
+    pub security_bytes: usize,
     /// The replicas that were fenced when their partition was recovered without its quorum.
     pub fenced_replicas: Arc<BTreeMap<RaftGroupId, FencedReplicas>>,
     /// Operator jobs by number, including recently ended ones.

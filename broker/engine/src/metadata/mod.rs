@@ -20,6 +20,7 @@ pub mod group_config;
 mod handle;
 pub mod image;
 pub mod job;
+pub mod limits;
 pub mod mirror;
 pub mod placement;
 mod quorum_reachability;

@@ -20,6 +20,7 @@ use super::replica::Replica;
 use super::replica_map::ReplicaMap;
 use super::replication::isr_lag_calculation;
 use super::replication::isr_lag_calculation::LagLimits;
+use super::replication::manifest_transfer::ManifestTransfer;
 use super::replication::segment_copy_throttle::SegmentCopyThrottle;
 use super::scrub::broker_state::BrokerScrubState;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
@@ -77,6 +78,7 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) disk_guard: DiskGuard,
     pub(crate) produce_budget: Arc<Semaphore>,
     pub(crate) copy_throttle: Arc<SegmentCopyThrottle>,
+    pub(crate) manifest_transfer: Arc<ManifestTransfer>,
     pub(crate) cache: OpenSegmentCache,
     /// Memory budget for caching the newest records of all partitions.
     pub(crate) tail_budget: TailCacheBudget,
@@ -144,6 +146,7 @@ impl PartitionManagerContext {
             cache: OpenSegmentCache::new(
                 segments.max(SEGMENTS_OPEN_MIN).min(FileDescriptorBudget::current().cached_segments()),
             ),
+            manifest_transfer: Arc::new(ManifestTransfer::new(args.env.io.clone())),
             tail_budget: TailCacheBudget::new(tail_bytes),
             wal_usage: WalBytesReferencedByFile::default(),
             replicas: ReplicaMap::new(),

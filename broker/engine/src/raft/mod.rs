@@ -17,6 +17,7 @@ mod openraft_config;
 mod peer;
 mod running_group;
 mod safety_violation_check;
+pub(crate) mod snapshot_buffer;
 mod snapshot_transfer;
 pub(crate) mod transport;
 mod type_erased_value;
@@ -42,7 +43,9 @@ pub(crate) use peer::state::{
     BrokerRemovedError, LOST_DATA_DETECTION_LEVEL, SLOW_HEARTBEATS_LEVEL, UnsupportedFeatureLevel,
 };
 pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
-pub use snapshot_transfer::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
+pub use snapshot_transfer::{
+    MAX_MANIFEST_BYTES, MAX_RANGE_BYTES, OfferedSnapshot, SnapshotExchange, SnapshotRangeFetcher,
+};
 pub use type_erased_value::TypeErasedValue;
 
 #[cfg(test)]

@@ -387,7 +387,7 @@ impl RunningGroup {
             return Err("an earlier snapshot is still being received".to_owned());
         };
         let received = self.snapshots.receive(from, offer.meta.clone(), offer.manifest.clone(), puller).await;
-        let snapshot = received.map_err(|error| error.to_string())?;
+        let snapshot = received.map_err(|error| crate::runtime::format_error_chain(&error))?;
         self.validator
             .check_snapshot(&offer, |committed| self.snapshots.find_divergence(&snapshot, committed))?;
         if let Some(last) = offer.meta.last_log_id {

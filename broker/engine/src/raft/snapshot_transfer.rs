@@ -12,20 +12,30 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::openraft_config::SnapshotMeta;
 use super::transport::connection::TrafficClass;
-use super::transport::frame::{Frame, FrameKind};
+use super::transport::frame::{Frame, FrameKind, MAX_FRAME_BYTES};
 use super::transport::outbound_link::OutboundPeerLink;
 use super::type_erased_value::TypeErasedValue;
 
 /// Maximum size of a snapshot range, in bytes.
 pub const MAX_RANGE_BYTES: usize = 1 << 20;
+/// Maximum size of the manifest in an offer, which shares its frame with the Raft membership.
+pub const MAX_MANIFEST_BYTES: usize = MAX_FRAME_BYTES - (4 << 10);
 /// Timeout for pulling one range. After a timeout the transfer restarts, keeping the data already received.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A snapshot that one follower can pull. The leader keeps it until the transfer ends.
+pub struct OfferedSnapshot {
+    /// Tells the follower what to pull. At most [`MAX_MANIFEST_BYTES`].
+    pub manifest: Bytes,
+    /// Keeps the data available.
+    pub pinned: Box<dyn Send>,
+}
 
 /// Transfers the snapshots of one group from and to its state machine's files, and tells the transport
 /// how the state machine can take appends.
 pub trait SnapshotExchange: Send + Sync + 'static {
-    /// On the leader: returns the manifest that a follower needs to pull the snapshot. At most 15 MiB.
-    fn offer(&self, data: &TypeErasedValue) -> Bytes;
+    /// On the leader: prepares the snapshot for one follower.
+    fn offer(&self, data: TypeErasedValue) -> BoxFuture<'_, OfferedSnapshot>;
 
     /// On the follower: checks that there is disk space for entries with a total size of `bytes`. The leader
     /// retries rejected entries.

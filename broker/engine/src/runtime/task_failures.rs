@@ -125,7 +125,12 @@ impl TaskFailures {
         streaks.retain(|_, streak| streak.is_current());
         if streaks.len() < MAX_SUBJECTS {
             let last = Instant::now();
+            let was_lasting =
+                previous.as_ref().is_some_and(|streak| streak.last - streak.first >= REPORT_AFTER);
             let first = previous.filter(FailureStreak::is_current).map_or(last, |streak| streak.first);
+            if !was_lasting && last - first >= REPORT_AFTER {
+                tracing::warn!(task, ?subject, error, "a background task keeps failing");
+            }
             streaks.insert(subject, FailureStreak { first, last, expiry, error });
         }
     }

@@ -11,6 +11,7 @@ use super::sharded_map::ShardedMap;
 use super::transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
 use super::transactional_id_eviction::select_victims;
 use super::{INTERNAL_ID_PREFIX, MAX_TRANSACTIONAL_IDS};
+use crate::chunked_map::ChunkedMap;
 use crate::group::RejectedOffset;
 
 /// The state of all transactional IDs, with indexes for lookups.
@@ -21,10 +22,12 @@ pub struct TransactionRegistry {
     producers: ShardedMap<u64, String>,
     /// The number of producer transactional IDs (index 0) and of internal IDs for atomic requests (index 1).
     counts: [usize; 2],
+    /// The total size of the partitions and offsets of all transactions.
+    in_progress_bytes: usize,
     /// The transactional IDs of open transactions, by transaction number.
-    open: Arc<BTreeMap<u64, String>>,
+    open: Arc<ChunkedMap<u64, String>>,
     /// The transactional IDs of transactions whose markers are still being written, by transaction number.
-    ending: Arc<BTreeMap<u64, String>>,
+    ending: Arc<ChunkedMap<u64, String>>,
     /// The group and transaction number for each open transaction that has pending offsets for that group.
     pending_by_group: Arc<BTreeSet<(GroupId, u64)>>,
 }
@@ -45,6 +48,25 @@ impl TransactionRegistry {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.counts == [0; 2]
+    }
+
+    /// Returns the number of internal IDs, or of producers' IDs.
+    pub(crate) fn id_count(&self, internal: bool) -> usize {
+        self.counts[usize::from(internal)]
+    }
+
+    pub(crate) fn count_changed_since(&self, internal: bool, since_ms: i64) -> usize {
+        self.iter()
+            .filter(|(id, entry)| is_internal_id(id) == internal && entry.changed_ms >= since_ms)
+            .count()
+    }
+
+    pub(crate) fn in_progress_count(&self) -> usize {
+        self.open.len() + self.ending.len()
+    }
+
+    pub(crate) fn in_progress_bytes(&self) -> usize {
+        self.in_progress_bytes
     }
 
     /// The open transactions, oldest first.
@@ -206,7 +228,9 @@ impl TransactionRegistry {
     /// Inserts or replaces the state of a transactional ID and updates the indexes. Also used when loading
     /// from storage.
     pub fn put(&mut self, id: &str, entry: TransactionMetadata) {
+        self.in_progress_bytes += entry.state.bytes();
         if let Some(before) = self.get(id).cloned() {
+            self.in_progress_bytes -= before.state.bytes();
             self.remove_stale_index_entries(&before, &entry);
         } else {
             self.counts[usize::from(is_internal_id(id))] += 1;
@@ -301,7 +325,7 @@ impl TransactionRegistry {
     }
 }
 
-fn insert_if_absent(index: &mut Arc<BTreeMap<u64, String>>, number: u64, id: &str) {
+fn insert_if_absent(index: &mut Arc<ChunkedMap<u64, String>>, number: u64, id: &str) {
     if !index.contains_key(&number) {
         Arc::make_mut(index).insert(number, id.to_owned());
     }

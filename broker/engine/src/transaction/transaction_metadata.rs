@@ -16,6 +16,8 @@ const MAX_PRODUCER_EPOCH: u16 = i16::MAX.cast_unsigned() - 1;
 
 /// Upper bound of the stored size of a group in a transaction, excluding its name and offsets, in bytes.
 const PENDING_GROUP_BYTES: usize = 64;
+/// Upper bound of the stored size of a partition in a transaction, in bytes.
+const PARTITION_BYTES: usize = 24;
 
 /// One consumer group's offsets that will be committed with a transaction. Field order is part of the stored
 /// format.
@@ -85,7 +87,38 @@ pub enum TxnState {
     },
 }
 
+impl TransactionCommand {
+    /// Returns an upper bound of what the command adds to [`TxnState::bytes`].
+    pub(crate) fn added_bytes(&self) -> usize {
+        match self {
+            Self::AddPartitions { partitions, .. } => partitions.len() * PARTITION_BYTES,
+            Self::AddOffsets { group, offsets, .. } => {
+                let offsets =
+                    offsets.iter().map(|offset| OffsetAndMetadata::bytes_with_metadata(&offset.metadata));
+                PENDING_GROUP_BYTES + group.0.len() + offsets.sum::<usize>()
+            }
+            _ => 0,
+        }
+    }
+}
+
 impl TxnState {
+    /// Returns the size of the transaction's partitions and pending offsets.
+    pub(super) fn bytes(&self) -> usize {
+        let group_bytes = |(group, pending): (&GroupId, &PendingOffsets)| {
+            PENDING_GROUP_BYTES
+                + group.0.len()
+                + pending.offsets.values().map(OffsetAndMetadata::bytes).sum::<usize>()
+        };
+        match self {
+            Self::Idle => 0,
+            Self::Open { partitions, offsets, .. } => {
+                partitions.len() * PARTITION_BYTES + offsets.iter().map(group_bytes).sum::<usize>()
+            }
+            Self::Ending { partitions, .. } => partitions.len() * PARTITION_BYTES,
+        }
+    }
+
     /// Returns the transaction number, unless the state is idle.
     #[must_use]
     pub fn number(&self) -> Option<u64> {

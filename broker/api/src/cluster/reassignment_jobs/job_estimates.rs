@@ -13,6 +13,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, RaftGroupId, TopicPartition};
 
+use super::move_failures::MoveFailures;
 use crate::Api;
 use crate::cluster::reassignment_jobs::job_types::{JobDescription, JobEstimate, JobState, ReassignmentStep};
 use crate::routing::describe_brokers::{needs_recovery, topic_partition};
@@ -244,6 +245,7 @@ pub(super) fn describe(
     image: &MetadataImage,
     loads: &ClusterLoad,
     full_brokers: &BTreeSet<BrokerId>,
+    failures: &MoveFailures,
     job: &Job,
 ) -> JobDescription {
     let state = job.end.as_ref().map_or(JobState::Running, |end| job_state(&end.outcome));
@@ -260,7 +262,9 @@ pub(super) fn describe(
             }
             if blocked_on.is_empty() {
                 let targets = candidate_targets(image, partition, &job.start.spec);
-                blocked_on = blocking_disk(loads, full_brokers, partition, &targets).unwrap_or_default();
+                blocked_on = blocking_disk(loads, full_brokers, partition, &targets)
+                    .or_else(|| failures.get(&partition.group).cloned())
+                    .unwrap_or_default();
             }
         }
     }
@@ -391,6 +395,7 @@ pub(super) fn describe_automatic_moves(
     image: &MetadataImage,
     loads: &ClusterLoad,
     full_brokers: &BTreeSet<BrokerId>,
+    failures: &MoveFailures,
     now_ms: i64,
 ) -> Option<JobDescription> {
     let jobs: Vec<&JobSpec> = image.running_jobs().map(|job| &job.start.spec).collect();
@@ -423,6 +428,7 @@ pub(super) fn describe_automatic_moves(
                 let (topic, partition) = image.group(*group)?;
                 blocking_replicas(image, topic, partition)
                     .or_else(|| blocking_disk(loads, full_brokers, partition, &[]))
+                    .or_else(|| failures.get(group).cloned())
             })
             .unwrap_or_default(),
     })
@@ -458,7 +464,14 @@ mod tests {
             let loads =
                 ClusterLoad { free_bytes: [(to, free_bytes)].into(), partitions, ..ClusterLoad::default() };
             let job = Job { number: 1, start, end: None };
-            describe(cluster.state.image(), &loads, &full_brokers.iter().copied().collect(), &job).blocked_on
+            describe(
+                cluster.state.image(),
+                &loads,
+                &full_brokers.iter().copied().collect(),
+                &MoveFailures::new(),
+                &job,
+            )
+            .blocked_on
         };
         let disk = format!("free space on the disk of broker {to}");
         let specs = [JobSpec::Reassign { group, to: vec![to] }, JobSpec::Drain { broker: old.broker }];
@@ -481,7 +494,15 @@ mod tests {
         let old = cluster.state.image().group(group).unwrap().1.replicas[0];
         cluster.apply_ok(Command::ReplaceReplica { group, old: old.id, to: BrokerId(3 - old.broker.0) });
         let blocked_on = |image: &MetadataImage| {
-            describe_automatic_moves(image, &ClusterLoad::default(), &BTreeSet::new(), 0).unwrap().blocked_on
+            describe_automatic_moves(
+                image,
+                &ClusterLoad::default(),
+                &BTreeSet::new(),
+                &MoveFailures::new(),
+                0,
+            )
+            .unwrap()
+            .blocked_on
         };
         assert_eq!(blocked_on(cluster.state.image()), "a leader of t/0");
         cluster.replace_disk(old.broker);

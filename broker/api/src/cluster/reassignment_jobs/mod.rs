@@ -7,6 +7,7 @@
 mod broker_loads;
 mod job_estimates;
 mod job_types;
+mod move_failures;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use crate::routing::{describe_brokers, replica_lookup};
 use crate::{Api, Operation, RequestContext, invalid};
 
 pub use job_types::{JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep};
+use move_failures::MoveFailures;
 
 /// A request to start a job.
 #[derive(Debug, Clone)]
@@ -108,19 +110,24 @@ impl Api {
                     .flat_map(|topic| &topic.partitions)
                     .any(|partition| partition.is_moving());
                 let busy = moving || image.running_jobs().next().is_some();
-                let loads = if busy { self.collect_loads(deadline).await } else { ClusterLoad::default() };
+                let (loads, failures) = if busy {
+                    futures::join!(self.collect_loads(deadline), self.collect_move_failures(&image, deadline))
+                } else {
+                    (ClusterLoad::default(), MoveFailures::new())
+                };
                 let full_brokers = self.access.deps().metadata.full_brokers();
                 let automatic = job_estimates::describe_automatic_moves(
                     &image,
                     &loads,
                     &full_brokers,
+                    &failures,
                     self.access.now_ms(),
                 );
                 let jobs = image
                     .jobs
                     .values()
                     .rev()
-                    .map(|job| job_estimates::describe(&image, &loads, &full_brokers, job));
+                    .map(|job| job_estimates::describe(&image, &loads, &full_brokers, &failures, job));
                 Ok(automatic.into_iter().chain(jobs).collect())
             },
         )
@@ -156,6 +163,7 @@ impl Api {
                         &image,
                         &ClusterLoad::default(),
                         &BTreeSet::new(),
+                        &MoveFailures::new(),
                         job,
                     ));
                 }
@@ -167,7 +175,13 @@ impl Api {
                         .await?;
                 }
                 let ended = Job { end: Some(end), ..Job::clone(job) };
-                Ok(job_estimates::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
+                Ok(job_estimates::describe(
+                    &image,
+                    &ClusterLoad::default(),
+                    &BTreeSet::new(),
+                    &MoveFailures::new(),
+                    &ended,
+                ))
             },
         )
     }

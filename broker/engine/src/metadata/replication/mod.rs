@@ -5,4 +5,5 @@ pub(crate) mod pending_leader_requests;
 pub(crate) mod proposer;
 pub(crate) mod rpc_message;
 pub(crate) mod rpc_service;
+pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;

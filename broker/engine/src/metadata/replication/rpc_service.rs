@@ -163,6 +163,9 @@ async fn join(core: &SharedMetadataContext, broker: BrokerRegistration, forwarde
 async fn join_local(core: &SharedMetadataContext, broker: BrokerRegistration) -> MetaResponse {
     let time_ms = core.now_ms();
     let register = Command::RegisterBroker { broker: broker.clone(), time_ms };
+    if let Err(error) = crate::metadata::limits::check_command(&core.image(), &register) {
+        return MetaResponse::Rejected { retriable: false, reason: error.message };
+    }
     let result = match propose_and_take_last(core, vec![register.clone()]).await {
         Ok(Err(duplicate @ MetadataCommandError::DuplicateBroker { .. })) => {
             match core.image().broker(broker.id).cloned() {

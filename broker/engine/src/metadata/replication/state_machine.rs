@@ -5,19 +5,16 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
 use disk::locked;
-use futures::future::BoxFuture;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use raft_store::{
     CommittedLeaderId, Entry, LogId, LogPosition, Payload, ReplicaHostBroker, StoredMembership,
 };
 use tokio::sync::watch;
-use wire::ids::BrokerId;
 
-use crate::group::{GroupCommand, TOTAL_GROUP_BYTES_MAX};
+use crate::group::GroupCommand;
 use crate::metadata::command::{Command, CommandReplies, decode_commands};
 use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
@@ -25,9 +22,8 @@ use crate::metadata::storage::snapshot_format::AppliedMetadataState;
 use crate::metadata::storage::snapshot_store::{
     EncodedMetadataSnapshot, NewestValidSnapshot, SnapshotLoadError, SnapshotStore,
 };
-use crate::raft::{SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeConfig, TypeErasedValue};
+use crate::raft::{SnapshotMeta, TypeConfig, TypeErasedValue};
 use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
-use crate::schema::REGISTRY_BYTES_MAX;
 
 type Snapshot =
     openraft::storage::Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, EncodedMetadataSnapshot>;
@@ -36,10 +32,7 @@ type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 /// Maximum number of entries to apply before publishing the image and responding to their proposers.
 const MAX_UNPUBLISHED_ENTRIES: usize = 64;
 
-/// Maximum size of a snapshot range that is transferred in one request.
-const MAX_RANGE_BYTES: usize = 1 << 20;
-
-/// State that the state machine shares with snapshot transfer and with readers of the image.
+/// State that the state machine shares with its snapshot builders and with readers of the image.
 pub(crate) struct StateMachineShared {
     files: SnapshotStore,
     current: Mutex<Option<LatestSnapshot>>,
@@ -287,7 +280,9 @@ impl RaftStateMachine<TypeConfig> for MetadataRaftStateMachine {
         _meta: &SnapshotMeta,
         snapshot: EncodedMetadataSnapshot,
     ) -> Result<(), io::Error> {
-        let applied = AppliedMetadataState::decode_snapshot(&snapshot.bytes).map_err(io::Error::other)?;
+        let bytes = snapshot.bytes.clone();
+        let decoded = self.shared.files.run_blocking(move || AppliedMetadataState::decode_snapshot(&bytes));
+        let applied = decoded.await.map_err(io::Error::other)?;
         if applied.last.map(|last| last.index) != Some(snapshot.index) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -342,109 +337,5 @@ impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {
         self.shared.files.save(snapshot.clone()).await.map_err(io::Error::other)?;
         self.shared.update_snapshot(LatestSnapshot { meta: meta.clone(), snapshot: snapshot.clone() });
         Ok(Snapshot { meta, snapshot })
-    }
-}
-
-/// Transfers metadata snapshots between brokers. The sender offers the index, length and checksum, and the
-/// receiver pulls the bytes in ranges.
-///
-/// | bytes | offer | request of a range |
-/// |---|---|---|
-/// | 0..8 | index, u64 little endian | index |
-/// | 8..16 | length, u64 | position, u64 |
-/// | 16..20 | CRC-32C, u32 | length, u32, at most 1 MiB |
-pub(crate) struct MetadataSnapshotTransfer(pub(crate) Arc<StateMachineShared>);
-
-/// Maximum size of a snapshot that is pulled: 16 MiB for the topology, plus the size limit of
-/// all consumer groups, plus the same amount again because groups grow when their topics do, plus the
-/// size limit of the schema registry.
-const SNAPSHOT_MAX: u64 = (16 << 20) + 2 * (TOTAL_GROUP_BYTES_MAX as u64) + REGISTRY_BYTES_MAX as u64;
-
-impl SnapshotExchange for MetadataSnapshotTransfer {
-    fn offer(&self, data: &TypeErasedValue) -> Bytes {
-        let data: &EncodedMetadataSnapshot = data.downcast_ref();
-        let mut offer = BytesMut::with_capacity(20);
-        offer.put_u64_le(data.index);
-        offer.put_u64_le(data.bytes.len() as u64);
-        offer.put_u32_le(crc32c::crc32c(&data.bytes));
-        offer.freeze()
-    }
-
-    fn find_divergence(&self, snapshot: &TypeErasedValue, committed: LogPosition) -> Option<String> {
-        let (snapshot, index): (&EncodedMetadataSnapshot, _) = (snapshot.downcast_ref(), committed.index);
-        let term = AppliedMetadataState::decode_term_history(&snapshot.bytes)?.term_at(index)?;
-        (index <= snapshot.index && term != committed.term).then(|| {
-            format!(
-                "entry {index} has term {} locally, but term {term} in the leader's snapshot",
-                committed.term
-            )
-        })
-    }
-
-    fn receive(
-        &self,
-        _from: BrokerId,
-        _meta: SnapshotMeta,
-        mut offer: Bytes,
-        pull: SnapshotRangeFetcher,
-    ) -> BoxFuture<'static, io::Result<TypeErasedValue>> {
-        async move {
-            if offer.len() != 20 {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid metadata snapshot offer"));
-            }
-            let (index, length, crc) = (offer.get_u64_le(), offer.get_u64_le(), offer.get_u32_le());
-            if length > SNAPSHOT_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the metadata snapshot is too large"));
-            }
-            let mut bytes = BytesMut::new();
-            while (bytes.len() as u64) < length {
-                let position = bytes.len() as u64;
-                let range_len = u32::try_from((length - position).min(MAX_RANGE_BYTES as u64)).unwrap_or(0);
-                let mut request = BytesMut::with_capacity(20);
-                request.put_u64_le(index);
-                request.put_u64_le(position);
-                request.put_u32_le(range_len);
-                let range = pull.pull(request.freeze()).await?;
-                if range.len() as u64 != u64::from(range_len) {
-                    return Err(io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        "the snapshot range has the wrong length",
-                    ));
-                }
-                bytes.extend_from_slice(&range);
-            }
-            if crc32c::crc32c(&bytes) != crc {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "the metadata snapshot has an invalid checksum",
-                ));
-            }
-            Ok(TypeErasedValue::new(EncodedMetadataSnapshot { index, bytes: bytes.freeze() }))
-        }
-        .boxed()
-    }
-
-    fn read_range(&self, mut request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
-        let current = locked(&self.0.current).clone();
-        async move {
-            let invalid = |reason| io::Error::new(io::ErrorKind::InvalidInput, reason);
-            if request.len() != 20 {
-                return Err(invalid("invalid snapshot range request"));
-            }
-            let (index, position, length) =
-                (request.get_u64_le(), request.get_u64_le(), request.get_u32_le());
-            let current = current.ok_or_else(|| invalid("no snapshot is available"))?;
-            if current.meta.last_log_id.map(|id| id.index) != Some(index) {
-                return Err(invalid("the snapshot was replaced by a newer one"));
-            }
-            let start =
-                usize::try_from(position).map_err(|_| invalid("the range is outside the snapshot"))?;
-            let length = usize::try_from(length).ok().filter(|length| *length <= MAX_RANGE_BYTES);
-            let end = length.and_then(|length| start.checked_add(length));
-            let end = end.filter(|end| *end <= current.snapshot.bytes.len());
-            let end = end.ok_or_else(|| invalid("the range is outside the snapshot"))?;
-            Ok(current.snapshot.bytes.slice(start..end))
-        }
-        .boxed()
     }
 }

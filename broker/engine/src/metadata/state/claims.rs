@@ -14,7 +14,7 @@ use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::image::MetadataImage;
 
 /// Maximum number of claims. Every broker keeps them in memory.
-const CLAIMS_MAX: u32 = 200_000;
+pub(crate) const CLAIMS_MAX: u32 = 200_000;
 /// The resource types that are security entries, with the prefix of their keys.
 const SECURITY_PREFIXES: [(ClaimKind, &str); 3] =
     [(ClaimKind::User, "user/"), (ClaimKind::Acl, "rule/"), (ClaimKind::Quota, "quota/")];

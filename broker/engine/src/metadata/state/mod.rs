@@ -31,6 +31,7 @@ use super::command::{ChangeTopic, Command, CommandReply};
 use super::command_error::MetadataCommandError;
 use super::feature_level;
 use super::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
+use super::limits::{queue_bytes, security_entry_bytes};
 use super::placement::hosted_counts::HostedCountsCache;
 use super::storage::tagged_fields::TaggedFields;
 use super::topic::attributes::{TopicAttributes, TopicAttributesChange};
@@ -81,6 +82,9 @@ impl MetadataState {
         let mut state = Self { image, next_group: counters.next_group, ..Self::default() };
         state.image.next_replica = ReplicaId(counters.next_replica);
         state.image.next_producer = ProducerId(counters.next_producer);
+        state.image.queue_bytes = state.image.queues.values().map(|queue| queue_bytes(queue)).sum();
+        state.image.security_bytes =
+            state.image.security_entries.iter().map(|(key, text)| security_entry_bytes(key, text)).sum();
         state
     }
 

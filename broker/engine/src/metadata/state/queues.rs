@@ -5,16 +5,13 @@ use std::sync::Arc;
 use wire::ids::GroupId;
 
 use super::MetadataState;
-use crate::group::GROUPS_MAX;
 use crate::metadata::claim::ClaimKind;
 use crate::metadata::command::{CommandReply, PutGroupConfig, SerializedQueue};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::group_config::GroupConfig;
-use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
-
-/// Maximum number of group IDs with settings. Every broker keeps them in memory.
-const GROUP_CONFIGS_MAX: usize = GROUPS_MAX + QUEUES_MAX;
+use crate::metadata::limits::{GROUP_CONFIGS, queue_bytes};
+use crate::queue::{QUEUES_MAX, QueueDefinition, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
 
 impl MetadataState {
     /// Creates a queue (version 1), or updates it to its next version.
@@ -84,8 +81,14 @@ impl MetadataState {
         }
         let previous_version = existing.map_or(0, |existing| existing.version);
         assert_eq!(previous_version + 1, queue.version, "queue versions must be consecutive");
-        Arc::make_mut(&mut self.image.queues).insert(name.clone(), Arc::new(queue));
+        self.store_queue(queue);
         Ok(CommandReply::Done)
+    }
+
+    pub(super) fn store_queue(&mut self, queue: QueueDefinition) {
+        self.image.queue_bytes += queue_bytes(&queue);
+        let replaced = Arc::make_mut(&mut self.image.queues).insert(queue.name.clone(), Arc::new(queue));
+        self.image.queue_bytes -= replaced.as_deref().map_or(0, queue_bytes);
     }
 
     pub(super) fn put_group_config(
@@ -101,11 +104,11 @@ impl MetadataState {
             return Err(MetadataCommandError::QueueChanged { name: group.clone() });
         }
         let (is_empty, configs) = (*config == GroupConfig::new(), &self.image.group_configs);
-        if !is_empty && !configs.contains_key(group) && configs.len() >= GROUP_CONFIGS_MAX {
+        if !is_empty && !configs.contains_key(group) && configs.len() >= GROUP_CONFIGS.max {
             return Err(out_of_bounds(
                 "the number of groups with settings",
                 configs.len() + 1,
-                GROUP_CONFIGS_MAX,
+                GROUP_CONFIGS.max,
             ));
         }
         if let Some(queue) = queue {
@@ -123,7 +126,8 @@ impl MetadataState {
     /// Deletes the queue with this name, if it still has this id.
     pub(super) fn drop_queue(&mut self, name: &GroupId, id: QueueId) -> CommandReply {
         if self.image.queues.get(name).is_some_and(|queue| queue.id == id) {
-            Arc::make_mut(&mut self.image.queues).remove(name);
+            let removed = Arc::make_mut(&mut self.image.queues).remove(name);
+            self.image.queue_bytes -= removed.as_deref().map_or(0, queue_bytes);
             self.remove_claim_if_deleted(&ClaimKind::Queue.named(&name.0));
         }
         CommandReply::Done

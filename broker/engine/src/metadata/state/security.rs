@@ -6,9 +6,10 @@ use std::sync::Arc;
 use super::MetadataState;
 use crate::metadata::command::{CommandReply, SecurityEntryPrecondition, SecurityEntryWrite};
 use crate::metadata::command_error::MetadataCommandError;
+use crate::metadata::feature_level;
+use crate::metadata::limits::{SECURITY_ENTRIES, security_entry_bytes};
 
-/// Maximum number of security entries, and the maximum size of one entry in bytes.
-const MAX_ENTRIES: usize = 100_000;
+/// Maximum size of one entry.
 const MAX_ENTRY_BYTES: usize = 64 << 10;
 
 impl MetadataState {
@@ -42,12 +43,17 @@ impl MetadataState {
                 return Err(out_of_bounds("the size of a user, ACL or API token", bytes, MAX_ENTRY_BYTES));
             }
         }
-        let writes = changes.iter().filter(|change| change.text.is_some()).count();
-        if writes > 0 && self.image.security_entries.len() + writes > MAX_ENTRIES {
+        let counts_as_new = |key: &String| {
+            self.image.feature_level < feature_level::STATE_LIMITS
+                || !self.image.security_entries.contains_key(key)
+        };
+        let writes =
+            changes.iter().filter(|change| change.text.is_some() && counts_as_new(&change.key)).count();
+        if writes > 0 && self.image.security_entries.len() + writes > SECURITY_ENTRIES.max {
             return Err(out_of_bounds(
                 "the number of users, ACLs and API tokens",
-                MAX_ENTRIES + 1,
-                MAX_ENTRIES,
+                SECURITY_ENTRIES.max + 1,
+                SECURITY_ENTRIES.max,
             ));
         }
         for SecurityEntryWrite { key, text, .. } in changes {
@@ -55,6 +61,8 @@ impl MetadataState {
                 continue;
             }
             let entries = Arc::make_mut(&mut self.image.security_entries);
+            self.image.security_bytes += text.as_ref().map_or(0, |text| security_entry_bytes(key, text));
+            self.image.security_bytes -= entries.get(key).map_or(0, |text| security_entry_bytes(key, text));
             match text {
                 Some(text) => _ = entries.insert(key.clone(), text.clone()),
                 None => {

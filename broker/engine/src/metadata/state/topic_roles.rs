@@ -1,7 +1,6 @@
 //! Changes the roles of topics: seals them for a switchover, and makes them writable again.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use wire::ids::{GroupId, TopicId};
 
@@ -166,6 +165,6 @@ impl MetadataState {
         };
         let mut queue = QueueDefinition::clone(queue);
         (queue.settings.paused, queue.version) = (paused, queue.version + 1);
-        Arc::make_mut(&mut self.image.queues).insert(name.clone(), Arc::new(queue));
+        self.store_queue(queue);
     }
 }

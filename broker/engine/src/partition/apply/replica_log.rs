@@ -22,6 +22,7 @@ use crate::partition::fetch::high_watermark::OffsetWatermark;
 use crate::partition::mirror::write_mode::WriteModeState;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::replication::learner_disk_full::LearnerDiskFullTracker;
+use crate::partition::replication::snapshot_pins::SnapshotPins;
 use crate::partition::scrub::replica_damage::ReplicaDamage;
 use crate::partition::storage::compaction_state::{CompactionState, CompactionStats};
 use crate::partition::storage::manifest::ReplicaStateManifest;
@@ -250,8 +251,8 @@ pub(crate) struct ReplicaLog {
     pub corruption: FirstCorruptionLatch,
     /// Disk-full reports from a learner, received while this replica is the leader.
     pub learner_disk_full: LearnerDiskFullTracker,
-    /// The base offset of the segment that another replica last requested for a snapshot, and when it did.
-    pub last_pulled_segment: Mutex<Option<(Offset, Instant)>>,
+    /// The segments that other replicas are copying.
+    pub snapshot_pins: SnapshotPins,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<ReplicaStateManifest>>>,
     /// Held while the replica's files and checkpoint are updated.
@@ -287,7 +288,7 @@ impl ReplicaLog {
             learner_disk_full: LearnerDiskFullTracker::default(),
             damage: ReplicaDamage::new(env.repair_requested.clone()),
             rewrite: tokio::sync::Mutex::default(),
-            last_pulled_segment: Mutex::default(),
+            snapshot_pins: SnapshotPins::default(),
             files: Arc::default(),
             env,
         };

@@ -1,6 +1,7 @@
 //! Opening, replacing and removing replicas to match the metadata image.
 
 pub(crate) mod corrupt_replica_replacement;
+mod group_initialization;
 pub(crate) mod initial_offset;
 pub(crate) mod open_replica;
 pub(crate) mod reconcile;

@@ -1,6 +1,5 @@
 //! Opens one replica: its log as recorded in the WAL's checkpoint, its Raft group, and its tasks.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -11,8 +10,7 @@ use disk::{Disk, DiskError, locked};
 use openraft::async_runtime::WatchReceiver;
 use partition_log::{LogConfig, LogError, PartitionLog, PartitionName, RecoveryPoint, discard_incoming};
 use raft_store::{
-    RecoveredGroup, ReplicaFlushPosition, ReplicaHostBroker, RollingMinuteCounters, StoredMembership,
-    data_dir_layout,
+    RecoveredGroup, ReplicaFlushPosition, RollingMinuteCounters, StoredMembership, data_dir_layout,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,7 +19,7 @@ use wire::ids::{Offset, ReplicaId, TopicId};
 
 use super::corrupt_replica_replacement;
 use super::retired_replica_cleanup::retire;
-use crate::metadata::image::{DesiredLocalReplica, Partition};
+use crate::metadata::image::DesiredLocalReplica;
 use crate::partition::apply::replica_log::{AppliedReplicaState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
 use crate::partition::apply::state_machine::PartitionStateMachine;
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
@@ -40,10 +38,6 @@ use crate::partition::storage::state_file::StateFileError;
 use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::raft::{BoxedStateMachine, OpenGroupSpec, RaftTimingProfile};
 use crate::runtime::{FatalShutdown, format_error_chain};
-
-/// Maximum number of attempts at a new group's first election. The other replicas may open a moment later.
-const MAX_FIRST_ELECTION_ATTEMPTS: u32 = 40;
-const FIRST_ELECTION_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Timeout for refreshing the metadata image from a quorum of the metadata group.
 const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,6 +81,7 @@ pub(crate) async fn open(
             shared.metadata.clone(),
             disk_wait.clone(),
             shared.copy_throttle.clone(),
+            shared.manifest_transfer.clone(),
         ));
         let machine = PartitionStateMachine::new(log.clone(), shared.wal.clone(), io, disk_wait.clone());
         match shared.groups.open(open, BoxedStateMachine::new(machine), snapshots).await {
@@ -413,52 +408,6 @@ fn to_open_error(fatal: &FatalShutdown, error: &LogError) -> ReplicaOpenError {
             ReplicaOpenError::Corrupt(error.to_string())
         }
         other => ReplicaOpenError::Failed(format_error_chain(other)),
-    }
-}
-
-/// Initializes the Raft group if this replica is its designated initializer and the group has never had a
-/// leader. All replicas would use the same members, so concurrent attempts are harmless.
-pub(crate) async fn initialize_group(
-    shared: &Arc<PartitionManagerContext>,
-    replica: &Replica,
-    local: &DesiredLocalReplica,
-) {
-    let (partition, core) = (&local.partition, replica.core());
-    if !is_initializer(replica, partition) || core.group.is_initialized().await.unwrap_or(true) {
-        return;
-    }
-    if let Err(error) = core.group.initialize(initial_members(partition)).await {
-        tracing::debug!(partition = %replica.name(), error = %error, "failed to initialize Raft group");
-        return;
-    }
-    let (core, stop) = (core.clone(), core.stop.clone());
-    let shard = core.group_id().0;
-    shared.tasks.spawn("first-election", shard, async move {
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = run_first_election(&core) => {}
-        }
-    });
-}
-
-/// Returns true if this replica is the designated initializer of a group that has never had a leader.
-pub(crate) fn is_initializer(replica: &Replica, partition: &Partition) -> bool {
-    partition.initializer == replica.id() && partition.leader_epoch.0 == 0 && partition.leader.is_none()
-}
-
-/// Returns the initial membership of the group.
-pub(crate) fn initial_members(partition: &Partition) -> BTreeMap<u64, ReplicaHostBroker> {
-    let members = partition.initial_members.iter();
-    members.map(|member| (member.id.0, ReplicaHostBroker { broker: member.broker.0 })).collect()
-}
-
-async fn run_first_election(core: &SharedReplicaState) {
-    for _ in 0..MAX_FIRST_ELECTION_ATTEMPTS {
-        tokio::time::sleep(FIRST_ELECTION_BACKOFF).await;
-        let has_leader = core.group.metrics().borrow_watched().current_leader.is_some();
-        if has_leader || core.group.trigger().elect(true).await.is_err() {
-            return;
-        }
     }
 }
 

@@ -27,7 +27,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
-use super::{corrupt_replica_replacement, open_replica, retired_replica_cleanup, unclean_recovery};
+use super::{
+    corrupt_replica_replacement, group_initialization, open_replica, retired_replica_cleanup,
+    unclean_recovery,
+};
 use crate::metadata::image::{DesiredLocalReplica, MetadataImage};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
@@ -287,12 +290,12 @@ async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: Desired
     }
     if let Some(replica) = shared.replicas.get_by_group(group)
         && (unclean_recovery::force_single_voter(shared, &replica, &local).await
-            || unclean_recovery::take_over_initialization(shared, &replica, &local).await)
+            || group_initialization::take_over_initialization(shared, &replica, &local).await)
     {
         open_replica(shared, &local).await;
     }
     if let Some(replica) = shared.replicas.get_by_group(group) {
-        open_replica::initialize_group(shared, &replica, &local).await;
+        group_initialization::initialize_group(shared, &replica, &local).await;
     }
 }
 

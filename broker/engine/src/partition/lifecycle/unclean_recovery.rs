@@ -13,7 +13,6 @@ use partition_log::PeerSegmentInstaller;
 use raft_store::{GroupReplicaId, LogPosition, ReplicaHostBroker};
 use wire::ids::ReplicaId;
 
-use super::open_replica;
 use crate::metadata::image::DesiredLocalReplica;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
@@ -47,37 +46,13 @@ pub(crate) async fn force_single_voter(
     true
 }
 
-/// Initializes the Raft group of a partition that never had a leader, when the original initializer requested
-/// votes and was then lost. Returns true if this replica was closed and must be reopened.
-pub(crate) async fn take_over_initialization(
-    shared: &Arc<PartitionManagerContext>,
-    replica: &Arc<Replica>,
-    local: &DesiredLocalReplica,
-) -> bool {
-    let has_voted = open_replica::is_initializer(replica, &local.partition)
-        && replica.core().group.is_initialized().await.unwrap_or(false)
-        && effective_members(replica).await.is_some_and(|members| members.is_empty());
-    if !has_voted || close_for_reopen(shared, replica).await.is_none() {
-        return false;
-    }
-    tracing::info!(partition = %replica.name(), "initializing the partition's Raft group because the replica that should have initialized it was \
-         lost");
-    let group_replica = GroupReplicaId { group: replica.group().0, replica: replica.id().0 };
-    if let Err(error) =
-        shared.wal.initialize_group(group_replica, open_replica::initial_members(&local.partition)).await
-    {
-        shared.record_failure(
-            replica.group(),
-            &format!("failed to initialize Raft group, will retry: {}", format_error_chain(&error)),
-        );
-    }
-    true
-}
-
 /// Flushes and closes a replica so that it reopens at the current end of its files, not at the position
 /// recovered at broker startup. Returns the index of the last entry in those files, or `None` if the Raft log
 /// must not be modified yet.
-async fn close_for_reopen(shared: &Arc<PartitionManagerContext>, replica: &Arc<Replica>) -> Option<u64> {
+pub(super) async fn close_for_reopen(
+    shared: &Arc<PartitionManagerContext>,
+    replica: &Arc<Replica>,
+) -> Option<u64> {
     if let Err(reason) = flush::flush(shared, FlushScope::Dirty).await {
         shared.env.fatal.stop(reason);
         return None;
@@ -101,14 +76,14 @@ async fn close_for_reopen(shared: &Arc<PartitionManagerContext>, replica: &Arc<R
 async fn needs_unclean_recovery(replica: &Replica, local: &DesiredLocalReplica) -> bool {
     let Some(members) = effective_members(replica).await else { return false };
     // If the partition never had a leader, only this replica can initialize its group. See
-    // `open_replica::initialize_group`.
+    // `group_initialization::initialize_group`.
     let is_unknown = members.is_empty() && local.partition.leader_epoch.0 > 0;
     is_unknown || members.into_iter().any(|member| local.fenced_replicas.contains(member))
 }
 
 /// Returns the effective membership. Reads the Raft state because the metrics are still empty right after a
 /// group is opened.
-async fn effective_members(replica: &Replica) -> Option<Vec<ReplicaId>> {
+pub(super) async fn effective_members(replica: &Replica) -> Option<Vec<ReplicaId>> {
     let members = replica.core().group.with_raft_state(|state| {
         let membership = state.membership_state.effective().membership();
         membership.nodes().map(|(id, _)| ReplicaId(*id)).collect()

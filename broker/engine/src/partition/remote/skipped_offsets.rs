@@ -5,16 +5,13 @@ use std::ops::Range;
 use partition_log::TieringChange;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
-use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::{marker, stamp};
 
 use super::leader_context::PROPOSE_TIMEOUT;
 use super::reads::RemoteReadOutcome;
+use crate::partition::limits::SKIPPED_RANGES;
 use crate::partition::replica::Replica;
-
-/// Limits the size of a partition's state.
-const MAX_SKIPPED_RANGES: usize = 10_000;
 
 impl Replica {
     /// Must be called on the leader, at feature level 14.
@@ -22,11 +19,7 @@ impl Replica {
         &self,
         Range { start, end }: Range<Offset>,
     ) -> Result<(), ApiError> {
-        if self.remote_segments().skipped().len() >= MAX_SKIPPED_RANGES {
-            let message =
-                format!("{MAX_SKIPPED_RANGES} ranges are already skipped; delete the oldest records instead");
-            return Err(ApiError::new(ErrorCode::Conflict, message));
-        }
+        SKIPPED_RANGES.check(self.remote_segments().skipped().len(), 1)?;
         let change = TieringChange::SkipRemoteOffsets { start, end };
         self.propose_tiering_change(change, Instant::now() + PROPOSE_TIMEOUT).await.map(drop)
     }
@@ -36,7 +29,8 @@ impl Replica {
     pub(super) fn read_skipped(&self, offsets: Range<Offset>) -> Result<RemoteReadOutcome, ApiError> {
         let log = &self.core().log;
         let aborted = log.aborted();
-        let Some(txn) = aborted.values().find(|txn| offsets.contains(&Offset(txn.last))) else {
+        let Some(txn) = aborted.values_from(&offsets.start.0).next().filter(|txn| txn.last < offsets.end.0)
+        else {
             return Ok(RemoteReadOutcome::GapUntil(offsets.end));
         };
         let (mut batch, offset) = (marker(txn.producer, 0, false, 0)?.to_vec(), Offset(txn.last));

@@ -7,6 +7,8 @@ pub(crate) mod leader_report;
 pub(crate) mod leader_transfer;
 pub(crate) mod leader_transfer_backoff;
 pub(crate) mod learner_disk_full;
+pub(crate) mod manifest_transfer;
 pub(crate) mod segment_copy_throttle;
 pub(crate) mod snapshot_install;
+pub(crate) mod snapshot_pins;
 pub(crate) mod snapshot_transfer;

@@ -23,14 +23,17 @@ use raft_store::LogPosition;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, Offset, ReplicaId};
 
+use super::manifest_transfer::ManifestTransfer;
 use super::segment_copy_throttle::SegmentCopyThrottle;
 use super::snapshot_install;
-use crate::metadata::{Metadata, feature_level};
+use crate::metadata::Metadata;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::storage::disk_guard::SnapshotSpaceReservation;
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
-use crate::raft::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeErasedValue};
+use crate::raft::{
+    MAX_RANGE_BYTES, OfferedSnapshot, SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeErasedValue,
+};
 
 /// A request for a byte range of one segment.
 ///
@@ -95,6 +98,7 @@ pub(crate) struct ReplicaSnapshotTransfer {
     metadata: Metadata,
     disk_wait: DiskResourceWaiter,
     throttle: Arc<SegmentCopyThrottle>,
+    manifests: Arc<ManifestTransfer>,
     /// Local segments that failed their check, by base offset, with the end of their backoff.
     corrupt: Arc<Mutex<BTreeMap<Offset, Instant>>>,
 }
@@ -106,8 +110,9 @@ impl ReplicaSnapshotTransfer {
         metadata: Metadata,
         disk_wait: DiskResourceWaiter,
         throttle: Arc<SegmentCopyThrottle>,
+        manifests: Arc<ManifestTransfer>,
     ) -> Self {
-        Self { log, io, metadata, disk_wait, throttle, corrupt: Arc::default() }
+        Self { log, io, metadata, disk_wait, throttle, manifests, corrupt: Arc::default() }
     }
 }
 
@@ -121,14 +126,8 @@ impl ReplicaSnapshotTransfer {
 }
 
 impl SnapshotExchange for ReplicaSnapshotTransfer {
-    fn offer(&self, data: &TypeErasedValue) -> Bytes {
-        let data: &Arc<ReplicaStateManifest> = data.downcast_ref();
-        let supports_times = self.metadata.image().feature_level >= feature_level::SECOND_RELEASE;
-        Bytes::from(if supports_times {
-            data.encode_with_times(&self.log.lock().log.segment_times())
-        } else {
-            data.encode()
-        })
+    fn offer(&self, data: TypeErasedValue) -> BoxFuture<'_, OfferedSnapshot> {
+        self.manifests.clone().offer(self.log.clone(), data.downcast()).boxed()
     }
 
     fn check_space(&self, bytes: usize) -> Result<(), String> {
@@ -155,12 +154,13 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
     ) -> BoxFuture<'static, io::Result<TypeErasedValue>> {
         let (log, io, disk_wait) = (self.log.clone(), self.io.clone(), self.disk_wait.clone());
         let (throttle, is_new_replica) = (self.throttle.clone(), self.is_new_replica());
+        let manifests = self.manifests.clone();
         async move {
             log.ensure_no_fatal_error()?;
+            let manifest = manifests.receive(offer, &pull).await?;
             // Waits for an earlier installation that may be waiting for disk space: its files must not be
             // overwritten.
             drop(log.files.lock().await);
-            let manifest = ReplicaStateManifest::decode(&offer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             if manifest.last_applied != meta.last_log_id {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "manifest and snapshot metadata have different last log ids"));
             }
@@ -182,6 +182,9 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
     }
 
     fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
+        if let Some(range) = self.manifests.read_range(&request) {
+            return std::future::ready(range).boxed();
+        }
         let (log, io, corrupt) = (self.log.clone(), self.io.clone(), self.corrupt.clone());
         async move {
             let range = SegmentRangeRequest::decode(&request)?;
@@ -195,7 +198,6 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
                 let message = format!("segment {} is corrupt on the leader and cannot be copied", range.base);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            *locked(&log.last_pulled_segment) = Some((range.base, Instant::now()));
             let length = usize::try_from(range.length).unwrap_or(MAX_RANGE_BYTES).min(MAX_RANGE_BYTES);
             let reader = log.reader();
             let task_reader = reader.clone();

@@ -11,6 +11,7 @@ use raft_store::raft_type_codec::{
 use raft_store::{LogId, LogPosition, StoredMembership};
 
 use super::compaction_state::CompactionState;
+use crate::metadata::feature_level;
 use crate::partition::mirror::write_mode::WriteModeState;
 use crate::partition::transaction::state::PartitionTransactions;
 use crate::queue::QueueAckStates;
@@ -107,8 +108,14 @@ impl ReplicaStateManifest {
     /// Encodes the manifest for a replica that pulls the segments. `times` gives that replica the real age of
     /// the records.
     #[must_use]
-    pub fn encode_with_times(&self, times: &AppendTimesBySegment) -> Vec<u8> {
-        self.encode_inner(Some(times), self.ack_states.encode_for_message())
+    pub fn encode_for_peer(&self, times: &AppendTimesBySegment, level: u32) -> Vec<u8> {
+        match level {
+            feature_level::STATE_LIMITS.. => self.encode_inner(Some(times), self.ack_states.encode()),
+            feature_level::SECOND_RELEASE.. => {
+                self.encode_inner(Some(times), self.ack_states.encode_for_message())
+            }
+            _ => self.encode(),
+        }
     }
 
     fn encode_inner(&self, times: Option<&AppendTimesBySegment>, ack_states: Vec<u8>) -> Vec<u8> {
@@ -267,9 +274,10 @@ mod tests {
         let queue = QueueId(Uuid::from_u128(7));
         example.ack_states.apply(queue, &AckChange::Open { metadata_version: 1, start_offset: 5 });
         let times = AppendTimesBySegment::from([(0, AppendTimeRange { first_ms: 258, last_ms: 3 })]);
-        for (bytes, append_times) in
-            [(example.encode(), None), (example.encode_with_times(&times), times.get(&0).copied())]
-        {
+        for (bytes, append_times) in [
+            (example.encode(), None),
+            (example.encode_for_peer(&times, feature_level::NEWEST), times.get(&0).copied()),
+        ] {
             let read = ReplicaStateManifest::decode(&bytes).unwrap();
             assert_eq!(
                 (&read.ack_states, read.state.segments[0].append_times),
@@ -341,7 +349,7 @@ mod tests {
     fn append_times_are_encoded_only_in_snapshot_offers() {
         let (example, times) =
             (example(), AppendTimesBySegment::from([(0, AppendTimeRange { first_ms: 258, last_ms: 3 })]));
-        let (file, offer) = (example.encode(), example.encode_with_times(&times));
+        let (file, offer) = (example.encode(), example.encode_for_peer(&times, feature_level::NEWEST));
         let before = file.len() - example.state.encode().len();
         assert_eq!((file[0], offer[0], &file[1..before]), (1, 2, &offer[1..before]));
         let golden =

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::locked;
 use partition_log::TieringChange;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -32,8 +31,6 @@ const SHORT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum number of settled records before the log start of an internal topic advances, unless all its
 /// records are settled.
 const MIN_SETTLED_RECORDS: u64 = 10_000;
-/// How long a request for a snapshot segment keeps that segment, and later ones, from local deletion.
-const SNAPSHOT_HOLD: Duration = Duration::from_secs(5);
 /// Timeout for one proposal.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -54,6 +51,9 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             last_full_check = Instant::now();
         }
         let check = |replica: Arc<Replica>| async move {
+            if is_low {
+                replica.core().log.snapshot_pins.release_all();
+            }
             if is_full_check || replica.has_remote_records() {
                 enforce_retention(&replica).await;
             }
@@ -105,14 +105,10 @@ async fn advance_local_start(replica: &Replica) {
     // Local deletion loses no record, so it continues while cluster time is uncertain.
     let now_ms = replica.core().now_ms();
     let target = replica.local_retention().and_then(|local| {
-        // With a short local retention, every snapshot transfer would otherwise lose a segment and start again.
-        let pulled = *locked(&replica.core().log.last_pulled_segment);
-        let held = pulled.filter(|(_, at)| at.elapsed() < SNAPSHOT_HOLD && !replica.is_any_disk_low());
         let only_copy = replica.first_offset_without_remote_copy();
         let inner = replica.core().log.lock();
         // `read_committed` consumers wait at an open transaction, and should not depend on remote storage.
         let target = inner.log.local_retention_target(local, Some(now_ms))?.min(inner.stable_offset());
-        let target = held.map_or(target, |(base, _)| target.min(base));
         let target = only_copy.map_or(target, |first| target.min(first));
         (target > inner.log.local_start()).then_some(target)
     });

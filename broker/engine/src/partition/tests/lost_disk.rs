@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
-use wire::ids::{BrokerId, Offset, PartitionIndex, ReplicaId};
+use openraft::raft::AppendEntriesRequest;
+use raft_store::Vote;
+use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, ReplicaId};
 
 use super::harness::{
     TEST_TIMEOUT, TOPIC, TestBroker, batch, cluster_specs, expected_values, produce_to_leader, read_all,
     start, start_all, values, wait_for_leader, wait_until,
 };
-use crate::metadata::command::Command;
+use crate::metadata::command::{Command, LeaderReport};
 use crate::metadata::image::{MetadataGroupMember, MetadataImage, Partition};
 use crate::metadata::topic::config::TopicConfig;
 use crate::raft::RaftTimingProfile;
@@ -189,4 +191,46 @@ async fn reassignment_is_cancelled_when_target_loses_its_disk() {
     for broker in brokers {
         broker.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_partition_recovers_after_its_first_leader_loses_its_disk() {
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
+    let allowed: [Arc<AtomicBool>; 3] = Default::default();
+    specs.iter_mut().zip(&allowed).for_each(|(spec, allow)| spec.disk = disk_blocking_new_replicas(allow));
+    let mut brokers = start_all(&specs).await;
+    wait_until("the metadata group has three voters", || {
+        brokers[0].metadata.image().metadata_voters.len() == 3
+    })
+    .await;
+    brokers[0].create_topic(1, 3, TopicConfig::default()).await;
+    let partition = partitions(&brokers[0].metadata.image())[0].clone();
+    let first = partition.replica(partition.initializer).unwrap();
+    let report = LeaderReport { group: partition.group, replica: first.id, epoch: LeaderEpoch(1) };
+    brokers[0].metadata.propose(Command::ReportLeaders(vec![report]), TEST_TIMEOUT).await.unwrap();
+
+    // The followers have accepted the leader, and have received none of its entries.
+    let lost = first.broker.0 as usize - 1;
+    for index in (0..3).filter(|index| *index != lost) {
+        allowed[index].store(true, Ordering::Relaxed);
+        wait_until("the follower is open", || brokers[index].replica().is_some()).await;
+        let heartbeat = AppendEntriesRequest {
+            vote: Vote::new_committed(1, first.id.0),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        brokers[index].replica().unwrap().core().group.append_entries(heartbeat).await.unwrap();
+    }
+    brokers.remove(lost).kill().await;
+    specs[lost].disk = Arc::new(FaultyDisk::without_crashes());
+    brokers.push(start(&specs[lost]).await);
+
+    produce_all(&brokers, 0..3).await;
+    wait_until("the lost replica is rebuilt", || {
+        brokers[2].replica().is_some_and(|replica| replica.last_stable_offset() == Offset(3))
+    })
+    .await;
+    assert_eq!(values(&read_all(&brokers[2].replica().unwrap()).await), expected_values(0..3));
+    futures::future::join_all(brokers.into_iter().map(TestBroker::kill)).await;
 }

@@ -16,6 +16,7 @@ mod scrub;
 mod snapshot_faults;
 mod stale_data_dir;
 mod stale_read_index_responses;
+mod state_limits;
 mod tiered_retention;
 mod transaction_model_check;
 mod unreadable_disk;

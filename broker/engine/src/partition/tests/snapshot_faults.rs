@@ -196,3 +196,61 @@ async fn failed_sync_while_a_replica_opens_stops_the_broker() {
     .await;
     broker.kill().await;
 }
+
+fn first_segment(replica: &crate::partition::Replica) -> PathBuf {
+    replica.core().log.env.identity.dir.join(format!("{:020}.log", 0))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_finishes_although_retention_removes_its_segments() {
+    let mut cluster = ClusterWithLaggingBroker::new(Offset(0)).await;
+    let [is_copying, is_installed] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+    let pause = Arc::new(tokio::sync::Mutex::new(()));
+    let (paused, copying, installed) =
+        (pause.clone().lock_owned().await, is_copying.clone(), is_installed.clone());
+    cluster.disks[cluster.lagging].set_hook(move |op| {
+        if is_pulled_segment(op) {
+            copying.store(true, Ordering::SeqCst);
+            installed.fetch_or(op.kind == OpKind::Rename, Ordering::SeqCst);
+            drop(pause.blocking_lock());
+        }
+        FaultAction::Proceed
+    });
+    let lagging = start(&cluster.specs[cluster.lagging]).await;
+    wait_until("the copy has begun", || is_copying.load(Ordering::SeqCst)).await;
+    let leader = wait_for_leader(&cluster.running).await;
+    let source = leader.replica().unwrap();
+    source.delete_before(Some(Offset(END)), test_deadline()).await.unwrap();
+    leader.partitions.flush_now(false).await.unwrap();
+    drop(paused);
+
+    wait_until("the replica has caught up", || {
+        lagging.replica().is_some_and(|replica| replica.log_start() == Offset(END))
+    })
+    .await;
+    assert!(is_installed.load(Ordering::SeqCst), "the copy started again");
+    wait_until("the leader deletes the segments", || {
+        !source.core().log.env.disk.exists(&first_segment(&source))
+    })
+    .await;
+    cluster.running.push(lagging);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pinned_segments_are_deleted_when_the_disk_is_low() {
+    let disk = FaultyDisk::without_crashes();
+    let spec = cluster_specs(|| Arc::new(disk.clone())).remove(0);
+    let mut brokers = start_all(&[TestBrokerSpec { seeds: Vec::new(), reserve: 32 << 20, ..spec }]).await;
+    brokers[0].create_topic(1, 1, TopicConfig::default()).await;
+    produce_batch(&brokers, 0).await;
+    let replica = brokers[0].replica().unwrap();
+    let log = &replica.core().log;
+    let _pins = log.snapshot_pins.pin(&log.reader(), log.reader().segment_from(Offset(0)).as_slice());
+    replica.delete_before(None, test_deadline()).await.unwrap();
+    brokers[0].partitions.flush_now(false).await.unwrap();
+    assert!(disk.exists(&first_segment(&replica)));
+    disk.set_capacity(48 << 20);
+    wait_until("the segment is deleted", || !disk.exists(&first_segment(&replica))).await;
+    brokers.remove(0).kill().await;
+}

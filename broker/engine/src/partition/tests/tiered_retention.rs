@@ -1,7 +1,6 @@
 //! Tests of the replicated state of tiered partitions. The brokers have no remote storage, so the tests commit
 //! the uploads themselves, and no step can depend on a bucket.
 
-use disk::locked;
 use partition_log::{AppendTimeRange, LogConfig, RemoteSegment};
 
 use super::*;
@@ -90,9 +89,13 @@ async fn remote_segments_are_deleted_only_by_current_explicit_settings() {
     enforce_until(&brokers, (10, 10, 0)).await;
     change_topic(&brokers[0], TopicSetting::RetentionMs(None), &[]).await;
 
-    // A snapshot transfer is at the second of these segments.
-    *locked(&replica.core().log.last_pulled_segment) = Some((Offset(20), test_deadline()));
     write_and_upload(&brokers, 10).await;
+    enforce_until(&brokers, (10, 20, 1)).await;
+    set_tiered(&brokers[0], true, "3600000").await;
+    wait_until("the replica has the new local retention", || {
+        replica.local_retention().unwrap().age_ms > Some(0)
+    })
+    .await;
     write_and_upload(&brokers, 20).await;
     assert_eq!(replica.delete_before(Some(Offset(13)), test_deadline()).await.unwrap(), Offset(13));
     enforce_until(&brokers, (13, 20, 2)).await;
@@ -142,9 +145,6 @@ async fn low_follower_disk_frees_all_replicas_and_a_rebuilt_replica_copies_no_hi
     let rebuilt = brokers[2].replica().unwrap();
     assert_eq!((layout(&rebuilt), rebuilt.status().segments), ((0, 10, 1), 1));
     assert!(rebuilt.core().log.reader().epochs().epoch_at(Offset(0)).is_some());
-    let has_served =
-        |broker: &TestBroker| locked(&broker.replica().unwrap().core().log.last_pulled_segment).is_some();
-    assert!(brokers.iter().any(has_served));
     futures::future::join_all(brokers.into_iter().map(TestBroker::kill)).await;
 }
 

@@ -6,7 +6,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 
 use super::state::{OngoingTransaction, TransactionChange, TransactionEnd, encode_changes};
+use crate::metadata::feature_level;
 use crate::partition::apply::command::Command;
+use crate::partition::limits::ABORTED_TRANSACTIONS;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::replica::Replica;
 use crate::transaction::ProducerIdentity;
@@ -36,13 +38,17 @@ impl Replica {
     ///
     /// # Errors
     /// `TransactionNotOpen` if the transaction has ended or the producer has another one open. `NotLeader` is
-    /// definite. After `OutcomeUnknown` the transaction may still be opened.
+    /// definite. After `OutcomeUnknown` the transaction may still be opened. `InvalidRequest` if the
+    /// partition has the maximum number of aborted transactions.
     pub async fn open_transaction(
         &self,
         producer: ProducerIdentity,
         number: u64,
         deadline: Instant,
     ) -> Result<(), ApiError> {
+        if self.core().metadata.image().feature_level >= feature_level::STATE_LIMITS {
+            ABORTED_TRANSACTIONS.check(self.core().log.aborted().len(), 1)?;
+        }
         let reply = self
             .propose_transaction_changes(&[TransactionChange::Open { producer, number }], deadline)
             .await?;

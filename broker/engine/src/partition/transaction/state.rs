@@ -268,6 +268,22 @@ impl PartitionTransactions {
         }
     }
 
+    /// Builds a state with the most ended transactions, and the given numbers of open and aborted ones.
+    #[cfg(test)]
+    pub(crate) fn filled(open: usize, aborted: usize, time_ms: i64) -> Self {
+        let range =
+            |last| (last, AbortedRange { producer: ProducerId(last), first: last, last, stable: last + 1 });
+        let mut state =
+            Self { aborted: Arc::new((1 << 20..).take(aborted).map(range).collect()), ..Self::default() };
+        for id in (1 << 20..).take(ENDED_MAX) {
+            state.record_ended(id, EndedTransaction { number: id, epoch: 0, time_ms });
+        }
+        for id in (1 << 21..).take(open) {
+            state.begin(ProducerIdentity { id: ProducerId(id), epoch: 0 }, id, time_ms);
+        }
+        state
+    }
+
     /// Estimates the size of the encoded state, in bytes.
     #[must_use]
     pub fn estimated_bytes(&self) -> u64 {
@@ -286,10 +302,11 @@ impl PartitionTransactions {
         let ended = ended
             .chunks(MAX_PER_ENVELOPE)
             .map(|ended| TransactionStateChunk { ended: ended.to_vec(), ..chunk() });
-        let aborted: Vec<AbortedRange> = self.aborted.values().copied().collect();
-        let aborted = aborted
-            .chunks(MAX_PER_ENVELOPE)
-            .map(|aborted| TransactionStateChunk { aborted: aborted.to_vec(), ..chunk() });
+        let mut ranges = self.aborted.values().copied();
+        let aborted = (0..self.aborted.len().div_ceil(MAX_PER_ENVELOPE)).map(|_| TransactionStateChunk {
+            aborted: ranges.by_ref().take(MAX_PER_ENVELOPE).collect(),
+            ..chunk()
+        });
         let mut out = Vec::new();
         for chunk in open.chain(ended).chain(aborted) {
             let encoded = envelope_codec::encode(KIND_STATE, VERSION, &chunk);

@@ -105,9 +105,10 @@ impl RaftStateMachine<TypeConfig> for TestStateMachine {
 const VALUES_PER_RANGE: u64 = 64;
 
 impl SnapshotExchange for TestStateMachine {
-    fn offer(&self, data: &TypeErasedValue) -> Bytes {
+    fn offer(&self, data: TypeErasedValue) -> BoxFuture<'_, crate::raft::OfferedSnapshot> {
         let data: &TestState = data.downcast_ref();
-        Bytes::copy_from_slice(&u64::try_from(data.values.len()).unwrap().to_le_bytes())
+        let manifest = Bytes::copy_from_slice(&u64::try_from(data.values.len()).unwrap().to_le_bytes());
+        async { crate::raft::OfferedSnapshot { manifest, pinned: Box::new(()) } }.boxed()
     }
 
     fn receive(

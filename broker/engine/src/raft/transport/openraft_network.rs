@@ -257,13 +257,18 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let offer =
-            SnapshotOffer { vote, meta: snapshot.meta, manifest: self.snapshots.offer(&snapshot.snapshot) };
-        let frame = self.frame(FrameKind::Snapshot, offer.encode());
+        let transfer = async {
+            let offered = self.snapshots.offer(snapshot.snapshot).await;
+            let offer = SnapshotOffer { vote, meta: snapshot.meta, manifest: offered.manifest };
+            let frame = self.frame(FrameKind::Snapshot, offer.encode());
+            let response = self.link.call(TrafficClass::Bulk, frame, SNAPSHOT_TIMEOUT).await;
+            drop(offered.pinned);
+            response
+        };
         let started = tokio::time::Instant::now();
         let response = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            response = self.link.call(TrafficClass::Bulk, frame, SNAPSHOT_TIMEOUT) => response,
+            response = transfer => response,
         };
         // A broker that is down is reported as such.
         if self.links.is_alive(self.broker) {

@@ -7,6 +7,7 @@ mod clock;
 mod component_status;
 mod history;
 mod last_minute_checks;
+mod limits;
 mod monitor;
 mod remote_storage;
 mod storage_sample;
@@ -195,6 +196,7 @@ impl Api {
             ("clock", clock::clock_health(&parts.groups.peers().time(), self.access.broker_id)),
             ("disk", disk_health(parts, &storage).report(self.failing_disk())),
             ("background_tasks", self.background_tasks_health()),
+            ("limits", storage.limits.health()),
         ]);
         let timestamp_ms = parts.env.clock.now_ms();
         if let Some(tls) = &parts.tls {
@@ -330,6 +332,7 @@ impl Api {
         if let Some(tiering) = &self.storage_sampler.latest.load().tiering {
             tiering.update_metrics(&metrics.remote_storage);
         }
+        metrics.set_limit_usage(&self.storage_sampler.latest.load().limits.used_ratios);
         metrics.scrub.update(&self.access.deps().partitions);
         self.schemas.update_metrics();
         // These gauges need locks that a hung write may hold, and the alerts depend on a response.

@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use disk::FilesystemSpace;
 use raft_store::data_dir_layout;
 
+use super::limits::LimitSample;
 use crate::ApiDependencies;
 use crate::cluster::monitoring::tiering_report::TieringReport;
 
@@ -16,6 +17,7 @@ pub(super) struct StorageSample {
     pub(super) space: Option<Result<FilesystemSpace, String>>,
     pub(super) quarantine_entries: Vec<String>,
     pub(super) log_bytes: u64,
+    pub(super) limits: LimitSample,
     pub(super) tiering: Option<TieringReport>,
 }
 
@@ -35,6 +37,7 @@ impl StorageSample {
             space: Some(disk.space(dir).map_err(|error| error.to_string())),
             quarantine_entries: quarantined.into_iter().flatten().map(|entry| entry.name).collect(),
             log_bytes: deps.partitions.all().iter().map(|replica| replica.status().size_bytes).sum(),
+            limits: LimitSample::read(deps),
             tiering: TieringReport::collect(deps),
         }
     }

@@ -30,11 +30,11 @@ fn name(number: u32) -> String {
     "n".repeat(241) + &format!("{number:08}")
 }
 
-fn topic_id(number: u32) -> TopicId {
+pub(super) fn topic_id(number: u32) -> TopicId {
     TopicId(Uuid::from_u128(1_000 + u128::from(number)))
 }
 
-fn partition_id(number: u32) -> TopicIdPartition {
+pub(super) fn partition_id(number: u32) -> TopicIdPartition {
     TopicIdPartition { topic: topic_id(number), partition: PartitionIndex(0) }
 }
 
@@ -45,7 +45,7 @@ fn from_encoding<T: serde::de::DeserializeOwned>(value: &impl Serialize) -> T {
     codec::take_part(&mut bytes.as_slice()).unwrap().decode().unwrap()
 }
 
-fn state_with(fill: impl FnOnce(&mut MetadataImage)) -> AppliedMetadataState {
+pub(super) fn state_with(fill: impl FnOnce(&mut MetadataImage)) -> AppliedMetadataState {
     let applied = sample_state();
     let mut image = applied.state.image().clone();
     fill(&mut image);

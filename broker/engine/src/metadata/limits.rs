@@ -1,0 +1,188 @@
+//! The limits on replicated state that fills over time, and how much of each the metadata uses.
+//!
+//! The state machine enforces the limits that all builds know. [`check_command`] enforces the others before a
+//! command is proposed, so replicas never disagree about them, and concurrent commands can exceed them slightly.
+
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::command::{Command, SecurityEntryWrite, SerializedQueue};
+use super::image::MetadataImage;
+use super::mirror::{MIRROR_TOPICS_MAX, MIRRORS_MAX};
+use super::remote_storage::RemoteStorageCommand;
+use super::secret_text::SecretText;
+use crate::group::{GROUPS_MAX, TOTAL_GROUP_BYTES_MAX};
+use crate::queue::{QUEUES_MAX, QueueDefinition};
+use crate::schema::REGISTRY_BYTES_MAX;
+use crate::transaction::{MAX_TRANSACTIONAL_IDS, TransactionCommand};
+
+/// The share of a limit from which operators are warned.
+const WARNING_PERCENT: usize = 80;
+/// Evicting an entry that was used within this time can turn a retry into a duplicate.
+pub(crate) const RETRY_WINDOW_MS: i64 = 15 * 60 * 1000;
+/// An entry can grow by this much although its table is full, so that a queue can be paused or a password changed.
+const UPDATE_ALLOWANCE_BYTES: usize = 4 << 10;
+
+/// A limit on one collection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StateLimit {
+    /// The value of the metric's `limit` label.
+    pub name: &'static str,
+    /// The maximum.
+    pub max: usize,
+    /// What is counted, as a plural noun phrase.
+    pub unit: &'static str,
+    /// What an operator can do.
+    pub remedy: &'static str,
+}
+
+macro_rules! limits {
+    ($($constant:ident: $name:literal, $max:expr, $unit:literal,
+       $remedy:literal;)*) => {
+        $(pub(crate) const $constant: StateLimit = StateLimit { name: $name, max: $max, unit: $unit, remedy: $remedy };)*
+    };
+}
+pub(crate) use limits;
+
+limits! {
+    GROUPS: "consumer_groups", GROUPS_MAX, "consumer groups", "delete unused groups";
+    GROUP_BYTES: "consumer_group_bytes", TOTAL_GROUP_BYTES_MAX, "bytes of group members and committed offsets",
+        "delete unused groups or offsets";
+    GROUP_CONFIGS: "group_configs", GROUPS_MAX + QUEUES_MAX, "group IDs with settings",
+        "delete the settings of unused groups";
+    QUEUES: "queues", QUEUES_MAX, "queues", "delete unused queues and subscriptions";
+    QUEUE_BYTES: "queue_bytes", 128 << 20, "bytes of queue settings", "delete unused queues and subscriptions";
+    SECURITY_ENTRIES: "security_entries", 100_000, "users, ACLs, quotas and API tokens", "delete unused ones";
+    SECURITY_BYTES: "security_bytes", 128 << 20, "bytes of users, ACLs, quotas and API tokens",
+        "delete unused ones";
+    OWNED_RESOURCES: "owned_resources", super::state::claims::CLAIMS_MAX as usize, "resources with an owner",
+        "prune or release unused resources";
+    SCHEMA_BYTES: "schema_bytes", REGISTRY_BYTES_MAX, "bytes of schemas", "permanently delete unused schemas";
+    MIRRORS: "mirrors", MIRRORS_MAX, "mirrors", "delete unused mirrors";
+    MIRROR_TOPICS: "mirror_topics", MIRROR_TOPICS_MAX, "topics in one mirror", "use several mirrors";
+    TRANSACTIONAL_IDS: "transactional_ids", MAX_TRANSACTIONAL_IDS, "transactional IDs",
+        "reuse transactional IDs, because those in use are about to be evicted";
+    ATOMIC_BATCH_KEYS: "atomic_batch_keys", MAX_TRANSACTIONAL_IDS, "idempotency keys of atomic batches",
+        "send fewer and larger batches, because a retry with an evicted key writes duplicates";
+    TRANSACTIONS: "transactions", 50_000, "transactions in progress", "commit or abort transactions sooner";
+    TRANSACTION_BYTES: "transaction_bytes", 128 << 20, "bytes of partitions and offsets in transactions",
+        "commit or abort transactions sooner";
+    BROKERS: "brokers", 100_000, "current and removed brokers", "replace brokers under their existing IDs";
+    REMOTE_KEYS: "remote_keys", 10_000, "encryption keys for remote storage", "rotate the key less often";
+    REMOTE_PURGES: "remote_purges", 1_000_000, "deleted topics that still have remote objects",
+        "let the brokers delete objects in remote storage";
+}
+
+impl StateLimit {
+    pub(crate) fn usage(self, used: usize) -> LimitUsage {
+        LimitUsage { limit: self, used, needs_attention: used * 100 >= self.max * WARNING_PERCENT }
+    }
+
+    /// Returns the usage of a table that evicts idle entries. Being full is normal for it, so only the entries that
+    /// were used within [`RETRY_WINDOW_MS`] count toward a warning.
+    pub(crate) fn usage_with_eviction(self, used: usize, count_recent: impl FnOnce() -> usize) -> LimitUsage {
+        let needs_attention = self.usage(used).needs_attention && self.usage(count_recent()).needs_attention;
+        LimitUsage { limit: self, used, needs_attention }
+    }
+
+    /// Refuses growth beyond the limit. A collection that already exceeds it can still change and shrink.
+    pub(crate) fn check(self, used: usize, added: usize) -> Result<(), ApiError> {
+        if added == 0 || used + added <= self.max {
+            return Ok(());
+        }
+        let message = format!("the request would exceed the limit of {} {}", self.max, self.unit);
+        Err(ApiError::new(ErrorCode::InvalidRequest, message).hint(self.remedy))
+    }
+}
+
+/// How much of a limit is in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LimitUsage {
+    /// The limit.
+    pub limit: StateLimit,
+    /// The current size, which can exceed the limit.
+    pub used: usize,
+    /// True if clients will soon be affected.
+    pub needs_attention: bool,
+}
+
+/// Returns the usage of each cluster-wide limit at the cluster time `now_ms`.
+pub fn cluster_usage(image: &MetadataImage, now_ms: i64) -> Vec<LimitUsage> {
+    let transactions = &image.transactions;
+    let id_usage = |limit: StateLimit, internal| {
+        limit.usage_with_eviction(transactions.id_count(internal), || {
+            transactions.count_changed_since(internal, now_ms - RETRY_WINDOW_MS)
+        })
+    };
+    vec![
+        GROUPS.usage(image.consumer_groups.all().len()),
+        GROUP_BYTES.usage(image.consumer_groups.bytes()),
+        GROUP_CONFIGS.usage(image.group_configs.len()),
+        QUEUES.usage(image.queues.len()),
+        QUEUE_BYTES.usage(image.queue_bytes),
+        SECURITY_ENTRIES.usage(image.security_entries.len()),
+        SECURITY_BYTES.usage(image.security_bytes),
+        OWNED_RESOURCES.usage(image.claims.len()),
+        SCHEMA_BYTES.usage(image.schemas.stored_bytes()),
+        MIRRORS.usage(image.mirrors.all().count()),
+        MIRROR_TOPICS.usage(image.mirrors.all().map(|mirror| mirror.topics.len()).max().unwrap_or(0)),
+        id_usage(TRANSACTIONAL_IDS, false),
+        id_usage(ATOMIC_BATCH_KEYS, true),
+        TRANSACTIONS.usage(transactions.in_progress_count()),
+        TRANSACTION_BYTES.usage(transactions.in_progress_bytes()),
+        BROKERS.usage(image.brokers.len() + image.removed_brokers.len()),
+        REMOTE_KEYS.usage(image.remote_storage.keys.len()),
+        REMOTE_PURGES.usage(image.remote_storage.purged_topics.len()),
+    ]
+}
+
+/// Refuses a command that would exceed a limit that the state machine does not enforce.
+pub(crate) fn check_command(image: &MetadataImage, command: &Command) -> Result<(), ApiError> {
+    match command {
+        Command::PutQueue(queue) => check_queue(image, queue),
+        Command::PutGroupConfig(change) => {
+            change.queue.iter().try_for_each(|queue| check_queue(image, queue))
+        }
+        Command::UpdateSecurity(changes) => {
+            let growth = changes.iter().filter_map(|SecurityEntryWrite { key, text, .. }| {
+                let before = image.security_entries.get(key).map(|text| security_entry_bytes(key, text));
+                Some(counted_growth(before, security_entry_bytes(key, text.as_ref()?)))
+            });
+            SECURITY_BYTES.check(image.security_bytes, growth.sum())
+        }
+        Command::Transaction { id, command } => {
+            let transactions = &image.transactions;
+            let opens = matches!(command, TransactionCommand::AddPartitions { .. })
+                && transactions.get(id).is_none_or(|transaction| transaction.state.number().is_none());
+            TRANSACTIONS.check(transactions.in_progress_count(), opens.into())?;
+            TRANSACTION_BYTES.check(transactions.in_progress_bytes(), command.added_bytes())
+        }
+        Command::RegisterBroker { broker, .. } if image.broker(broker.id).is_none() => {
+            BROKERS.check(image.brokers.len() + image.removed_brokers.len(), 1)
+        }
+        Command::RemoteStorage(RemoteStorageCommand::AddKey { .. }) => {
+            REMOTE_KEYS.check(image.remote_storage.keys.len(), 1)
+        }
+        Command::CreateTopic(_) | Command::CreateTopicWithAttributes { .. } => {
+            REMOTE_PURGES.check(image.remote_storage.purged_topics.len(), 1)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_queue(image: &MetadataImage, queue: &SerializedQueue) -> Result<(), ApiError> {
+    let before = image.queues.get(&queue.name).map(|queue| queue_bytes(queue));
+    QUEUE_BYTES.check(image.queue_bytes, counted_growth(before, queue.settings.0.len()))
+}
+
+fn counted_growth(before: Option<usize>, after: usize) -> usize {
+    before.map_or(after, |before| after.saturating_sub(before + UPDATE_ALLOWANCE_BYTES))
+}
+
+pub(super) fn queue_bytes(queue: &QueueDefinition) -> usize {
+    SerializedQueue::new(queue).map_or(0, |stored| stored.settings.0.len())
+}
+
+pub(super) fn security_entry_bytes(key: &str, text: &SecretText) -> usize {
+    key.len() + text.0.len()
+}

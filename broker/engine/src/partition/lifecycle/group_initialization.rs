@@ -1,0 +1,107 @@
+//! Writes the first entry of a partition's Raft log, its initial membership. Without it, a replica cannot start an
+//! election. The entry is the same on every replica, so any initial member with an empty log may write it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use raft_store::{GroupReplicaId, ReplicaHostBroker};
+
+use super::unclean_recovery::{close_for_reopen, effective_members};
+use crate::metadata::image::{DesiredLocalReplica, Partition, Replica as AssignedReplica};
+use crate::partition::manager_context::PartitionManagerContext;
+use crate::partition::replica::Replica;
+use crate::partition::shared_replica_state::SharedReplicaState;
+use crate::runtime::format_error_chain;
+
+/// Maximum number of attempts at a new group's first election. The other replicas may open a moment later.
+const MAX_FIRST_ELECTION_ATTEMPTS: u32 = 40;
+const FIRST_ELECTION_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Initializes the Raft group on a replica that has voted for a lost one, which openraft refuses to do. Returns
+/// true if this replica was closed and must be reopened.
+pub(crate) async fn take_over_initialization(
+    shared: &Arc<PartitionManagerContext>,
+    replica: &Arc<Replica>,
+    local: &DesiredLocalReplica,
+) -> bool {
+    let has_voted = is_initializer(replica, &local.partition)
+        && replica.core().group.is_initialized().await.unwrap_or(false)
+        && effective_members(replica).await.is_some_and(|members| members.is_empty());
+    if !has_voted {
+        return false;
+    }
+    // A new leader may have sent entries or a snapshot in the meantime.
+    if close_for_reopen(shared, replica).await != Some(0) {
+        return !shared.is_open(replica);
+    }
+    tracing::info!(partition = %replica.name(), "initializing the partition's Raft group because the replica that should have initialized it was \
+         lost");
+    let group_replica = GroupReplicaId { group: replica.group().0, replica: replica.id().0 };
+    if let Err(error) = shared.wal.initialize_group(group_replica, initial_members(&local.partition)).await {
+        shared.record_failure(
+            replica.group(),
+            &format!("failed to initialize Raft group, will retry: {}", format_error_chain(&error)),
+        );
+    }
+    true
+}
+
+/// Initializes the Raft group on a replica that has neither entries nor a vote.
+pub(crate) async fn initialize_group(
+    shared: &Arc<PartitionManagerContext>,
+    replica: &Replica,
+    local: &DesiredLocalReplica,
+) {
+    let (partition, core) = (&local.partition, replica.core());
+    if !is_initializer(replica, partition) || core.group.is_initialized().await.unwrap_or(true) {
+        return;
+    }
+    if let Err(error) = core.group.initialize(initial_members(partition)).await {
+        tracing::debug!(partition = %replica.name(), error = %error, "failed to initialize Raft group");
+        return;
+    }
+    let (core, stop) = (core.clone(), core.stop.clone());
+    let shard = core.group_id().0;
+    shared.tasks.spawn("first-election", shard, async move {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = run_first_election(&core) => {}
+        }
+    });
+}
+
+/// Returns true if this replica should write the first entry unless it has one.
+fn is_initializer(replica: &Replica, partition: &Partition) -> bool {
+    if partition.leader_epoch.0 == 0 {
+        return partition.initializer == replica.id() && partition.leader.is_none();
+    }
+    // The first leader may have failed after its election, before any other replica stored an entry.
+    let image = replica.core().metadata.image();
+    let is_gone = |member: AssignedReplica| {
+        member.id != replica.id()
+            && (image.is_lost(member) || image.broker(member.broker).is_none_or(|broker| broker.fenced))
+    };
+    let (members, leader) =
+        (&partition.initial_members, partition.leader.and_then(|id| partition.replica(id)));
+    partition.replicas == *members
+        && members.iter().any(|member| member.id == replica.id())
+        && leader.map_or_else(|| members.iter().copied().any(is_gone), is_gone)
+}
+
+/// Returns the initial membership of the group.
+fn initial_members(partition: &Partition) -> BTreeMap<u64, ReplicaHostBroker> {
+    let members = partition.initial_members.iter();
+    members.map(|member| (member.id.0, ReplicaHostBroker { broker: member.broker.0 })).collect()
+}
+
+async fn run_first_election(core: &SharedReplicaState) {
+    for _ in 0..MAX_FIRST_ELECTION_ATTEMPTS {
+        tokio::time::sleep(FIRST_ELECTION_BACKOFF).await;
+        let has_leader = core.group.metrics().borrow_watched().current_leader.is_some();
+        if has_leader || core.group.trigger().elect(true).await.is_err() {
+            return;
+        }
+    }
+}

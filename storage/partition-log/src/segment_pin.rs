@@ -1,0 +1,35 @@
+//! Keeps the segments of a snapshot on disk while another replica copies them.
+
+use std::sync::Arc;
+
+use disk::locked;
+use wire::ids::Offset;
+
+use crate::reader::LogReader;
+use crate::segment::Segment;
+use crate::state_snapshot::SegmentInfo;
+
+/// While it exists, [`LogReader::read_segment_range`] finds a segment that retention or compaction has removed.
+#[derive(Debug)]
+pub struct SegmentPin {
+    _segment: Arc<Segment>,
+}
+
+impl LogReader {
+    /// Pins a segment. Returns `None` if its files are already deleted.
+    #[must_use]
+    pub fn pin_segment(&self, info: &SegmentInfo) -> Option<SegmentPin> {
+        self.segment_on_disk(info.base, info.generation).map(|segment| SegmentPin { _segment: segment })
+    }
+
+    /// Finds a segment in the log, or among the removed segments whose files still exist.
+    pub(crate) fn segment_on_disk(&self, base: Offset, generation: u32) -> Option<Arc<Segment>> {
+        let is_match =
+            |segment: &&Arc<Segment>| segment.base() == base.0 && segment.info().generation == generation;
+        let current = self.shared.view().segments.get(&base.0).filter(is_match).cloned();
+        let replaced =
+            || locked(&self.shared.replaced).iter().map(|(_, segment)| segment).find(is_match).cloned();
+        let expired = || locked(&self.shared.pending_deletion).iter().find(is_match).cloned();
+        current.or_else(replaced).or_else(expired)
+    }
+}
