@@ -234,10 +234,10 @@ soak SECONDS="3600":
     cargo build --release --locked --bin altair --bin altair-cli
     bash .ci/soak "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/soak" "${CARGO_TARGET_DIR:-target}/release" {{SECONDS}}
 
-# Build the largest states directly, then restore and transfer them.
+# Build the largest partition state directly, then restart its broker and move the replica.
 [group('full')]
 limits-direct:
-    cargo test --locked -p engine --lib -- --ignored state_limits full_collections
+    cargo test --locked -p engine --lib -- --ignored state_limits
 
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
 [group('full')]

@@ -28,7 +28,8 @@ impl StoreOptions {
         timeout: Duration::from_secs(10),
         deadline: Some(Duration::from_secs(60)),
         max_attempts: 3,
-        max_object_bytes: 64 << 20,
+        // Fits the description of a partition with the most segments and aborted transactions.
+        max_object_bytes: 256 << 20,
         creates_root: false,
         role_session_name: "altair",
     };

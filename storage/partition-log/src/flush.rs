@@ -74,7 +74,7 @@ impl FlushPlan {
 /// lost (I11).
 fn delete_unreferenced(shared: &SharedLog) -> Result<(), LogError> {
     let pending_deletion = || locked(&shared.pending_deletion);
-    // The list holds the only reference, and no new reference can be created.
+    // The list holds the only reference, and none can be created once the segment has left the list.
     let mut segments: Vec<_> =
         pending_deletion().extract_if(.., |segment| Arc::strong_count(segment) == 1).collect();
     let result = delete_segments(shared, &segments);

@@ -12,14 +12,28 @@ use crate::state_snapshot::SegmentInfo;
 /// While it exists, [`LogReader::read_segment_range`] finds a segment that retention or compaction has removed.
 #[derive(Debug)]
 pub struct SegmentPin {
-    _segment: Arc<Segment>,
+    segment: Arc<Segment>,
+}
+
+impl SegmentPin {
+    /// Returns the base offset of the segment.
+    #[must_use]
+    pub fn base(&self) -> Offset {
+        Offset(self.segment.base())
+    }
 }
 
 impl LogReader {
     /// Pins a segment. Returns `None` if its files are already deleted.
     #[must_use]
     pub fn pin_segment(&self, info: &SegmentInfo) -> Option<SegmentPin> {
-        self.segment_on_disk(info.base, info.generation).map(|segment| SegmentPin { _segment: segment })
+        self.segment_on_disk(info.base, info.generation).map(|segment| SegmentPin { segment })
+    }
+
+    /// Returns true if [`LogReader::remove_replaced`] has left a segment that is pinned or being read.
+    #[must_use]
+    pub fn has_replaced_segments(&self, before: u64) -> bool {
+        locked(&self.shared.replaced).iter().any(|(number, _)| *number < before)
     }
 
     /// Finds a segment in the log, or among the removed segments whose files still exist.

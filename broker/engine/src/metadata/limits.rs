@@ -20,8 +20,10 @@ use crate::transaction::{MAX_TRANSACTIONAL_IDS, TransactionCommand};
 const WARNING_PERCENT: usize = 80;
 /// Evicting an entry that was used within this time can turn a retry into a duplicate.
 pub(crate) const RETRY_WINDOW_MS: i64 = 15 * 60 * 1000;
-/// An entry can grow by this much although its table is full, so that a queue can be paused or a password changed.
-const UPDATE_ALLOWANCE_BYTES: usize = 4 << 10;
+/// Updates can exceed a limit in bytes by this share, so that a queue can be paused or a password changed.
+const UPDATE_RESERVE_PERCENT: usize = 5;
+/// An entry can always be updated to this size, even in a cluster that was above the limit before it applied.
+const SMALL_ENTRY_BYTES: usize = 2 << 10;
 
 /// A limit on one collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +87,16 @@ impl StateLimit {
         LimitUsage { limit: self, used, needs_attention }
     }
 
+    /// Returns how much of an entry's change in size counts toward the limit.
+    fn counted_growth(self, used: usize, before: Option<usize>, after: usize) -> usize {
+        let has_reserve = used * 100 < self.max * (100 + UPDATE_RESERVE_PERCENT);
+        match before {
+            None => after,
+            Some(_) if has_reserve || after <= SMALL_ENTRY_BYTES => 0,
+            Some(before) => after.saturating_sub(before),
+        }
+    }
+
     /// Refuses growth beyond the limit. A collection that already exceeds it can still change and shrink.
     pub(crate) fn check(self, used: usize, added: usize) -> Result<(), ApiError> {
         if added == 0 || used + added <= self.max {
@@ -146,7 +158,11 @@ pub(crate) fn check_command(image: &MetadataImage, command: &Command) -> Result<
         Command::UpdateSecurity(changes) => {
             let growth = changes.iter().filter_map(|SecurityEntryWrite { key, text, .. }| {
                 let before = image.security_entries.get(key).map(|text| security_entry_bytes(key, text));
-                Some(counted_growth(before, security_entry_bytes(key, text.as_ref()?)))
+                Some(SECURITY_BYTES.counted_growth(
+                    image.security_bytes,
+                    before,
+                    security_entry_bytes(key, text.as_ref()?),
+                ))
             });
             SECURITY_BYTES.check(image.security_bytes, growth.sum())
         }
@@ -154,8 +170,15 @@ pub(crate) fn check_command(image: &MetadataImage, command: &Command) -> Result<
             let transactions = &image.transactions;
             let opens = matches!(command, TransactionCommand::AddPartitions { .. })
                 && transactions.get(id).is_none_or(|transaction| transaction.state.number().is_none());
-            TRANSACTIONS.check(transactions.in_progress_count(), opens.into())?;
-            TRANSACTION_BYTES.check(transactions.in_progress_bytes(), command.added_bytes())
+            TRANSACTIONS
+                .check(transactions.in_progress_count(), opens.into())
+                .and_then(|()| {
+                    TRANSACTION_BYTES.check(transactions.in_progress_bytes(), command.added_bytes())
+                })
+                // Clients retry, and succeed once other transactions have ended.
+                .map_err(|error| {
+                    ApiError::new(ErrorCode::Overloaded, error.message).hint(TRANSACTIONS.remedy)
+                })
         }
         Command::RegisterBroker { broker, .. } if image.broker(broker.id).is_none() => {
             BROKERS.check(image.brokers.len() + image.removed_brokers.len(), 1)
@@ -172,11 +195,10 @@ pub(crate) fn check_command(image: &MetadataImage, command: &Command) -> Result<
 
 fn check_queue(image: &MetadataImage, queue: &SerializedQueue) -> Result<(), ApiError> {
     let before = image.queues.get(&queue.name).map(|queue| queue_bytes(queue));
-    QUEUE_BYTES.check(image.queue_bytes, counted_growth(before, queue.settings.0.len()))
-}
-
-fn counted_growth(before: Option<usize>, after: usize) -> usize {
-    before.map_or(after, |before| after.saturating_sub(before + UPDATE_ALLOWANCE_BYTES))
+    QUEUE_BYTES.check(
+        image.queue_bytes,
+        QUEUE_BYTES.counted_growth(image.queue_bytes, before, queue.settings.0.len()),
+    )
 }
 
 pub(super) fn queue_bytes(queue: &QueueDefinition) -> usize {

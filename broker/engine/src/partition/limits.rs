@@ -9,7 +9,7 @@ limits! {
     PRODUCERS: "partition_producers", PRODUCERS_MAX, "producers and idempotency keys in one partition",
         "reuse producers or add partitions, because a retry after an eviction writes duplicates";
     ABORTED_TRANSACTIONS: "partition_aborted_transactions", 4_000_000, "aborted transactions in one partition",
-        "shorten the topic's retention, or delete its oldest records";
+        "shorten the topic's retention, delete its oldest records, or compact it";
     SEGMENTS: "partition_segments", MAX_SMALL_SEGMENTS, "segments in one partition",
         "raise the topic's segment_bytes, or shorten its retention";
     REMOTE_SEGMENTS: "partition_remote_segments", MAX_REMOTE_SEGMENTS, "remote segments in one partition",

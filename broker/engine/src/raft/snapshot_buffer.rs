@@ -8,10 +8,12 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use disk::locked;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 use super::snapshot_transfer::{MAX_RANGE_BYTES, SnapshotRangeFetcher};
 
@@ -57,10 +59,11 @@ impl BufferDescriptor {
 #[derive(Debug)]
 pub(crate) struct OfferedBuffer {
     pub descriptor: BufferDescriptor,
+    last_read: Mutex<Instant>,
     content: Mutex<(Bytes, Option<OwnedSemaphorePermit>)>,
 }
 
-/// The buffers that one replica currently offers.
+/// The buffers that peers can currently pull.
 #[derive(Debug, Default)]
 pub(crate) struct OfferedBuffers(Mutex<Vec<Weak<OfferedBuffer>>>);
 
@@ -73,11 +76,25 @@ impl OfferedBuffers {
         permit: Option<OwnedSemaphorePermit>,
     ) -> Arc<OfferedBuffer> {
         let descriptor = BufferDescriptor { id, len: bytes.len(), crc: crc32c::crc32c(&bytes) };
-        let buffer = Arc::new(OfferedBuffer { descriptor, content: Mutex::new((bytes, permit)) });
+        let buffer = Arc::new(OfferedBuffer {
+            descriptor,
+            last_read: Mutex::new(Instant::now()),
+            content: Mutex::new((bytes, permit)),
+        });
         let mut offered = locked(&self.0);
         offered.retain(|other| other.strong_count() > 0);
         offered.push(Arc::downgrade(&buffer));
         buffer
+    }
+
+    /// Frees the buffers that hold a permit although their receiver has read nothing for `timeout`.
+    pub(crate) fn free_stalled(&self, timeout: Duration) {
+        for buffer in locked(&self.0).iter().filter_map(Weak::upgrade) {
+            let (bytes, permit) = &mut *locked(&buffer.content);
+            if locked(&buffer.last_read).elapsed() >= timeout && permit.take().is_some() {
+                *bytes = Bytes::new();
+            }
+        }
     }
 
     pub(crate) fn read_range(&self, request: &[u8]) -> io::Result<Bytes> {
@@ -85,6 +102,7 @@ impl OfferedBuffers {
         let buffer =
             locked(&self.0).iter().filter_map(Weak::upgrade).find(|buffer| buffer.descriptor.id == id);
         let buffer = buffer.ok_or_else(|| invalid("the snapshot is no longer offered"))?;
+        *locked(&buffer.last_read) = Instant::now();
         let (bytes, permit) = &mut *locked(&buffer.content);
         let end = start.checked_add(len as usize).filter(|end| *end <= bytes.len());
         let end = end.ok_or_else(|| invalid("the range is outside the snapshot"))?;
@@ -132,6 +150,11 @@ mod tests {
         assert_eq!((read(1, 7, 2), read(1, 0, 1)), (Some("89".into()), Some("1".into())));
         assert_eq!((read(2, 0, 3), permits.available_permits()), (Some("abc".into()), 0));
         assert_eq!((read(2, 3, 1), permits.available_permits()), (Some("d".into()), 1));
+        let _stalled = buffers.offer(3, "abcd".into(), permits.clone().try_acquire_owned().ok());
+        for (timeout, available) in [(Duration::MAX, 0), (Duration::ZERO, 1)] {
+            buffers.free_stalled(timeout);
+            assert_eq!((read(1, 0, 1), permits.available_permits()), (Some("1".into()), available));
+        }
         drop(older);
         assert_eq!((read(1, 0, 1), read(2, 0, 1)), (None, None));
     }

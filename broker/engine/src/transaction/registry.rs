@@ -1,7 +1,7 @@
 //! The registry of all transactional IDs in a cluster. It is copy-on-write: clones share every part that has
 //! not changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};

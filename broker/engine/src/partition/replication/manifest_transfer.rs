@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::BlockingIoRunner;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::metadata::feature_level;
 use crate::partition::apply::replica_log::ReplicaLog;
@@ -24,6 +24,9 @@ const IN_PARTS: u8 = u8::MAX;
 const MAX_LARGE_MANIFESTS: usize = 2;
 /// A receiver rejects an offer after waiting this long for a permit, so that it does not block the sender's.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A sender takes the permit of an offer whose receiver has read nothing for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends and receives the manifests of all replicas of a broker.
 #[derive(Debug)]
@@ -54,7 +57,7 @@ impl ManifestTransfer {
         manifest: Arc<ReplicaStateManifest>,
     ) -> OfferedSnapshot {
         let pins = log.snapshot_pins.pin(&log.reader(), &manifest.state.segments);
-        let (io, permit) = (self.io.clone(), self.send_permits.clone().acquire_owned().await.ok());
+        let (io, permit) = (self.io.clone(), self.acquire_send_permit(&manifest).await);
         io.run(move || {
             let (level, times) = (log.env.metadata.image().feature_level, log.lock().log.segment_times());
             let bytes = Bytes::from(manifest.encode_for_peer(&times, level));
@@ -67,6 +70,19 @@ impl ManifestTransfer {
             OfferedSnapshot { manifest, pinned: Box::new((pins, buffer)) }
         })
         .await
+    }
+
+    async fn acquire_send_permit(&self, manifest: &ReplicaStateManifest) -> Option<OwnedSemaphorePermit> {
+        if manifest.estimated_bytes() <= MAX_RANGE_BYTES as u64 {
+            return None;
+        }
+        let mut permit = std::pin::pin!(self.send_permits.clone().acquire_owned());
+        loop {
+            self.offered.free_stalled(STALL_TIMEOUT);
+            if let Ok(permit) = tokio::time::timeout(STALL_TIMEOUT, &mut permit).await {
+                return permit.ok();
+            }
+        }
     }
 
     /// Returns `None` if the request is for a segment. Such a request has another length.

@@ -198,6 +198,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
                 let message = format!("segment {} is corrupt on the leader and cannot be copied", range.base);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
+            log.snapshot_pins.release_below(range.base);
             let length = usize::try_from(range.length).unwrap_or(MAX_RANGE_BYTES).min(MAX_RANGE_BYTES);
             let reader = log.reader();
             let task_reader = reader.clone();

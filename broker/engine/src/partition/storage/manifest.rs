@@ -3,7 +3,9 @@
 //! segments but does not contain their data.
 
 use bytes::BufMut;
-use partition_log::{AppendTimesBySegment, LogStateSnapshot, decode_times, encode_times};
+use partition_log::{
+    AppendTimesBySegment, LogStateSnapshot, MAX_TRACKED_BATCHES, decode_times, encode_times,
+};
 use raft_store::envelope_codec::CodecError;
 use raft_store::raft_type_codec::{
     RaftTypeDecodeError, decode_membership, decode_optional_log_id, encode_membership, encode_optional_log_id,
@@ -97,6 +99,17 @@ impl ReplicaStateManifest {
     #[must_use]
     pub fn position(&self) -> Option<LogPosition> {
         self.last_applied.as_ref().map(LogPosition::from_log_id)
+    }
+
+    /// Estimates the encoded size, and errs on the high side.
+    pub(crate) fn estimated_bytes(&self) -> u64 {
+        const SEGMENT_BYTES: usize = 80;
+        const ACK_ENTRY_BYTES: usize = 24;
+        let segments = self.state.segments.len() + self.state.remote.len();
+        let acks: usize = self.ack_states.iter().map(|(_, acks)| acks.done.len() + acks.retries.len()).sum();
+        self.state.producers.encoded_bytes() * MAX_TRACKED_BATCHES as u64
+            + 2 * self.transactions.estimated_bytes()
+            + (segments * SEGMENT_BYTES + acks * ACK_ENTRY_BYTES) as u64
     }
 
     /// Encodes the manifest for a state file.

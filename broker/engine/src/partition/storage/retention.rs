@@ -46,14 +46,15 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             () = stop.cancelled() => return,
             () = tokio::time::sleep(interval) => {}
         }
+        if is_low {
+            let space = shared.disk_guard.space_state();
+            shared.logs().iter().for_each(|log| log.snapshot_pins.release_for_space(space));
+        }
         let is_full_check = is_low || last_full_check.elapsed() >= CHECK_INTERVAL;
         if is_full_check {
             last_full_check = Instant::now();
         }
         let check = |replica: Arc<Replica>| async move {
-            if is_low {
-                replica.core().log.snapshot_pins.release_all();
-            }
             if is_full_check || replica.has_remote_records() {
                 enforce_retention(&replica).await;
             }

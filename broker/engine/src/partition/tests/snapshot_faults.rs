@@ -238,19 +238,34 @@ async fn copy_finishes_although_retention_removes_its_segments() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pinned_segments_are_deleted_when_the_disk_is_low() {
+async fn pinned_segments_are_deleted_once_they_are_copied_or_the_disk_is_low() {
     let disk = FaultyDisk::without_crashes();
     let spec = cluster_specs(|| Arc::new(disk.clone())).remove(0);
     let mut brokers = start_all(&[TestBrokerSpec { seeds: Vec::new(), reserve: 32 << 20, ..spec }]).await;
     brokers[0].create_topic(1, 1, TopicConfig::default()).await;
-    produce_batch(&brokers, 0).await;
+    for number in 0..4 {
+        produce_batch(&brokers, number).await;
+        brokers[0]
+            .replica()
+            .unwrap()
+            .core()
+            .log
+            .lock()
+            .log
+            .close_segment(Offset((number * BATCH_RECORDS).into()))
+            .unwrap();
+    }
     let replica = brokers[0].replica().unwrap();
     let log = &replica.core().log;
-    let _pins = log.snapshot_pins.pin(&log.reader(), log.reader().segment_from(Offset(0)).as_slice());
+    let segments = log.lock().log.state().segments;
+    let stored = || {
+        Vec::from_iter(segments.iter().map(|segment| disk.exists(&segment.log_file(&log.env.identity.dir))))
+    };
+    let _pins = log.snapshot_pins.pin(&log.reader(), &segments);
     replica.delete_before(None, test_deadline()).await.unwrap();
-    brokers[0].partitions.flush_now(false).await.unwrap();
-    assert!(disk.exists(&first_segment(&replica)));
+    log.snapshot_pins.release_below(segments[1].base);
+    wait_until("the copied segment is deleted", || stored() == [false, true, true, true]).await;
     disk.set_capacity(48 << 20);
-    wait_until("the segment is deleted", || !disk.exists(&first_segment(&replica))).await;
+    wait_until("the last segment is deleted", || !stored()[3]).await;
     brokers.remove(0).kill().await;
 }

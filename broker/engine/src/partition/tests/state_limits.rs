@@ -207,7 +207,27 @@ async fn broker_joins_a_cluster_whose_metadata_exceeds_the_limits() {
         metadata.propose(Command::UpdateSecurity(vec![write]), TEST_TIMEOUT)
     };
     assert!(write("new", Some(text.clone())).await.unwrap_err().message.contains("134217728 bytes of users"));
-    write("0", Some(SecretText(text.0 + "changed"))).await.unwrap();
+    write("0", Some(SecretText(text.0 + "longer"))).await.unwrap_err();
+    for text in ["short", "still short"] {
+        write("0", Some(SecretText(text.into()))).await.unwrap();
+    }
     write("1", None).await.unwrap();
     futures::future::join_all(brokers.into_iter().map(TestBroker::kill)).await;
+}
+
+#[test]
+fn description_of_a_full_partition_can_be_read_from_remote_storage() {
+    const SAMPLE_DIVISOR: usize = 1_000;
+    let offset = 1 << 50;
+    let sample = remote_log::RemotePartitionDescription {
+        log_start: offset,
+        stable_offset: offset,
+        segments: vec![(offset, offset, u64::MAX, u32::MAX); MAX_REMOTE_SEGMENTS / SAMPLE_DIVISOR],
+        aborted: vec![
+            (u64::MAX, offset, offset);
+            (ABORTED_TRANSACTIONS.max + limits::TRANSACTIONS.max) / SAMPLE_DIVISOR
+        ],
+    };
+    let bytes = remote_log::encode_description("name".into(), &sample, None).content.len() * SAMPLE_DIVISOR;
+    assert!(bytes <= object_storage::StoreOptions::BROKER.max_object_bytes, "{bytes}");
 }

@@ -48,6 +48,10 @@ const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 /// Timeout for a snapshot offer. The follower responds only after it has pulled all ranges, which may take
 /// hours. The wait also ends if the link closes.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// After a failure, a leader waits this many times as long as it took to prepare the offer. It would otherwise
+/// encode a large state continuously while the follower is down or its disk is full.
+const OFFER_BACKOFF_FACTOR: u32 = 10;
+const MAX_OFFER_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Creates the clients of one group.
 pub(crate) struct GroupNetworkFactory {
@@ -257,15 +261,20 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let started = tokio::time::Instant::now();
         let transfer = async {
             let offered = self.snapshots.offer(snapshot.snapshot).await;
+            let backoff = (started.elapsed() * OFFER_BACKOFF_FACTOR).min(MAX_OFFER_BACKOFF);
             let offer = SnapshotOffer { vote, meta: snapshot.meta, manifest: offered.manifest };
             let frame = self.frame(FrameKind::Snapshot, offer.encode());
             let response = self.link.call(TrafficClass::Bulk, frame, SNAPSHOT_TIMEOUT).await;
             drop(offered.pinned);
+            if response.is_err() {
+                tokio::time::sleep(backoff).await;
+            }
             response
         };
-        let started = tokio::time::Instant::now();
+
         let response = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             response = transfer => response,

@@ -78,7 +78,6 @@ fn largest_queue(number: u32, version: u64) -> QueueDefinition {
 
 // Limit: Settings of queues
 #[test]
-#[ignore = "slow; `just limits-direct` runs it"]
 fn full_queue_settings_allow_only_updates_and_deletions() {
     let queues =
         (1..512).map(|number| largest_queue(number, 1)).map(|queue| (queue.name.clone(), Arc::new(queue)));
@@ -152,6 +151,7 @@ fn transactions_beyond_the_limits_are_refused_until_others_end() {
             Command::Transaction { id: number.to_string(), command }
         };
         assert_last_fits(&mut state, limit, max, [0, 1].map(open));
+        assert!(limits::check_command(state.image(), &open(1)).unwrap_err().retriable());
         let command = TransactionCommand::Expire { number: 2 << 20, time_ms: 2 };
         propose(&mut state, &Command::Transaction { id: "2".into(), command }).unwrap();
         propose(&mut state, &open(1)).unwrap();
