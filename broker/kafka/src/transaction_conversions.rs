@@ -10,6 +10,7 @@ use crate::request_context::KafkaRequestContext;
 
 pub(crate) const OPERATION_NOT_ATTEMPTED: i16 = 55;
 const ILLEGAL_GENERATION: i16 = 22;
+const INVALID_COMMIT_OFFSET_SIZE: i16 = 28;
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 const INVALID_PRODUCER_EPOCH: i16 = 47;
 pub(crate) const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
@@ -98,6 +99,8 @@ pub(crate) fn txn_commit_error_code(error: &ApiError) -> i16 {
         | ErrorCode::StaleGeneration
         | ErrorCode::NotOwner
         | ErrorCode::UnknownGroup => ILLEGAL_GENERATION,
+        // The response has no message, so the code must name the problem.
+        _ if *error == ApiError::from(TransactionError::too_many_offsets()) => INVALID_COMMIT_OFFSET_SIZE,
         _ => error_code_mapping::group_error_code(error),
     }
 }

@@ -245,7 +245,11 @@ pub(crate) fn validate_subject(name: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     let truncated: String = name.chars().take(60).collect();
-    Err(SchemaErrorKind::InvalidSubject.error(format!("invalid subject name {truncated:?}")).into())
+    let mut message = format!("invalid subject name {truncated:?}");
+    if name.len() > MAX_SUBJECT_BYTES {
+        message += &format!(": it is longer than {MAX_SUBJECT_BYTES} bytes");
+    }
+    Err(SchemaErrorKind::InvalidSubject.error(message).into())
 }
 
 /// Rejects an id or version number that clients could not represent.

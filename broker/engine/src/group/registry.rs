@@ -347,6 +347,29 @@ impl ConsumerGroupRegistry {
         Ok((0..).zip(offsets).filter_map(to_rejection).collect())
     }
 
+    /// Checks that the cluster has capacity for these offsets, and for those of their groups that do not exist.
+    pub(crate) fn check_capacity<'a>(
+        &self,
+        commits: impl IntoIterator<Item = (&'a GroupId, &'a BTreeMap<TopicIdPartition, OffsetAndMetadata>)>,
+    ) -> Result<(), GroupError> {
+        let (mut new_groups, mut added_bytes, mut replaced_bytes) = (0, 0, 0);
+        for (id, offsets) in commits {
+            let entry = self.get(id);
+            new_groups += usize::from(entry.is_none());
+            for (tp, offset) in offsets {
+                added_bytes += offset.bytes();
+                replaced_bytes +=
+                    entry.and_then(|entry| entry.committed(*tp)).map_or(0, OffsetAndMetadata::bytes);
+            }
+        }
+        if new_groups > 0 && self.groups.len() + new_groups > GROUPS_MAX {
+            return Err(limit_error("groups per cluster", GROUPS_MAX));
+        }
+        self.check_total_size(
+            (new_groups * Group::new(0).bytes() + added_bytes).saturating_sub(replaced_bytes),
+        )
+    }
+
     /// Commits offsets that were validated earlier, such as those of a transaction, regardless of the group's
     /// current members.
     pub fn commit_validated(
@@ -357,8 +380,6 @@ impl ConsumerGroupRegistry {
         catalog: &dyn TopicCatalog,
     ) {
         if self.get(id).is_none() {
-            // No limit check: when the offsets were validated, the group existed or there was capacity for
-            // it.
             self.put(id, Group::new(time_ms));
         }
         self.update(id, |entry| {

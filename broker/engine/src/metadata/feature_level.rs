@@ -126,7 +126,9 @@ features! {
     SCHEMA_CONFIG_FLAGS = 13, "the schema registry stores the options `normalize` and `validateFields`";
     TIERED_STORAGE = 13, "tiered storage, which keeps old records in an object store";
 
-    /// Older brokers would apply the command that exceeds the limit.
+    /// Older brokers would commit the transaction.
+    TRANSACTION_GROUP_CAPACITY = 14, "the limits on consumer groups also apply to offsets that a transaction commits";
+    /// Older brokers would apply the command that exceeds the limit, and reject a retry at the limit.
     TRANSACTION_GROUP_LIMIT = 14, "group names count toward the size limit of a transaction's offsets";
     /// Replicas pull a manifest in ranges, and replacing a security entry does not count as adding one.
     STATE_LIMITS = 14, "partition snapshots of any size can be transferred", "a partition tracks at most 4,000,000 aborted transactions";

@@ -191,6 +191,14 @@ pub enum TransactionError {
     IdempotencyKeyReused,
 }
 
+impl TransactionError {
+    /// The error for exceeding [`MAX_PENDING_OFFSET_BYTES`](super::MAX_PENDING_OFFSET_BYTES).
+    #[must_use]
+    pub fn too_many_offsets() -> Self {
+        Self::TooManyOffsets { limit: u32::try_from(super::MAX_PENDING_OFFSET_BYTES).unwrap_or(u32::MAX) }
+    }
+}
+
 impl From<TransactionError> for ApiError {
     fn from(error: TransactionError) -> Self {
         let code = match error {

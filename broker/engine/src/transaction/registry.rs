@@ -184,7 +184,14 @@ impl TransactionRegistry {
     pub fn on_markers_written(&mut self, markers: &[(u64, TopicIdPartition)]) {
         for (number, tp) in markers {
             let Some(id) = self.ending.get(number).cloned() else { continue };
-            self.update(&id, |entry| entry.on_marker_written(tp));
+            // Only the last marker changes an index. `update` would copy all partitions for each of the others.
+            if let Some(entry) = self.ids.get_mut(&id)
+                && matches!(&entry.state, TxnState::Ending { partitions, .. } if partitions.len() > 1)
+            {
+                Arc::make_mut(entry).on_marker_written(tp);
+            } else {
+                self.update(&id, |entry| entry.on_marker_written(tp));
+            }
         }
     }
 

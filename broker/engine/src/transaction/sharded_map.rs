@@ -1,7 +1,9 @@
-//! A sharded copy-on-write map. Clones share their shards, and a change copies only one shard.
+//! A sharded copy-on-write map. Clones share their shards, and a change copies only one chunk of one shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use crate::chunked_map::ChunkedMap;
 
 /// Number of shards.
 const SHARD_COUNT: u32 = 256;
@@ -23,7 +25,7 @@ impl ShardKey for u64 {
     }
 }
 
-type Shards<K, V> = BTreeMap<u32, Arc<BTreeMap<K, V>>>;
+type Shards<K, V> = BTreeMap<u32, Arc<ChunkedMap<K, V>>>;
 
 /// A copy-on-write map for very many keys, of which only a few change at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +40,10 @@ impl<K, V> Default for ShardedMap<K, V> {
 impl<K: ShardKey, V: Clone> ShardedMap<K, V> {
     pub(super) fn get(&self, key: &K) -> Option<&V> {
         self.0.get(&(key.shard_hash() % SHARD_COUNT))?.get(key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        Arc::make_mut(Arc::make_mut(&mut self.0).get_mut(&(key.shard_hash() % SHARD_COUNT))?).get_mut(key)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {

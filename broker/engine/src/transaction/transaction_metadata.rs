@@ -166,18 +166,52 @@ impl TransactionMetadata {
         }
     }
 
-    /// Rejects a command that would exceed [`MAX_PENDING_OFFSET_BYTES`] if the groups count as well as their offsets.
-    pub(crate) fn check_size_with_groups(
+    /// Rejects a command that would exceed [`PARTITIONS_MAX`] or [`MAX_PENDING_OFFSET_BYTES`].
+    ///
+    /// Unless `is_exact`, it counts as older brokers do: groups are free, and a partition or offset that the
+    /// transaction already has counts twice.
+    pub(crate) fn check_size(
         &self,
         command: &TransactionCommand,
+        is_exact: bool,
     ) -> Result<(), TransactionError> {
-        let TransactionCommand::AddOffsets { producer, last_ended, group, offsets, .. } = command else {
-            return Ok(());
-        };
-        let TxnState::Open { offsets: pending, .. } = &self.state else { return Ok(()) };
-        self.validate_producer(*producer, *last_ended)?;
-        let groups = pending.keys().filter(|other| *other != group).chain([group]);
-        check_pending_size(pending, offsets, groups.map(|group| PENDING_GROUP_BYTES + group.0.len()).sum())
+        match (command, &self.state) {
+            (TransactionCommand::AddPartitions { producer, last_ended, partitions: added, .. }, state) => {
+                self.validate_producer(*producer, *last_ended)?;
+                let current = match state {
+                    TxnState::Open { partitions, .. } => partitions,
+                    TxnState::Idle => &BTreeSet::new(),
+                    TxnState::Ending { .. } => return Ok(()),
+                };
+                let new = added.iter().filter(|tp| !(is_exact && current.contains(tp)));
+                if current.len() + new.count() > PARTITIONS_MAX {
+                    let limit = u32::try_from(PARTITIONS_MAX).unwrap_or(u32::MAX);
+                    return Err(TransactionError::TooManyPartitions { limit });
+                }
+            }
+            (
+                TransactionCommand::AddOffsets { producer, last_ended, group, offsets, .. },
+                TxnState::Open { offsets: pending, .. },
+            ) => {
+                self.validate_producer(*producer, *last_ended)?;
+                if pending_bytes(pending, group, offsets, is_exact) > MAX_PENDING_OFFSET_BYTES {
+                    return Err(TransactionError::too_many_offsets());
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the pending offsets if `command` commits the open transaction.
+    pub(crate) fn offsets_committed_by(
+        &self,
+        command: &TransactionCommand,
+    ) -> Option<&PendingOffsetsByGroup> {
+        let TxnState::Open { offsets, .. } = &self.state else { return None };
+        matches!(command, TransactionCommand::End { producer, last_ended, outcome: TxnOutcome::Commit, .. }
+            if *producer == self.producer && *last_ended == self.last_ended)
+        .then_some(offsets)
     }
 
     /// If `command` commits the open transaction, returns the pending offsets whose member must still own
@@ -186,12 +220,7 @@ impl TransactionMetadata {
         &self,
         command: &TransactionCommand,
     ) -> Vec<(&GroupId, CommitterIdentity, Vec<PartitionOffsetCommit>)> {
-        let TxnState::Open { offsets, .. } = &self.state else { return Vec::new() };
-        if !matches!(command, TransactionCommand::End { producer, last_ended, outcome: TxnOutcome::Commit, .. }
-            if *producer == self.producer && *last_ended == self.last_ended)
-        {
-            return Vec::new();
-        }
+        let Some(offsets) = self.offsets_committed_by(command) else { return Vec::new() };
         let to_commit_offset =
             |(tp, committed): (&TopicIdPartition, &OffsetAndMetadata)| PartitionOffsetCommit {
                 topic_partition: *tp,
@@ -233,7 +262,7 @@ impl TransactionMetadata {
             }
             TransactionCommand::AddPartitions { producer, last_ended, partitions, time_ms } => {
                 self.validate_producer(*producer, *last_ended)?;
-                self.add_partitions(partitions, *time_ms, counter)?
+                self.add_partitions(partitions, *time_ms, counter)
             }
             TransactionCommand::AddOffsets { producer, last_ended, .. } => {
                 self.validate_producer(*producer, *last_ended)?;
@@ -334,26 +363,17 @@ impl TransactionMetadata {
         new_partitions: &[TopicIdPartition],
         time_ms: i64,
         counter: &mut u64,
-    ) -> Result<TransactionReply, TransactionError> {
-        let current_count = match &self.state {
-            TxnState::Open { partitions, .. } => partitions.len(),
-            TxnState::Idle => 0,
-            TxnState::Ending { .. } => return Ok(TransactionReply::RetryLater),
-        };
-        if current_count + new_partitions.len() > PARTITIONS_MAX {
-            let limit = u32::try_from(PARTITIONS_MAX).unwrap_or(u32::MAX);
-            return Err(TransactionError::TooManyPartitions { limit });
-        }
+    ) -> TransactionReply {
         if self.state == TxnState::Idle {
             let (partitions, offsets) = (BTreeSet::new(), PendingOffsetsByGroup::new());
             self.state =
                 TxnState::Open { number: allocate_number(counter), began_ms: time_ms, partitions, offsets };
         }
         let TxnState::Open { number, partitions, .. } = &mut self.state else {
-            return Err(TransactionError::NotOpen);
+            return TransactionReply::RetryLater;
         };
         partitions.extend(new_partitions);
-        Ok(TransactionReply::Open { number: *number })
+        TransactionReply::Open { number: *number }
     }
 
     fn add_offsets(
@@ -371,7 +391,6 @@ impl TransactionMetadata {
             TxnState::Ending { .. } => return Ok(TransactionReply::RetryLater),
             TxnState::Idle => return Err(TransactionError::NotOpen),
         };
-        check_pending_size(pending, offsets, 0)?;
         let pending = pending.entry(group.clone()).or_default();
         pending.owner = member.filter(|_| *requires_ownership);
         let is_rejected = |index: u32| rejected.iter().any(|rejected| rejected.index == index);
@@ -442,18 +461,22 @@ impl TransactionMetadata {
     }
 }
 
-fn check_pending_size(
+/// Upper bound of the size of `pending` once the offsets are added. See [`TransactionMetadata::check_size`].
+fn pending_bytes(
     pending: &PendingOffsetsByGroup,
+    group: &GroupId,
     added: &[PartitionOffsetCommit],
-    group_bytes: usize,
-) -> Result<(), TransactionError> {
+    is_exact: bool,
+) -> usize {
     let current = pending.values().flat_map(|pending| pending.offsets.values()).map(OffsetAndMetadata::bytes);
-    let added = added.iter().map(|offset| OffsetAndMetadata::bytes_with_metadata(&offset.metadata));
-    if group_bytes + current.chain(added).sum::<usize>() > MAX_PENDING_OFFSET_BYTES {
-        let limit = u32::try_from(MAX_PENDING_OFFSET_BYTES).unwrap_or(u32::MAX);
-        return Err(TransactionError::TooManyOffsets { limit });
-    }
-    Ok(())
+    let previous = pending.get(group).filter(|_| is_exact);
+    let growth = added.iter().map(|offset| {
+        let replaced = previous.and_then(|previous| previous.offsets.get(&offset.topic_partition));
+        OffsetAndMetadata::bytes_with_metadata(&offset.metadata)
+            .saturating_sub(replaced.map_or(0, OffsetAndMetadata::bytes))
+    });
+    let groups = pending.keys().filter(|other| *other != group).chain([group]).filter(|_| is_exact);
+    current.chain(growth).chain(groups.map(|group| PENDING_GROUP_BYTES + group.0.len())).sum()
 }
 
 fn new_identity(owner: Option<ProducerOwnerHash>, counter: &mut u64) -> ProducerIdentity {

@@ -149,7 +149,7 @@ impl SchemaGraph {
             draft,
         )];
         while let Some((id, schema, resolver, draft)) = pending.pop() {
-            if builder.nodes.len() > MAX_ELEMENTS {
+            if builder.ids.len() > MAX_ELEMENTS {
                 return Err(SchemaError::more_than(MAX_ELEMENTS, "subschemas"));
             }
             let draft = draft.detect(schema);
@@ -259,7 +259,9 @@ fn expand(
     depth: usize,
     expansions: &mut [Option<(usize, usize)>],
 ) -> Result<(usize, usize), SchemaError> {
-    let (mut count, mut chain) = expansions[id].unwrap_or((1, 1));
+    // A group is part of its parent, not a subschema.
+    let own = usize::from(nodes[id].resource.is_some());
+    let (mut count, mut chain) = expansions[id].unwrap_or((own, own));
     if depth + chain > MAX_CHAIN_LENGTH {
         return Err(SchemaError::invalid(format_args!(
             "`$ref` forms a cycle, or a chain of more than {MAX_CHAIN_LENGTH} subschemas, that never descends \
@@ -269,8 +271,8 @@ fn expand(
     if expansions[id].is_none() {
         let in_place = nodes[id].children.iter().filter(|(keyword, _)| !DESCENDING.contains(keyword));
         for &child in in_place.flat_map(|(_, children)| children.values()) {
-            let (child_count, child_chain) = expand(nodes, child, depth + 1, expansions)?;
-            (count, chain) = (count + child_count, chain.max(child_chain + 1));
+            let (child_count, child_chain) = expand(nodes, child, depth + own, expansions)?;
+            (count, chain) = (count + child_count, chain.max(child_chain + own));
             if count > MAX_EXPANSION {
                 return Err(SchemaError::more_than(
                     MAX_EXPANSION,
@@ -287,7 +289,7 @@ fn expand(
 /// which it is reached. That is exponential if many resources refer to each other.
 struct Compilations<'a> {
     nodes: &'a [Node],
-    /// Pairs of a node and a path.
+    /// Pairs of a subschema and a path.
     seen: HashSet<(NodeId, usize)>,
     in_progress: HashSet<NodeId>,
     /// The id of each path, by the id of its prefix and its last resource.
@@ -303,7 +305,7 @@ impl Compilations<'_> {
             let next_path = self.paths.len() + 1;
             path = *self.paths.entry((path, entered)).or_insert(next_path);
         }
-        if !self.seen.insert((id, path)) || !self.in_progress.insert(id) {
+        if (node.resource.is_some() && !self.seen.insert((id, path))) || !self.in_progress.insert(id) {
             return Ok(());
         }
         if self.seen.len() > MAX_COMPILATIONS {

@@ -142,7 +142,7 @@ impl<'a> Linker<'a> {
             match (field.name(), value) {
                 ("source_code_info", _) => {}
                 ("name", Value::String(name)) if field.parent_message().name() != "FileDescriptorProto" => {
-                    name_bytes += 1 + name.len();
+                    name_bytes += usize::from(scope_bytes > 0) + name.len();
                 }
                 ("name", Value::List(parts)) if parts.len() > MAX_DEPTH => {
                     return Err(SchemaError::more_than(MAX_DEPTH, "parts in the name of an option"));

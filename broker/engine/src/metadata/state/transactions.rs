@@ -1,5 +1,7 @@
 //! Applies transaction commands, including the consumer group offsets that transactions commit.
 
+use std::collections::BTreeMap;
+
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::MetadataState;
@@ -17,10 +19,9 @@ impl MetadataState {
         command: &TransactionCommand,
     ) -> Result<CommandReply, MetadataCommandError> {
         let rejected = self.rejected_offsets(id, command)?;
-        if self.image.feature_level >= feature_level::TRANSACTION_GROUP_LIMIT
-            && let Some(transaction) = self.image.transactions.get(id)
-        {
-            transaction.check_size_with_groups(command).map_err(MetadataCommandError::Transaction)?;
+        if let Some(transaction) = self.image.transactions.get(id) {
+            let is_exact = self.image.feature_level >= feature_level::TRANSACTION_GROUP_LIMIT;
+            transaction.check_size(command, is_exact).map_err(MetadataCommandError::Transaction)?;
         }
         let has_commit_stamps = self.image.feature_level >= feature_level::COMMIT_STAMPS;
         let ending = self
@@ -61,6 +62,7 @@ impl MetadataState {
         command: &TransactionCommand,
     ) -> Result<Vec<RejectedOffset>, MetadataCommandError> {
         let (image, groups) = (&self.image, &self.image.consumer_groups);
+        let checks_capacity = image.feature_level >= feature_level::TRANSACTION_GROUP_CAPACITY;
         match command {
             TransactionCommand::AddPartitions { partitions, .. } => {
                 for partition in partitions {
@@ -84,10 +86,22 @@ impl MetadataState {
                     let kind = queue.settings.mode.name().to_owned();
                     return Err(MetadataCommandError::GroupExists { name: group.clone(), kind });
                 }
+                if checks_capacity {
+                    groups
+                        .check_capacity([(group, &BTreeMap::new())])
+                        .map_err(MetadataCommandError::Group)?;
+                }
                 groups.check_commit(group, *member, offsets, image).map_err(MetadataCommandError::Group)
             }
             TransactionCommand::End { .. } => {
                 let existing = image.transactions.get(id);
+                // Pending offsets reserve no capacity, so the commit checks them all together.
+                if checks_capacity
+                    && let Some(pending) = existing.and_then(|open| open.offsets_committed_by(command))
+                {
+                    let commits = pending.iter().map(|(group, pending)| (group, &pending.offsets));
+                    groups.check_capacity(commits).map_err(MetadataCommandError::Group)?;
+                }
                 for (group, owner, offsets) in
                     existing.iter().flat_map(|transaction| transaction.offsets_requiring_ownership(command))
                 {

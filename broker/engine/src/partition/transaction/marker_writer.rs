@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
@@ -62,13 +62,17 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            Some((group, result)) = writing.next(), if !writing.is_empty() => {
-                busy.remove(&group);
-                shared.tasks.failures().record("writing transaction markers", group, &result);
-                match result {
-                    // More markers may have become pending for this group during the write.
-                    Ok(()) => last_checked = None,
-                    Err(error) => tracing::debug!(raft_group = %group, %error, "failed to write transaction markers, will retry"),
+            Some(first) = writing.next(), if !writing.is_empty() => {
+                // The next check visits every partition of every ending transaction, so finished writes share it.
+                let others = std::iter::from_fn(|| writing.next().now_or_never().flatten());
+                for (group, result) in std::iter::once(first).chain(others) {
+                    busy.remove(&group);
+                    shared.tasks.failures().record("writing transaction markers", group, &result);
+                    match result {
+                        // More markers may have become pending for this group during the write.
+                        Ok(()) => last_checked = None,
+                        Err(error) => tracing::debug!(raft_group = %group, %error, "failed to write transaction markers, will retry"),
+                    }
                 }
             }
             changed = images.changed() => if changed.is_err() { return },

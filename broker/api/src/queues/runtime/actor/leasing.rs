@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use engine::metadata::group_config::SHARE_MAX_RECORD_LOCKS;
+use engine::metadata::group_config::{GroupConfig, SHARE_MAX_RECORD_LOCKS};
 use engine::queue::LeaseRequestOptions;
 use wire::ids::TopicIdPartition;
 
@@ -19,7 +19,7 @@ impl QueueTask {
         let is_internal = self.queue.name.0.starts_with(wire::topic_name::INTERNAL_PREFIX);
         let is_share_group = self.queue.settings.push.is_none() && !is_internal;
         let config = image.group_configs.get(&self.queue.name).filter(|_| is_share_group);
-        config.map_or(usize::MAX, |config| config.number(&SHARE_MAX_RECORD_LOCKS) as usize)
+        config.unwrap_or(&GroupConfig::default()).number(&SHARE_MAX_RECORD_LOCKS) as usize
     }
 
     /// Delivers ready records to the waiting workers in FIFO order.

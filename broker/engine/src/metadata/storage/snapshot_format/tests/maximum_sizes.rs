@@ -290,6 +290,52 @@ fn transaction_from_before_the_group_limit_spans_envelopes() {
     round_trip(&applied).assert_fragmented(codec::TRANSACTIONS);
 }
 
+// Limit: Transaction size
+#[test]
+fn transaction_with_the_most_partitions_is_stored_and_ends() {
+    let too_many = MetadataCommandError::Transaction(TransactionError::TooManyPartitions { limit: 100_000 });
+    let command = |command| Command::Transaction { id: "t".into(), command };
+    for (level, retry) in
+        [(TRANSACTION_GROUP_LIMIT - 1, Some(too_many.clone())), (TRANSACTION_GROUP_LIMIT, None)]
+    {
+        let mut applied = state_with_transaction(level, 99_999, 0);
+        for number in [77, 78] {
+            applied
+                .state
+                .apply(100, &Command::CreateTopic(new_topic(number, &format!("t{number}"), 1, 1)))
+                .unwrap();
+        }
+        let errors = [77, 78, 77].map(|number| {
+            let partitions = vec![TopicIdPartition {
+                topic: TopicId(Uuid::from_u128(number)),
+                partition: PartitionIndex(0),
+            }];
+            let add = TransactionCommand::AddPartitions {
+                producer: PRODUCER,
+                last_ended: 0,
+                partitions,
+                time_ms: 1,
+            };
+            applied.state.apply(100, &command(add)).err()
+        });
+        assert_eq!(errors, [None, Some(too_many.clone()), retry]);
+        applied.last = Some(LogPosition { term: 4, index: 100 });
+        round_trip(&applied);
+
+        let mut registry = applied.state.image().transactions.clone();
+        let TxnState::Open { number, partitions, .. } = registry.get("t").unwrap().state.clone() else {
+            panic!("not open")
+        };
+        registry.apply("t", &TransactionCommand::TimeOut { number, time_ms: 2 }, &[], &mut 9).unwrap();
+        let entry = Arc::as_ptr(registry.get("t").unwrap());
+        for partition in partitions {
+            assert_eq!(Arc::as_ptr(registry.get("t").unwrap()), entry, "a marker copied the transaction");
+            registry.on_markers_written(&[(number, partition)]);
+        }
+        assert!(!registry.is_in_progress(number));
+    }
+}
+
 #[test]
 fn group_names_count_toward_the_transaction_limit_from_their_feature_level() {
     let groups_max = MAX_PENDING_OFFSET_BYTES / (64 + name(0).len());
