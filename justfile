@@ -238,6 +238,11 @@ soak SECONDS="3600":
 [group('full')]
 limits-direct:
     cargo test --locked -p engine --lib -- --ignored state_limits
+# Test every size limit at its value on real brokers: `just limits`, `just limits producers`, `just limits --scale 0.1`.
+[group('full')]
+limits *ARGS:
+    cargo build --release --locked --bin altair
+    bash .ci/limits "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release" {{ARGS}}
 
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
 [group('full')]
