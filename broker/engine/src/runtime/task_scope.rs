@@ -107,7 +107,10 @@ impl TaskScope {
             self.0.failures.clone(),
         );
         let mut children = locked(&self.0.children);
-        children.retain(|child| child.strong_count() > 0);
+        // Every replica has a scope, so a scan for each new child would make a broker's start quadratic.
+        if children.len() == children.capacity() {
+            children.retain(|child| child.strong_count() > 0);
+        }
         children.push(Arc::downgrade(&scope));
         Self(scope)
     }

@@ -178,7 +178,7 @@ impl OutboundPeerLink {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) => Err(PeerRpcError::Timeout("link closed".into())),
             Err(_) => {
-                self.channel(class).remove_stale_calls(oneshot::Sender::is_closed);
+                self.channel(class).on_call_timeout();
                 if class == TrafficClass::Bulk && self.received.bulk.load(Ordering::Relaxed) == received {
                     self.bulk_silent.notify_waiters();
                 }

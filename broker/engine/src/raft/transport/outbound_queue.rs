@@ -38,6 +38,8 @@ struct OutboundFrameQueueState {
     handshake_done: bool,
     connection_id: u64,
     last_call_id: u64,
+    /// Number of calls that have timed out since the abandoned ones were last removed.
+    timeouts: usize,
     pending_calls: BTreeMap<u64, oneshot::Sender<PeerCallResult>>,
     votes: VecDeque<Frame>,
     urgent: VecDeque<Frame>,
@@ -152,9 +154,15 @@ impl OutboundFrameQueue {
         }
     }
 
-    /// Removes the pending calls for which `is_stale` returns true.
-    pub(crate) fn remove_stale_calls(&self, is_stale: impl Fn(&oneshot::Sender<PeerCallResult>) -> bool) {
-        locked(&self.0).pending_calls.retain(|_, caller| !is_stale(caller));
+    /// Records a timeout, and removes the abandoned calls once timeouts reach an eighth of the pending calls. A scan
+    /// for each timeout would take quadratic time when the calls of thousands of groups time out together.
+    pub(crate) fn on_call_timeout(&self) {
+        let mut state = locked(&self.0);
+        state.timeouts += 1;
+        if state.timeouts >= state.pending_calls.len() / 8 {
+            state.timeouts = 0;
+            state.pending_calls.retain(|_, caller| !caller.is_closed());
+        }
     }
 
     /// Returns `Ready` once [`OutboundFrameQueue::poll_next_chunk`] would, without taking any frames.
