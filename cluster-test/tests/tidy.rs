@@ -153,7 +153,7 @@ const ALLOWED_ENGINE_IMPORTS: &[(&str, &[&str])] = &[
     ("chunked_map", &[]),
     ("group", &["chunked_map"]),
     ("queue", &["group"]),
-    ("transaction", &["group"]),
+    ("transaction", &["chunked_map", "group"]),
     ("schema", &[]),
     ("metadata", &["chunked_map", "schema", "transaction", "queue", "group", "raft", "runtime", "config"]),
     ("partition", &["metadata", "chunked_map", "transaction", "queue", "raft", "runtime", "config"]),

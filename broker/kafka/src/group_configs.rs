@@ -12,8 +12,9 @@ const SOURCE_GROUP: i8 = 8;
 pub(crate) async fn describe_group_configs(
     call: &KafkaRequestContext,
     group: &str,
+    is_refreshed: &mut bool,
 ) -> Result<Vec<ConfigEntry>, ApiError> {
-    let config = call.api.queues.describe_group_config(&call.context, group.to_owned()).await?;
+    let config = call.api.queues.describe_group_config(&call.context, group.to_owned(), is_refreshed).await?;
     let effective = config.with_broker_defaults(call.api.queues.group_defaults());
     let entries = GROUP_SETTINGS.iter().map(|setting| {
         let config_type = match setting.value_type {

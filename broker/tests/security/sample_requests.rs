@@ -477,7 +477,9 @@ async fn call_share_group_operation(
         Operation::ShareAcknowledge => queues.share_acknowledge(context, session, Vec::new()).await.map(drop),
         Operation::ListShareGroups => queues.list_share_groups(context).map(drop),
         Operation::ListQueueMembers => queues.list_queue_members(context, group).await.map(drop),
-        Operation::DescribeShareGroupConfig => queues.describe_group_config(context, group).await.map(drop),
+        Operation::DescribeShareGroupConfig => {
+            queues.describe_group_config(context, group, &mut false).await.map(drop)
+        }
         Operation::AlterShareGroupConfig => queues.alter_group_config(context, group, Vec::new(), true).await,
         Operation::AlterShareGroupOffsets => {
             let altered = queues.alter_share_group_offsets(context, group.clone(), Vec::new()).await;

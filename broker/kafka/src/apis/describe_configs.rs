@@ -48,8 +48,10 @@ const MAX_GROUPS: usize = 20_000;
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let mut results = Vec::with_capacity(request.resources.len());
     let groups = request.resources.iter().filter(|resource| resource.resource_type == GROUP).count();
-    let mut seen = BTreeSet::new();
+    let (mut seen, mut is_refreshed) = (BTreeSet::new(), false);
     for resource in request.resources {
+        // Most resources need no waiting, so a large request would starve other tasks.
+        tokio::task::coop::consume_budget().await;
         if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
             continue;
         }
@@ -64,7 +66,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 ErrorCode::InvalidRequest,
                 format!("a request can describe at most {MAX_GROUPS} groups"),
             )),
-            GROUP => group_configs::describe_group_configs(&call, &resource_name).await,
+            GROUP => group_configs::describe_group_configs(&call, &resource_name, &mut is_refreshed).await,
             other => Err(unsupported_resource_error(other)),
         };
         let (error_code, error_message) = match resource_type {

@@ -35,21 +35,32 @@ impl QueueLayer {
 
     /// Returns the settings of a group ID. The group need not exist.
     ///
+    /// Looking up an ID that is not a queue refreshes the metadata and sets `is_refreshed`. A request for many groups
+    /// passes the same flag for each, so that it waits for the metadata leader only once.
+    ///
     /// # Errors
     /// `InvalidGroupId`, `NotSupported`.
-    pub fn describe_group_config(
-        &self,
+    pub fn describe_group_config<'a>(
+        &'a self,
         context: &RequestContext,
         group: String,
-    ) -> BoxFuture<'_, Result<GroupConfig, ApiError>> {
+        is_refreshed: &'a mut bool,
+    ) -> BoxFuture<'a, Result<GroupConfig, ApiError>> {
         let admitted = self.access.admit(context, Operation::DescribeShareGroupConfig, &[&group]);
         let deadline = context.deadline;
         self.access.run_admitted(admitted, async move {
+            let image = self.access.deps().metadata.image();
+            let is_unknown = !group.starts_with(wire::topic_name::INTERNAL_PREFIX)
+                && self.find_queue(&image, &group).is_none();
+            if is_unknown && *is_refreshed {
+                return Ok(image.group_config(&validate_settings::queue_name(&group)?).clone());
+            }
             let found = self.find_share_queue(&group, deadline).await;
             let image = self.access.deps().metadata.image();
             let config = image.group_config(&GroupId(group));
             match found {
                 Err(error) if matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::GroupModeDiffers) => {
+                    *is_refreshed |= is_unknown;
                     Ok(config.clone())
                 }
                 found => found.map(|queue| config.with_queue(&queue.settings)),
