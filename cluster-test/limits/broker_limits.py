@@ -39,8 +39,19 @@ def assert_replicated(cluster: LimitCluster, topic: str, count: int, replicas: i
 
 # Limit: Partitions per topic
 def partitions_per_topic(cluster: LimitCluster) -> Steps:
+    """Each partition has one replica, so the broker that is replaced joins later and has none."""
+    for _ in check_wide_topic(cluster, replicas=1):
+        cluster.measure_start(4)
+        yield
+
+
+def replicated_partitions(cluster: LimitCluster) -> Steps:
+    yield from check_wide_topic(cluster, replicas=3)
+
+
+def check_wide_topic(cluster: LimitCluster, replicas: int) -> Steps:
     count = cluster.scaled(10_000)
-    cluster.create_topic("wide", count)
+    cluster.create_topic("wide", count, replicas)
     cluster.wait_until_recovered()
     partitions = [
         {"topic": "wide", "partition": index, "records": [{"value": b"x"}]} for index in range(count)
@@ -49,7 +60,7 @@ def partitions_per_topic(cluster: LimitCluster) -> Steps:
         "Transactions.ProduceAtomically", partitions=partitions, idempotency_key="wide", timeout_ms=120_000
     )
     yield
-    assert_replicated(cluster, "wide", count)
+    assert_replicated(cluster, "wide", count, replicas)
     with rejected("10,?000"):
         cluster.rest("PATCH", "topics/wide", partitions=10_001)
     with rejected("10,?000"):

@@ -77,7 +77,7 @@ class LimitCluster(Cluster):
 
         def attempt() -> Any:
             status, text = self.exchange(method, path, body or None)
-            require(status < 500, f"{path}: {text}")
+            require(status < 500 and status != 429, f"{path}: {text}")
             if status >= 300:
                 raise RejectedError(f"{status}: {text}")
             return json.loads(text)

@@ -28,6 +28,7 @@ class Suite:
     """Cases that share a cluster, in the order in which they run."""
 
     cases: Sequence[Case]
+    is_default: bool = True
     memory_mib: int = 16_384
     replaced: tuple[int, ...] = (3, 2, 1)
     """Once every broker is replaced, all state has been transferred, whichever broker serves it."""
@@ -45,7 +46,8 @@ SUITES = {
         [broker_limits.replicas_per_partition, broker_limits.in_flight_maximum], replaced=(3,)
     ),
     "topics": Suite([broker_limits.topic_metrics], replaced=(3,)),
-    "partitions": Suite([broker_limits.partitions_per_topic], replaced=(3,)),
+    "partitions": Suite([broker_limits.partitions_per_topic], replaced=(4,)),
+    "replicated-partitions": Suite([broker_limits.replicated_partitions], replaced=(3,), is_default=False),
 }
 
 
@@ -71,6 +73,8 @@ def run_suite(cluster: LimitCluster, suite: Suite, cases: list[Case]) -> list[st
         cluster.measure_start(*BROKERS)
         running = {case_name(case): case(cluster) for case in cases}
         filled = [name for name, steps in running.items() if advance(name, steps, "filled")]
+        if not filled:
+            return []
         cluster.wait_until_recovered()
         print(f"  metadata snapshot: {cluster.snapshot_metadata() / MIB:.1f} MiB")
         print(f"  restart: {cluster.restart()}")
@@ -93,14 +97,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, epilog=listing)
     for path in ("work_dir", "bin_dir", "jar"):
         parser.add_argument(path, type=Path, help=argparse.SUPPRESS)
-    parser.add_argument("cases", nargs="*", help="names of cases or suites (default: all)")
+    parser.add_argument("cases", nargs="*", help="names of cases or suites")
     parser.add_argument(
         "--scale",
         type=float,
-        help="share of each limit to fill, in the suites `state` (the default then) and `partitions`",
+        help="share of each limit to fill, in the suites `state` (the default then) and `*partitions`",
     )
     arguments = parser.parse_intermixed_args()
-    selected = set(arguments.cases or (["state"] if arguments.scale else SUITES))
+    defaults = [name for name, suite in SUITES.items() if suite.is_default]
+    selected = set(arguments.cases or (["state"] if arguments.scale else defaults))
     if unknown := selected.difference(names, *names.values()):
         parser.error(f"unknown cases: {', '.join(unknown)}")
     failed = []
