@@ -1,5 +1,8 @@
 //! Describes and alters group configs, which [`engine::metadata::group_config`] defines.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
 use engine::metadata::group_config::{GROUP_SETTINGS, GroupSettingType};
 use wire::api_error::ApiError;
 
@@ -12,7 +15,7 @@ const SOURCE_GROUP: i8 = 8;
 pub(crate) async fn describe_group_configs(
     call: &KafkaRequestContext,
     group: &str,
-    is_refreshed: &mut bool,
+    is_refreshed: Arc<AtomicBool>,
 ) -> Result<Vec<ConfigEntry>, ApiError> {
     let config = call.api.queues.describe_group_config(&call.context, group.to_owned(), is_refreshed).await?;
     let effective = config.with_broker_defaults(call.api.queues.group_defaults());

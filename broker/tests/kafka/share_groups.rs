@@ -480,8 +480,13 @@ async fn settings_outlive_their_group_and_limit_its_leases() {
     cli(&broker, "group update g --max-attempts 7 --lease 1h").await;
     assert_eq!(consumer.heartbeat(-1, None).await, 0);
     assert_eq!(delete_group(&mut consumer).await, 0);
-    let config =
-        broker.node.api().queues.describe_group_config(&context(), "g".into(), &mut false).await.unwrap();
+    let config = broker
+        .node
+        .api()
+        .queues
+        .describe_group_config(&context(), "g".into(), Default::default())
+        .await
+        .unwrap();
     assert_eq!((config.number(&SHARE_DELIVERY_LIMIT), config.number(&SHARE_MAX_RECORD_LOCKS)), (7, 120));
 
     assert_eq!(consumer.heartbeat(0, Some("t")).await, 0);

@@ -478,7 +478,7 @@ async fn call_share_group_operation(
         Operation::ListShareGroups => queues.list_share_groups(context).map(drop),
         Operation::ListQueueMembers => queues.list_queue_members(context, group).await.map(drop),
         Operation::DescribeShareGroupConfig => {
-            queues.describe_group_config(context, group, &mut false).await.map(drop)
+            queues.describe_group_config(context, group, Default::default()).await.map(drop)
         }
         Operation::AlterShareGroupConfig => queues.alter_group_config(context, group, Vec::new(), true).await,
         Operation::AlterShareGroupOffsets => {

@@ -32,9 +32,6 @@ pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// Minimum remaining time for a retry of a write by key. A shorter attempt could time out, which would replace a
 /// definite error with an unknown outcome.
 const MIN_KEY_WRITE_RETRY_TIME: Duration = Duration::from_millis(600);
-/// Maximum number of partitions that one request writes at a time. Thousands of simultaneous writes would delay
-/// each other until the leaders reject some as overload, which fails a whole atomic request.
-const MAX_CONCURRENT_PARTITIONS: usize = 512;
 /// Time for this broker to catch up with the metadata leader.
 const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -82,8 +79,7 @@ impl RecordsLayer {
             }
             outcomes
         });
-        let writes = futures::stream::iter(writes.collect::<Vec<_>>());
-        outcomes.extend(writes.buffer_unordered(MAX_CONCURRENT_PARTITIONS).concat().await);
+        outcomes.extend(join_all(writes).await.into_iter().flatten());
         outcomes.sort_by_key(|(index, _)| *index);
         outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }

@@ -142,9 +142,9 @@ impl RecordsLayer {
         let permits =
             produce.bytes().div_ceil(FORWARD_PERMIT_BYTES).clamp(1, MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES);
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);
-        let acquired =
-            tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, self.routing.forward_permits.acquire_many(permits))
-                .await;
+        // Only a lack of permits may cause the timeout, and not the yields of a task that writes to many partitions.
+        let acquire = tokio::task::coop::unconstrained(self.routing.forward_permits.acquire_many(permits));
+        let acquired = tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, acquire).await;
         let Ok(Ok(_permit)) = acquired else {
             let message = "this broker is already forwarding too many produce requests to partition leaders";
             return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));

@@ -1,6 +1,7 @@
 //! `DescribeConfigs`: returns topic, broker and group configs with the source of each value.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use api::BrokerDescription;
 use engine::metadata::state::topics::validate_topic_name;
@@ -48,7 +49,7 @@ const MAX_GROUPS: usize = 20_000;
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let mut results = Vec::with_capacity(request.resources.len());
     let groups = request.resources.iter().filter(|resource| resource.resource_type == GROUP).count();
-    let (mut seen, mut is_refreshed) = (BTreeSet::new(), false);
+    let (mut seen, is_refreshed) = (BTreeSet::new(), Arc::default());
     for resource in request.resources {
         // Most resources need no waiting, so a large request would starve other tasks.
         tokio::task::coop::consume_budget().await;
@@ -66,7 +67,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 ErrorCode::InvalidRequest,
                 format!("a request can describe at most {MAX_GROUPS} groups"),
             )),
-            GROUP => group_configs::describe_group_configs(&call, &resource_name, &mut is_refreshed).await,
+            GROUP => {
+                group_configs::describe_group_configs(&call, &resource_name, Arc::clone(&is_refreshed)).await
+            }
             other => Err(unsupported_resource_error(other)),
         };
         let (error_code, error_message) = match resource_type {

@@ -1,6 +1,7 @@
 //! Reads and changes group settings, and keeps the queue of a share group consistent with them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine::config::GroupsConfig;
 use engine::metadata::command::{Command, PutGroupConfig, SerializedQueue};
@@ -40,19 +41,19 @@ impl QueueLayer {
     ///
     /// # Errors
     /// `InvalidGroupId`, `NotSupported`.
-    pub fn describe_group_config<'a>(
-        &'a self,
+    pub fn describe_group_config(
+        &self,
         context: &RequestContext,
         group: String,
-        is_refreshed: &'a mut bool,
-    ) -> BoxFuture<'a, Result<GroupConfig, ApiError>> {
+        is_refreshed: Arc<AtomicBool>,
+    ) -> BoxFuture<'_, Result<GroupConfig, ApiError>> {
         let admitted = self.access.admit(context, Operation::DescribeShareGroupConfig, &[&group]);
         let deadline = context.deadline;
         self.access.run_admitted(admitted, async move {
             let image = self.access.deps().metadata.image();
             let is_unknown = !group.starts_with(wire::topic_name::INTERNAL_PREFIX)
                 && self.find_queue(&image, &group).is_none();
-            if is_unknown && *is_refreshed {
+            if is_unknown && is_refreshed.load(Ordering::Relaxed) {
                 return Ok(image.group_config(&validate_settings::queue_name(&group)?).clone());
             }
             let found = self.find_share_queue(&group, deadline).await;
@@ -60,7 +61,7 @@ impl QueueLayer {
             let config = image.group_config(&GroupId(group));
             match found {
                 Err(error) if matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::GroupModeDiffers) => {
-                    *is_refreshed |= is_unknown;
+                    is_refreshed.fetch_or(is_unknown, Ordering::Relaxed);
                     Ok(config.clone())
                 }
                 found => found.map(|queue| config.with_queue(&queue.settings)),

@@ -199,7 +199,9 @@ impl ProduceQueue {
         guard: Option<KeyGuard>,
     ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
         let until = deadline.min(Instant::now() + BACKPRESSURE_TIMEOUT);
-        let admitted = timeout_at(until, self.admit(batches, acks, deadline, guard)).await;
+        // A task that writes to many partitions exhausts Tokio's budget. Its yields must not count as a full queue.
+        let admit = tokio::task::coop::unconstrained(self.admit(batches, acks, deadline, guard));
+        let admitted = timeout_at(until, admit).await;
         admitted.unwrap_or_else(|_| {
             Err(match Instant::now() >= deadline {
                 // Waiting longer would not help: the disk is full.
