@@ -188,7 +188,9 @@ impl TransactionRegistry {
             if let Some(entry) = self.ids.get_mut(&id)
                 && matches!(&entry.state, TxnState::Ending { partitions, .. } if partitions.len() > 1)
             {
+                let before = entry.state.bytes();
                 Arc::make_mut(entry).on_marker_written(tp);
+                self.in_progress_bytes -= before - entry.state.bytes();
             } else {
                 self.update(&id, |entry| entry.on_marker_written(tp));
             }

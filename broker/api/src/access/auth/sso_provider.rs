@@ -11,7 +11,9 @@ pub trait SsoProvider: Send + Sync {
     fn console_url(&self) -> &str;
 
     /// Whether a session may have the name of a user that the cluster stores, and so act as that user.
-    fn allows_local_users(&self) -> bool;
+    fn allows_local_users(&self) -> bool {
+        false
+    }
 
     /// Lifetime of a console session.
     fn session_ttl_ms(&self) -> i64;

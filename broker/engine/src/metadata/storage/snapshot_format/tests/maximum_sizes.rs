@@ -333,6 +333,7 @@ fn transaction_with_the_most_partitions_is_stored_and_ends() {
             registry.on_markers_written(&[(number, partition)]);
         }
         assert!(!registry.is_in_progress(number));
+        assert_eq!(registry.in_progress_bytes(), 0);
     }
 }
 
