@@ -33,6 +33,9 @@ const BLOCKING_THREADS_PER_WORKER: usize = 2;
 const BLOCKING_POOL_MIN: usize = 16;
 /// Idle blocking threads exit after this time.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// The same with little memory. A mostly idle thread keeps the blocks that other threads have freed until it exits,
+/// and the pool wakes its threads in turn, so a few jobs per second would keep all of them alive.
+const LOW_MEMORY_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(20);
 /// Target for the open file limit. Each connection needs one file descriptor, and each open segment two.
 const TARGET_FILE_LIMIT: u64 = 1 << 20;
 
@@ -42,7 +45,7 @@ const TARGET_FILE_LIMIT: u64 = 1 << 20;
 const PURGE_DELAY_ENV: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "10000");
 /// Below this memory limit, the allocator returns freed memory at once, although that costs CPU time. With a delay,
 /// it builds mostly empty pages from memory that is still resident, and the process slowly grows far beyond its data.
-const MIN_MEMORY_FOR_PURGE_DELAY: u64 = 1 << 30;
+const LOW_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Environment variable that makes the broker exit when its parent process does. Set by local supervisors
 /// (`altair dev`, `altair demo` and tests).
@@ -75,10 +78,11 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
     }
     raise_file_limit();
     let threads = usize::try_from(config.node.worker_threads).context("node.worker_threads")?;
+    let keep_alive = if has_low_memory() { LOW_MEMORY_THREAD_KEEP_ALIVE } else { BLOCKING_THREAD_KEEP_ALIVE };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
         .max_blocking_threads(BLOCKING_POOL_MIN.max(threads * BLOCKING_THREADS_PER_WORKER))
-        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
+        .thread_keep_alive(keep_alive)
         .thread_name("altair")
         .enable_all()
         .build()
@@ -216,12 +220,16 @@ impl StopSignals {
     }
 }
 
+fn has_low_memory() -> bool {
+    memory_limit().bytes < LOW_MEMORY_BYTES
+}
+
 /// Sets the allocator's purge delay, unless the user has set one. The allocator reads its settings from the
 /// environment before `main`, so the process has to re-execute itself.
 fn set_allocator_purge_delay() {
     let (name, delay) = PURGE_DELAY_ENV;
     if std::env::var_os(name).is_none() {
-        let delay = if memory_limit().bytes < MIN_MEMORY_FOR_PURGE_DELAY { "0" } else { delay };
+        let delay = if has_low_memory() { "0" } else { delay };
         let error = reexec(Some((name, delay)));
         tracing::debug!(%error, "failed to set the allocator's purge delay; using its default");
     }
