@@ -238,6 +238,7 @@ soak SECONDS="3600":
 [group('full')]
 limits-direct:
     cargo test --locked -p engine --lib -- --ignored state_limits
+
 # Test every size limit at its value on real brokers: `just limits`, `just limits producers`, `just limits --scale 0.1`.
 [group('full')]
 limits *ARGS:
