@@ -1,6 +1,7 @@
 //! Tests that neither record timestamps nor a single wrong clock make retention delete data early.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
@@ -96,10 +97,10 @@ async fn records_and_groups_survive_wrong_timestamps_and_clock_jumps() {
     assert_eq!(offsets.into_inner().partitions[0].offset, Some(1));
     let health: serde_json::Value = serde_json::from_str(&broker.get("/health").await.1).unwrap();
     let clock = &health["components"]["clock"];
-    assert_eq!(clock["status"], "degraded");
+    assert_eq!(clock["status"], "healthy", "a downtime looks the same");
     for (path, expected) in [
-        ("/api/v1/cluster/health", "warning: broker 1: the time jumped"),
-        ("/api/v1/explain/cluster", "records expire early"),
+        ("/api/v1/cluster/health", "\"healthy\""),
+        ("/health", "records expire early"),
         ("/metrics", "altair_health_conditions{kind=\"wrong-clock\"} 1"),
     ] {
         poll_until(async || broker.get(path).await.1, |body| body.contains(expected)).await;
@@ -112,5 +113,23 @@ async fn records_and_groups_survive_wrong_timestamps_and_clock_jumps() {
     let broker = start_with_clock(config(), disk, fast_clock).await.expect("broker should restart");
     let health: serde_json::Value = serde_json::from_str(&broker.get("/health").await.1).unwrap();
     assert!(health["components"]["clock"]["details"]["removal_waits_seconds"].as_u64().unwrap() > 3_000);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clock_jump_on_a_running_broker_degrades_the_cluster() {
+    static JUMP_MS: AtomicI64 = AtomicI64::new(0);
+    let clock = Clock::simulated(|| Clock::system().now_ms() + JUMP_MS.load(Ordering::Relaxed));
+    let broker = start_with_clock(config(), Arc::new(FaultyDisk::without_crashes()), clock).await.unwrap();
+    create_topic(&broker, "events", &[]).await;
+    produce(&broker, "events", record("k", "v")).await;
+    for (jump_ms, path, expected) in [
+        (DAY_MS, "/api/v1/cluster/health", "warning: broker 1: the time jumped"),
+        (DAY_MS, "/api/v1/explain/cluster", "records expire early"),
+        (0, "/api/v1/cluster/health", "\"healthy\""),
+    ] {
+        JUMP_MS.store(jump_ms, Ordering::Relaxed);
+        poll_until(async || broker.get(path).await.1, |body| body.contains(expected)).await;
+    }
     broker.stop().await;
 }

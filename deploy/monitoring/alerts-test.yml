@@ -16,6 +16,7 @@ tests:
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="replica-failed"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="task-failing"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="size-limit"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="wrong-clock"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="records-lost"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="data-damaged"}', values: "0x30 1x120" }
       - { series: 'altair_health_status{cluster="shop", instance="a"}', values: "1x30 0.5x120" }
@@ -97,6 +98,15 @@ tests:
           - exp_labels: { cluster: shop, instance: a, kind: size-limit, severity: warning }
             exp_annotations:
               summary: Broker a reports that 80% of a size limit is in use
+              runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairClockUncertain }
+      - eval_time: 2h
+        alertname: AltairClockUncertain
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: wrong-clock, severity: warning }
+            exp_annotations:
+              summary: Broker a reports a wrong clock or a jump of the time
               runbook: docs/troubleshooting.md#other-alerts
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairTaskFailing }

@@ -99,6 +99,14 @@ groups:
           summary: Broker {{ $labels.instance }} reports that 80% of a size limit is in use
           runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain
+      - alert: AltairClockUncertain
+        expr: altair_health_conditions{kind="wrong-clock"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Broker {{ $labels.instance }} reports a wrong clock or a jump of the time
+          runbook: docs/troubleshooting.md#other-alerts
+          explain: altair-cli explain
       - alert: AltairTaskFailing
         expr: altair_health_conditions{kind="task-failing"} > 0
         for: 5m

@@ -65,6 +65,7 @@ const ALERTED_CONDITIONS: &[Code] = &[
     Code::DataDamaged,
     Code::TaskFailing,
     Code::SizeLimit,
+    Code::WrongClock,
 ];
 
 /// Labels of the rejected connections counter, and of the limit usage gauge.

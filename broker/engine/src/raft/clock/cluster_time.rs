@@ -214,6 +214,8 @@ struct ClockTable {
     first_trusted: Arc<Notify>,
     /// True if `trusted` started from this broker's disk or clock, and was not adopted from a peer.
     has_own_time: bool,
+    /// True once a reading was accepted. Until then, a jump may only be the downtime before the start.
+    has_accepted_reading: bool,
     /// The unconfirmed time, sampled when the uncertainty began.
     unconfirmed: Option<WallClockSample>,
     /// The time at broker startup.
@@ -279,6 +281,12 @@ impl ClusterTime {
     #[must_use]
     pub fn has_trusted_time(&self) -> bool {
         locked(&self.table).trusted.is_some()
+    }
+
+    /// Returns true if the time has been certain since this broker started, so that no downtime explains a jump.
+    #[must_use]
+    pub fn has_accepted_reading(&self) -> bool {
+        locked(&self.table).has_accepted_reading
     }
 
     /// Completes when a time has been restored, adopted or taken from the local clock. For a single waiter.
@@ -397,6 +405,7 @@ impl ClusterTime {
 impl ClockTable {
     fn start_from(&mut self, time: WallClockSample) {
         (self.trusted, self.startup, self.has_own_time) = (Some(time), None, true);
+        self.has_accepted_reading = false;
         self.first_trusted.notify_one();
     }
 
@@ -437,7 +446,7 @@ impl ClockTable {
             .find(|median| self.is_trusted(*median, expected, now));
         if let Some(median) = accepted.or_else(|| self.accept_after_grace_period(current, now)) {
             self.trusted = Some(WallClockSample { ms: median.later, at: now });
-            self.unconfirmed = None;
+            (self.unconfirmed, self.has_accepted_reading) = (None, true);
             let skew_ms = local_ms.saturating_sub(median.later);
             let uncertainty =
                 (skew_ms.unsigned_abs() > MAX_SKEW_MS).then_some(ClockUncertainty::LocalSkew(skew_ms));

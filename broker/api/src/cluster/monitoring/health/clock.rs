@@ -1,6 +1,6 @@
 //! The health of the cluster time.
 
-use diagnostics::{Code, ConditionScope, HealthCondition};
+use diagnostics::{Code, ConditionScope, HealthCondition, HealthLevel};
 use engine::raft::{ClockUncertainty, ClusterTime, format_skew};
 use serde_json::json;
 use wire::ids::BrokerId;
@@ -14,17 +14,28 @@ pub(super) fn clock_health(time: &ClusterTime, local: BrokerId) -> ComponentHeal
         _ => 0,
     };
     let skews = skew_problems(time, uncertainty, local).into_iter();
-    ComponentHealth::new(json!({ "time": format_timestamp(time.now_ms()), "removal_waits_seconds": wait_secs }))
-        // A broker without an earlier time waits too, but has observed no jump.
-        .report_if(wait_secs > 0 && time.has_trusted_time(), || {
-            let message = format!(
-                "the time jumped after a downtime or a clock change, so time-based retention waits another {} min; \
-                 if the clocks are wrong, correct them before then, or records expire early",
-                wait_secs.div_ceil(60)
-            );
-            HealthCondition::warning(Code::WrongClock, message)
-        })
-        .report(skews.map(|message| HealthCondition::degraded(Code::WrongClock, message).with_scope(ConditionScope::Cluster)))
+    ComponentHealth::new(
+        json!({ "time": format_timestamp(time.now_ms()), "removal_waits_seconds": wait_secs }),
+    )
+    // A broker without an earlier time waits too, but has observed no jump.
+    .report_if(wait_secs > 0 && time.has_trusted_time(), || jump_condition(time, wait_secs))
+    .report(skews.map(|message| {
+        HealthCondition::degraded(Code::WrongClock, message).with_scope(ConditionScope::Cluster)
+    }))
+}
+
+fn jump_condition(time: &ClusterTime, wait_secs: u64) -> HealthCondition {
+    let effect = format!(
+        "time-based retention waits another {} min; if the clocks are wrong, correct them before then, or \
+         records expire early",
+        wait_secs.div_ceil(60)
+    );
+    if time.has_accepted_reading() {
+        return HealthCondition::warning(Code::WrongClock, format!("the time jumped, so {effect}"));
+    }
+    // A downtime is the usual cause, and scripts that start a cluster wait until it is healthy.
+    let message = format!("the time jumped while the broker was stopped, so {effect}");
+    HealthCondition::new(Code::WrongClock, HealthLevel::Healthy, message).with_scope(ConditionScope::Local)
 }
 
 /// Returns one message for each clock skew problem in the cluster.
