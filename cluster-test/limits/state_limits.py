@@ -166,6 +166,15 @@ def consumer_groups(cluster: LimitCluster) -> Steps:
             )
         with rejected("GROUP_MAX_SIZE_REACHED"):
             add_offsets(cluster, begin_transaction(cluster, topic, []), topic, ["another"])
+        with rejected("GROUP_MAX_SIZE_REACHED"):
+            kafka.call(
+                "JoinGroup",
+                GroupId="another",
+                SessionTimeoutMs=30_000,
+                RebalanceTimeoutMs=30_000,
+                ProtocolType="consumer",
+                Protocols=[{"Name": "range"}],
+            )
         cluster.rest("DELETE", f"groups/{groups.pop()}")
         # Each of these offsets fits by itself.
         for committing, metadata in [(["first", "second"], ""), (groups[:100], "m" * 4096)]:

@@ -358,6 +358,16 @@ async fn respond_to_rejected(
     if timeout(REJECTION_TIMEOUT, stream.read_buf(&mut request)).await?? == 0 {
         return Ok(());
     }
+    // The request line can arrive in pieces, and always does if its first byte was read to detect TLS.
+    let read_line = async {
+        while request.starts_with(b"G") && !request.contains(&b'\n') && request.len() < request.capacity() {
+            if stream.read_buf(&mut request).await? == 0 {
+                break;
+            }
+        }
+        io::Result::Ok(())
+    };
+    timeout(REJECTION_TIMEOUT, read_line).await??;
     let response = handler.health_check_response(&request).await.unwrap_or(rejection);
     timeout(REJECTION_TIMEOUT, respond_and_close(stream, response)).await?
 }

@@ -37,7 +37,7 @@ enum Command {
     /// Check that this machine is suitable for the configured broker: disk, resource limits, clock, DNS and
     /// ports.
     #[command(
-        after_help = "Example: altair doctor --config /etc/altair/altair.yaml\nIt changes nothing and is safe to run \
+        after_help = "Example: altair doctor --config /etc/altair/altair.yaml\nWithout --write-test it changes nothing. It is safe to run \
          next to a running broker. Exit codes: 0 no problems, 2 invalid configuration, 10 problems found"
     )]
     Doctor(doctor::DoctorArgs),

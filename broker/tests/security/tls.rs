@@ -86,6 +86,34 @@ async fn health_reports_expiring_and_expired_certificate() {
     }
 }
 
+/// In this mode, the broker reads the first byte of a request separately.
+#[tokio::test(flavor = "multi_thread")]
+async fn plaintext_health_check_passes_the_connection_limit_if_tls_is_optional() {
+    let (test_ca, dir) = (TestCa::new(), tempfile::tempdir().unwrap());
+    let (certificate, key) = test_ca.sign("altair-broker", true);
+    let mut config = crate::support::config();
+    (config.tls.mode, config.limits.connections_per_address) = (TlsMode::Both, Some(2));
+    [config.tls.cert, config.tls.key, config.tls.ca] =
+        [("crt", &certificate), ("key", &key), ("ca", &test_ca.1)].map(|(name, text)| {
+            let path = dir.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            path.to_str().unwrap().to_owned()
+        });
+    let broker = start_on(config, Arc::new(disk::faulty::FaultyDisk::without_crashes())).await.unwrap();
+    let mut held = Vec::new();
+    for (path, status) in [("health/live", 200), ("health/live", 200), ("metrics", 429), ("health/live", 200)]
+    {
+        let mut stream = TcpStream::connect(broker.node.addresses().http).await.unwrap();
+        stream.write_all(format!("GET /{path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
+        let mut line = [0; 12];
+        tokio::time::timeout(TEST_TIMEOUT, stream.read_exact(&mut line)).await.unwrap().unwrap();
+        assert_eq!(String::from_utf8_lossy(&line), format!("HTTP/1.1 {status}"));
+        held.push(stream);
+    }
+    drop(held);
+    broker.stop().await;
+}
+
 /// A server-only certificate can be presented to clients but cannot be used between brokers. Configuring it
 /// as the broker certificate fails validation.
 #[tokio::test(flavor = "multi_thread")]

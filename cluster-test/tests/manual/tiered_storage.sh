@@ -20,7 +20,7 @@ check_offsets_and_sizes() {
   prints 'No problems found' cli explain topic events
   prints 'written, read and deleted' doctor --write-test
   test -z "$(find remote -name 'doctor-*')"
-  prints 'the write test failed' doctor --write-test --set "remote_storage.url=file://$PWD/last.log"
+  prints '^problem.*the write test failed' doctor --write-test --set "remote_storage.url=file://$PWD/last.log"
   prints '^altair_remote_read_bytes_total 0' http metrics
 }
 

@@ -86,10 +86,7 @@ fn check_open_files(config: &BrokerConfig, running: Option<&DataDirLockHolder>) 
     if limit < required_open_files(replicas) {
         problem(format!("{message}, too few for {replicas} replicas"), advice)
     } else if limit < RECOMMENDED_OPEN_FILES {
-        warning(
-            format!("{message}; each partition needs two file descriptors and each connection one"),
-            advice,
-        )
+        warning(format!("{message}; each replica and each connection needs a file descriptor"), advice)
     } else {
         ok(message)
     }

@@ -1,5 +1,6 @@
 //! Checks that remote storage can be listed and is this cluster's, and reports what a running broker has
-//! observed. Every failure is a warning, because a broker starts and serves local records without it.
+//! observed. A failure is only a warning, because a broker starts and serves local records without it. The
+//! exception is the write test, which the operator has asked for.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use disk::OsDisk;
 use engine::runtime::Clock;
 use raft_store::NodeIdentity;
 
-use super::finding::{Finding, ok, warning};
+use super::finding::{Finding, ok, problem, warning};
 use crate::commands::health_probe;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +54,9 @@ async fn check_store(config: &BrokerConfig) -> Finding {
 }
 
 async fn check_writes(config: &BrokerConfig) -> Finding {
+    if config.remote_storage.url.is_empty() {
+        return problem("the write test needs remote storage", "set remote_storage.url");
+    }
     if config.remote_storage.read_only {
         return warning("the write test was skipped, because remote_storage.read_only is set", "");
     }
@@ -60,7 +64,7 @@ async fn check_writes(config: &BrokerConfig) -> Finding {
     let result = tokio::time::timeout(REQUEST_TIMEOUT, write_and_delete(config, &name)).await;
     match result.unwrap_or_else(|_| Err("the request timed out".to_owned())) {
         Ok(()) => ok("a test object was written, read and deleted"),
-        Err(reason) => warning(
+        Err(reason) => problem(
             format!("the write test failed: {reason}"),
             format!("allow the broker to put, get and delete objects, and delete {name} if it exists"),
         ),

@@ -55,8 +55,9 @@ impl Metadata {
         let submitted = {
             let mut table = lock_table(&self.core)?;
             if matches!(request, ClassicRequest::Join(_)) {
-                check_not_queue(&self.core.image(), &group)?;
-                table.check_limits(&group)?;
+                let image = self.core.image();
+                check_not_queue(&image, &group)?;
+                table.check_limits(&group, &image.consumer_groups)?;
             }
             if let Some(mixed) = table.broker_assigned(&group) {
                 ControlFlow::Break((mixed, request))

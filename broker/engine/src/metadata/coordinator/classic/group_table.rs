@@ -202,8 +202,14 @@ impl ClassicGroupTable {
 
     /// Checks the group count and size limits before a member joins. Unpersisted groups are subject to the
     /// same limits as persisted ones.
-    pub(crate) fn check_limits(&self, id: &GroupId) -> Result<(), GroupError> {
-        if !self.groups.contains_key(id) && self.groups.len() >= GROUPS_MAX {
+    pub(crate) fn check_limits(
+        &self,
+        id: &GroupId,
+        stored: &ConsumerGroupRegistry,
+    ) -> Result<(), GroupError> {
+        if (!self.groups.contains_key(id) && self.groups.len() >= GROUPS_MAX)
+            || (stored.get(id).is_none() && stored.all().len() >= GROUPS_MAX)
+        {
             return Err(GroupError::limit("consumer groups per cluster", GROUPS_MAX));
         }
         if self.bytes > TOTAL_GROUP_BYTES_MAX {
