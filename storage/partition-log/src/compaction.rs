@@ -69,7 +69,7 @@ pub struct CompactionRound {
     /// Offset ranges of aborted transactions by producer, in ascending order.
     aborted: BTreeMap<ProducerId, Vec<Range<u64>>>,
     /// If set, the round removes the records in these ascending ranges, and ignores keys.
-    selected: Option<Vec<Range<u64>>>,
+    offsets_to_remove: Option<Vec<Range<u64>>>,
     segment_bytes: u64,
     /// Longest time that the records of merged segments may span; `None` without time retention.
     roll_interval_ms: Option<u64>,
@@ -124,7 +124,7 @@ impl PartitionLog {
         Ok(CompactionRound {
             bounds,
             aborted: by_producer,
-            selected: None,
+            offsets_to_remove: None,
             segment_bytes: self.config().segment_bytes,
             roll_interval_ms: self.roll_interval_ms(),
             inputs: segments,
@@ -146,7 +146,7 @@ impl CompactionRound {
     /// Makes the round remove the records in these ascending ranges of offsets, instead of superseded records.
     #[must_use]
     pub fn removing_offsets(self, ranges: Vec<Range<u64>>) -> Self {
-        Self { selected: Some(ranges), ..self }
+        Self { offsets_to_remove: Some(ranges), ..self }
     }
 
     /// Performs one bounded step of the round. Blocks on disk I/O.
@@ -202,7 +202,7 @@ impl CompactionRound {
                 }
             };
             let (header, batch) = found;
-            let (mut batch_keys, mut selected) = (Vec::new(), Vec::new());
+            let (mut batch_keys, mut removed_ordinals) = (Vec::new(), Vec::new());
             let mut ordinal = self.seen;
             if header.is_control() || is_aborted(&self.aborted, &header) {
                 // Commit markers are no longer needed. An abort marker is kept as long as a tombstone,
@@ -220,8 +220,8 @@ impl CompactionRound {
                 continue;
             }
             let parsed = keys(&batch, |record| {
-                if let Some(ranges) = &self.selected {
-                    selected.extend(contains_offset(ranges, record.offset.0).then_some(ordinal));
+                if let Some(ranges) = &self.offsets_to_remove {
+                    removed_ordinals.extend(contains_offset(ranges, record.offset.0).then_some(ordinal));
                 } else if let Some(key) = record.key {
                     let is_expired = record.offset < self.bounds.tombstone_end
                         || mutant::is_active(Mutant::TombstoneEarly);
@@ -231,7 +231,7 @@ impl CompactionRound {
             });
             // A batch that cannot be decoded is kept unchanged.
             if parsed.is_ok() {
-                selected.into_iter().try_for_each(|ordinal| key_set.add_removed(ordinal))?;
+                removed_ordinals.into_iter().try_for_each(|ordinal| key_set.add_removed(ordinal))?;
                 batch_keys
                     .iter()
                     .try_for_each(|(key, ordinal, remove)| key_set.add(key, *ordinal, *remove))?;

@@ -3,7 +3,8 @@
 //! The leader requests a round with a Raft entry that contains the target offsets. Each replica later
 //! compacts its own segments independently and ends up with the same records. When all replicas have
 //! finished, the leader records that in a second entry. This starts the retention period of the tombstones
-//! below the target, and a later round removes them.
+//! below the target, and a later round removes them. In the schedule topic, a replica removes the records that are
+//! acknowledged when its round starts, so replicas can differ in those.
 //!
 //! **Invariant:** a tombstone is removed only below the offset that every replica has compacted. Otherwise a
 //! consumer could read an old value from a slow replica, continue on a fast one, and never see the deletion.
@@ -237,7 +238,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
 struct StartedRound {
     round: CompactionRound,
     target: CompactionBounds,
-    acked_offsets: u64,
+    acked_offset_count: u64,
     schedule_requests: u64,
 }
 
@@ -250,7 +251,7 @@ fn start_round(replica: &Replica) -> Result<StartedRound, LogError> {
     let acked = inner.acked_schedule_offsets(target.end);
     Ok(StartedRound {
         target,
-        acked_offsets: acked.iter().map(|range| range.end - range.start).sum(),
+        acked_offset_count: acked.iter().map(|range| range.end - range.start).sum(),
         schedule_requests: inner.compaction_stats.schedule_requests,
         round: if **replica.core().topic_name.load() == SCHEDULE {
             round.removing_offsets(acked)
@@ -269,7 +270,7 @@ async fn run_round(
     let log = &replica.core().log;
     let Ok(_rewrite) = log.rewrite.try_lock() else { return Ok(()) };
     let reader = log.reader();
-    let StartedRound { mut round, target, acked_offsets, schedule_requests } = start_round(replica)?;
+    let StartedRound { mut round, target, acked_offset_count, schedule_requests } = start_round(replica)?;
     let started = Instant::now();
     loop {
         if shared.disk_guard.space_state() > DiskSpaceState::Ample {
@@ -311,7 +312,7 @@ async fn run_round(
                     retained_records: left,
                     freed_bytes,
                     retained_bytes: inner.log.bytes_between(Offset(0)..target.end),
-                    acked_offsets,
+                    acked_offset_count,
                     ..inner.compaction_stats
                 };
                 // The leader waits until this progress is durable, so force a flush.

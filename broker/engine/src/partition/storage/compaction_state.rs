@@ -96,7 +96,7 @@ pub struct CompactionStats {
     /// Size of the log below the target after the last round.
     pub(crate) retained_bytes: u64,
     /// Number of acknowledged offsets of the schedule topic that the last round covered.
-    pub(crate) acked_offsets: u64,
+    pub(crate) acked_offset_count: u64,
     /// Number of rounds that were requested for the schedule topic.
     pub(crate) schedule_requests: u64,
 }

@@ -60,7 +60,7 @@ impl AppliedReplicaState {
         let (log_start, acked) = (self.log.log_start(), acks.floor + acks.done.count());
         Some(ScheduleUsage {
             pending_records: self.end().0.saturating_sub(acked),
-            acked_records: acked.saturating_sub(stats.acked_offsets.max(log_start.0)),
+            acked_records: acked.saturating_sub(stats.acked_offset_count.max(log_start.0)),
             bytes: self.log.bytes_between(log_start..self.end()),
             retained_bytes: stats.retained_bytes,
             since_last_round: stats.last_finished.map_or(Duration::ZERO, |last| last.elapsed()),
