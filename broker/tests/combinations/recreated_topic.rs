@@ -93,3 +93,27 @@ async fn new_replicas_start_at_the_same_offset() {
     poll_until(ends, |ends| *ends == [offset + 1; 3]).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_copy_reports_no_lost_records() {
+    let (source, target) = tokio::join!(TestCluster::start(1), TestCluster::start(1));
+    for command in [CREATE, "topic delete t --yes", CREATE] {
+        run_ok(&source.0[0], command).await;
+    }
+    let first = request(&source.0[0], "PUT", "").await.1.unwrap();
+    run_ok(&source.0[0], "topic update t --config key_index=false --cleanup delete --yes").await;
+    target.mirror(&source, &["t"]).await;
+    target.expect_values("t", first, "v").await;
+    let offsets = json!({ "offsets": [{ "topic": "t", "partition": 0, "offset": first }] });
+    target.send("POST groups/g/offsets", offsets).await;
+    for command in ["topic update t --partitions 2 --yes", "produce t --partition 1 added"] {
+        run_ok(&source.0[0], command).await;
+    }
+    let metrics = async || target.0[0].get("/metrics").await.1;
+    let text =
+        poll_until(metrics, |text| text.contains("altair_group_lag_messages{group=\"g\",topic=\"t\"} 2\n"))
+            .await;
+    assert!(text.contains("altair_group_lost_messages{group=\"g\",topic=\"t\"} 0\n"), "{text}");
+    assert_eq!(target.status().await.topics[0].lost_records, 0);
+    tokio::join!(source.stop(), target.stop());
+}

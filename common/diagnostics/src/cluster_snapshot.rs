@@ -554,6 +554,13 @@ pub(crate) fn topic_of(partition: &str) -> &str {
     partition.rsplit_once('/').map_or(partition, |(topic, _)| topic)
 }
 
+impl ConsumerProgress {
+    /// Returns the committed offset. Without one, returns the offset from which the lag is counted.
+    pub(crate) fn next_offset(&self) -> u64 {
+        self.committed.unwrap_or_else(|| self.end.unwrap_or(0).saturating_sub(self.lag))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

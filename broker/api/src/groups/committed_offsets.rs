@@ -101,16 +101,17 @@ pub struct CommittedOffset {
 impl CommittedOffset {
     /// Sets the offset to the log start offset reported by the leader. A deleted partition is left without an
     /// offset. A partition without a leader cannot be read anyway and must not block the member's other
-    /// partitions, so it gets offset 0, which is correct unless records were already deleted.
+    /// partitions, so it gets the topic's initial offset, which is correct unless records were already deleted.
     fn set_to_log_start(
         &mut self,
         range: Result<PartitionOffsetRange, ApiError>,
         has_leader: bool,
+        initial_offset: Offset,
     ) -> Result<(), ApiError> {
         let offset = match range {
             Ok(range) => range.log_start,
             Err(error) if error.retriable() && has_leader => return Err(error),
-            Err(error) if error.retriable() => Offset(0),
+            Err(error) if error.retriable() => initial_offset,
             Err(_) => return Ok(()),
         };
         self.result =
@@ -419,7 +420,9 @@ impl ConsumerGroupLayer {
                 .is_some_and(|leader| !leader.fenced)
         };
         unset.iter_mut().zip(ranges).try_for_each(|(offset, range)| {
-            offset.set_to_log_start(range, has_leader(&offset.topic_partition))
+            let topic = image.topic(&offset.topic_partition.topic);
+            let initial_offset = topic.map_or(Offset(0), |topic| topic.attributes.initial_offset);
+            offset.set_to_log_start(range, has_leader(&offset.topic_partition), initial_offset)
         })
     }
 
@@ -560,11 +563,11 @@ mod tests {
     }
 
     #[test]
-    fn new_partition_defaults_to_offset_zero_only_without_a_leader() {
+    fn new_partition_defaults_to_the_initial_offset_only_without_a_leader() {
         let topic_partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
         let start_offset = |bounds, has_leader| {
             let mut entry = CommittedOffset { topic_partition: topic_partition.clone(), result: Ok(None) };
-            let outcome = entry.set_to_log_start(bounds, has_leader);
+            let outcome = entry.set_to_log_start(bounds, has_leader, Offset(3));
             outcome
                 .map(|()| entry.result.unwrap().map(|committed| committed.offset))
                 .map_err(|error| error.retriable())
@@ -585,7 +588,7 @@ mod tests {
         );
         assert_eq!(
             start_offset(failure(ErrorCode::Unavailable), false),
-            Ok(Some(Offset(0))),
+            Ok(Some(Offset(3))),
             "the partition has no leader"
         );
         assert_eq!(start_with_leader(failure(ErrorCode::UnknownTopic)), Ok(None));

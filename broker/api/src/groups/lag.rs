@@ -51,8 +51,11 @@ fn group_position(
 ) -> GroupPartitionLag {
     let (log_start, high_watermark) = (range.log_start, range.high_watermark);
     let committed = partition.committed.as_ref().map(|committed| committed.offset);
-    let new_in = image.topic(&partition.topic_partition.topic).filter(|_| partition.is_new_partition);
-    let next = committed.unwrap_or(new_in.map_or(log_start, |topic| topic.attributes.initial_offset));
+    let default_offset = match image.topic(&partition.topic_partition.topic) {
+        Some(topic) if partition.is_new_partition => topic.first_offset(log_start),
+        _ => log_start,
+    };
+    let next = committed.unwrap_or(default_offset);
     let lag = ConsumerLag::from_offsets(next.0, log_start.0, high_watermark.0, range.age_ms).with_loss(
         &partition.loss,
         next,

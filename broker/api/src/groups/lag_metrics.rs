@@ -68,7 +68,9 @@ impl ConsumerGroupLayer {
                 let mut total = ConsumerLag::default();
                 for partition in led {
                     let default_offset = || {
-                        image.is_newer_than_group(id, partition.id).then_some(topic.attributes.initial_offset)
+                        image
+                            .is_newer_than_group(id, partition.id)
+                            .then_some(topic.first_offset(partition.start))
                     };
                     let committed = entry.committed(partition.id).map(|committed| committed.offset);
                     let (start, end) = (partition.start, partition.end);

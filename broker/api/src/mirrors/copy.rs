@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
 use engine::metadata::topic::config::BASELINE_BATCH_BYTES_MAX;
+use engine::metadata::topic::indexed_names::skips_to_initial_offset;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -70,7 +71,10 @@ impl MirrorLayer {
             let mut end = chunk.offset;
             if start > end {
                 let initial = image.mirrors.topic(topic.id).map_or(0, |state| state.initial_partitions);
-                if !local.state.has_copied && partition.partition.0 >= initial {
+                if !local.state.has_copied
+                    && partition.partition.0 >= initial
+                    && !skips_to_initial_offset(end, start)
+                {
                     // After an empty copy, the partition counts the skipped offsets as lost.
                     replica.append_copy(end, Vec::new(), end, deadline).await?;
                 }

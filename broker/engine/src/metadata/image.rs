@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::api_error::LeaderHint;
 use wire::ids::{
-    BrokerId, GroupId, LeaderEpoch, PartitionIndex, ProducerId, RaftGroupId, ReplicaId, TopicId,
+    BrokerId, GroupId, LeaderEpoch, Offset, PartitionIndex, ProducerId, RaftGroupId, ReplicaId, TopicId,
     TopicIdPartition,
 };
 
@@ -29,6 +29,7 @@ use super::topic::setting_table::{CLEANUP_POLICY, KEY_INDEX, TIMESTAMP_TYPE, ove
 use super::topic::tiering::TieringPolicy;
 use crate::chunked_map::ChunkedMap;
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
+use crate::metadata::topic::indexed_names::skips_to_initial_offset;
 use crate::queue::QueueDefinition;
 use crate::raft::{AdvertisedListeners, FencedReplicas};
 use crate::schema::SchemaRegistry;
@@ -288,6 +289,13 @@ impl Topic {
     /// Returns true if records carry the leader's append time instead of the producer's timestamp.
     pub fn has_append_time(&self) -> bool {
         self.overridden.contains(TIMESTAMP_TYPE)
+    }
+
+    /// Returns the first offset that a partition with this log start offset has ever had. The result is `log_start`
+    /// for a mirrored or restored copy of a recreated topic.
+    pub fn first_offset(&self, log_start: Offset) -> Offset {
+        let initial = self.attributes.initial_offset;
+        if skips_to_initial_offset(initial, log_start) { log_start } else { initial }
     }
 
     /// Returns true while the topic is being restored from a backup; see [`RESTORING`].

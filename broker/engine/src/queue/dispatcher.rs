@@ -16,10 +16,12 @@ mod last_attempt;
 mod parked_records;
 mod unacked_record;
 
+use crate::metadata::topic::indexed_names::skips_to_initial_offset;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mutant::Mutant;
+use wire::ids::Offset;
 use wire::ids::TopicId;
 
 use self::unacked_record::{BlockedRecordAckState, RecordDeliveryState, UnackedRecord};
@@ -213,8 +215,11 @@ impl QueueDispatcher {
         let lost_before = self.lost;
         if log_start > self.next_offset {
             let (unread, acked_before) = (log_start - self.next_offset, self.done.count());
+            let had_records = !skips_to_initial_offset(Offset(self.next_offset), Offset(log_start));
             self.advance_to(log_start);
-            self.lost += unread.saturating_sub(acked_before - self.done.count());
+            if had_records {
+                self.lost += unread.saturating_sub(acked_before - self.done.count());
+            }
         }
         let is_lost = |entry: &UnackedRecord| {
             entry.state != RecordDeliveryState::Completing

@@ -626,4 +626,6 @@ fn records_removed_before_acknowledgement_count_as_lost() {
     );
     dispatcher.truncate_before(30, 20);
     assert_eq!(dispatcher.lost_ms(), 9);
+    dispatcher.truncate_before(1_800_000_000_000_000, 30);
+    assert_eq!(dispatcher.lost_count(), 27, "a copy of a recreated topic has skipped to its initial offset");
 }

@@ -275,9 +275,12 @@ impl GroupMember {
         let (client, mut consumer) = self.join()?;
         let partitions: Vec<TopicPartition> =
             self.worker.partitions.iter().map(WorkloadPartition::to_topic_partition).collect();
-        let ends = client.consumer(ConsumerConfig::default())?.end_offsets(&partitions).await?;
+        let reader = client.consumer(ConsumerConfig::default())?;
+        let starts = reader.beginning_offsets(&partitions).await?;
+        let ends = reader.end_offsets(&partitions).await?;
+        drop(reader);
         let mut remaining: BTreeMap<TopicPartition, u64> =
-            ends.into_iter().filter(|(_, end)| *end > 0).collect();
+            ends.into_iter().filter(|(partition, end)| starts.get(partition) != Some(end)).collect();
         while !remaining.is_empty() {
             let call = self.begin_poll();
             let polled = consumer.poll(self.spec.poll_timeout).await;

@@ -257,7 +257,7 @@ fn lag_causes(
                     .unwrap_or(&lagging[0]);
                 format!(
                     "altair-cli message trace {}",
-                    shell_quote(&format!("{partition}@{}", progress.committed.unwrap_or(0)))
+                    shell_quote(&format!("{partition}@{}", progress.next_offset()))
                 )
             }
             _ => format!("altair-cli group describe {}", shell_quote(name)),

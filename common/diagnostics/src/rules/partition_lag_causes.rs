@@ -92,7 +92,7 @@ impl LaggingPartition<'_> {
     }
 
     fn poison_record(&self) -> Option<LagCause> {
-        let committed = self.progress.committed.unwrap_or(0);
+        let committed = self.progress.next_offset();
         // A consumer that crashes on a record may not be a member right now, so include recent members.
         let belongs_to_group = |client: &str| {
             let members = self.group.members.iter().map(|(member, _)| member);
@@ -117,11 +117,11 @@ impl LaggingPartition<'_> {
         let owned = self.group.partitions.values().filter(|other| other.owner == *owner);
         let since_commit_ms =
             owned.filter_map(|other| other.committed_ms).max().map(|ms| self.facts.time_ms - ms);
-        let is_ahead = reader.read > committed.unwrap_or(0);
+        let is_ahead = reader.read > self.progress.next_offset();
         if !is_ahead || since_commit_ms.is_some_and(|since_commit_ms| since_commit_ms < COMMIT_STALL_MS) {
             return None;
         }
-        let uncommitted_count = format_count(reader.read.saturating_sub(committed.unwrap_or(0)));
+        let uncommitted_count = format_count(reader.read.saturating_sub(self.progress.next_offset()));
         let text = match committed {
             None => format!(
                 "{} fetched {uncommitted_count} records from {} but has never committed an offset",

@@ -75,7 +75,7 @@ pub(super) fn read_causes(
 /// Returns true if a consumer has yet to read remote records that are unavailable.
 pub(super) fn explains_lag(facts: &Facts, partition: &str, progress: &ConsumerProgress) -> bool {
     let problem = facts.tiering_problems.get(partition);
-    problem.is_some_and(|found| progress.committed.unwrap_or(0) < found.unaffected_from)
+    problem.is_some_and(|found| progress.next_offset() < found.unaffected_from)
 }
 
 /// Returns one cause for all selected partitions that have a `reason`, and quotes the first reason.

@@ -95,14 +95,14 @@ pub(super) fn upcoming_transaction<'a>(
     progress: &ConsumerProgress,
 ) -> Option<&'a Transaction> {
     let transaction = facts.partitions.get(partition)?.transaction.as_ref()?;
-    (progress.committed.unwrap_or(0) <= transaction.first).then_some(transaction)
+    (progress.next_offset() <= transaction.first).then_some(transaction)
 }
 
 /// Returns true if an open transaction accounts for the group's lag in a partition, because no older record
 /// is unconsumed.
 pub(super) fn explains_lag(facts: &Facts, partition: &str, progress: &ConsumerProgress) -> bool {
     upcoming_transaction(facts, partition, progress).is_some_and(|transaction| {
-        progress.committed.unwrap_or(0) == transaction.first
+        progress.next_offset() == transaction.first
             || progress.lag_ms <= age_ms(facts, transaction).saturating_add(TIMESTAMP_SLACK_MS)
     })
 }
