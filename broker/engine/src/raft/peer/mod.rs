@@ -165,7 +165,10 @@ impl Peers {
     /// Returns the health of every peer.
     #[must_use]
     pub fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
-        self.0.failure_detector.health()
+        let (mut health, local) = (self.0.failure_detector.health(), self.0.local_id());
+        // A broker can have a link to itself, whose silence says nothing about the broker.
+        health.retain(|broker, peer| *broker != local || peer.liveness == PeerLiveness::Alive);
+        health
     }
 
     /// Returns true if the broker may send slow heartbeats, so that `peer.dead_ms` does not apply to it.

@@ -215,3 +215,15 @@ async fn identity_version_increases_only_when_the_identity_changes() {
     });
     assert_eq!(versions, [0, 1, 1, 2]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn silent_link_to_self_is_not_reported_as_a_dead_peer() {
+    let broker = TestBroker::start(1).await;
+    let (peers, local) = (broker.groups.peers(), BrokerId(1));
+    peers.call(local, 1, Bytes::new(), TIMEOUT).await.unwrap_err();
+    wait_until("the link is dead", || {
+        peers.0.failure_detector.liveness(local) == crate::raft::PeerLiveness::Dead
+    })
+    .await;
+    assert!(peers.health().is_empty());
+}
