@@ -371,13 +371,18 @@ fn downloads_of_deleted_segments_are_pruned() {
 
 #[test]
 fn reading_a_deleted_segment_returns_no_such_range() {
-    let (_, mut leader, state) = leader();
+    let (host, mut leader, state) = leader();
     let first = state.segments[0];
     let reader = leader.reader();
     assert_eq!(reader.read_segment_range(first.base, 0, first.len, 10).unwrap().len(), 0);
     let past_end = reader.read_segment_range(first.base, 0, first.len + 1, 10);
     assert!(matches!(past_end, Err(LogError::NoSuchRange { .. })));
+    let pin = reader.pin_segment(&first).unwrap();
     leader.set_log_start(Offset(20)).unwrap();
+    host.flush(&mut leader).unwrap();
+    assert_eq!(reader.read_segment_range(first.base, 0, 0, 10).unwrap().len(), 10, "the segment is pinned");
+    drop(pin);
+    host.flush(&mut leader).unwrap();
     let deleted = reader.read_segment_range(first.base, 0, 0, 10);
     assert!(matches!(deleted, Err(LogError::NoSuchRange { .. })));
 }

@@ -211,8 +211,12 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
                 Err(error) => {
                     if !log.is_replaced(&reader).await {
                         log.record_read_error(&error);
-                        if matches!(error, LogError::Corrupt { .. }) && !log.can_repair() {
+                        let is_corrupt = matches!(error, LogError::Corrupt { .. });
+                        if is_corrupt && !log.can_repair() {
                             locked(&corrupt).insert(range.base, Instant::now() + CORRUPT_SEGMENT_BACKOFF);
+                        } else if is_corrupt && log.damage.get(range.base).is_none() {
+                            // The receiver's next attempt can arrive before the scheduled check has run.
+                            log.damage.assume(range.base, error.to_string());
                         }
                     }
                     Err(io::Error::other(error))

@@ -29,10 +29,12 @@ impl ClusterWithLaggingBroker {
         let disks: Vec<FaultyDisk> = (1..=3).map(FaultyDisk::new).collect();
         specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = Arc::new(disk.clone()));
         let mut running = start_all(&specs).await;
-        wait_until("the feature level supports installation journals", || {
-            running
-                .iter()
-                .all(|broker| broker.metadata.image().feature_level >= feature_level::INSTALL_JOURNAL)
+        wait_until("the feature level supports installation journals and repairs", || {
+            running.iter().all(|broker| broker.metadata.image().feature_level >= feature_level::SCRUB)
+        })
+        .await;
+        wait_until("any two brokers are a metadata quorum", || {
+            running.iter().all(|broker| broker.metadata.image().metadata_voters.len() == 3)
         })
         .await;
         running[0]
