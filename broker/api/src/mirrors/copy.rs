@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use engine::group::skips_to_initial_offset;
 use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
 use engine::metadata::topic::config::BASELINE_BATCH_BYTES_MAX;
-use engine::metadata::topic::indexed_names::skips_to_initial_offset;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;

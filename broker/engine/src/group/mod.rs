@@ -43,7 +43,7 @@ pub use error::GroupError;
 pub use member::{ClassicMembership, Member, Subscription};
 pub use partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 pub use rebalance_reason::RebalanceReason;
-pub use record_loss::{RecordLossByPartition, UnconsumedRecordLoss};
+pub use record_loss::{RecordLossByPartition, UnconsumedRecordLoss, skips_to_initial_offset};
 pub use registry::{ConsumerGroupRegistry, GroupWithOffsets};
 pub use topic_catalog::{CatalogTopic, TopicCatalog};
 

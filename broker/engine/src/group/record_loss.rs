@@ -26,3 +26,13 @@ impl UnconsumedRecordLoss {
         log_start.0.saturating_sub(next.max(self.counted_to).0)
     }
 }
+
+/// More records than any partition receives, and less than the initial offset of any recreated topic.
+const MAX_RECORDS: u64 = 1 << 48;
+
+/// Returns true if a log start that moves from `from` to `to` skips offsets that never held records. A mirrored or
+/// restored copy of a recreated topic does so, because it starts at 0 and does not know its source's initial offset.
+#[must_use]
+pub fn skips_to_initial_offset(from: Offset, to: Offset) -> bool {
+    to.0.saturating_sub(from.0) > MAX_RECORDS
+}

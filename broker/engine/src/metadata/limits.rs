@@ -16,6 +16,8 @@ use crate::queue::{QUEUES_MAX, QueueDefinition};
 use crate::schema::REGISTRY_BYTES_MAX;
 use crate::transaction::{MAX_TRANSACTIONAL_IDS, TransactionCommand};
 
+/// Maximum number of claims. Every broker keeps them in memory.
+pub(crate) const CLAIMS_MAX: u32 = 200_000;
 /// The share of a limit from which operators are warned.
 const WARNING_PERCENT: usize = 80;
 /// Evicting an entry that was used within this time can turn a retry into a duplicate.
@@ -57,7 +59,7 @@ limits! {
     SECURITY_ENTRIES: "security_entries", 100_000, "users, ACLs, quotas and API tokens", "delete unused ones";
     SECURITY_BYTES: "security_bytes", 128 << 20, "bytes of users, ACLs, quotas and API tokens",
         "delete unused ones";
-    OWNED_RESOURCES: "owned_resources", super::state::claims::CLAIMS_MAX as usize, "resources with an owner",
+    OWNED_RESOURCES: "owned_resources", CLAIMS_MAX as usize, "resources with an owner",
         "prune or release unused resources";
     SCHEMA_BYTES: "schema_bytes", REGISTRY_BYTES_MAX, "bytes of schemas", "permanently delete unused schemas";
     MIRRORS: "mirrors", MIRRORS_MAX, "mirrors", "delete unused mirrors";

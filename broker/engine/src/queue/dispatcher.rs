@@ -16,7 +16,7 @@ mod last_attempt;
 mod parked_records;
 mod unacked_record;
 
-use crate::metadata::topic::indexed_names::skips_to_initial_offset;
+use crate::group::skips_to_initial_offset;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

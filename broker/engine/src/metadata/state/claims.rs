@@ -12,9 +12,8 @@ use crate::metadata::claim::{Claim, ClaimBatch, ClaimKind, ClaimedResource};
 use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::limits::CLAIMS_MAX;
 
-/// Maximum number of claims. Every broker keeps them in memory.
-pub(crate) const CLAIMS_MAX: u32 = 200_000;
 /// The resource types that are security entries, with the prefix of their keys.
 const SECURITY_PREFIXES: [(ClaimKind, &str); 3] =
     [(ClaimKind::User, "user/"), (ClaimKind::Acl, "rule/"), (ClaimKind::Quota, "quota/")];

@@ -11,7 +11,7 @@ use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::mirror::{
     Mirror, MirrorChange, MirrorCommand, MirrorError, MirrorFence, MirrorId, MirrorSpec, MirrorState,
-    NewCopy, SealToken, TopicOrigin, TopicRole,
+    MirrorTopic, MirrorTopicState, NewCopy, SealToken, TopicOrigin, TopicRole,
 };
 use crate::metadata::storage::codec;
 use crate::queue::{QueueDefinition, QueueId, QueueSettings};
@@ -60,6 +60,38 @@ fn begin_switchover(cluster: &mut MetadataFixture) -> u64 {
     let state = cluster.state.image().mirrors.by_id(MIRROR).unwrap().state;
     let MirrorState::Switching { attempt, .. } = state else { panic!("{state:?}") };
     attempt
+}
+
+// Limit: Mirrors
+#[test]
+fn mirrors_and_their_topics_are_refused_beyond_the_limits() {
+    let mut cluster = MetadataFixture::with_brokers(1);
+    let create = |number: u128| {
+        let spec = MirrorSpec { topics: vec!["orders".into(), "extra".into()], ..MirrorSpec::default() };
+        let mut mirror = Box::new(Mirror::new(
+            MirrorId(Uuid::from_u128(number)),
+            format!("m{number}"),
+            spec,
+            "source".into(),
+            0,
+        ));
+        if mirror.id == MIRROR {
+            let state = MirrorTopicState::Stopped(String::new());
+            let stopped = MirrorTopic { local: None, state, checkpoints: Default::default() };
+            mirror.topics.extend((1..10_000).map(|number| (format!("t{number}"), stopped.clone())));
+        }
+        command(MirrorCommand::Create { mirror, failback: Vec::new() })
+    };
+    for number in 0..64 {
+        cluster.apply_ok(create(number));
+    }
+    assert!(cluster.apply_err(create(64)).to_string().contains("at most 64 mirrors"));
+    cluster.apply_ok(add_copy(1, 1, false));
+    let (topic, origin) = (new_topic(2, "extra", 1, 1), TopicOrigin::default());
+    let copy = NewCopy { topic, tagged_fields: Default::default(), origin, replace: false };
+    let error = cluster.apply_err(change(MirrorChange::AddTopic(Box::new(copy))));
+    assert!(error.to_string().contains("at most 10000 topics"), "{error}");
+    assert!(cluster.state.image().topic("extra").is_none());
 }
 
 #[test]

@@ -13,15 +13,6 @@ use wire::ids::Offset;
 const MAX_NAMES: usize = 100_000;
 /// Minimum distance between the initial offsets of two topics with one name, in case the clocks were set back.
 const MIN_DISTANCE: u64 = 1 << 32;
-/// More records than any partition receives, and less than the initial offset of any recreated topic.
-const MAX_RECORDS: u64 = 1 << 48;
-
-/// Returns true if a log start that moves from `from` to `to` skips offsets that never held records. A mirrored or
-/// restored copy of a recreated topic does so, because it starts at 0 and does not know its source's initial offset.
-#[must_use]
-pub fn skips_to_initial_offset(from: Offset, to: Offset) -> bool {
-    to.0.saturating_sub(from.0) > MAX_RECORDS
-}
 
 /// The CRC-32C of each name with the highest initial offset of its topics, oldest first. A collision only makes an
 /// unrelated topic start above 0. The layout is part of the storage format.

@@ -3,7 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use diagnostics::{HealthCondition, HealthLevel};
+use engine::metadata::image::MetadataImage;
 use serde_json::json;
+use wire::ids::RaftGroupId;
 
 /// Maximum number of conditions of one kind that a component lists. The rest are only counted.
 const MAX_CONDITIONS_PER_KIND: usize = 10;
@@ -94,4 +96,16 @@ pub struct HealthChange {
 pub(crate) fn format_timestamp(ms: i64) -> String {
     let since = Duration::from_millis(u64::try_from(ms).unwrap_or_default());
     humantime::format_rfc3339_millis(SystemTime::UNIX_EPOCH + since).to_string()
+}
+
+/// Names the partition of a Raft group in a condition.
+pub(super) fn with_partition(
+    condition: HealthCondition,
+    image: &MetadataImage,
+    group: RaftGroupId,
+) -> HealthCondition {
+    match image.group(group) {
+        Some((topic, partition)) => condition.with_topic(&topic.name, Some(partition.index.0)),
+        None => HealthCondition { message: format!("group {group}: {}", condition.message), ..condition },
+    }
 }

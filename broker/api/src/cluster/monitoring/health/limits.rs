@@ -7,7 +7,7 @@ use engine::metadata::limits::{LimitUsage, StateLimit, cluster_usage};
 use engine::partition::PARTITION_LIMITS;
 use serde_json::json;
 
-use super::{ComponentHealth, with_partition};
+use super::component_status::{ComponentHealth, with_partition};
 use crate::ApiDependencies;
 
 #[derive(Debug, Default)]

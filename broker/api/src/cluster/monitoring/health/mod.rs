@@ -34,7 +34,7 @@ use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::monitoring::health::last_minute_checks::LastMinuteCounterDeltas;
 use crate::routing::describe_brokers::unknown_broker;
 use crate::{Api, ApiDependencies, Operation, RequestContext};
-use component_status::format_timestamp;
+use component_status::{format_timestamp, with_partition};
 use storage_sample::StorageSample;
 
 pub use certificate_expiry::check_certificate_expiry;
@@ -583,14 +583,6 @@ fn metric_value(level: HealthLevel) -> f64 {
         HealthLevel::Healthy => 1.0,
         HealthLevel::Degraded => 0.5,
         HealthLevel::Unhealthy => 0.0,
-    }
-}
-
-/// Names the partition of a Raft group in a condition.
-fn with_partition(condition: HealthCondition, image: &MetadataImage, group: RaftGroupId) -> HealthCondition {
-    match image.group(group) {
-        Some((topic, partition)) => condition.with_topic(&topic.name, Some(partition.index.0)),
-        None => HealthCondition { message: format!("group {group}: {}", condition.message), ..condition },
     }
 }
 
