@@ -2,10 +2,12 @@
 
 import http.client
 import os
+import re
 import shlex
 import signal
 import subprocess
 import time
+from collections import Counter
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -93,15 +95,18 @@ class LimitedCluster(Cluster):
         limit = float(series["altair_memory_limit_bytes"])
         assert limit == MEMORY_LIMIT, f"broker {broker} has a memory limit of {limit} bytes"
         files, blocks_by_inode = 0, {}
+        files_by_kind: Counter[str] = Counter()
         for parent, directories, names in os.walk(self.directory / str(broker)):
             # The 256 shard directories are created on demand, and stay.
             files += len(names) + (0 if parent.endswith("/groups") else len(directories))
             for name in names:
+                files_by_kind["files:" + re.sub(r"\b[0-9a-f]{8,}\b|\d+", "N", name)] += 1
                 with suppress(FileNotFoundError):
                     status = Path(parent, name).stat()
                     blocks_by_inode[status.st_ino] = status.st_blocks
         memory_kib = sum(self.process_counter(broker, "status", name) for name in ("RssAnon", "VmSwap"))
         return {
+            **files_by_kind,
             "memory_mib": memory_kib / 1024,
             "peak_memory_mib": peak / MIB,
             "open_files": len(os.listdir(self.process_file(broker, "fd"))),
