@@ -1,6 +1,6 @@
 //! The limits on replicated state that fills over time, and how much of each the metadata uses.
 //!
-//! The state machine enforces the limits that all builds know. [`check_command`] enforces the others before a
+//! The state machine enforces the limits that all builds know. `check_command` enforces the others before a
 //! command is proposed, so replicas never disagree about them, and concurrent commands can exceed them slightly.
 
 use wire::api_error::ApiError;
