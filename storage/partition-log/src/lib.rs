@@ -77,6 +77,7 @@ mod tail_cache;
 mod tiering_change;
 mod tiering_schedule;
 mod wal_file_references;
+mod write_rate;
 mod writeback_ranges;
 
 pub use buffer_backed_batches::BufferBackedBatches;

@@ -23,6 +23,7 @@ use crate::segment_append_times::{self, AppendTimeRange, AppendTimesBySegment};
 use crate::segment_data_file::WalBatchLocation;
 use crate::shared_log_state::SharedLog;
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
+use crate::write_rate::UnflushedAppends;
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogConfig, LogError};
 
@@ -36,10 +37,6 @@ const LARGE_SEGMENT_BYTES: u64 = 1 << 30;
 /// A segment is rolled once its append times span the retention time divided by this number. Otherwise a slow
 /// trickle of new records would retain old records forever.
 const ROLLS_PER_RETENTION: u64 = 8;
-
-/// A log is busy if at least `segment_bytes` divided by this number (1 MiB by default) is appended between
-/// two flushes. This limits a segment to hard links to a few thousand WAL files.
-const BUSY_SEGMENT_DIVISOR: u64 = 1024;
 
 /// The offsets assigned to an appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,8 +56,7 @@ pub struct PartitionLog {
     pub(crate) active: Option<Arc<Segment>>,
     /// Full segments whose `.sealed` file has not been written yet.
     pub(crate) unsealed: Vec<Arc<Segment>>,
-    /// Bytes appended since the last flush was planned.
-    pub(crate) unflushed_bytes: u64,
+    pub(crate) unflushed: UnflushedAppends,
     /// True if enough was appended before the last flush to make hard links to WAL files worthwhile.
     pub(crate) busy: bool,
     pub(crate) producers: ProducerStateTable,
@@ -144,7 +140,7 @@ impl PartitionLog {
             appended => appended,
         };
         self.shared.track_failure(appended)?;
-        self.unflushed_bytes += stamped.len() as u64;
+        self.unflushed.record(stamped.len() as u64, time_ms);
         let mut view = self.shared.view();
         self.append_time_index.record(base, time_ms, view.log_start);
         assert_eq!(
@@ -414,8 +410,7 @@ impl PartitionLog {
     pub fn flush_plan(&mut self) -> Result<FlushPlan, LogError> {
         self.shared.check_not_failed()?;
         self.unsealed.retain(|segment| !segment.is_sealed());
-        self.busy = self.unflushed_bytes >= self.config.segment_bytes / BUSY_SEGMENT_DIVISOR;
-        self.unflushed_bytes = 0;
+        self.busy = std::mem::take(&mut self.unflushed).is_busy(self.config.segment_bytes);
         let times = segment_append_times::times_to_persist(
             &self.shared.persisted_times(),
             &self.segment_times(),

@@ -32,6 +32,8 @@ pub const PRODUCERS_MAX: usize = 1 << 16;
 
 /// Producer ids per chunk of the table. A chunk is copied when it first changes after a flush.
 const IDS_PER_CHUNK: u64 = 256;
+/// A chunk's header, and its entry in the maps of the table, the last flushed state and the Raft snapshot.
+const CHUNK_OVERHEAD_BYTES: usize = 48 + 3 * 28;
 
 const SEQUENCE_MAX: u32 = i32::MAX.cast_unsigned();
 
@@ -344,6 +346,15 @@ impl ProducerStateTable {
     #[must_use]
     pub fn encoded_bytes(&self) -> u64 {
         self.len as u64 * 35
+    }
+
+    /// Estimates the memory of the table and of the copies that flushes retain. Idempotency keys are hashes, so each
+    /// has a chunk of its own.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        // Chunks have up to a quarter of spare capacity.
+        (self.len * size_of::<(u64, ProducerEntry)>() * 5 / 4 + self.chunks.len() * CHUNK_OVERHEAD_BYTES)
+            as u64
     }
 
     /// Returns the number of tracked producers.

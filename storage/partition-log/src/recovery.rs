@@ -18,6 +18,7 @@ use crate::segment_append_times;
 use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::tail_cache::TailCache;
+use crate::write_rate::UnflushedAppends;
 use crate::{LogConfig, LogError, sealed_segment_footer};
 
 /// Statistics about the recovery performed when a log was opened.
@@ -136,7 +137,7 @@ pub(crate) fn open(
         config,
         active,
         unsealed: Vec::new(),
-        unflushed_bytes: 0,
+        unflushed: UnflushedAppends::default(),
         busy: false,
         producers: state.producers,
         append_time_index,

@@ -13,3 +13,4 @@ mod real_files;
 mod resource_exhaustion;
 mod segment_limit;
 mod tiering;
+mod write_once;

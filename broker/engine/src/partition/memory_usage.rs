@@ -1,6 +1,6 @@
 //! The memory of the caches and tables of this broker's replicas.
 
-use partition_log::{ProducerEntry, pooled_read_buffer_bytes};
+use partition_log::pooled_read_buffer_bytes;
 
 use super::manager::PartitionManager;
 
@@ -22,7 +22,7 @@ impl PartitionManager {
             key_records =
                 key_records.or_else(|| Some(core.indexed.borrow().as_ref()?.records.memory_bytes()));
             let state = core.log.lock();
-            producers += state.log.producers().len() * size_of::<(u64, ProducerEntry)>();
+            producers += state.log.producers().memory_bytes();
             transactions += state.transactions.estimated_bytes();
             acks += state
                 .ack_states
@@ -38,7 +38,7 @@ impl PartitionManager {
             ("segments", segments as u64),
             ("key_index", self.0.key_index.get().map_or(0, |index| index.memory_bytes())),
             ("key_records", key_records.unwrap_or(0) as u64),
-            ("producers", producers as u64 * TABLE_FACTOR),
+            ("producers", producers),
             ("partition_transactions", transactions * TABLE_FACTOR),
             ("queue_acks", (acks * ACK_ENTRY_BYTES) as u64 * TABLE_FACTOR),
         ]
