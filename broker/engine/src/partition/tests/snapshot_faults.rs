@@ -10,8 +10,9 @@ use super::*;
 use crate::metadata::feature_level;
 use crate::partition::apply::command::Command as PartitionCommand;
 
-const BATCHES: u32 = 12;
-const BATCH_RECORDS: u32 = 500;
+const BATCHES: u32 = 40;
+/// A batch is smaller than `storage.write_once_bytes`, so its bytes are always in the segment's own file.
+const BATCH_RECORDS: u32 = 150;
 const END: u64 = (BATCHES * BATCH_RECORDS) as u64;
 
 /// A cluster whose third broker is down, with one flushed batch, and needs a snapshot to catch up.
@@ -146,11 +147,14 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
     let intact = cluster.running.remove(1);
     let intact_plan = usize::try_from(intact.metadata.broker_id().0 - 1).unwrap();
     intact.kill().await;
-    let source = &cluster.running[0];
+    let source = cluster.running.remove(0);
     let (index, replica) =
         (usize::try_from(source.metadata.broker_id().0 - 1).unwrap(), source.replica().unwrap());
     let dir = data_dir_layout::group_dir(&cluster.specs[index].root, replica.group().0, replica.id().0);
+    // Without a restart, the source would repair the segment from its tail cache.
+    source.kill().await;
     assert!(cluster.disks[index].flip_bit(&dir.join(format!("{:020}.log", 0)), 30_000, 1));
+    let source = start(&cluster.specs[index]).await;
 
     // Each attempt opens the pulled file. A copy that fails its check is removed.
     let [opens, removals] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
@@ -166,9 +170,10 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
         source.partitions.local_damage().iter().any(|finding| finding.reason.contains("segment 0 is corrupt"))
     })
     .await;
-    let (attempts, copies) = (opens.load(Ordering::SeqCst), removals.load(Ordering::SeqCst));
+    let attempts = opens.load(Ordering::SeqCst);
     wait_until("the follower has retried", || opens.load(Ordering::SeqCst) >= attempts + 3).await;
-    assert_eq!(removals.load(Ordering::SeqCst), copies, "the corrupt segment was transferred again");
+    assert_eq!(removals.load(Ordering::SeqCst), 1, "the corrupt segment was transferred again");
+    assert_eq!(lagging.replica().unwrap().last_stable_offset().0, u64::from(BATCH_RECORDS));
 
     cluster.running.push(start(&cluster.specs[intact_plan]).await);
     wait_until("the follower has caught up from the intact copy", || {
@@ -176,7 +181,7 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
     })
     .await;
     assert_eq!(values(&read_all(&lagging.replica().unwrap()).await), expected_values(0..END));
-    cluster.running.push(lagging);
+    cluster.running.extend([source, lagging]);
     cluster.stop().await;
 }
 
