@@ -100,18 +100,11 @@ pub struct CommittedOffset {
 
 impl CommittedOffset {
     /// Sets the offset to the log start offset reported by the leader. A deleted partition is left without an
-    /// offset. A partition without a leader cannot be read anyway and must not block the member's other
-    /// partitions, so it gets the topic's initial offset, which is correct unless records were already deleted.
-    fn set_to_log_start(
-        &mut self,
-        range: Result<PartitionOffsetRange, ApiError>,
-        has_leader: bool,
-        initial_offset: Offset,
-    ) -> Result<(), ApiError> {
+    /// offset.
+    fn set_to_log_start(&mut self, range: Result<PartitionOffsetRange, ApiError>) -> Result<(), ApiError> {
         let offset = match range {
             Ok(range) => range.log_start,
-            Err(error) if error.retriable() && has_leader => return Err(error),
-            Err(error) if error.retriable() => initial_offset,
+            Err(error) if error.retriable() => return Err(error),
             Err(_) => return Ok(()),
         };
         self.result =
@@ -387,7 +380,7 @@ impl ConsumerGroupLayer {
     }
 
     /// Fills in the log start offset for partitions that were created after the group started consuming.
-    /// Fails if a live leader does not report that offset: with no offset the member would start at the end,
+    /// Fails if no leader reports that offset: with no offset the member would start at the end,
     /// and a guessed one could be out of range and reset it to the end.
     async fn fill_new_partition_offsets(
         &self,
@@ -413,17 +406,7 @@ impl ConsumerGroupLayer {
         let ranges = self
             .offset_ranges(image, &queries, false, deadline.min(Instant::now() + OFFSET_RANGE_TIMEOUT))
             .await;
-        let has_leader = |tp: &TopicPartition| {
-            let partition = image.topic(&tp.topic).and_then(|topic| topic.partition(tp.partition));
-            partition
-                .and_then(|partition| image.leader_broker(partition))
-                .is_some_and(|leader| !leader.fenced)
-        };
-        unset.iter_mut().zip(ranges).try_for_each(|(offset, range)| {
-            let topic = image.topic(&offset.topic_partition.topic);
-            let initial_offset = topic.map_or(Offset(0), |topic| topic.attributes.initial_offset);
-            offset.set_to_log_start(range, has_leader(&offset.topic_partition), initial_offset)
-        })
+        unset.iter_mut().zip(ranges).try_for_each(|(offset, range)| offset.set_to_log_start(range))
     }
 
     /// Deletes the committed offsets of partitions that no member owns. Returns one result per partition, in order.
@@ -563,34 +546,18 @@ mod tests {
     }
 
     #[test]
-    fn new_partition_defaults_to_the_initial_offset_only_without_a_leader() {
+    fn start_of_new_partition_is_never_guessed() {
         let topic_partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-        let start_offset = |bounds, has_leader| {
+        let start_offset = |range| {
             let mut entry = CommittedOffset { topic_partition: topic_partition.clone(), result: Ok(None) };
-            let outcome = entry.set_to_log_start(bounds, has_leader, Offset(3));
-            outcome
+            entry
+                .set_to_log_start(range)
                 .map(|()| entry.result.unwrap().map(|committed| committed.offset))
                 .map_err(|error| error.retriable())
         };
-        let start_with_leader = |bounds| start_offset(bounds, true);
-        let failure = |code| Err(ApiError::new(code, ""));
-        assert_eq!(
-            start_with_leader(Ok(PartitionOffsetRange {
-                log_start: Offset(7),
-                ..PartitionOffsetRange::default()
-            })),
-            Ok(Some(Offset(7)))
-        );
-        assert_eq!(
-            start_with_leader(failure(ErrorCode::Unavailable)),
-            Err(true),
-            "the leader does not respond"
-        );
-        assert_eq!(
-            start_offset(failure(ErrorCode::Unavailable), false),
-            Ok(Some(Offset(3))),
-            "the partition has no leader"
-        );
-        assert_eq!(start_with_leader(failure(ErrorCode::UnknownTopic)), Ok(None));
+        let range = PartitionOffsetRange { log_start: Offset(7), ..PartitionOffsetRange::default() };
+        assert_eq!(start_offset(Ok(range)), Ok(Some(Offset(7))));
+        assert_eq!(start_offset(Err(ApiError::new(ErrorCode::Unavailable, ""))), Err(true));
+        assert_eq!(start_offset(Err(ApiError::new(ErrorCode::UnknownTopic, ""))), Ok(None));
     }
 }
