@@ -106,7 +106,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, kind: wrong-clock, severity: warning }
             exp_annotations:
-              summary: Broker a reports a wrong clock or a jump of the time
+              summary: Broker a reports a wrong clock or a jump of the time in its /health
               runbook: docs/troubleshooting.md#other-alerts
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairTaskFailing }

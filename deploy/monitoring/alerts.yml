@@ -104,7 +104,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Broker {{ $labels.instance }} reports a wrong clock or a jump of the time
+          summary: Broker {{ $labels.instance }} reports a wrong clock or a jump of the time in its /health
           runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain
       - alert: AltairTaskFailing

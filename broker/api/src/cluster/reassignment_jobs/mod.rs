@@ -100,9 +100,9 @@ impl Api {
         &self,
         context: &RequestContext,
     ) -> BoxFuture<'_, Result<Vec<JobDescription>, ApiError>> {
-        let deadline = context.deadline;
+        let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(
-            self.access.admit(context, Operation::ListJobs, &[CLUSTER_RESOURCE]),
+            self.access.admit(&context, Operation::ListJobs, &[CLUSTER_RESOURCE]),
             async move {
                 let image = self.refreshed_image(deadline).await;
                 let moving = image
@@ -111,7 +111,7 @@ impl Api {
                     .any(|partition| partition.is_moving());
                 let busy = moving || image.running_jobs().next().is_some();
                 let (loads, failures) = if busy {
-                    futures::join!(self.collect_loads(deadline), self.collect_move_failures(&image, deadline))
+                    futures::join!(self.collect_loads(deadline), self.collect_move_failures(&context, &image))
                 } else {
                     (ClusterLoad::default(), MoveFailures::new())
                 };
