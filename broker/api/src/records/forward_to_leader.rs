@@ -9,6 +9,7 @@ use std::time::Duration;
 use engine::group::TopicCatalog as _;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{PartitionProduceRequest, slow_download_error};
+use engine::runtime::FanOutLimiter;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -79,7 +80,13 @@ impl RecordsLayer {
             }
             outcomes
         });
-        outcomes.extend(join_all(writes).await.into_iter().flatten());
+        let written = if writes.len() <= FanOutLimiter::SLOTS {
+            join_all(writes).await
+        } else {
+            let limiter = FanOutLimiter::default();
+            join_all(writes.map(|write| limiter.run(Box::pin(write)))).await
+        };
+        outcomes.extend(written.into_iter().flatten());
         outcomes.sort_by_key(|(index, _)| *index);
         outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }

@@ -184,6 +184,7 @@ impl RaftGroups {
             tasks: tasks.clone(),
             snapshot_lock: tokio::sync::Mutex::default(),
             probe,
+            opened_at: Instant::now(),
             last_transfer: Mutex::default(),
             validator,
         });
@@ -395,7 +396,11 @@ async fn wait_for(running: &Arc<RunningGroup>, timeout: Duration, condition: imp
 
 /// Notifies the election scheduler once the group has voters, then monitors the previously known leader. A
 /// new replica has no voters until it is initialized or contacted by its leader.
-async fn monitor_new_group(group: u64, running: Arc<RunningGroup>, links: Arc<PeerTransportState>) {
+pub(super) async fn monitor_new_group(
+    group: u64,
+    running: Arc<RunningGroup>,
+    links: Arc<PeerTransportState>,
+) {
     loop {
         let changed = running.changed();
         if running.summary().voters().next().is_some() {
@@ -414,7 +419,7 @@ async fn monitor_new_group(group: u64, running: Arc<RunningGroup>, links: Arc<Pe
 /// example because its disk was wiped while this broker was down. Without this check the group would wait for
 /// it forever.
 async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: Arc<PeerTransportState>) {
-    let (opened_at, initial) = (Instant::now(), running.summary());
+    let initial = running.summary();
     // There is nothing to wait for if this replica is the leader.
     let Some((_, broker)) = initial.leader.filter(|_| !initial.is_leader) else { return };
     let mut silent_checks = 0;
@@ -424,7 +429,7 @@ async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: A
         if (summary.leader, summary.term) != (initial.leader, initial.term) || summary.fatal.is_some() {
             return;
         }
-        if running.leader_silence().await < opened_at.elapsed() {
+        if running.leader_silence().await < running.opened_at.elapsed() {
             return;
         }
         silent_checks = if links.is_alive(broker) { silent_checks + 1 } else { 0 };

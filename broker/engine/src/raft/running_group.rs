@@ -90,6 +90,8 @@ pub(crate) struct RunningGroup {
     pub(crate) probe: ReplicaEventReporter,
     /// The most recent leadership transfer.
     pub(crate) last_transfer: Mutex<Option<PendingLeadershipTransfer>>,
+    /// When the replica began to accept messages.
+    pub(crate) opened_at: Instant,
     pub(crate) validator: AppendValidator,
 }
 

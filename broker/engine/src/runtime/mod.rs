@@ -10,6 +10,7 @@
 mod accept_loop;
 mod disk_io;
 mod dns;
+mod fan_out_limiter;
 mod fatal_shutdown;
 mod fd_limit;
 mod http_executor;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 
 pub use accept_loop::AcceptLoop;
 pub use disk_io::disk_io;
+pub use fan_out_limiter::FanOutLimiter;
 pub use fatal_shutdown::{FatalShutdown, format_error_chain};
 pub use fd_limit::{FileDescriptorBudget, check_open_files, open_files_max, required_open_files};
 pub use http_executor::HttpExecutor;

@@ -19,6 +19,7 @@ use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
+use crate::runtime::FanOutLimiter;
 use crate::transaction::{ProducerIdentity, TxnOutcome, TxnState};
 
 /// Interval for retrying failed marker writes and checking for orphaned transactions.
@@ -33,6 +34,7 @@ const ORPHAN_TIMEOUT_MS: i64 = 60_000;
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let mut images = shared.metadata.watch();
     let mut busy: BTreeSet<RaftGroupId> = BTreeSet::new();
+    let limiter = FanOutLimiter::default();
     let mut writing = FuturesUnordered::new();
     let mut last_checked: Option<Arc<MetadataImage>> = None;
     let mut next_check = Instant::now() + CHECK_INTERVAL;
@@ -54,7 +56,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             }
             for (group, (replica, markers)) in markers {
                 if busy.insert(group) {
-                    writing.push(write_markers(&shared, replica, markers));
+                    writing.push(limiter.run(Box::pin(write_markers(&shared, replica, markers))));
                 }
             }
             last_checked = Some(image);

@@ -1,6 +1,7 @@
 //! Goal: idle groups are not visited, and brokers that share no group exchange few heartbeats.
 
 use super::*;
+use crate::raft::group_manager::monitor_new_group;
 use crate::raft::peer::state::SLOW_HEARTBEATS_LEVEL;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,4 +62,24 @@ async fn heartbeats_are_slow_only_between_upgraded_brokers_without_a_common_grou
     drop(brokers[0].groups.peers().call(BrokerId(3), 99, Bytes::new(), Duration::from_secs(1)).await);
     let remote = brokers[2].groups.links().failure_detector.subscribe_pace(BrokerId(1));
     wait_until("the called broker sends fast heartbeats", || !remote.borrow().is_slow).await;
+}
+
+/// On a busy broker, the monitor of a new group first runs after the leader's last message.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_leader_of_a_new_group_is_not_deposed() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, GROUP.0, RaftTimingProfile::Partition).await;
+    write_with_retry(&Vec::from_iter(&brokers), GROUP.0, "first").await;
+    wait_until("every replica has the entry", || {
+        brokers.iter().all(|broker| !broker.values(GROUP.0).is_empty())
+    })
+    .await;
+    let follower = &brokers.iter().find(|broker| !broker.is_leader(GROUP.0)).unwrap().groups;
+    let running = follower.running_group(GROUP).unwrap();
+    let term = running.summary().term;
+    // The first calls outlast the heartbeats that follow a new connection.
+    for _ in 0..3 {
+        monitor_new_group(GROUP.0, running.clone(), follower.links().clone()).await;
+        assert!(!follower.links().is_leader_lost(GROUP.0, term));
+    }
 }
