@@ -257,6 +257,11 @@ kafka-differential *ARGS="--seeds 200 --record":
     cargo build --release --locked --bin altair
     bash .ci/kafka-differential "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release/altair" live {{ARGS}}
 
+# Compare the records that four real clients receive from Altair and from Apache Kafka, and record Kafka's for CI.
+[group('full')]
+kafka-received-records *PATTERN:
+    just kafka-differential clients {{PATTERN}}
+
 # Test the Helm chart with a Kubernetes API server (-k Installation) and brokers behind NAT (-k Clients). Needs root.
 [group('full')]
 chart-test *ARGS:

@@ -18,6 +18,6 @@ USER 65532:65532
 VOLUME /var/lib/altair
 EXPOSE 7400 7500 8080 9092
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=2s --timeout=3s --retries=15 --start-period=10s CMD ["/altair", "health"]
+HEALTHCHECK --interval=2s --timeout=3s --retries=15 --start-period=6m CMD ["/altair", "health"]
 ENTRYPOINT ["/altair"]
 CMD ["serve"]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::{SsoCallback, SsoLoginParameters, SsoProvider};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as URL_BASE64};
-use engine::security::TokenIdentity;
+use engine::security::{TokenError, TokenIdentity};
 use futures::future::{BoxFuture, FutureExt as _};
 use http::{HeaderMap, HeaderValue, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -105,8 +105,11 @@ impl SsoProvider for SsoClient {
             }
             // Only a valid code gets this far, so every login can afford to fetch the current keys.
             let issuer = fetch_jwks(&config).await.map_err(report_unavailable)?;
-            let identity =
-                issuer.validate(&id_token, now_ms).map_err(|error| login_failed(error.to_string()))?;
+            let identity = issuer.validate_for_sso(&id_token, now_ms).map_err(|error| match error {
+                TokenError::RolesOmitted(_) => login_failed(error.to_string())
+                    .hint("configure the provider to send only the roles for Altair"),
+                _ => login_failed(error.to_string()),
+            })?;
             if let Some(claim) = find_invalid_claim(&id_token, &self.sso.client_id, &login.nonce) {
                 return Err(login_failed(format!("the ID token's `{claim}` claim is missing or wrong")));
             }
@@ -172,7 +175,9 @@ impl SsoClient {
         code: &str,
         code_verifier: &str,
     ) -> Result<String, ApiError> {
-        let (client_id, secret) = (self.sso.client_id.as_str(), self.sso.client_secret.reveal());
+        let client_id = self.sso.client_id.as_str();
+        // A Kubernetes Secret often ends with a line break, which RFC 6749 does not allow in a client secret.
+        let secret = self.sso.client_secret.reveal().trim_end_matches(['\r', '\n']);
         let mut form = vec![
             ("grant_type", "authorization_code"),
             ("code", code),

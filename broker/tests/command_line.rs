@@ -98,6 +98,11 @@ async fn atomic_produce_writes_all_records_or_none() {
         "{}",
         stderr_text(&rejected)
     );
+    let rejected = stderr_text(&run_with_stdin(cli(&broker, &atomic), vec![b'x'; 12_000_000]).await);
+    assert!(
+        rejected.contains("ALT-3003") && !rejected.contains("raise"),
+        "no limit is that high: {rejected}"
+    );
     // This input is too large for a single batch.
     let long = "x".repeat(500);
     let input = (0..5_000).map(|number| format!("{number} {long}\n")).collect::<String>();

@@ -4,6 +4,7 @@
 pub mod fetch_sessions;
 mod follower_fetch;
 mod leadership;
+mod moved_applications;
 mod negative_commits;
 mod record_errors;
 pub mod share_consumer;

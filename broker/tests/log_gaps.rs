@@ -234,13 +234,13 @@ async fn max_compaction_lag_forces_compaction_and_delete_records_requires_delete
 async fn every_interface_accepts_and_rejects_the_same_topic_settings() {
     let broker = start().await;
     let described = async || get(http(&broker), "/api/v1/topics/t").await.1;
-    let (_, stderr) = cli(&broker, "topic create t -p 1 -c segment.ms=1h -c max_compaction_lag_ms=1m").await;
-    assert!(stderr.contains("segment.ms is accepted") && !stderr.contains("lag"), "{stderr}");
+    let (_, stderr) = cli(&broker, "topic create t -p 1 -c flush.ms=1h -c max_compaction_lag_ms=1m").await;
+    assert!(stderr.contains("flush.ms is accepted") && !stderr.contains("lag"), "{stderr}");
     let (_, stderr) = cli(&broker, "topic update t -c compression.type=zstd -c local.retention.ms=-1").await;
     assert!(stderr.contains("compression.type is accepted"), "{stderr}");
     let topic = described().await;
     assert_eq!(topic["config"]["max_compaction_lag_ms"], "60000", "{topic}");
-    assert_eq!(topic["labels"]["kafka/segment.ms"], "3600000");
+    assert_eq!(topic["labels"]["kafka/flush.ms"], "3600000");
     assert_eq!(topic["labels"]["kafka/local.retention.ms"], "-1");
 
     for line in [
@@ -252,14 +252,11 @@ async fn every_interface_accepts_and_rejects_the_same_topic_settings() {
         let output = run_cli(&broker, line).await;
         assert_eq!(output.status.code(), Some(2), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    cli(
-        &broker,
-        "topic update t --reset max_compaction_lag_ms --reset segment.ms -c min_compaction_lag_ms=2m",
-    )
-    .await;
+    cli(&broker, "topic update t --reset max_compaction_lag_ms --reset flush.ms -c min_compaction_lag_ms=2m")
+        .await;
     let topic = described().await;
     assert!(
-        topic["config"]["max_compaction_lag_ms"] == "none" && topic["labels"]["kafka/segment.ms"].is_null()
+        topic["config"]["max_compaction_lag_ms"] == "none" && topic["labels"]["kafka/flush.ms"].is_null()
     );
 
     let lags = |max| [("min.compaction.lag.ms", "5"), ("max.compaction.lag.ms", max)];

@@ -577,6 +577,12 @@ async fn unbounded_request_is_rejected() {
     let address = http(&broker);
     let headers = "x-more: 1\r\n".repeat(100);
     assert_eq!(call(address, "GET /api/v1/topics", &headers, "").await.0, 431, "too many headers");
+    let long_key = format!("GET /api/v1/topics/t/keys/{} HTTP/1.1\r\nhost: x\r\n\r\n", "k".repeat(100_000));
+    for earlier in ["", "GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n"] {
+        let response = broker.send_raw(address, format!("{earlier}{long_key}").as_bytes()).await;
+        let response = String::from_utf8_lossy(&response);
+        assert!(response.contains("problem+json") && response.contains("use gRPC"), "{response}");
+    }
     let oversized = b"POST /api/v1/messages/batch HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n";
     let rejected = broker.send_raw(address, oversized).await;
     assert!(String::from_utf8_lossy(&rejected).contains("exceeds the limit of 16777216 bytes"));

@@ -120,6 +120,9 @@ impl ErrorHintContext {
             return Some("altair dev".to_owned());
         }
         if error.code == ErrorCode::Denied {
+            if let Some(acl) = error.reason.strip_prefix("denied by ACL ") {
+                return Some(format!("altair-cli acl remove {}", shell_quote(acl.split_once(':')?.0)?));
+            }
             return grant_command_for_denial(&error.message, self.topic_permission);
         }
         // The topic is unsuitable for dead letters, so creating it does not help.

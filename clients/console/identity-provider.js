@@ -8,12 +8,15 @@ import Provider from "oidc-provider";
 
 export const DENIAL_TEXT = "<img src=x> is not assigned";
 
-/** @type {Record<string, string[]>} */
-const GROUPS_BY_USER = {
-  admin: [],
-  ann: ["platform"],
-  bob: ["readers", "admin"],
-  max: Array.from({ length: 300 }, (_, index) => `group-${index}`),
+/** @type {Record<string, object>} */
+const CLAIMS_BY_USER = {
+  admin: { groups: [] },
+  ann: { groups: ["platform"] },
+  bob: { groups: ["readers", "admin"] },
+  max: { groups: Array.from({ length: 300 }, (_, index) => `group-${index}`) },
+  omitted: { _claim_names: { groups: "src1" }, _claim_sources: { src1: { endpoint: "https://groups.invalid/" } } },
+  single: { groups: "wiki platform" },
+  "8608eb7f": { groups: ["/ops/eu", "role:admin"], preferred_username: "admin" },
 };
 const LOGIN_PAGE = '<form><input name="user" aria-label="Account"><button>Continue</button></form>';
 const LOGOUT_BUTTON = '<button form="op.logoutForm" name="logout" value="yes">Confirm logout</button>';
@@ -29,9 +32,9 @@ export async function startIdentityProvider(issuer, clients) {
     jwks: { keys: [privateKey.export({ format: "jwk" })] },
     cookies: { keys: ["only for tests"] },
     pkce: { required: () => true },
-    claims: { openid: ["sub", "groups"] },
+    claims: { openid: ["sub", "groups", "preferred_username"] },
     ttl: { AccessToken: 600, AuthorizationCode: 600, Grant: 600, IdToken: 600, Interaction: 600, Session: 600 },
-    findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, groups: GROUPS_BY_USER[sub] }) }),
+    findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, ...CLAIMS_BY_USER[sub] }) }),
     renderError: (context, error) => {
       context.body = error;
     },
@@ -67,7 +70,7 @@ async function serveLogin(provider, request, response) {
   const { params } = await provider.interactionDetails(request, response);
   const grant = new provider.Grant({ accountId, clientId: String(params.client_id) });
   grant.addOIDCScope("openid");
-  const result = GROUPS_BY_USER[accountId]
+  const result = CLAIMS_BY_USER[accountId]
     ? { login: { accountId }, consent: { grantId: await grant.save() } }
     : { error: "access_denied", error_description: DENIAL_TEXT };
   return provider.interactionFinished(request, response, result);

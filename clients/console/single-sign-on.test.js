@@ -19,10 +19,11 @@ const CLIENT_SECRET = "se:cr+et %41&/";
 const PASSWORD = "only-for-tests";
 const ADMIN = { authorization: `Basic ${btoa(`admin:${PASSWORD}`)}` };
 
-const [providerPort, ingressPort, publicPort, ...peerPorts] = await freePorts(5);
+const [providerPort, ingressPort, publicPort, localPort, ...peerPorts] = await freePorts(6);
 const issuer = `http://127.0.0.1:${providerPort}`;
 const consoleUrl = `https://localhost:${ingressPort}/`;
 const publicUrl = `http://127.0.0.1:${publicPort}/`;
+const localUrl = `http://127.0.0.1:${localPort}/`;
 /** @type {import("../real-broker.js").RealBroker[]} */
 const brokers = [];
 /** @type {(http.Server | https.Server)[]} */
@@ -34,6 +35,7 @@ before(async () => {
   const provider = await startIdentityProvider(issuer, [
     { client_id: "confidential", client_secret: CLIENT_SECRET, ...redirects(consoleUrl) },
     { client_id: "public", token_endpoint_auth_method: "none", ...redirects(publicUrl) },
+    { client_id: "local", client_secret: CLIENT_SECRET, ...redirects(localUrl) },
   ]);
   servers.push(provider);
   const peers = peerPorts.map((port) => `127.0.0.1:${port}`);
@@ -210,4 +212,65 @@ test("a public client logs in as a local user, and its session expires", testOpt
   const cookie = (await page.context().cookies(publicUrl)).map(({ name, value }) => `${name}=${value}`).join("; ");
   assert.match(cookie, /altair_session=/);
   await waitUntil(async () => (await fetchSession(broker, { cookie })).user === null);
+});
+
+test("a string is one role, and a login without its roles is rejected", testOptions, async (t) => {
+  const page = await openConsole(t, "about:blank");
+  const finish = async (/** @type {string} */ user) =>
+    (await page.request.post(`${consoleUrl}api/v1/session/sso-callback`, { data: await authorize(page, user) })).json();
+  assert.deepEqual((await finish("single")).roles, ["wiki platform"]);
+  assert.match((await finish("omitted")).detail, /left the claim "groups" out of the token/);
+});
+
+test("a display name grants nothing, and an ACL can name a group path", testOptions, async (t) => {
+  const page = await openConsole(t, `${consoleUrl}#/brokers`);
+  await logIn(page, "8608eb7f");
+  await page.getByRole("button", { name: "admin · Log out" }).waitFor();
+  await page.getByText('User "8608eb7f" (admin) may not describe cluster').waitFor();
+  const { user, roles, admin } = await (await page.request.get(`${consoleUrl}api/v1/session`)).json();
+  assert.deepEqual({ user, roles, admin }, { user: "8608eb7f", roles: ["/ops/eu", "role:admin"], admin: false });
+  const data = { principal: "role:/ops/eu", permission: "describe", resource: "cluster" };
+  assert.ok((await page.request.post(`${brokers[0]?.address}/api/v1/acls`, { headers: ADMIN, data })).ok());
+  assert.ok((await page.request.get(`${consoleUrl}api/v1/cluster`)).ok());
+});
+
+test("the login dialog shows any error of the callback", testOptions, async (t) => {
+  const page = await openConsole(t, consoleUrl);
+  // A broker returns this error only before its upgrade is finalized.
+  await page.route(/sso-callback/, (route) =>
+    route.fulfill({ status: 401, json: { code: "ALT-1103", detail: "was revoked" } }),
+  );
+  await logIn(page, "ann");
+  await page.getByRole("alert").getByText("was revoked").waitFor();
+  await page.getByRole("button", { name: "Use single sign-on" }).waitFor();
+});
+
+test("many logouts revoke earlier sessions, but not a later login", testOptions, async (t) => {
+  const broker = await startSecuredBroker({
+    "http.addr": new URL(localUrl).host,
+    "security.sso.client_id": "local",
+    "security.sso.client_secret": `${CLIENT_SECRET}\n`,
+    "security.sso.console_url": localUrl,
+    "security.sso.allow_local_users": "true",
+  });
+  const signOn = async () => {
+    const page = await openConsole(t, localUrl);
+    const [callback] = await Promise.all([page.waitForResponse(/sso-callback/), logIn(page, "admin")]);
+    assert.equal(callback.status(), 200, await callback.text());
+    const cookies = await page.context().cookies(localUrl);
+    await page.close();
+    return cookies.map(({ name, value }) => `${name}=${value}`).join("; ");
+  };
+  const url = `${localUrl}api/v1/session`;
+  const logOut = async (/** @type {string} */ cookie) =>
+    assert.ok((await fetch(url, { method: "DELETE", headers: { cookie, connection: "close" } })).ok);
+  const earlier = await signOn();
+  await logOut(earlier);
+  const body = JSON.stringify({ user: "admin", password: PASSWORD });
+  for (let count = 0; count < 101; count++) {
+    const login = await fetch(url, { method: "POST", headers: { "content-type": "application/json" }, body });
+    await logOut(login.headers.get("set-cookie") ?? "");
+  }
+  assert.equal((await fetchSession(broker, { cookie: await signOn() })).user, "admin");
+  assert.equal((await fetchSession(broker, { cookie: earlier })).user, null);
 });

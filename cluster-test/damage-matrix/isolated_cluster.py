@@ -176,7 +176,7 @@ class Cluster:
     def require_health(self) -> None:
         """Require that every broker is ready and reports a healthy cluster."""
         for broker in BROKERS:
-            status, response = self.send(broker, "/health/ready")
+            status, response = self.send(broker, "/health/ready?catch_up=false")
             require(status == 200, f"broker {broker} is not ready: {response}")
             response = self.send(broker, "cluster/health")[1]
             # A fixture that is older than ten minutes makes uploads wait until the time is confirmed.

@@ -17,7 +17,8 @@ from isolated_cluster import BROKERS, TIMEOUT_SECS, Cluster, Document, Unavailab
 from kafka_client import KafkaClient, RejectedError
 
 MIB = 1 << 20
-RECOVERY_TIMEOUT_SECS = 900
+# Replacing 10,000 replicas takes about a quarter of an hour.
+RECOVERY_TIMEOUT_SECS = 2_400
 
 Steps = Iterator[None]
 """A case fills the state to a limit, yields once, verifies the state, and goes beyond the limit."""
@@ -121,7 +122,7 @@ class LimitCluster(Cluster):
 
     def require_recovery(self) -> None:
         for broker in self.processes:
-            status, response = self.send(broker, "/health/ready")
+            status, response = self.send(broker, "/health/ready?catch_up=false")
             require(status == 200, f"broker {broker} is not ready: {response}")
             view = self.send(broker, "cluster")[1]
             for problem in ("leaderless", "without_majority", "under_replicated"):

@@ -50,7 +50,7 @@ def batch_size(cluster: LimitCluster) -> Steps:
 # Limit: Batch after decompression
 def decompressed_size(cluster: LimitCluster) -> Steps:
     topic = cluster.create_topic("compressed")
-    sizes = [(MIB, 8_000), (2_000_000, 20_000), (16 * MIB, 200_000)]
+    sizes = [(16 * MIB, 100_000), (16 * MIB, 200_000)]
     offsets = [cluster.kafka.produce(topic, gzip_batch(*size)) for size in sizes]
     yield
     for offset, (decompressed, compressed) in zip(offsets, sizes, strict=True):

@@ -269,6 +269,8 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "storage/object-storage/src/local_directory_store.rs",
     // Reads the token files that cloud providers mount into containers.
     "storage/object-storage/src/aws_credential_provider",
+    // Reads the credentials file of the AWS tools.
+    "storage/object-storage/src/aws_profile.rs",
     // Histories are local files of the user who runs the check.
     "cli/verify/",
     "wire/build.rs",

@@ -35,6 +35,7 @@ metadata:
     app.kubernetes.io/instance: "altair"
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: altair
@@ -127,6 +128,9 @@ spec:
   # A broker becomes ready only when it can reach a quorum, so all pods must start in parallel. Rolling
   # updates still replace one pod at a time.
   podManagementPolicy: Parallel
+  minReadySeconds: 10
+  updateStrategy:
+    type: RollingUpdate
   selector:
     matchLabels:
       app.kubernetes.io/name: altair
@@ -192,6 +196,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # A restarted broker becomes ready when its replicas have caught up.
           readinessProbe:
             httpGet: { path: /health/ready, port: http, scheme: HTTP }
             periodSeconds: 2

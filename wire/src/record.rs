@@ -50,6 +50,7 @@ mod error;
 mod filter_records;
 mod marker;
 mod null;
+mod recompress;
 mod record_iter;
 mod stray_producer_fields;
 mod validate_without_decompress;
@@ -67,7 +68,8 @@ pub use crc_combine::append_checksum;
 pub use decode::{OwnedRecord, decode_batch, decode_records};
 pub use error::RecordError;
 pub use filter_records::{
-    RecordKeyView, decompress_batch, dense, filler, filler_for_skipped, keys, retain_records,
+    RecordKeyView, decompress_batch, dense, filler, filler_for_skipped, keys, recompress_batch,
+    retain_records,
 };
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::runtime::{
-    AcceptLoop, AcceptedConnection, BoxStream, BrokerTlsContext, FileDescriptorBudget, Listener, Net,
-    TaskScope,
+    AcceptLoop, AcceptedConnection, BoxStream, BrokerTlsContext, CertificateUser, FileDescriptorBudget,
+    Listener, Net, TaskScope,
 };
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -81,7 +81,7 @@ pub struct ConnectionTlsInfo {
     /// True if third parties cannot read the connection.
     pub is_private: bool,
     /// The user named in the client certificate.
-    pub user: Option<Arc<str>>,
+    pub user: Option<Arc<CertificateUser>>,
 }
 
 /// Builds the connection handler once the broker has started.

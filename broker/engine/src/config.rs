@@ -57,6 +57,9 @@ section! {
         /// `/health/ready` reports that it is not ready, so that load balancers stop routing clients to it
         /// before it exits.
         pub stop_delay_ms: u64 as MillisSetting [AllowedRange::Between(0, 300 * SECOND)] = 0;
+        /// Maximum time for which `/health/ready` waits, after a start, until this broker's replicas are in sync.
+        /// The broker serves requests in the meantime. 0 disables the wait.
+        pub catch_up_timeout_ms: u64 as MillisSetting [AllowedRange::Between(0, 86_400 * SECOND)] = 300 * SECOND;
     }
 }
 
@@ -173,6 +176,14 @@ section! {
         pub url: String as StringSetting [AllowedRange::Any] = String::new();
         /// URL of an S3-compatible server other than Amazon S3, such as `https://minio.example.com:9000`.
         pub endpoint: String as StringSetting [AllowedRange::Any] = String::new();
+        /// `virtual` puts the bucket's name in the host name, and `path` in the path. If empty, the style is `path`
+        /// with an endpoint or a dot in the name, and `virtual` otherwise.
+        pub addressing_style: String as StringSetting [AllowedRange::Any] = String::new();
+        /// The [encryption](s3.md#server-side-encryption) that uploads request: `AES256`, `aws:kms` or
+        /// `aws:kms:dsse`. If empty, it is `aws:kms` with a KMS key, and the bucket's default otherwise.
+        pub server_side_encryption: String as StringSetting [AllowedRange::Any] = String::new();
+        /// ID, alias or ARN of the KMS key for server-side encryption.
+        pub kms_key_id: String as StringSetting [AllowedRange::Any] = String::new();
         /// Memory for data that is downloaded from remote storage, including downloads in progress. With a
         /// memory limit below 2 GiB, the default is an eighth of that limit.
         pub cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(16 * MIB, 1024 * GIB)] =
@@ -203,6 +214,12 @@ section! {
         pub max_batch_bytes: u64 as ByteSizeSetting [AllowedRange::Between(KIB, 8 * MIB)] = MIB;
         /// Minimum number of in-sync replicas required to accept a write with `acks=all`.
         pub min_insync_replicas: u32 as U32Setting [AllowedRange::Between(1, 7)] = 1;
+        /// How old a record must be before automatic compaction can remove it, in all topics that do not set
+        /// `min_compaction_lag_ms`. A consumer that lags by less than this receives every update of a key.
+        pub min_compaction_lag_ms: u64 as MillisSetting [AllowedRange::Any] = 0;
+        /// Use only the number of partitions and replicas from a Kafka client's manual replica assignment, for
+        /// scripts that name the brokers of another cluster.
+        pub ignore_replica_assignments: bool as BoolSetting [AllowedRange::Any] = false;
         /// How long a deleted topic's data stays on disk. The data is removed immediately if free disk space
         /// is less than twice the minimum set by `storage.reject_free_bytes`.
         pub delete_retention_ms: u64 as MillisSetting [AllowedRange::Any] = HOUR;
@@ -229,6 +246,12 @@ section! {
         /// heartbeat for this long is evicted, so the partitions of a crashed consumer are reassigned after
         /// this delay.
         pub session_timeout_ms: u64 as MillisSetting [AllowedRange::Between(SECOND, 30 * MINUTE)] = 10 * SECOND;
+        /// Session timeout of Kafka consumers with `group.protocol=consumer`. `groups.session_timeout_ms` applies
+        /// instead if it differs from its default, and in groups that were created below feature level 14.
+        pub kafka_session_timeout_ms: u64 as MillisSetting [AllowedRange::Between(10 * SECOND, 30 * MINUTE)] = 45 * SECOND;
+        /// When a group subscribes to an additional topic that is newer than the group, consume that topic from
+        /// its first record even if the reset policy is `latest`.
+        pub replay_added_topics: bool as BoolSetting [AllowedRange::Any] = false;
         /// Interval at which members are asked to send heartbeats. Must be at most one third of the session
         /// timeout.
         pub heartbeat_interval_ms: u64 as MillisSetting [AllowedRange::Between(100, 10 * MINUTE)] = 3 * SECOND;

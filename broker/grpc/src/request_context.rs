@@ -43,6 +43,9 @@ pub(super) fn request_context<T>(request: &Request<T>, timeout: Duration) -> Req
         routing_scope: PartitionRoutingScope::Broker,
         is_unordered: false,
         throttle_delay: None,
+        required_owner: metadata
+            .get("altair-if-owner")
+            .map(|owner| owner.to_str().unwrap_or_default().into()),
     }
 }
 

@@ -80,7 +80,8 @@ calls! {
         pb::DeleteQuotaResponse {}
     }
     list_quotas(pb::ListQuotasRequest) -> pb::ListQuotasResponse within DEFAULT_METADATA_TIMEOUT {
-        pb::ListQuotasResponse { quotas: api.access.list_quotas(&context)?.into_iter().map(quota_to_proto).collect() }
+        let quotas = api.access.list_quotas(&context)?.into_iter().filter(Quota::has_native_limits);
+        pb::ListQuotasResponse { quotas: quotas.map(quota_to_proto).collect() }
     }
     --
     async fn login(&self, request: Request<pb::LoginRequest>) -> Result<Response<pb::LoginResponse>, Status> {
@@ -106,11 +107,19 @@ fn key_to_proto(key: ApiKeyDescription) -> pb::Key {
 pub(super) fn quota_from_proto(quota: Option<pb::Quota>) -> Result<Quota, ApiError> {
     let pb::Quota { kind, name, produce_bytes: produced, fetch_bytes: fetched, requests, connections } =
         quota.unwrap_or_default();
-    Ok(Quota { kind: parse_quota_kind(&kind)?, name, produced, fetched, requests, connections })
+    Ok(Quota {
+        kind: parse_quota_kind(&kind)?,
+        name,
+        produced,
+        fetched,
+        requests,
+        connections,
+        request_time_us: None,
+    })
 }
 
 fn quota_to_proto(quota: Quota) -> pb::Quota {
-    let Quota { kind, name, produced, fetched, requests, connections } = quota;
+    let Quota { kind, name, produced, fetched, requests, connections, .. } = quota;
     let (kind, produce_bytes, fetch_bytes) = (kind.name().to_owned(), produced, fetched);
     pb::Quota { kind, name, produce_bytes, fetch_bytes, requests, connections }
 }

@@ -187,7 +187,7 @@ async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConn
     }
 }
 
-/// Keeps the `grpc.health.v1` status in sync with `/health/ready`.
+/// Keeps the `grpc.health.v1` status in sync with `/health/ready?catch_up=false`.
 async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
     let stop = tasks.token();
     let services = [

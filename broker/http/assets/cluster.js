@@ -55,17 +55,24 @@ export function isBrokerUp({ state }) {
 }
 
 /**
+ * @param {Cluster | undefined} cluster undefined if the user may not see the brokers, which then all count as up
+ * @param {number | null} brokerId
+ */
+export function hasLiveBroker(cluster, brokerId) {
+  return brokerId !== null && (cluster?.brokers.some((broker) => broker.id === brokerId && isBrokerUp(broker)) ?? true);
+}
+
+/**
  * Counts the partitions of a topic that are offline (cannot accept writes), and the other partitions that are
  * under-replicated. Leader metadata is stale in a cluster that has lost its quorum, so this also checks which brokers
  * are up.
  * @param {Topic} topic
- * @param {Cluster} cluster
+ * @param {Cluster | undefined} cluster
  */
-export function countUnhealthyPartitions({ partitions }, { brokers }) {
-  const liveBrokerIds = new Set(brokers.filter(isBrokerUp).map(({ id }) => id));
-  const countLive = (/** @type {number[]} */ replicas) => replicas.filter((id) => liveBrokerIds.has(id)).length;
+export function countUnhealthyPartitions({ partitions }, cluster) {
+  const countLive = (/** @type {number[]} */ replicas) => replicas.filter((id) => hasLiveBroker(cluster, id)).length;
   const isOffline = (/** @type {import("./api.js").Partition} */ { leader, replicas }) =>
-    leader === null || !liveBrokerIds.has(leader) || 2 * countLive(replicas) <= replicas.length;
+    !hasLiveBroker(cluster, leader) || 2 * countLive(replicas) <= replicas.length;
   const offline = partitions.filter(isOffline);
   const underReplicated = partitions.filter(
     (partition) =>

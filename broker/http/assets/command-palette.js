@@ -4,6 +4,7 @@ import { fetchCluster } from "./cluster.js";
 import { commandBlock, openDialog } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { findPaletteItems, STATIC_PALETTE_ITEMS } from "./palette-items.js";
+import { withClusterAccess } from "./permissions.js";
 import { environmentExports } from "./shell-commands.js";
 
 /** @typedef {import("./palette-items.js").PaletteItem} PaletteItem */
@@ -125,8 +126,9 @@ const SHORTCUTS = [
 
 export async function openHelpDialog() {
   if (document.querySelector("dialog[open]")) return;
-  const cluster = await fetchCluster().catch(() => null);
-  const brokerAddresses = cluster?.brokers.map((broker) => broker.grpc_address).join(",") ?? "127.0.0.1:7400";
+  const cluster = await withClusterAccess(fetchCluster).catch(() => null);
+  const brokerAddresses =
+    cluster?.brokers.map((broker) => broker.grpc_address).join(",") ?? `${location.hostname}:7400`;
   const checkbox = h("input", {
     type: "checkbox",
     checked: areShortcutsEnabled(),

@@ -161,6 +161,22 @@ export function emptyState(title, ...children) {
 }
 
 /**
+ * Takes the place of content that the user may not see.
+ * @param {ApiError} error
+ * @param {() => void} refresh
+ */
+export function accessDenied({ message, reason, hint }, refresh) {
+  // The key keeps this element from being patched into the content that it replaces.
+  return h(
+    "div",
+    { class: "empty-state", "data-key": "access-denied" },
+    h("h2", null, "Permission required"),
+    [message, reason, hint].map((text) => text && h("p", null, toSentence(text))),
+    h("button", { type: "button", onclick: refresh }, "Check again"),
+  );
+}
+
+/**
  * Displays an error with its reason, hint and error code.
  * @param {unknown} error
  * @param {Child[]} children additional content, such as a retry button

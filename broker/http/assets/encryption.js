@@ -1,9 +1,10 @@
 // The section of the Brokers page that shows the state of encryption at rest.
 
-import { apiGet, ignoreStatus } from "./api.js";
+import { apiGet } from "./api.js";
 import { commandBlock, dataTable, statusBadge, toSentence } from "./components.js";
 import { h } from "./dom.js";
 import { formatBytes, formatDateTime, UNKNOWN } from "./format.js";
+import { withClusterAccess } from "./permissions.js";
 import { cliCommand } from "./shell-commands.js";
 
 /**
@@ -26,7 +27,7 @@ export function encryptionSection(page) {
   page.poll({
     intervalMs: POLL_INTERVAL_MS,
     container,
-    load: (signal) => apiGet(["encryption"], {}, signal).catch(ignoreStatus(403)),
+    load: (signal) => withClusterAccess(() => apiGet(["encryption"], {}, signal)),
     render: (status) =>
       status
         ? [encryptionTable(status.brokers), commandBlock(cliCommand("encryption status"))]

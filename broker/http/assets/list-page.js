@@ -5,6 +5,7 @@ import { emptyState } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatNumber } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
+import { partialListNote } from "./permissions.js";
 
 const PAGE_SIZE = 50;
 /** The API sorts only by name. For any other order, the console loads up to this many items and sorts them itself. */
@@ -81,7 +82,8 @@ export function listPage(page, options) {
       sortKey !== sort.replace(/^-/, "") ? "none" : direction === 1 && sortKey !== "name" ? "descending" : "ascending";
     return { ...column, sort: { href: listUrl({ sort: order === "descending" ? `-${sortKey}` : sortKey }), order } };
   };
-  setChildren(page.container, page.title(title, filterInput, createButton), aboveList, list);
+  const note = partialListNote(route === "topics" ? "topic" : route === "schemas" ? "subject" : "group");
+  setChildren(page.container, page.title(title, filterInput, createButton), aboveList, list, note);
   const refresh = page.poll({
     intervalMs,
     container: list,

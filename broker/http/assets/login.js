@@ -6,7 +6,7 @@ import { h, setChildren } from "./dom.js";
 import { setConnectionInfo } from "./shell-commands.js";
 import { finishSingleSignOn, startSingleSignOn } from "./single-sign-on.js";
 
-/** @typedef {{ secured: boolean, user: string | null, roles: string[], admin: boolean, sso_console_url?: string }} Session */
+/** @typedef {{ secured: boolean, user: string | null, display_name?: string, roles: string[], admin: boolean, sso_console_url?: string }} Session */
 
 const SESSION_URL = apiUrl(["session"]);
 
@@ -74,8 +74,9 @@ export async function initSession(container) {
     session.user
       ? h(
           "button",
-          { type: "button", class: "top-bar-button", onclick: logOut, title: "Log out" },
-          `${session.user} · Log out`,
+          { type: "button", class: "top-bar-button log-out", onclick: logOut, title: `Log out ${session.user}` },
+          h("span", { class: "user-name" }, session.display_name ?? session.user),
+          " · Log out",
         )
       : h("button", { type: "button", class: "top-bar-button", onclick: openLoginDialog }, "Log in"),
   );

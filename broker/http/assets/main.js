@@ -8,6 +8,7 @@ import { pageUrl, parsePageUrl } from "./hash-routes.js";
 import { initSession, openLoginDialog } from "./login.js";
 import { startOutageBanner } from "./outage-banner.js";
 import { Page } from "./page.js";
+import { withClusterAccess } from "./permissions.js";
 import { openProduceDialog } from "./produce-dialog.js";
 import { mainNavRoute } from "./queue-nav.js";
 import { openCreateTopicDialog } from "./topics.js";
@@ -230,13 +231,15 @@ function onClick(id, handler) {
 async function start() {
   onClick("find", openCommandPalette);
   onClick("help", openHelpDialog);
-  document.addEventListener("login", openLoginDialog);
   onClick("skip-link", (event) => {
     event.preventDefault();
     main.focus();
   });
   history.scrollRestoration = "manual";
-  if (!(await initSession(/** @type {HTMLElement} */ (document.getElementById("user"))))) {
+  const mayOpenPages = await initSession(/** @type {HTMLElement} */ (document.getElementById("user")));
+  // The dialog must not open earlier, because the session determines whether it offers single sign-on.
+  document.addEventListener("login", openLoginDialog);
+  if (!mayOpenPages) {
     setChildren(
       main,
       h(
@@ -249,8 +252,9 @@ async function start() {
     openLoginDialog();
     return;
   }
-  const clusterLoaded = fetchCluster().then(
-    ({ cluster_name: name }) => setChildren(/** @type {HTMLElement} */ (document.getElementById("cluster-name")), name),
+  const clusterLoaded = withClusterAccess(fetchCluster).then(
+    (cluster) =>
+      setChildren(/** @type {HTMLElement} */ (document.getElementById("cluster-name")), cluster?.cluster_name),
     () => {},
   );
   // The commands on the first page need a broker address, but an outage must not delay that page for long.

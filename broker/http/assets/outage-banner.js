@@ -5,6 +5,7 @@ import { h, setChildren } from "./dom.js";
 import { formatDuration } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
 import { summarizeCluster } from "./outage.js";
+import { withClusterAccess } from "./permissions.js";
 
 const POLL_INTERVAL_MS = 10_000;
 
@@ -18,7 +19,7 @@ export function startOutageBanner(container) {
   const poll = async () => {
     clearTimeout(timer);
     if (document.hidden) return;
-    const cluster = await fetchCluster().catch(() => null);
+    const cluster = await withClusterAccess(fetchCluster).catch(() => null);
     // If the request failed, the current page reports the error, so the banner is left unchanged.
     if (cluster) {
       const staleNote =

@@ -10,9 +10,11 @@ import { causeItem, fetchClusterDiagnosis, fetchMetricHistory, mergeCauses } fro
 import { formatBytes, formatCompact, formatDuration, formatNumber, pluralize } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
 import { fetchDownSince, summarizeCluster } from "./outage.js";
+import { withClusterAccess } from "./permissions.js";
 import { cliCommand } from "./shell-commands.js";
 import { groupIssues, queueIssues } from "./status.js";
 import { openCreateTopicDialog } from "./topics.js";
+import { fetchVisibleResources, visibleResourceSections } from "./visible-resources.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 /** @typedef {import("./api.js").Stats} Stats */
@@ -42,12 +44,13 @@ export function overviewPage(page) {
     intervalMs: POLL_INTERVAL_MS,
     container: body,
     load: async (signal) => {
-      /** @type {[Cluster, Stats, Diagnosis | null]} */
-      const [cluster, stats, diagnosis] = await Promise.all([
-        fetchCluster(),
-        apiGet(["stats"], {}, signal),
-        fetchClusterDiagnosis(signal),
+      /** @type {[Cluster | undefined, Stats | undefined, Diagnosis | null | undefined]} */
+      const [cluster, stats, diagnosis = null] = await Promise.all([
+        withClusterAccess(fetchCluster),
+        withClusterAccess(() => apiGet(["stats"], {}, signal)),
+        withClusterAccess(() => fetchClusterDiagnosis(signal)),
       ]);
+      if (!cluster || !stats) return { resources: await fetchVisibleResources(signal) };
       const downSince = diagnosis ? new Map() : await fetchDownSince(cluster, signal);
       // Lag is more expensive to compute and changes slowly, so it is polled less often.
       if (Date.now() - slowDataFetchedAt >= SLOW_POLL_INTERVAL_MS) {
@@ -61,7 +64,8 @@ export function overviewPage(page) {
       }
       return { cluster, stats, diagnosis, downSince };
     },
-    render: ({ cluster, stats, diagnosis, downSince }) => {
+    render: ({ resources, cluster, stats, diagnosis, downSince }) => {
+      if (resources) return visibleResourceSections(resources);
       for (const chart of [recordsChart, bytesChart])
         chart.update(longerHistory(slowData.lastHour, historyFromStats(stats)));
       return [

@@ -3,7 +3,7 @@
 
 import { ApiError } from "./api.js";
 import { otherConsoleUrls } from "./cluster.js";
-import { errorBox, showToast } from "./components.js";
+import { accessDenied, errorBox, showToast } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatTime } from "./format.js";
 import { pageUrl, parsePageUrl } from "./hash-routes.js";
@@ -62,7 +62,7 @@ export class Page {
 
   /**
    * Calls `load` now and then every `intervalMs`, and renders each result into `container`. Failures are retried with
-   * exponential backoff. Returns a function that refreshes immediately.
+   * exponential backoff, but a denial stops the polling. Returns a function that refreshes immediately.
    * @template Data
    * @param {object} options
    * @param {number} options.intervalMs
@@ -97,6 +97,12 @@ export class Page {
         return;
       }
       const error = "error" in result ? toApiError(result.error) : undefined;
+      if (error?.status === 403) {
+        hasContent = false;
+        this.#recordSuccess(pollerId);
+        setChildren(container, !hideLoading && accessDenied(error, refresh));
+        return;
+      }
       const isNotFound = renderNotFound !== undefined && error?.status === 404;
       failureCount = error && !isNotFound ? failureCount + 1 : 0;
       if (failureCount === 0) this.#recordSuccess(pollerId);

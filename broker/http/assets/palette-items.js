@@ -5,6 +5,7 @@ import { apiGet } from "./api.js";
 import { commandBlock, errorBox, openDialog, toSentence } from "./components.js";
 import { h } from "./dom.js";
 import { pageUrl } from "./hash-routes.js";
+import { withClusterAccess } from "./permissions.js";
 import { formatPosition, parsePosition, recordPageUrl } from "./record-trace.js";
 import { cliCommand } from "./shell-commands.js";
 import { fetchTopicNames } from "./topics.js";
@@ -124,7 +125,7 @@ export async function findPaletteItems(input, signal) {
  */
 async function suggestTopicsToSearch(signal) {
   /** @type {import("./api.js").Stats | null} */
-  const stats = await apiGet(["stats"], {}, signal).catch(() => null);
+  const stats = await withClusterAccess(() => apiGet(["stats"], {}, signal)).catch(() => null);
   const nonEmpty = (stats?.topics ?? []).filter(({ size_bytes: size }) => size > 0).map(({ name }) => name);
   return (nonEmpty.length > 0 ? nonEmpty : await fetchTopicNames("", signal).catch(() => [])).slice(0, MAX_RESULTS / 2);
 }

@@ -1,7 +1,7 @@
-// Hides buttons for actions that the user has no permission for. This is only a convenience: the broker enforces the
-// ACLs.
+// Hides the buttons and skips the requests that the user has no permission for. This is only a convenience: the broker
+// enforces the ACLs.
 
-import { apiGet } from "./api.js";
+import { apiGet, ignoreStatus } from "./api.js";
 import { h } from "./dom.js";
 
 /** How long permissions are cached. An ACL change affects the buttons after this time. */
@@ -35,6 +35,39 @@ function fetchPermissions(resource, name) {
       .finally(() => pendingRequests.delete(key));
   pendingRequests.set(key, request);
   return request;
+}
+
+/**
+ * Returns false if the user is known to lack the describe permission. Only the first call waits for the broker.
+ * @param {ResourceType} resource
+ * @param {string} name the name of the resource, or an empty string for any resource of that type
+ */
+async function mayDescribe(resource, name) {
+  const cached = cache.get(`${resource} ${name}`);
+  const isFresh = cached && Date.now() - cached.fetchedAt <= CACHE_TTL_MS;
+  const request = isFresh ? undefined : fetchPermissions(resource, name).catch(() => undefined);
+  return (cached?.permissions ?? (await request))?.includes("describe") ?? true;
+}
+
+/**
+ * Loads optional data that requires the describe permission on the cluster. Without that permission, no request is
+ * sent, because the broker would audit each denial and report it as a client's problem.
+ * @template T
+ * @param {() => Promise<T>} load
+ * @returns {Promise<T | undefined>}
+ */
+export async function withClusterAccess(load) {
+  return (await mayDescribe("cluster", "cluster")) ? load().catch(ignoreStatus(403)) : undefined;
+}
+
+/**
+ * Returns a note for a list, so that a user who may not see every resource does not take the list to be complete.
+ * @param {ResourceType} resource
+ */
+export function partialListNote(resource) {
+  const note = h("p", { class: "muted", hidden: true }, "This list shows only what your permissions cover.");
+  mayDescribe(resource, "*").then((seesAll) => (note.hidden = seesAll));
+  return note;
 }
 
 /**

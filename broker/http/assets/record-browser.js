@@ -6,6 +6,7 @@ import { pollCurrentRecord } from "./current-record.js";
 import { h, setChildren } from "./dom.js";
 import { navigate, pageUrl } from "./hash-routes.js";
 import { startLiveTail } from "./live-tail.js";
+import { permissionButtons } from "./permissions.js";
 import { openProduceDialog } from "./produce-dialog.js";
 import { isOldestFirst, startRecordSearch } from "./record-search.js";
 import { parseSearchText, searchTextFromUrl } from "./search-query.js";
@@ -34,16 +35,10 @@ export function recordBrowserPage(page) {
     page.container,
     page.title(
       topic ? `Records in ${topic}` : "Records",
-      h(
-        "button",
-        {
-          type: "button",
-          class: "primary produce-action",
-          onclick: () => openProduceDialog({ topic }),
-          "aria-keyshortcuts": "w",
-        },
-        "Produce record",
-      ),
+      permissionButtons("topic", topic)("write", "Produce record", () => openProduceDialog({ topic }), {
+        class: "primary produce-action",
+        "aria-keyshortcuts": "w",
+      }),
     ),
     searchForm(page, { topic, from, searchText, isLive }),
     currentRecord,

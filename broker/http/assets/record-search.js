@@ -1,12 +1,13 @@
 // Browses and searches the stored records of a topic, either newest first or forward from an offset. A search fetches
 // page after page automatically and shows its progress.
 
-import { apiGet, apiUrl } from "./api.js";
-import { fetchCluster, isBrokerUp } from "./cluster.js";
-import { announce, commandBlock, emptyState, errorBox, statusBadge } from "./components.js";
+import { ApiError, apiGet, apiUrl } from "./api.js";
+import { fetchCluster, hasLiveBroker } from "./cluster.js";
+import { accessDenied, announce, commandBlock, emptyState, errorBox, statusBadge } from "./components.js";
 import { h, setChildren } from "./dom.js";
 import { formatNumber, formatTime, pluralize } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
+import { permissionButtons, withClusterAccess } from "./permissions.js";
 import { openProduceDialog, RECORD_PRODUCED_EVENT } from "./produce-dialog.js";
 import { recordList } from "./record-view.js";
 import { suggestFieldFilter } from "./search-query.js";
@@ -179,6 +180,11 @@ export function startRecordSearch(page, search, container) {
       activeLoad = undefined;
       if (page.signal.aborted) return;
       if (controller.signal.aborted) render(result, false);
+      else if (error instanceof ApiError && error.status === 403)
+        setChildren(
+          footer,
+          accessDenied(error, () => loadMore()),
+        );
       else setChildren(footer, errorBox(error, h("button", { type: "button", onclick: () => loadMore() }, "Retry")));
     }
   };
@@ -200,12 +206,14 @@ export function startRecordSearch(page, search, container) {
 async function fetchOldestFirst(topic, query, signal) {
   const read = (/** @type {import("./api.js").Query} */ overrides) =>
     apiGet(["topics", topic, "messages"], { ...query, ...overrides }, signal);
-  /** @type {[import("./api.js").Topic, import("./api.js").Cluster]} */
-  const [{ partitions }, { brokers }] = await Promise.all([apiGet(["topics", topic], {}, signal), fetchCluster()]);
-  const liveBrokerIds = brokers.filter(isBrokerUp).map(({ id }) => id);
-  const isLeaderless = (/** @type {import("./api.js").Partition} */ { leader }) =>
-    leader === null || !liveBrokerIds.includes(leader);
-  const leaderless = partitions.filter(isLeaderless).map(({ partition }) => partition);
+  /** @type {[import("./api.js").Topic, import("./api.js").Cluster | undefined]} */
+  const [{ partitions }, cluster] = await Promise.all([
+    apiGet(["topics", topic], {}, signal),
+    withClusterAccess(fetchCluster),
+  ]);
+  const leaderless = partitions
+    .filter(({ leader }) => !hasLiveBroker(cluster, leader))
+    .map(({ partition }) => partition);
   if (query.partition || leaderless.length === 0 || leaderless.length === partitions.length) return read({});
   const available = partitions.map(({ partition }) => partition).filter((partition) => !leaderless.includes(partition));
   const skipped = leaderless.map((partition) => ({ partition, reason: "no leader is available" }));
@@ -273,7 +281,9 @@ function noResults({ topic, from, filters }, isIncomplete) {
       "div",
       { class: "produce-action" },
       h("p", null, "Produce the first record here or from a terminal."),
-      h("button", { type: "button", class: "primary", onclick: () => openProduceDialog({ topic }) }, "Produce record"),
+      permissionButtons("topic", topic)("write", "Produce record", () => openProduceDialog({ topic }), {
+        class: "primary",
+      }),
       commandBlock(cliCommand("produce", topic, "hello")),
     ),
   );

@@ -14,6 +14,7 @@ import {
 } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
 import { flattenJson, indentJson, tokenizeJson } from "./json-fields.js";
+import { permissionButtons } from "./permissions.js";
 import { openProduceDialog } from "./produce-dialog.js";
 import { formatPosition, recordPageUrl } from "./record-trace.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
@@ -267,7 +268,7 @@ export function recordDetails(record, fields) {
       tabs,
       fields && columnPicker(record, fields),
       copyButton(decodedValue ?? record.value ?? record.value_base64 ?? "", "Copy value"),
-      h("button", { type: "button", class: "small", onclick: () => openProduceDialog(record) }, "Produce again…"),
+      permissionButtons("topic", "")("write", "Produce again…", () => openProduceDialog(record), { class: "small" }),
     ),
     valueView,
     headerList(record),

@@ -1,10 +1,9 @@
 // The Security page: users, ACLs, quotas and a permission check.
 
-import { ApiError, apiGet, apiRequest, apiUrl } from "./api.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
 import {
   commandBlock,
   dataTable,
-  emptyState,
   errorBox,
   formField,
   formValues,
@@ -72,19 +71,12 @@ export function securityPage(page) {
     container: body,
     load: async (signal) => {
       const session = await apiGet(["session"], {}, signal);
-      try {
-        const [{ users }, { rules: acls }, { quotas }] = await Promise.all(
-          ["users", "acls", "quotas"].map((collection) => apiGet([collection], {}, signal)),
-        );
-        return { session, users, acls, quotas };
-      } catch (error) {
-        // A 403 is expected for users who are not administrators, so it is not treated as a failed poll.
-        if (error instanceof ApiError && error.status === 403) return { session, accessError: error };
-        throw error;
-      }
+      const [{ users }, { rules: acls }, { quotas }] = await Promise.all(
+        ["users", "acls", "quotas"].map((collection) => apiGet([collection], {}, signal)),
+      );
+      return { session, users, acls, quotas };
     },
-    render: ({ session, users, acls, quotas, accessError }) => {
-      if (accessError) return emptyState("Administrator access required", h("p", null, accessError.message));
+    render: ({ session, users, acls, quotas }) => {
       renderSections = () => [
         !session.secured &&
           h(
@@ -388,7 +380,8 @@ function openAddAclDialog(refresh) {
       return [
         cliCommand(
           "acl add",
-          ["--principal", principal || "NAME"],
+          // The CLI splits a list at its commas, unless it is a distinguished name.
+          ["--principal", (/=[^=,]/.test(principal) ? principal : principal.replaceAll(",", "\\,")) || "NAME"],
           [allow ? "--allow" : "--deny", permission],
           /** @type {[string, string]} */ (resourceOption),
           ["--prefix", prefix],

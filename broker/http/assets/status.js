@@ -17,7 +17,7 @@ function isLagging(lagMs) {
 
 /**
  * @param {import("./api.js").Topic} topic
- * @param {import("./api.js").Cluster} cluster
+ * @param {import("./api.js").Cluster | undefined} cluster
  * @returns {Status}
  */
 export function topicStatus(topic, cluster) {

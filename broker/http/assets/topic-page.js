@@ -28,7 +28,7 @@ import {
 } from "./format.js";
 import { pageUrl } from "./hash-routes.js";
 import { pollHistoryCharts } from "./history-charts.js";
-import { permissionButtons } from "./permissions.js";
+import { partialListNote, permissionButtons, withClusterAccess } from "./permissions.js";
 import { openProduceDialog, RECORD_PRODUCED_EVENT } from "./produce-dialog.js";
 import { fetchNewestRecords, skippedPartitionWarnings } from "./record-search.js";
 import { recordList } from "./record-view.js";
@@ -124,7 +124,7 @@ export function topicPage(page) {
     "div",
     { class: "stack", hidden: true },
     h("section", null, h("h2", null, "Newest records"), newestRecords),
-    h("section", null, h("h2", null, "Consumers"), consumers),
+    h("section", null, h("h2", null, "Consumers"), consumers, partialListNote("group")),
   );
   /** The current high watermarks of all partitions, joined into one string. */
   let endOffsets = "";
@@ -165,11 +165,11 @@ export function topicPage(page) {
     intervalMs: POLL_INTERVAL_MS,
     container: body,
     load: async (signal) => {
-      /** @type {[Topic, import("./api.js").Stats, import("./api.js").Cluster]} */
+      /** @type {[Topic, import("./api.js").Stats | undefined, import("./api.js").Cluster | undefined]} */
       const [topic, stats, cluster] = await Promise.all([
         apiGet(["topics", name], {}, signal),
-        apiGet(["stats"], {}, signal),
-        fetchCluster(),
+        withClusterAccess(() => apiGet(["stats"], {}, signal)),
+        withClusterAccess(fetchCluster),
       ]);
       endOffsets = topic.partitions.map((partition) => partition.high_watermark).join();
       return { topic, stats, cluster };
@@ -242,17 +242,21 @@ export function topicPage(page) {
 
 /**
  * @param {Topic} topic
- * @param {import("./api.js").Stats} stats
- * @param {import("./api.js").Cluster} cluster
+ * @param {import("./api.js").Stats | undefined} stats
+ * @param {import("./api.js").Cluster | undefined} cluster
  */
 function topicProperties(topic, stats, cluster) {
   const topicStats = findTopicStats(stats, topic.name);
   return [
     ["Status", statusBadge(...topicStatus(topic, cluster))],
-    [
-      "Produced per second",
-      `${formatCompact(topicStats?.records_per_second)} records, ${formatBytes(topicStats?.bytes_per_second)}`,
-    ],
+    ...(stats
+      ? [
+          [
+            "Produced per second",
+            `${formatCompact(topicStats?.records_per_second)} records, ${formatBytes(topicStats?.bytes_per_second)}`,
+          ],
+        ]
+      : []),
     ["Records", formatRecordCount(topic)],
     ["Size", formatTopicSize(topic)],
     ["Retention", formatRetention(topic.config)],
@@ -273,7 +277,7 @@ function readOnlyReason({ read_only: state, mirror }) {
 
 /**
  * @param {Topic} topic
- * @param {import("./api.js").Cluster} cluster
+ * @param {import("./api.js").Cluster | undefined} cluster
  * @param {() => void} refresh
  */
 function partitionAndSettingsSections(topic, cluster, refresh) {
@@ -330,11 +334,11 @@ function partitionAndSettingsSections(topic, cluster, refresh) {
 
 /**
  * @param {Topic} topic
- * @param {import("./api.js").Cluster} cluster
+ * @param {import("./api.js").Cluster | undefined} cluster
  */
 function partitionTable(topic, cluster) {
   const isUp = (/** @type {number} */ brokerId) =>
-    cluster.brokers.some((broker) => broker.id === brokerId && brokerStatus(broker)[0] !== "bad");
+    !cluster || cluster.brokers.some((broker) => broker.id === brokerId && brokerStatus(broker)[0] !== "bad");
   const toRow = (/** @type {import("./api.js").Partition} */ entry) => ({
     key: String(entry.partition),
     cells: [

@@ -3,6 +3,7 @@
 import { apiGet } from "./api.js";
 import { h } from "./dom.js";
 import { formatDateTime } from "./format.js";
+import { withClusterAccess } from "./permissions.js";
 
 const POLL_INTERVAL_MS = 60_000;
 
@@ -17,7 +18,7 @@ export function topicVerification(page, topic) {
     container,
     hideLoading: true,
     // The line is omitted without the describe permission on the cluster, and during an upgrade.
-    load: (signal) => apiGet(["scrubs"], { topic }, signal).catch(() => null),
+    load: (signal) => withClusterAccess(() => apiGet(["scrubs"], { topic }, signal)).catch(() => null),
     render: (status) => {
       if (!status) return null;
       const verifiedMs = status.topics[0]?.verified_ms;

@@ -17,7 +17,7 @@ import {
 import { pageUrl } from "./hash-routes.js";
 import { historySparkline } from "./history-charts.js";
 import { listPage } from "./list-page.js";
-import { permissionButtons } from "./permissions.js";
+import { permissionButtons, withClusterAccess } from "./permissions.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
 import { topicStatus } from "./status.js";
 
@@ -27,8 +27,8 @@ import { topicStatus } from "./status.js";
  * @typedef {object} TopicListData
  * @property {Topic[]} topics
  * @property {string | null} next
- * @property {Stats} stats
- * @property {import("./api.js").Cluster} cluster
+ * @property {Stats | undefined} stats
+ * @property {import("./api.js").Cluster | undefined} cluster
  * @property {import("./explain.js").DiagnosesByName} diagnoses
  */
 
@@ -78,8 +78,8 @@ export function topicListPage(page) {
     load: async (query, signal) => {
       const [response, stats, cluster, diagnoses] = await Promise.all([
         apiGet(["topics"], { ...query, label }, signal),
-        apiGet(["stats"], {}, signal),
-        fetchCluster(),
+        withClusterAccess(() => apiGet(["stats"], {}, signal)),
+        withClusterAccess(fetchCluster),
         fetchDiagnoses("topic", signal),
       ]);
       return { ...response, stats, cluster, diagnoses };
@@ -163,11 +163,12 @@ export function topicLabelLinks(topic) {
 
 /**
  * Returns a topic's produce rate and size, or undefined if they are unknown because the statistics were truncated to
- * busier topics.
- * @param {Stats} stats
+ * busier topics or the user may not see them.
+ * @param {Stats | undefined} stats
  * @param {string} name
  */
 export function findTopicStats(stats, name) {
+  if (!stats) return undefined;
   const idle = { records_per_second: 0, bytes_per_second: 0, size_bytes: 0 };
   return (
     stats.topics.find((topic) => topic.name === name) ?? (stats.topics.length < MAX_TOPICS_IN_STATS ? idle : undefined)
@@ -238,10 +239,11 @@ export function formatRetention({ retention_ms: retention, cleanup_policy: polic
  * Opens the dialog that creates a topic. The default and the maximum replication factor depend on the cluster's size.
  */
 export async function openCreateTopicDialog() {
-  const cluster = await fetchCluster().catch(() => null);
+  const cluster = await withClusterAccess(fetchCluster).catch(() => null);
   // Brokers that are down count too, so that a temporary outage does not lower the replication factor of a new topic.
-  const brokerCount = cluster?.brokers.length ?? 1;
-  const maxReplicas = Math.max(1, brokerCount);
+  const brokerCount = cluster?.brokers.length;
+  // If the cluster's size is unknown, the field stays empty and the broker chooses the replication factor.
+  const maxReplicas = brokerCount || undefined;
   const replicationHint = h("span");
   openDialog({
     title: "Create topic",
@@ -271,7 +273,7 @@ export async function openCreateTopicDialog() {
           type: "number",
           min: 1,
           max: maxReplicas,
-          value: Math.min(3, maxReplicas),
+          value: maxReplicas && Math.min(3, maxReplicas),
         }),
         replicationHint,
       ),
@@ -304,7 +306,12 @@ export async function openCreateTopicDialog() {
       ),
     ],
     onChange: (values) =>
-      setChildren(replicationHint, describeFaultTolerance(Number(values.replication_factor), brokerCount)),
+      setChildren(
+        replicationHint,
+        brokerCount
+          ? describeFaultTolerance(Number(values.replication_factor), brokerCount)
+          : "Leave it empty to use the default.",
+      ),
     commands: (values) => {
       const body = buildCreateBody(values);
       return [

@@ -41,6 +41,8 @@ struct ConnectionTimeoutState {
     since: Instant,
     /// Number of requests read so far.
     requests: u64,
+    /// Number of requests whose responses have been written completely.
+    responses: u64,
     /// When writes to the client started to block; `None` if they are not blocked.
     blocked_since: Option<Instant>,
     /// Whether the current response is a stream.
@@ -73,8 +75,14 @@ impl Drop for ActiveRequestGuard {
 impl ConnectionTimeoutTracker {
     pub(super) fn new() -> Self {
         let (phase, since) = (ConnectionPhase::Opened, Instant::now());
-        let state =
-            ConnectionTimeoutState { phase, since, requests: 0, blocked_since: None, is_stream: false };
+        let state = ConnectionTimeoutState {
+            phase,
+            since,
+            requests: 0,
+            responses: 0,
+            blocked_since: None,
+            is_stream: false,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -113,6 +121,20 @@ impl ConnectionTimeoutTracker {
         if allowed_from(state.phase) {
             (state.phase, state.since) = (next, Instant::now());
         }
+    }
+
+    /// Records that the server has written all of its buffered output.
+    pub(super) fn record_flush(&self) {
+        let mut state = self.lock();
+        if matches!(state.phase, ConnectionPhase::Idle | ConnectionPhase::ReadingHead) {
+            state.responses = state.requests;
+        }
+    }
+
+    /// Returns true if the next output cannot be part of the response to an accepted request.
+    pub(super) fn is_between_responses(&self) -> bool {
+        let state = self.lock();
+        state.responses == state.requests
     }
 
     /// Records whether a write to the client completed or blocked.

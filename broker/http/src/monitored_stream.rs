@@ -1,6 +1,6 @@
 //! A wrapper around a client's stream that reports read activity and blocked writes to the connection
 //! timeouts. It can also read ahead while the server is not reading, to detect that the client has
-//! disconnected.
+//! disconnected, and it withholds the empty response with which hyper rejects an oversized request head.
 
 use std::io;
 use std::pin::Pin;
@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use engine::runtime::BoxStream;
+use http::StatusCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connection_timeouts::ConnectionTimeoutTracker;
@@ -28,18 +29,44 @@ struct ClientStreamState {
     /// Bytes received while the server was not reading.
     read_ahead: Vec<u8>,
     is_eof: bool,
+    withheld_status: Option<StatusCode>,
 }
 
 impl MonitoredClientStream {
     pub(super) fn new(stream: BoxStream, timeouts: ConnectionTimeoutTracker) -> Self {
         Self {
-            state: Arc::new(Mutex::new(ClientStreamState { stream, read_ahead: Vec::new(), is_eof: false })),
+            state: Arc::new(Mutex::new(ClientStreamState {
+                stream,
+                read_ahead: Vec::new(),
+                is_eof: false,
+                withheld_status: None,
+            })),
             timeouts,
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, ClientStreamState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns true if `output` is hyper's rejection of an oversized head, which hyper cannot give a body.
+    fn withhold_rejection(&self, output: &[u8]) -> bool {
+        let status = match output.get(..12) {
+            Some(b"HTTP/1.1 414") => StatusCode::URI_TOO_LONG,
+            Some(b"HTTP/1.1 431") => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            _ => return false,
+        };
+        // A record's value can start with the same bytes.
+        let is_rejection = self.timeouts.is_between_responses();
+        self.lock().withheld_status = is_rejection.then_some(status);
+        is_rejection
+    }
+
+    /// Takes over the connection if a rejection was withheld. The caller must send a response with this status.
+    pub(super) fn take_rejected(&self) -> Option<(StatusCode, BoxStream)> {
+        let mut state = self.lock();
+        let status = state.withheld_status.take()?;
+        Some((status, std::mem::replace(&mut state.stream, Box::new(tokio::io::duplex(1).0))))
     }
 
     /// Waits until the client disconnects or closes its write side. This cannot be detected while a pipelined
@@ -92,6 +119,9 @@ impl AsyncRead for MonitoredClientStream {
 
 impl AsyncWrite for MonitoredClientStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if self.withhold_rejection(buf) {
+            return Poll::Ready(Ok(buf.len()));
+        }
         let polled = Pin::new(&mut self.lock().stream).poll_write(cx, buf);
         self.timeouts.record_write(polled.is_ready());
         polled
@@ -102,6 +132,11 @@ impl AsyncWrite for MonitoredClientStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let [buf] = bufs
+            && self.withhold_rejection(buf)
+        {
+            return Poll::Ready(Ok(buf.len()));
+        }
         let polled = Pin::new(&mut self.lock().stream).poll_write_vectored(cx, bufs);
         self.timeouts.record_write(polled.is_ready());
         polled
@@ -112,10 +147,14 @@ impl AsyncWrite for MonitoredClientStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.timeouts.record_flush();
         Pin::new(&mut self.lock().stream).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.lock().withheld_status.is_some() {
+            return Poll::Ready(Ok(()));
+        }
         Pin::new(&mut self.lock().stream).poll_shutdown(cx)
     }
 }

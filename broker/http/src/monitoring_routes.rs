@@ -7,7 +7,7 @@ use api::{Api, RequestContext};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{Method, StatusCode};
+use http::{Method, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use serde_json::json;
 use tokio::time::Instant;
@@ -29,8 +29,13 @@ pub(super) fn routes(api: &Api) -> Vec<Route> {
             .allow_any_host(),
         Route::new(Method::GET, "/health/live", ROUTE_TIMEOUT, with_api(api, |_, _| liveness()))
             .allow_any_host(),
-        Route::new(Method::GET, "/health/ready", ROUTE_TIMEOUT, with_api(api, |api, _| readiness(api)))
-            .allow_any_host(),
+        Route::new(
+            Method::GET,
+            "/health/ready",
+            ROUTE_TIMEOUT,
+            with_api(api, |api, request| readiness(api, request.head.uri)),
+        )
+        .allow_any_host(),
         Route::new(Method::GET, "/health/startup", ROUTE_TIMEOUT, with_api(api, |api, _| startup(api)))
             .allow_any_host(),
         Route::new(Method::GET, "/metrics", ROUTE_TIMEOUT, with_api(api, metrics)),
@@ -39,10 +44,11 @@ pub(super) fn routes(api: &Api) -> Vec<Route> {
 
 /// Returns the encoded response if `request` begins with the request line of a health probe.
 pub(super) async fn raw_probe_response(api: Api, request: &[u8]) -> Option<Bytes> {
-    let response = match request.strip_prefix(b"GET ")?.split(|byte| b" ?".contains(byte)).next()? {
+    let uri = Uri::try_from(request.strip_prefix(b"GET ")?.split(|byte| *byte == b' ').next()?).ok()?;
+    let response = match uri.path().as_bytes() {
         b"/health" => tokio::time::timeout(ROUTE_TIMEOUT, health(api)).await.ok()?,
         b"/health/live" => liveness().await,
-        b"/health/ready" => readiness(api).await,
+        b"/health/ready" => readiness(api, uri).await,
         b"/health/startup" => startup(api).await,
         _ => return None,
     };
@@ -76,8 +82,9 @@ async fn liveness() -> HttpResponse {
     full_response(StatusCode::OK, JSON, json!({ "status": "alive" }).to_string())
 }
 
-async fn readiness(api: Api) -> HttpResponse {
-    probe_response(api.readiness(), "ready")
+async fn readiness(api: Api, uri: Uri) -> HttpResponse {
+    let skips_catch_up = uri.query().unwrap_or_default().split('&').any(|pair| pair == "catch_up=false");
+    probe_response(if skips_catch_up { api.readiness() } else { api.readiness_after_catch_up() }, "ready")
 }
 
 async fn startup(api: Api) -> HttpResponse {

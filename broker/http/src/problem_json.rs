@@ -159,8 +159,7 @@ pub(super) fn http_error_response(status: StatusCode, message: &str) -> HttpResp
 
 /// Serializes an error as a raw HTTP response, for a connection that is rejected before any request is
 /// served.
-pub(super) fn raw_error_response(error: &ApiError) -> Bytes {
-    let problem = HttpProblem::from(error.clone());
+pub(super) fn raw_error_response(problem: &HttpProblem) -> Bytes {
     let (status, body) = (problem.0.status, problem.to_json());
     let retry_after =
         problem.retry_after().map(|seconds| format!("retry-after: {seconds}\r\n")).unwrap_or_default();

@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::{AdmittedClientConnection, Api, ConnectionHandler, UnboundFrontend};
 use bytes::Bytes;
 use engine::config::LimitsConfig;
+use engine::runtime::BoxStream;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::StatusCode;
@@ -15,8 +16,10 @@ use http_body_util::BodyExt as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use super::allowed_hosts::AllowedHosts;
 use super::config::HttpConfig;
@@ -35,6 +38,8 @@ const HEADERS_MAX: usize = 64;
 /// unused connection is left to the idle timeout, because closing it without notice could race with a new
 /// request.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
+/// Time for a client to finish sending an oversized request and to read its rejection.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the broker's HTTP frontend for the configured address.
 pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
@@ -79,7 +84,7 @@ impl ConnectionHandler for HttpServer {
     }
 
     fn rejection_response(&self, error: &ApiError) -> Bytes {
-        problem_json::raw_error_response(error)
+        problem_json::raw_error_response(&error.clone().into())
     }
 
     fn health_check_response<'a>(&'a self, request: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
@@ -166,4 +171,20 @@ async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection)
         state.admission.record_error();
         tracing::debug!(%error, "HTTP connection closed with an error");
     }
+    if let Some((status, stream)) = state.stream.take_rejected() {
+        let _ = tokio::time::timeout(REJECTION_TIMEOUT, reject_oversized_head(stream, status)).await;
+    }
+}
+
+async fn reject_oversized_head(mut stream: BoxStream, status: StatusCode) -> std::io::Result<()> {
+    let kib = BUFFER_BYTES_MAX >> 10;
+    let message =
+        format!("the URL and headers exceed {kib} KiB, or the request has more than {HEADERS_MAX} headers");
+    let error = ApiError::new(ErrorCode::RequestTooLarge, message)
+        .hint("shorten the URL or the headers; use gRPC for a key that is too long for a URL");
+    let problem = problem_json::HttpProblem::from(error).with_status(status);
+    stream.write_all(&problem_json::raw_error_response(&problem)).await?;
+    stream.shutdown().await?;
+    // Closing a socket with unread input resets the connection, which can discard the response.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
 }

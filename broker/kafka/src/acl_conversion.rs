@@ -48,7 +48,7 @@ const RESOURCE_TYPES: [(i8, ResourceKind); 4] = [
     (4, ResourceKind::Cluster),
     (5, ResourceKind::TransactionalId),
 ];
-const OPERATIONS: [(i8, AclOperation); 10] = [
+const OPERATIONS: [(i8, AclOperation); 11] = [
     (2, AclOperation::All),
     (3, AclOperation::Read),
     (4, AclOperation::Write),
@@ -56,6 +56,7 @@ const OPERATIONS: [(i8, AclOperation); 10] = [
     (6, AclOperation::Delete),
     (7, AclOperation::Alter),
     (8, AclOperation::Describe),
+    (9, AclOperation::ClusterAction),
     (10, AclOperation::DescribeConfigs),
     (11, AclOperation::AlterConfigs),
     (12, AclOperation::IdempotentWrite),
@@ -115,15 +116,8 @@ impl KafkaAcl {
         })?;
         let right = from_code(&OPERATIONS, operation).ok_or_else(|| {
             let message = format!("ACL operation {operation} is not supported");
-            invalid_request(
-                message,
-                "omit this operation; inter-broker operations are authorized by broker certificates",
-            )
+            invalid_request(message, "omit this operation")
         })?;
-        if (kind, right) == (ResourceKind::Cluster, AclOperation::Create) {
-            let message = "the CREATE permission applies to topics, not to the cluster";
-            return Err(invalid_request(message, "use CREATE on topic *, which is equivalent"));
-        }
         let allow = match permission_type {
             ALLOW => true,
             DENY => false,
@@ -260,8 +254,6 @@ mod tests {
             (acl((2, "shop", 3), "User:anna", 1, 3), "operation ANY"),
             (acl((2, "shop", 3), "User:anna", 3, 1), "permission type ANY"),
             (acl((4, "*", 3), "User:anna", 7, 3), "wrong cluster resource name"),
-            (acl((4, CLUSTER_RESOURCE_NAME, 3), "User:anna", 9, 3), "inter-broker operation CLUSTER_ACTION"),
-            (acl((4, CLUSTER_RESOURCE_NAME, 3), "User:anna", 5, 3), "CREATE on the cluster"),
             (acl((6, "token", 3), "User:anna", 8, 3), "delegation token resource"),
         ];
         for (acl, case) in rejected {

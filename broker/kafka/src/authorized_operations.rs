@@ -2,7 +2,8 @@
 //! Kafka's ACL operation codes.
 
 use api::AclOperation::{
-    self, All, Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs, IdempotentWrite, Read, Write,
+    self, Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs, IdempotentWrite,
+    Read, Write,
 };
 use api::{ResourceKind, WILDCARD};
 use engine::security::CLUSTER_RESOURCE;
@@ -28,9 +29,14 @@ const TOPIC: &OperationTable = &[
 ];
 const GROUP: &OperationTable =
     &[(3, Read), (6, Delete), (8, Describe), (10, DescribeConfigs), (11, AlterConfigs)];
-/// `ClusterAction` (9) has no permission of its own.
-const CLUSTER: &OperationTable =
-    &[(7, Alter), (8, Describe), (9, All), (10, DescribeConfigs), (11, AlterConfigs), (12, IdempotentWrite)];
+const CLUSTER: &OperationTable = &[
+    (7, Alter),
+    (8, Describe),
+    (9, ClusterAction),
+    (10, DescribeConfigs),
+    (11, AlterConfigs),
+    (12, IdempotentWrite),
+];
 
 pub(crate) fn for_topic(call: &KafkaRequestContext, is_requested: bool, name: &str) -> i32 {
     let is_reported = is_requested && may_describe(call, ResourceKind::Topic, name);

@@ -13,9 +13,9 @@ use api::{AdmittedClientConnection, Api, InFlightRequestPermit, Principal, Reque
 use bytes::Bytes;
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
-use futures::future::{BoxFuture, FutureExt as _, ready};
+use futures::future::{BoxFuture, FutureExt as _, OptionFuture, ready};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _, WriteHalf};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::apis::{self, ResponseAction, ResponseFuture};
@@ -25,6 +25,7 @@ use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerState, KafkaR
 use crate::request_frame_reader::{FrameReader, MIN_REQUEST_BYTES, RequestFrame};
 use crate::request_header::{RequestDecodeError, RequestHeader};
 use crate::session::KafkaConnectionSession;
+use crate::throttling;
 
 /// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.
 const MAX_IN_FLIGHT_REQUESTS: usize = 64;
@@ -32,10 +33,6 @@ const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a client has to authenticate after connecting, when security is enabled.
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Maximum time that a response is delayed by quota throttling, because clients time out after 30 s. Any
-/// remaining delay applies to the next response.
-const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(20);
 
 /// Maximum request size before the client has authenticated.
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
@@ -109,14 +106,18 @@ impl KafkaConnection {
             if next_frame.is_none() && disconnected && in_flight.is_empty() {
                 return Ok(());
             }
-            if let Some(frame) = next_frame.take() {
+            let muted_until = self.session.muted_until();
+            if let Some(frame) = next_frame.take_if(|_| muted_until.is_none()) {
                 // Only a closed connection makes every Kafka client ask another broker.
                 self.api.access.check_not_withdrawn().map_err(io::Error::other)?;
                 let header = match self.session.expects_raw_token() {
                     true => RequestHeader::for_raw_sasl_token(),
                     false => RequestHeader::read(&frame.bytes).map_err(invalid_data_error)?,
                 };
-                let can_pipeline = is_producing && header.key == apis::PRODUCE;
+                // The delays of pipelined requests would overlap.
+                let can_pipeline = is_producing
+                    && header.key == apis::PRODUCE
+                    && throttling::pending_delay(&context).is_zero();
                 if in_flight.is_empty() || can_pipeline {
                     is_producing = header.key == apis::PRODUCE;
                     self.update_context(&mut context, &header);
@@ -157,6 +158,7 @@ impl KafkaConnection {
                     None if is_producing && has_in_flight => disconnected = true,
                     None => return Ok(()),
                 },
+                Some(()) = OptionFuture::from(muted_until.map(sleep_until)) => {}
                 () = &mut auth_timeout, if needs_authentication => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for authentication"));
                 }
@@ -199,22 +201,11 @@ impl KafkaConnection {
         let future: ResponseFuture =
             apis::dispatch_request(call, header, &bytes).map_err(invalid_data_error)?;
         Ok(async move {
-            let response = future.await;
+            let response = throttling::run_metered(&api, &context, future).await;
             if !apis::responds_after_session_ends(key) && api.access.check_credentials(&context).is_err() {
                 return (close_ended_session(), guard);
             }
-            let throttle_delay = context
-                .throttle_delay
-                .as_ref()
-                .map_or(Duration::ZERO, |delay| delay.take().min(MAX_THROTTLE_DELAY));
-            if !throttle_delay.is_zero() {
-                // Enforce quotas by delaying the response, as Kafka does, because many clients treat an error
-                // as fatal.
-                tokio::select! {
-                    () = tokio::time::sleep(throttle_delay) => {}
-                    () = api.access.stopping() => {}
-                }
-            }
+            throttling::hold_back_response(&api, &context).await;
             (response, guard)
         }
         .boxed())

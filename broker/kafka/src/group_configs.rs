@@ -18,7 +18,7 @@ pub(crate) async fn describe_group_configs(
     is_refreshed: Arc<AtomicBool>,
 ) -> Result<Vec<ConfigEntry>, ApiError> {
     let config = call.api.queues.describe_group_config(&call.context, group.to_owned(), is_refreshed).await?;
-    let effective = config.with_broker_defaults(call.api.queues.group_defaults());
+    let effective = config.with_broker_defaults(&call.api.queues.group_defaults(group));
     let entries = GROUP_SETTINGS.iter().map(|setting| {
         let config_type = match setting.value_type {
             GroupSettingType::Boolean | GroupSettingType::Choice(["true"]) => ConfigType::Boolean,

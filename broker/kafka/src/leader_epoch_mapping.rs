@@ -2,19 +2,23 @@
 //!
 //! Some clients cache the leader epoch by topic name and ignore lower epochs forever, even if the topic was
 //! deleted and recreated. Reported leader epochs therefore start at a base derived from the topic's creation
-//! time. Epochs stored in record batches are not translated: they are lower, and are only compared with each
-//! other.
+//! time. The epochs of fetched records start there too, so that a consumer's position shows which topic it belongs to.
 
 use api::Api;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use wire::ids::LeaderEpoch;
 
 /// The start of 2026 as Unix time in half seconds. From then on, 31 bits last for 34 years. Assumes that no
 /// partition sustains two leader changes per second.
 const ORIGIN_HALF_SECONDS: i64 = 1_767_225_600 * 2;
+/// Lower record epochs are internal ones, which consumers received or committed below feature level 14.
+const MIN_TRANSLATED_EPOCH: u32 = 1 << 20;
+/// The position of the leader epoch in a batch. The checksum does not cover it.
+const EPOCH_BYTES: std::ops::Range<usize> = 12..16;
 
 /// Converts an internal leader epoch to the epoch reported to clients.
 pub(crate) fn to_client(api: &Api, topic: &str, epoch: LeaderEpoch) -> i32 {
-    i32::try_from(u64::from(topic_epoch_base(api, topic)) + u64::from(epoch.0)).unwrap_or(i32::MAX)
+    add_base(topic_epoch_base(api, topic), epoch)
 }
 
 /// Converts a client's current leader epoch to the internal epoch, or `None` if it is negative. Returns epoch
@@ -24,11 +28,52 @@ pub(crate) fn from_client(api: &Api, topic: &str, epoch: i32) -> Option<LeaderEp
     Some(LeaderEpoch(epoch.saturating_sub(topic_epoch_base(api, topic))))
 }
 
-/// Converts an epoch that the client took from a record batch. Also accepts a reported leader epoch, because
-/// some clients do not distinguish the two.
-pub(crate) fn from_record_epoch(api: &Api, topic: &str, epoch: i32) -> LeaderEpoch {
-    let epoch = u32::try_from(epoch).unwrap_or_default();
-    LeaderEpoch(epoch.checked_sub(topic_epoch_base(api, topic)).unwrap_or(epoch))
+/// Converts the epoch of a record or an offset to the epoch reported to clients.
+pub(crate) fn to_record_epoch(api: &Api, topic: &str, epoch: LeaderEpoch) -> i32 {
+    add_base(record_epoch_base(api, topic), epoch)
+}
+
+/// Returns the bytes of stored batches with the epochs that clients see. Only the start of each batch is copied.
+pub(crate) fn translate_batches(api: &Api, topic: &str, batches: Vec<Bytes>) -> Vec<Bytes> {
+    if batches.is_empty() {
+        return batches;
+    }
+    let base = record_epoch_base(api, topic);
+    let mut heads = BytesMut::with_capacity(batches.len() * EPOCH_BYTES.end);
+    let translate = |batch: Bytes| {
+        heads.put_slice(&batch[..EPOCH_BYTES.start]);
+        heads.put_i32(add_base(base, LeaderEpoch((&batch[EPOCH_BYTES]).get_u32())));
+        [heads.split().freeze(), batch.slice(EPOCH_BYTES.end..)]
+    };
+    batches.into_iter().flat_map(translate).collect()
+}
+
+/// Converts the epoch of a consumer's position, and returns the base for the epoch in the response.
+///
+/// An epoch of an earlier topic with the same name becomes 0, which ends at the log start offset. A mirrored or restored
+/// copy has the offsets of its source, so a position from there is valid.
+pub(crate) fn from_record_epoch(api: &Api, topic: &str, epoch: i32) -> (LeaderEpoch, u32) {
+    let (epoch, base) = (u32::try_from(epoch).unwrap_or_default(), topic_epoch_base(api, topic));
+    // An untranslated epoch does not show its topic, but a running consumer validates it right after a recreation.
+    let is_foreign = || {
+        epoch >= MIN_TRANSLATED_EPOCH
+            || api.topics.has_topic_record_epochs() && api.topics.has_deleted_predecessor(topic)
+    };
+    let internal = match epoch.checked_sub(base) {
+        Some(internal) => internal,
+        None if !is_foreign() => return (LeaderEpoch(epoch), 0),
+        None if api.topics.shares_offsets(topic) => epoch,
+        None => 0,
+    };
+    (LeaderEpoch(internal), record_epoch_base(api, topic))
+}
+
+pub(crate) fn add_base(base: u32, epoch: LeaderEpoch) -> i32 {
+    i32::try_from(base.saturating_add(epoch.0)).unwrap_or(i32::MAX)
+}
+
+fn record_epoch_base(api: &Api, topic: &str) -> u32 {
+    if api.topics.has_topic_record_epochs() { topic_epoch_base(api, topic) } else { 0 }
 }
 
 fn topic_epoch_base(api: &Api, topic: &str) -> u32 {

@@ -45,6 +45,7 @@ mod share_acknowledgements;
 mod share_sessions;
 #[doc(hidden)]
 pub mod shared_structs;
+mod throttling;
 mod topic_config_changes;
 #[doc(hidden)]
 pub mod topic_configs;

@@ -26,16 +26,12 @@ impl<P> OffsetTopic<P> {
     }
 }
 
-/// Sets the name of each topic from its ID. The name is empty if the ID is unknown.
-pub(crate) fn resolve_names<P>(
-    call: &KafkaRequestContext,
-    topics: &mut [OffsetTopic<P>],
-) -> Result<(), ApiError> {
-    let ids: Vec<TopicId> = topics.iter().map(|topic| TopicId(topic.topic_id)).collect();
-    for (topic, name) in topics.iter_mut().zip(call.api.records.resolve_topic_names(&call.context, &ids)?) {
-        topic.name = name.unwrap_or_default();
+/// Sets the name of each topic from its ID. The name is empty if the ID is unknown. The request authorizes the
+/// names later, and its response does not contain them.
+pub(crate) fn resolve_names<P>(call: &KafkaRequestContext, topics: &mut [OffsetTopic<P>]) {
+    for topic in topics {
+        topic.name = call.api.topics.live_topic_name(TopicId(topic.topic_id)).unwrap_or_default();
     }
-    Ok(())
 }
 
 /// Looks up the ID of a topic that the caller may describe.

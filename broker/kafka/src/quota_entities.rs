@@ -1,6 +1,7 @@
 //! Conversion between Kafka quota entities and keys and Altair quotas.
 
 use api::{Quota, QuotaKind, QuotaMetric, WILDCARD};
+use engine::security::{USER_CLIENT_SEPARATOR, user_client_name};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -11,42 +12,61 @@ messages! {
     }
 }
 
-const ENTITY_TYPES: [(&str, QuotaKind); 2] = [("user", QuotaKind::User), ("client-id", QuotaKind::Client)];
-/// The Kafka quota keys that have an Altair equivalent.
-pub(crate) const QUOTA_KEYS: [(&str, QuotaMetric); 2] =
-    [("producer_byte_rate", QuotaMetric::Produced), ("consumer_byte_rate", QuotaMetric::Fetched)];
+const USER: &str = "user";
+const CLIENT_ID: &str = "client-id";
+/// The Kafka quota keys that have an Altair equivalent, each with the rate that a value of 1 stands for.
+pub(crate) const QUOTA_KEYS: [(&str, QuotaMetric, f64); 3] = [
+    ("producer_byte_rate", QuotaMetric::Produced, 1.0),
+    ("consumer_byte_rate", QuotaMetric::Fetched, 1.0),
+    ("request_percentage", QuotaMetric::RequestTime, 10_000.0),
+];
 
 impl QuotaEntity {
-    /// Returns the entity that a quota applies to, or `None` if Kafka has no such entity type. An entity
+    /// Returns the entity that a quota applies to, or `None` if Kafka has no such entity type. A component
     /// without a name is the default for all users or clients that have no quota of their own.
-    pub(crate) fn from_quota(quota: &Quota) -> Option<Self> {
-        let (entity_type, _) = ENTITY_TYPES.iter().find(|(_, kind)| *kind == quota.kind)?;
-        let entity_name = Some(quota.name.clone()).filter(|name| name != WILDCARD);
-        Some(Self { entity_type: (*entity_type).to_owned(), entity_name })
+    pub(crate) fn from_quota(quota: &Quota) -> Option<Vec<Self>> {
+        let component = |entity_type: &str, name: &str| Self {
+            entity_type: entity_type.to_owned(),
+            entity_name: (name != WILDCARD).then(|| name.to_owned()),
+        };
+        match quota.kind {
+            QuotaKind::User => Some(vec![component(USER, &quota.name)]),
+            QuotaKind::Client => Some(vec![component(CLIENT_ID, &quota.name)]),
+            QuotaKind::UserClient => {
+                let (user, client_id) = quota.name.split_once(USER_CLIENT_SEPARATOR)?;
+                Some(vec![component(CLIENT_ID, client_id), component(USER, user)])
+            }
+            QuotaKind::Topic => None,
+        }
     }
 }
 
 /// Converts a Kafka quota entity to the kind and name of an Altair quota.
 ///
 /// # Errors
-/// `InvalidRequest` unless the entity is exactly one user or one client id, and its name is not `*`.
+/// `InvalidRequest` unless the entity is a user, a client ID or one of each, and no name is `*`.
 pub(crate) fn parse_quota_entity(entity: &[QuotaEntity]) -> Result<(QuotaKind, String), ApiError> {
     let invalid_request =
-        |message: &str, hint: &str| ApiError::new(ErrorCode::InvalidRequest, message).hint(hint);
-    let kind = |entity: &QuotaEntity| ENTITY_TYPES.iter().find(|(name, _)| *name == entity.entity_type);
-    let [component] = entity else {
-        return Err(invalid_request(
-            "a quota must apply to exactly one user or one client id",
-            "set separate quotas for the user and the client id",
-        ));
-    };
-    let (_, kind) = kind(component)
-        .ok_or_else(|| invalid_request("unsupported quota entity type", "use user or client-id"))?;
-    if component.entity_name.as_deref() == Some(WILDCARD) {
-        return Err(invalid_request(
-            "* is not a valid entity name",
-            "omit the name to set the default quota",
-        ));
+        |message: &str, hint: &str| Err(ApiError::new(ErrorCode::InvalidRequest, message).hint(hint));
+    if entity.iter().any(|component| component.entity_name.as_deref() == Some(WILDCARD)) {
+        return invalid_request("* is not a valid entity name", "omit the name to set the default quota");
     }
-    Ok((*kind, component.entity_name.clone().unwrap_or_else(|| WILDCARD.to_owned())))
+    let mut components: Vec<_> = entity
+        .iter()
+        .map(|part| (part.entity_type.as_str(), part.entity_name.as_deref().unwrap_or(WILDCARD)))
+        .collect();
+    components.sort_unstable();
+    components.dedup();
+    match components[..] {
+        [(USER, user)] => Ok((QuotaKind::User, user.to_owned())),
+        [(CLIENT_ID, client_id)] => Ok((QuotaKind::Client, client_id.to_owned())),
+        [(CLIENT_ID, _), (USER, user)] if user.contains(USER_CLIENT_SEPARATOR) => invalid_request(
+            "a user whose name contains / cannot have a quota per client ID",
+            "set a quota for the user",
+        ),
+        [(CLIENT_ID, client_id), (USER, user)] => {
+            Ok((QuotaKind::UserClient, user_client_name(user, client_id)))
+        }
+        _ => invalid_request("unsupported quota entity", "use a user, a client-id, or one of each"),
+    }
 }

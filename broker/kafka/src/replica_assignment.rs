@@ -1,5 +1,4 @@
-//! Validation of the manual replica assignments for new partitions. Altair uses only their dimensions, and places the
-//! replicas itself.
+//! Validation of the manual replica assignments for new partitions.
 
 use crate::admin_batch::repeated_keys;
 use crate::error_code_mapping::CodeAndMessage;

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use api::{Api, ConnectionAuth, ConnectionTlsInfo, PresentedCredentials, Principal};
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 
 use crate::fetch_session_cache::FetchSessionOwner;
@@ -21,6 +22,8 @@ pub(crate) struct KafkaConnectionSession {
     pub(crate) tls_info: ConnectionTlsInfo,
     connection: Arc<ConnectionAuth>,
     state: Mutex<SaslSessionState>,
+    /// The connection starts no request before this time, because its client is throttled.
+    muted_until: Mutex<Option<Instant>>,
     pub(crate) order: ConnectionOrderState,
     /// True if the client has identified itself as librdkafka or one of Confluent's wrappers.
     pub(crate) is_librdkafka: AtomicBool,
@@ -54,11 +57,21 @@ impl KafkaConnectionSession {
             tls_info,
             connection,
             state: Mutex::default(),
+            muted_until: Mutex::default(),
             order: ConnectionOrderState::default(),
             is_librdkafka: AtomicBool::new(false),
             fetch_owner: OnceLock::new(),
             share_owner: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn mute_until(&self, end: Instant) {
+        *self.muted_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+    }
+
+    /// Returns `None` unless the connection is muted now.
+    pub(crate) fn muted_until(&self) -> Option<Instant> {
+        self.muted_until.lock().unwrap_or_else(PoisonError::into_inner).filter(|end| Instant::now() < *end)
     }
 
     fn state(&self) -> MutexGuard<'_, SaslSessionState> {

@@ -8,8 +8,9 @@ use engine::metadata::topic::config::kafka_only_settings;
 use engine::metadata::topic::config::kafka_only_settings::{LABEL_PREFIX, TIERING_ENABLED};
 use engine::metadata::topic::setting_table::{REMOTE_STORAGE_ENABLE, find_setting};
 use wire::api_error::ApiError;
+use wire::limits::BATCH_BYTES_MAX;
 
-use crate::topic_configs::{kafka_value, translate_config};
+use crate::topic_configs::{MAX_MESSAGE_BYTES, exceeds_batch_limit, kafka_value, translate_config};
 
 /// The timestamp type config and its default value. The native setting does not count as overridden when it
 /// has the default value, so an explicit default is also stored in a label.
@@ -44,9 +45,12 @@ impl TopicConfigChanges {
     /// # Errors
     /// Same as [`translate_config`].
     pub(crate) fn add(&mut self, name: &str, value: Option<&str>) -> Result<(), ApiError> {
-        // Mirrors also use `translate_config`, and must not copy this setting from their source.
+        // Mirrors also use `translate_config`, and must neither copy tiering nor accept a limit that they cannot meet.
         let translated = match name {
             TIERING_ENABLED => Some((REMOTE_STORAGE_ENABLE.to_owned(), value.map(str::to_owned))),
+            _ if value.is_some_and(|value| exceeds_batch_limit(name, value)) => {
+                translate_config(name, Some(&BATCH_BYTES_MAX.to_string()))?
+            }
             _ => translate_config(name, value)?,
         };
         let label_value = match translated {
@@ -56,10 +60,10 @@ impl TopicConfigChanges {
                     Some(native_value) => _ = self.set.insert(key, native_value),
                     None => self.reset.push(key),
                 }
-                if name != DEFAULT_TIMESTAMP_CONFIG.0 {
+                if ![DEFAULT_TIMESTAMP_CONFIG.0, MAX_MESSAGE_BYTES].contains(&name) {
                     return Ok(());
                 }
-                value.filter(|value| *value == DEFAULT_TIMESTAMP_CONFIG.1)
+                value.filter(|value| *value == DEFAULT_TIMESTAMP_CONFIG.1 || exceeds_batch_limit(name, value))
             }
         };
         if let Some(label) = kafka_only_settings::label_key(name) {

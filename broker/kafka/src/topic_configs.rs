@@ -9,6 +9,7 @@ use engine::metadata::topic::setting_type::{NO_LIMIT, SettingType, SettingUnit, 
 use engine::metadata::topic::tiering::TIERING_SETTINGS;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::limits::BATCH_BYTES_MAX;
 
 use crate::request_context::deduplicate;
 
@@ -129,6 +130,15 @@ pub(crate) fn kafka_value(value_type: SettingType, value: &str) -> &str {
     }
 }
 
+pub(crate) const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+
+/// True for a maximum message size above Altair's. The topic gets the highest limit, and reports the requested one.
+pub(crate) fn exceeds_batch_limit(name: &str, value: &str) -> bool {
+    name == MAX_MESSAGE_BYTES
+        && value.trim().parse::<i32>().ok().and_then(|bytes| usize::try_from(bytes).ok())
+            > Some(BATCH_BYTES_MAX)
+}
+
 /// Converts a value from Kafka's notation.
 fn native_value(setting: &TopicSettingDefinition, value: &str) -> String {
     let text = value.trim();
@@ -199,8 +209,10 @@ pub fn translate_config(
 
 fn unknown_config_error(name: &str) -> ApiError {
     let truncated: String = name.chars().take(MAX_QUOTED_NAME_CHARS).collect();
+    // The broker config `log.retention.ms` corresponds to `retention.ms`, not to `local.retention.ms`.
+    let unprefixed = truncated.trim_start_matches("log.").trim_start_matches("cleaner.");
     let similarity =
-        |definition: &ConfigDef| strsim::normalized_damerau_levenshtein(definition.name, &truncated);
+        |definition: &ConfigDef| strsim::normalized_damerau_levenshtein(definition.name, unprefixed);
     let nearest = TOPIC_CONFIGS.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
     let hint = match nearest.filter(|definition| similarity(definition) >= MIN_SUGGESTION_SIMILARITY) {
         Some(definition) => format!("{}, the most similar config name", definition.name),
@@ -275,7 +287,9 @@ fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigE
         }
         ConfigStorage::Native(&TopicSettingDefinition { key, value_type, default, .. }) => {
             let value = kafka_value(value_type, topic.config.get(key).map_or(default, String::as_str));
-            (value.to_owned(), topic.overridden.iter().any(|native| native == key))
+            let requested = label_value
+                .filter(|label| exceeds_batch_limit(name, label) && value.parse() == Ok(BATCH_BYTES_MAX));
+            (requested.unwrap_or(value).to_owned(), topic.overridden.iter().any(|native| native == key))
         }
     };
     let source = if is_overridden || label_value.is_some() { SOURCE_TOPIC } else { SOURCE_DEFAULT };

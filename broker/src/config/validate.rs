@@ -2,11 +2,12 @@
 
 use api::HostPattern;
 use engine::runtime::TlsMode;
-use object_storage::StoreLocation;
+use object_storage::{BucketSettings, StoreLocation};
 use settings::ConfigKeyInfo;
 use settings::address_validation::{validate_advertised, validate_host_port};
 use tracing::level_filters::STATIC_MAX_LEVEL;
 
+use super::remote_store::bucket_settings;
 use super::{BrokerConfig, RemoteStorageConfig};
 use crate::http_client::is_http_url;
 use crate::logging;
@@ -112,6 +113,32 @@ fn check_remote_storage(config: &RemoteStorageConfig, violations: &mut ConfigVio
         "remote_storage.endpoint",
         "must be an HTTP or HTTPS URL without credentials, and requires a bucket in remote_storage.url",
         "remote_storage.endpoint: https://minio.example.com:9000",
+    );
+    let (settings, is_bucket) = (bucket_settings(config), url.starts_with("s3://"));
+    for (key, value, allowed) in [
+        (
+            "remote_storage.addressing_style",
+            settings.addressing_style,
+            BucketSettings::ADDRESSING_STYLES.as_slice(),
+        ),
+        (
+            "remote_storage.server_side_encryption",
+            settings.server_side_encryption,
+            BucketSettings::ENCRYPTION_ALGORITHMS.as_slice(),
+        ),
+    ] {
+        violations.add_if(
+            value.is_some_and(|value| !(is_bucket && allowed.contains(&value))),
+            key,
+            format!("must be {}, and requires a bucket in remote_storage.url", allowed.join(" or ")),
+            "",
+        );
+    }
+    violations.add_if(
+        settings.kms_key_id.is_some() && !(is_bucket && settings.is_kms_key_valid()),
+        "remote_storage.kms_key_id",
+        "must be an ID, an alias or an ARN, cannot be used with AES256, and requires a bucket in remote_storage.url",
+        "remote_storage.kms_key_id: alias/altair",
     );
 }
 

@@ -294,3 +294,26 @@ async fn consumer_fails_soon_after_its_user_is_deleted() {
     });
     assert_eq!(result.await.expect("consumer should fail").code(), ErrorCode::LoginFailed);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn initial_password_works_with_and_without_its_trailing_line_break() {
+    let mut config = secure_config();
+    config.admin.password = settings::SecretText::new("secret\r\n");
+    let broker = start_with(config).await;
+    wait_for_admin(&broker).await;
+    let access = &broker.node.api().access;
+    let check = async |password: &str| {
+        let client = sdk_client(&broker, Login::password("admin", password));
+        let secret = api::SecretText(password.to_owned());
+        [
+            client.security().who_am_i(pb::WhoAmIRequest {}).await.is_ok(),
+            call(http(&broker), "GET /api/v1/users", &basic_auth_header("admin", password), "").await.0
+                == 200,
+            access.check_user_password(&broker_context(), "admin".into(), secret).await.unwrap(),
+        ]
+    };
+    assert_eq!([check("secret").await, check("secret\r\n").await], [[true; 3]; 2]);
+    assert_eq!(access.list_users(&broker_context()).unwrap()[0].scram_credentials.len(), 2);
+    access.change_password(&broker_context(), "admin".into(), api::SecretText("new".into())).await.unwrap();
+    assert_eq!(check("secret").await, [false; 3]);
+}

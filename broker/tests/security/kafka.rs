@@ -213,6 +213,12 @@ async fn acls_created_through_kafka_api_are_listed_and_enforced() {
     }
     assert_eq!(anna.produce(TOPIC, 0, -1, &records).await.0, 29);
 
+    // This ACL denies every user at the caller's address to alter the cluster.
+    let entry = [&encode_string("User:*")[..], &encode_string("127.0.0.1"), &[7, 2]].concat();
+    let lockout = [&[4][..], &encode_string("kafka-cluster"), &[3], &entry].concat();
+    let response = admin.call(CREATE, 1, &array(&[&lockout])).await;
+    assert!(String::from_utf8_lossy(&response).contains("from its own caller"), "{response:?}");
+
     let insecure = start_with(crate::support::config()).await;
     let response = RawKafkaClient::connect(&insecure).await.call(DESCRIBE, 1, &literal_acl).await;
     assert_eq!(response[4..6], [0, 54], "expected SECURITY_DISABLED");
@@ -246,7 +252,7 @@ async fn client_quota_api_changes_only_kafka_quota_types() {
     let entry = [&entity[..], &array(&[&limit("producer_byte_rate", 5e6)])].concat();
     assert_eq!(admin.call(DESCRIBE, 0, &describe_request).await, described(&[&entry]));
     for (key, value) in
-        [("request_percentage", 5.0), ("producer_byte_rate", 0.5), ("producer_byte_rate", 0.0)]
+        [("controller_mutation_rate", 5.0), ("producer_byte_rate", 0.5), ("producer_byte_rate", 0.0)]
     {
         assert_eq!(admin.call(ALTER, 0, &change(key, value, 0)).await[8..10], [0, 42], "{key} {value}");
     }

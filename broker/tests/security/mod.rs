@@ -1,6 +1,7 @@
 //! Authentication and authorization tests: every operation with every kind of caller, and every protocol
 //! frontend with requests that it must reject.
 
+mod acl_changes;
 mod audit_log;
 mod authentication;
 mod authorization_matrix;
@@ -10,6 +11,7 @@ mod oidc;
 mod producer_id_authorization;
 mod provisioning;
 mod quotas;
+mod resource_plans;
 mod sample_requests;
 mod schema_acls;
 mod schema_conversion;

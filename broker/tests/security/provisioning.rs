@@ -35,7 +35,7 @@ impl Net for NetWithoutDns {
     }
 }
 
-async fn connect(broker: &TestBroker) -> Client {
+pub(super) async fn connect(broker: &TestBroker) -> Client {
     let config = ClientConfig::new([broker.node.addresses().grpc.to_string()]);
     Client::connect(config.login(Login::password("admin", PASSWORD))).await.unwrap()
 }
@@ -111,6 +111,17 @@ async fn recreated_resources_have_no_owner() {
     api.access.delete_quota(&context, QuotaKind::Client, "app".into()).await.unwrap();
     create_resources(api, &client).await;
     assert!(applied().await.is_empty());
+    let prune = async |owner| {
+        [
+            admin.delete_owned_queue(owner, "billing".into()).await,
+            admin.delete_owned_topic(owner, "orders".into()).await,
+        ]
+        .map(|result| result.map_err(|error| error.code()))
+    };
+    assert_eq!(prune("shop").await, [Err(ErrorCode::ResourceOwned); 2]);
+    admin.claim_resources(request).await.unwrap();
+    assert_eq!(prune("crm").await, [Err(ErrorCode::ResourceOwned); 2]);
+    assert_eq!(prune("shop").await, [Ok(()); 2]);
     broker.stop().await;
 }
 

@@ -46,7 +46,7 @@ fn queue_request() -> PutQueueRequest {
 /// Returns a quota that limits only the request rate, to a value that tests never reach.
 pub fn generous_quota(kind: QuotaKind, name: &str) -> Quota {
     let requests = Some(1_000_000);
-    Quota { kind, name: name.to_owned(), produced: None, fetched: None, requests, connections: None }
+    Quota { requests, ..Quota::new(kind, name.to_owned()) }
 }
 
 /// Sends the sample request for `operation`. If the response has several results, returns the first error.

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::pb;
 
-use super::{PASSWORD, secure_config, wait_for_admin};
+use super::{PASSWORD, allow_acl, broker_context, secure_config, wait_for_admin};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_on};
 
 /// A self-signed certificate authority (CA): its issuer and its certificate in PEM format.
@@ -307,4 +307,37 @@ async fn user_certificate_is_rejected_on_peer_port() {
         );
         assert_eq!(received, is_accepted, "broker certificate: {is_broker}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acls_apply_to_the_distinguished_name_of_a_certificate() {
+    /// What Java's `X500Principal` prints for this subject.
+    const SUBJECT: &str = r"CN=carol,1.2.840.113549.1.9.1=#1603634078,OU=\ a\+b\=ü\#,O=Shop\, Inc.,C=DE";
+    let test_ca = TestCa::new();
+    let (brokers, _dir) = start_tls_cluster(&test_ca, TlsMode::Required).await;
+    let mut params = CertificateParams::default();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    let subject = &mut params.distinguished_name;
+    subject.push(DnType::CountryName, "DE");
+    subject.push(DnType::OrganizationName, "Shop, Inc.");
+    subject.push(DnType::OrganizationalUnitName, " a+b=ü#");
+    subject.push(
+        DnType::CustomDnType(vec![1, 2, 840, 113_549, 1, 9, 1]),
+        rcgen::DnValue::Ia5String("c@x".try_into().unwrap()),
+    );
+    let (certificate, key) = test_ca.sign_with(params, "carol", false);
+    let allow =
+        |principal, topic| allow_acl(principal, api::AclOperation::All, api::ResourceKind::Topic, topic);
+    let deny = api::AclRule { allow: false, ..allow(SUBJECT, "denied") };
+    let acls = vec![allow(SUBJECT, "by-subject"), allow("carol", "by-name"), allow("carol", "denied"), deny];
+    brokers[0].node.api().access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let tls = Tls::from_ca_pem(test_ca.1.clone()).with_client_cert(certificate, key);
+    let client = Client::start(client_config(&brokers[0]).tls(tls)).unwrap();
+    for (topic, is_allowed) in [("by-subject", true), ("by-name", true), ("denied", false)] {
+        let created = client.admin().create_topic(client::NewTopic::new(topic).partitions(1)).await;
+        assert_eq!(created.is_ok(), is_allowed, "{topic}: {created:?}");
+    }
+    let request = pb::ChangePasswordRequest { name: "carol".into(), password: PASSWORD.into() };
+    let error = client.security().change_password(request).await.unwrap_err().to_string();
+    assert!(error.contains("may not"), "a password would escape the deny ACL: {error}");
 }

@@ -9,13 +9,13 @@ use crate::serve::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::{self, TestBroker, poll_until};
 
 /// The CLI with the address of a cluster and a login.
-struct CliSession {
+pub(super) struct CliSession {
     address: String,
     login: Vec<(&'static str, String)>,
 }
 
 impl CliSession {
-    fn with_password(broker: &TestBroker, user: &str, password: &str) -> Self {
+    pub(super) fn with_password(broker: &TestBroker, user: &str, password: &str) -> Self {
         let login = vec![("ALTAIR_USER", user.to_owned()), ("ALTAIR_PASSWORD", password.to_owned())];
         Self { address: broker.node.addresses().grpc.to_string(), login }
     }
@@ -29,7 +29,7 @@ impl CliSession {
 
     /// Checks the exit code and a part of the output, and returns both output streams.
     #[track_caller]
-    fn check(&self, args: &str, code: i32, expected: &str) -> String {
+    pub(super) fn check(&self, args: &str, code: i32, expected: &str) -> String {
         let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
         command.args(["cli", "--timeout", "60s", "--addr", &self.address]).args(args.split(' '));
         let output = command.env_remove("ALTAIR_OUTPUT").envs(self.login.clone()).output().unwrap();
@@ -43,13 +43,13 @@ impl CliSession {
     }
 
     #[track_caller]
-    fn run(&self, args: &str) -> String {
+    pub(super) fn run(&self, args: &str) -> String {
         self.check(args, 0, "").trim().to_owned()
     }
 }
 
 /// Starts a secured broker. The session uses the returned API token, which is cheaper than a password.
-async fn start_with_admin() -> (TestBroker, CliSession, String) {
+pub(super) async fn start_with_admin() -> (TestBroker, CliSession, String) {
     let broker = start().await;
     let token = CliSession::with_password(&broker, "admin", PASSWORD).run("token create admin -o value");
     let admin = CliSession::with_token(&broker, &token);

@@ -59,7 +59,7 @@ pub use manifest_format::{
     QueueProgressBackup, QueueSettingsBackup, RecordFileMetadata, RunManifest, TopicBackup, WebhookBackup,
 };
 pub use manifest_storage::{BackupSummary, ManifestWithPath, list_backups, list_runs};
-pub use object_storage::{StoreLocation, StoreOptions};
+pub use object_storage::{BucketSettings, StoreLocation, StoreOptions};
 pub use progress_counters::CopyProgress;
 pub use registry_import::{ImportReport, RegistryImport};
 pub use restore::{RestoreOptions, TopicRestoreResult, restore};

@@ -8,7 +8,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::topic_name::INTERNAL_PREFIX;
 
-use crate::cluster_state::ClusterState;
+use crate::cluster_state::{ClusterState, co_owned_acl};
 use crate::model::{AclEntry, ResourceKind, ResourceSet, SchemaSpec, UserSpec};
 use crate::plan::UndeclaredPolicy;
 
@@ -119,6 +119,7 @@ impl ClusterState {
         }
         for rule in security.list_rules(pb::ListRulesRequest {}).await?.rules {
             let (id, acl) = (rule.id.clone(), AclEntry::from(rule));
+            self.acl_ids.insert(ResourceKind::Acl.id(&acl), id.clone());
             acl_names.insert(id, acl.to_string());
             self.resources.acls.insert(acl);
         }
@@ -130,6 +131,10 @@ impl ClusterState {
 
     fn add_claims(&mut self, claims: Vec<pb::Claim>, acl_names: &BTreeMap<String, String>) {
         for claim in claims {
+            if let Some(id) = co_owned_acl(&claim) {
+                self.acl_co_owners.entry(id.to_owned()).or_default().insert(claim.owner);
+                continue;
+            }
             let Some(kind) = ResourceKind::from_name(&claim.kind) else { continue };
             let acl_name = acl_names.get(&claim.name).filter(|_| kind == ResourceKind::Acl);
             let id = kind.id(acl_name.unwrap_or(&claim.name));

@@ -20,6 +20,9 @@ pub(crate) const INHERITED_SETTINGS: [(&str, &str); 5] = [
     ("min_insync_replicas", "1"),
 ];
 
+/// Separates the ACL's ID from the owner in the name of a co-owner's claim.
+pub(crate) const CO_OWNER_SEPARATOR: char = '@';
+
 /// The value of every topic setting, including the defaults.
 pub(crate) type EffectiveConfig = BTreeMap<String, String>;
 
@@ -36,6 +39,10 @@ pub(crate) struct ClusterState {
     pub owners: BTreeMap<ResourceId, String>,
     /// The claims that were made before their resource existed, and were not confirmed afterwards.
     pub reservations: BTreeSet<ResourceId>,
+    /// The ID that the brokers have assigned to each ACL.
+    pub acl_ids: BTreeMap<ResourceId, String>,
+    /// The further owners of ACLs, by ACL ID. See `compare::shared_acls`.
+    pub acl_co_owners: BTreeMap<String, BTreeSet<String>>,
     /// The users and webhooks whose password or signing secret differs from the declared one.
     pub changed_secrets: BTreeSet<ResourceId>,
     /// The webhooks whose header values differ from the declared ones.
@@ -58,6 +65,11 @@ pub(crate) struct DesiredState {
     pub topic_configs: BTreeMap<String, EffectiveConfig>,
 }
 
+/// Returns the ID of the ACL if the claim is that of a co-owner.
+pub(crate) fn co_owned_acl(claim: &pb::Claim) -> Option<&str> {
+    claim.name.split_once(CO_OWNER_SEPARATOR).filter(|_| claim.kind == "acl").map(|(id, _)| id)
+}
+
 impl From<&pb::TopicInfo> for TopicSpec {
     fn from(topic: &pb::TopicInfo) -> Self {
         let (mut config, mut labels) = (topic.config.clone(), topic.labels.clone());
@@ -69,11 +81,26 @@ impl From<&pb::TopicInfo> for TopicSpec {
             config,
             labels,
             protected: Some(topic.protected),
+            allow_kafka_values: false,
         }
     }
 }
 
 impl TopicSpec {
+    /// True if a broker accepts these canonical settings only with `allow_kafka_values`.
+    pub(crate) fn has_kafka_values(&self) -> bool {
+        let number = |key: &str| self.config.get(key)?.parse::<u64>().ok();
+        [number("retention_ms"), number("retention_bytes")].contains(&Some(0))
+            || number("max_batch_bytes").is_some_and(|bytes| bytes < 1024)
+            || number("min_insync_replicas") > Some(self.replication_factor.unwrap_or(1).into())
+    }
+
+    /// The entry that a request adds to its settings to have such values accepted.
+    pub(crate) fn kafka_values_option(&self) -> Option<(String, String)> {
+        (self.allow_kafka_values && self.has_kafka_values())
+            .then(|| ("allow_kafka_values".to_owned(), "true".to_owned()))
+    }
+
     pub(crate) fn create_request(&self, name: &str) -> pb::CreateTopicRequest {
         pb::CreateTopicRequest {
             name: name.to_owned(),

@@ -10,6 +10,7 @@ use wire::pb;
 use wire::pb::resource_check::Check;
 
 use crate::execute::{PlanExecutor, put_queue, replication_job};
+use crate::lockout_check;
 use crate::model::{QueueSpec, ResourceId, ResourceKind};
 use crate::plan::{Operation, Phase, Plan};
 use crate::problem_list::ProblemList;
@@ -27,7 +28,8 @@ struct DryRunOutcome {
 pub(crate) async fn check(executor: &PlanExecutor<'_>) -> Result<Vec<String>, ApiError> {
     let PlanExecutor { client, declared, plan } = *executor;
     validate(client, declared, permission_checks(plan)).await?;
-    executor.claim(true).await?;
+    lockout_check::check(executor).await?;
+    executor.claim(executor.owner(), &plan.claims, true).await?;
     executor.release(&plan.releases, true).await?;
     let mut requests = Vec::new();
     for (id, operation) in independent_operations(plan) {

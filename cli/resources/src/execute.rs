@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use client::{Client, ClientError};
 use futures::{FutureExt as _, TryFutureExt as _};
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
-use crate::cluster_state::SchemaPosition;
-use crate::model::{AclEntry, QueueSpec, ResourceId, ResourceSet};
+use crate::cluster_state::{SchemaPosition, co_owned_acl};
+use crate::model::{AclEntry, QueueSpec, ResourceId, ResourceKind, ResourceSet};
 use crate::plan::{Operation, Phase, Plan};
 use crate::problem_list::locate;
 use crate::requests::{BATCH_SIZE, send_all};
@@ -29,38 +30,74 @@ impl PlanExecutor<'_> {
     pub(crate) async fn run(&self) -> Result<(), ApiError> {
         // The first claim reserves the resources against other owners. Only the second, which finds that they
         // exist, lets a later run prune them.
-        self.claim(false).await?;
+        let (owner, plan) = (self.owner(), self.plan);
+        let (security, others): (Vec<_>, Vec<_>) = (plan.claims.iter().cloned())
+            .partition(|claim| ResourceKind::from_name(&claim.kind) >= Some(ResourceKind::User));
+        self.claim(owner, &plan.claims, false).await?;
         self.run_phases(Phase::Subjects, Phase::Queues).await?;
-        self.change_acls(&self.plan.added_acls, false).await?;
+        // A claim needs the permission to delete, which the new ACLs may deny.
+        self.claim(owner, &others, false).await?;
+        self.change_acls(&plan.added_acls, false).await?;
         self.run_phases(Phase::Users, Phase::Quotas).await?;
-        self.claim(false).await?;
-        self.release(&self.plan.releases, false).await?;
+        self.claim(owner, &security, false).await?;
+        self.release(&plan.releases, false).await?;
+        for (co_owner, acls) in &plan.transfers {
+            self.claim(co_owner, acls, false).await?;
+        }
         self.release_reservations().await?;
-        self.run_phases(Phase::DeleteQueues, Phase::DeleteSecurity).await?;
-        self.change_acls(&self.plan.removed_acls, true).await?;
+        self.check_still_owned(&[ResourceKind::Queue, ResourceKind::Topic]).await?;
+        self.run_phases(Phase::DeleteQueues, Phase::DeleteTopics).await?;
+        self.check_still_owned(&[ResourceKind::Subject]).await?;
+        self.run_phases(Phase::DeleteSubjects, Phase::DeleteSubjects).await?;
+        self.check_still_owned(&[ResourceKind::User, ResourceKind::Quota, ResourceKind::Acl]).await?;
+        self.run_phases(Phase::DeleteSecurity, Phase::DeleteSecurity).await?;
+        self.change_acls(&plan.removed_acls, true).await?;
         self.run_phases(Phase::Caller, Phase::Caller).await
     }
 
-    pub(crate) async fn claim(&self, dry_run: bool) -> Result<(), ApiError> {
-        for request in self.claim_requests(&self.plan.claims, dry_run) {
+    pub(crate) fn owner(&self) -> &str {
+        self.declared.owner.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) async fn claim(
+        &self,
+        owner: &str,
+        resources: &[pb::ResourceRef],
+        dry_run: bool,
+    ) -> Result<(), ApiError> {
+        for request in claim_requests(owner, resources, dry_run) {
             self.client.provisioning().claim_resources(request).await.map_err(ClientError::into_api)?;
         }
         Ok(())
     }
 
     pub(crate) async fn release(&self, resources: &[pb::ResourceRef], dry_run: bool) -> Result<(), ApiError> {
-        for request in self.claim_requests(resources, dry_run) {
+        for request in claim_requests(self.owner(), resources, dry_run) {
             self.client.provisioning().release_resources(request).await.map_err(ClientError::into_api)?;
         }
         Ok(())
     }
 
-    fn claim_requests(&self, resources: &[pb::ResourceRef], dry_run: bool) -> Vec<pb::ChangeClaimsRequest> {
-        let owner = self.declared.owner.clone().unwrap_or_default();
-        let batches = resources.chunks(BATCH_SIZE).map(<[_]>::to_vec);
-        batches
-            .map(|resources| pb::ChangeClaimsRequest { owner: owner.clone(), resources, dry_run })
-            .collect()
+    /// Fails if a resource to prune has been recreated, or has gained an owner, since the comparison. For topics and
+    /// queues, the broker checks this again when it selects the ID to delete.
+    async fn check_still_owned(&self, kinds: &[ResourceKind]) -> Result<(), ApiError> {
+        let mut unconfirmed = self.plan.pruned.clone();
+        unconfirmed.retain(|id| kinds.contains(&id.kind));
+        if unconfirmed.is_empty() {
+            return Ok(());
+        }
+        let mut shared = None;
+        for claim in self.client.provisioning().all_claims().await.map_err(ClientError::into_api)? {
+            let Some(kind) = ResourceKind::from_name(&claim.kind) else { continue };
+            if claim.owner != self.owner() {
+                shared = shared.or(co_owned_acl(&claim).and_then(|id| self.plan.pruned.get(&kind.id(id))));
+            } else if claim.applied {
+                unconfirmed.remove(&kind.id(&claim.name));
+            }
+        }
+        unconfirmed.first().or(shared).map_or(Ok(()), |id| {
+            Err(ApiError::new(ErrorCode::ResourceOwned, format!("the owner of {id} has changed")))
+        })
     }
 
     /// Releases the reservations that an interrupted run made for resources that are not declared anymore.
@@ -68,7 +105,7 @@ impl PlanExecutor<'_> {
         let Some(owner) = &self.declared.owner else { return Ok(()) };
         let mut reserved = Vec::new();
         for claim in self.client.provisioning().all_claims().await.map_err(ClientError::into_api)? {
-            if claim.owner == *owner && !claim.applied {
+            if claim.owner == *owner && !claim.applied && co_owned_acl(&claim).is_none() {
                 reserved.push(pb::ResourceRef { kind: claim.kind, name: claim.name, acl: None });
             }
         }
@@ -143,10 +180,8 @@ impl PlanExecutor<'_> {
             Operation::SetQuota(quota) => {
                 security.set_quota(pb::SetQuotaRequest { quota: Some(quota) }).await.map(drop)
             }
-            Operation::DeleteQueue => {
-                client.queues().delete_queue(pb::DeleteQueueRequest { name, dry_run: false }).await.map(drop)
-            }
-            Operation::DeleteTopic => admin.delete_topic(name).await,
+            Operation::DeleteQueue => client.provisioning().delete_owned_queue(self.owner(), name).await,
+            Operation::DeleteTopic => client.provisioning().delete_owned_topic(self.owner(), name).await,
             Operation::DeleteSubject => {
                 let request = pb::DeleteSubjectRequest { subject: name, ..Default::default() };
                 schemas.delete_subject(request).await.map(drop)
@@ -156,6 +191,11 @@ impl PlanExecutor<'_> {
         };
         result.map(|()| None)
     }
+}
+
+fn claim_requests(owner: &str, resources: &[pb::ResourceRef], dry_run: bool) -> Vec<pb::ChangeClaimsRequest> {
+    let batches = resources.chunks(BATCH_SIZE).map(<[_]>::to_vec);
+    batches.map(|resources| pb::ChangeClaimsRequest { owner: owner.to_owned(), resources, dry_run }).collect()
 }
 
 pub(crate) fn replication_job(topic: String, replication_factor: u32, dry_run: bool) -> pb::StartJobRequest {

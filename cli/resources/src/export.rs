@@ -7,7 +7,7 @@ use wire::pb;
 
 use crate::cluster_state::{ClusterState, INHERITED_SETTINGS};
 use crate::file_fields::{self, FieldMap};
-use crate::model::{AclEntry, ResourceSet};
+use crate::model::{AclEntry, ResourceSet, TopicSpec};
 
 /// The resources of a cluster in the format of a resource file, without secrets or an owner.
 #[derive(Debug)]
@@ -77,12 +77,10 @@ fn registry_warnings(state: &ClusterState) -> Vec<String> {
 
 pub(crate) fn to_document(state: &ClusterState, warnings: &mut Vec<String>) -> Value {
     let ResourceSet { topics, users, quotas, .. } = &state.resources;
-    let topics: Value =
-        topics.iter().map(|(name, topic)| entry("name", name, file_fields::topic(topic))).collect();
+    let topics: Value = topics.iter().map(|(name, topic)| topic_entry(name, topic)).collect();
     let users: Value =
         users.iter().map(|(name, user)| entry("name", name, file_fields::user(user))).collect();
-    let quotas: Value =
-        quotas.values().map(|quota| entry(&quota.kind, &quota.name, file_fields::quota(quota))).collect();
+    let quotas: Value = quotas.values().map(quota_entry).collect();
     let (subscriptions, queues): (Vec<_>, Vec<_>) = queue_entries(&state.resources, warnings)
         .into_iter()
         .partition(|entry| entry.get("url").or(entry.get("to")).is_some());
@@ -104,6 +102,25 @@ pub(crate) fn to_document(state: &ClusterState, warnings: &mut Vec<String>) -> V
 fn entry(key: &str, name: &str, mut fields: FieldMap) -> Value {
     fields.insert(key.to_owned(), name.into());
     fields.into()
+}
+
+fn quota_entry(quota: &pb::Quota) -> Value {
+    let mut fields = file_fields::quota(quota);
+    match quota.name.split_once('/').filter(|_| quota.kind == "user-client") {
+        Some((user, client)) => {
+            fields.insert("client".to_owned(), client.into());
+            entry("user", user, fields)
+        }
+        None => entry(&quota.kind, &quota.name, fields),
+    }
+}
+
+fn topic_entry(name: &str, topic: &TopicSpec) -> Value {
+    let mut fields = file_fields::topic(topic);
+    if topic.has_kafka_values() {
+        fields.insert("allow_kafka_values".to_owned(), true.into());
+    }
+    entry("name", name, fields)
 }
 
 fn queue_entries(resources: &ResourceSet, warnings: &mut Vec<String>) -> Vec<Value> {

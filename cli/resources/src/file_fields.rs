@@ -8,7 +8,8 @@ use crate::model::{AclEntry, QueueSpec, SchemaSpec, TopicSpec, UserSpec};
 pub(crate) type FieldMap = Map<String, Value>;
 
 pub(crate) fn topic(topic: &TopicSpec) -> FieldMap {
-    let TopicSpec { partitions, replication_factor, config, labels, protected } = topic;
+    let TopicSpec { partitions, replication_factor, config, labels, protected, allow_kafka_values: _ } =
+        topic;
     without_unset(json!({
         "partitions": partitions, "replication_factor": replication_factor,
         "config": config, "labels": labels, "protected": protected,

@@ -12,6 +12,7 @@ mod execute;
 mod export;
 pub mod file;
 mod file_fields;
+mod lockout_check;
 pub mod model;
 mod plan;
 mod problem_list;

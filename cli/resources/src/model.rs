@@ -69,6 +69,8 @@ pub struct TopicSpec {
     pub labels: BTreeMap<String, String>,
     /// Deletion protection. If absent, an existing topic keeps it.
     pub protected: Option<bool>,
+    /// Whether `config` may have the values that are otherwise reserved for Kafka clients. It is not stored.
+    pub allow_kafka_values: bool,
 }
 
 /// A queue, a webhook or a route.

@@ -23,6 +23,12 @@ pub struct Plan {
     pub(crate) removed_acls: Vec<AclEntry>,
     pub(crate) claims: Vec<pb::ResourceRef>,
     pub(crate) releases: Vec<pb::ResourceRef>,
+    /// The released ACLs that are claimed for their co-owners, by new owner.
+    pub(crate) transfers: BTreeMap<String, Vec<pb::ResourceRef>>,
+    /// The resources to delete, named as in their claims.
+    pub(crate) pruned: BTreeSet<ResourceId>,
+    /// The deny ACLs that start to apply to the caller's name or roles.
+    pub(crate) caller_denials: Vec<AclEntry>,
     /// The version numbers of the declared schemas that the registry already has.
     pub(crate) registered: BTreeMap<SchemaPosition, u32>,
 }

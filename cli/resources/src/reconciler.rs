@@ -158,10 +158,10 @@ fn check_confirmed(declared: &ResourceSet, plan: &Plan, confirmed: &Plan) -> Res
     Ok(())
 }
 
-/// True if a request can have failed because an earlier request took effect late, or on another broker first.
+/// True if a request can have failed because another request took effect after the comparison.
 fn is_outdated(error: &ApiError) -> bool {
-    use ErrorCode::{GroupModeDiffers, NoDeadLetterTopic, TopicExists, UserExists};
-    matches!(error.code, TopicExists | UserExists | GroupModeDiffers | NoDeadLetterTopic)
+    use ErrorCode::{GroupModeDiffers, NoDeadLetterTopic, ResourceOwned, TopicExists, UserExists};
+    matches!(error.code, TopicExists | UserExists | GroupModeDiffers | NoDeadLetterTopic | ResourceOwned)
         || error.code.http_status() == 404
 }
 

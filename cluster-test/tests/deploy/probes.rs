@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use client::{Compression, ProducerConfig, ProducerRecord};
 use cluster_test::harness::{BackgroundWriter, TestCluster, eventually};
 use local_cluster::supervise::http_get;
+use wire::pb;
 
 use super::kubernetes::broker_container;
 
@@ -19,6 +21,63 @@ const STOP_DELAY: (&str, &str) = ("node.stop_delay_ms", "2s");
 async fn probe(name: &str, http: SocketAddr) -> Option<u16> {
     let path = broker_container()[name]["httpGet"]["path"].as_str().unwrap_or_default().to_owned();
     Some(http_get(http, &path, Duration::from_secs(5)).await.ok()?.status)
+}
+
+async fn wait_for_readiness_probe(cluster: &TestCluster, id: u32) -> Result<()> {
+    let http = cluster.brokers.addresses(id)?.http;
+    eventually("the readiness probe", TIMEOUT, || async {
+        (probe("readinessProbe", http).await? == 200).then_some(())
+    })
+    .await
+}
+
+/// The throttle keeps the replica of a broker with a new disk out of sync for minutes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_broker_is_ready_after_it_has_caught_up_or_timed_out() -> Result<()> {
+    let settings = [("replica.copy_bytes_per_second", "64KiB"), ("node.catch_up_timeout_ms", "59m")];
+    let mut cluster = TestCluster::start_with(3, &settings).await?;
+    let client = cluster.client().await?;
+    cluster.create_topic(&client, "orders", 1, 3).await?;
+    let producer =
+        client.producer(ProducerConfig { compression: Compression::None, ..ProducerConfig::default() })?;
+    let write =
+        async || anyhow::Ok(producer.send(ProducerRecord::new("orders", vec![0; 500_000])).await?.await?);
+    for _ in 0..30 {
+        write().await?;
+    }
+    // Only segments are copied with the throttle. A flush, which needs new records, purges the Raft log.
+    eventually("purged Raft logs", TIMEOUT, || async {
+        write().await.ok()?;
+        let request = pb::DescribePartitionsRequest { topic: "orders".to_owned(), ..Default::default() };
+        let replicas = client.admin().describe_partitions(request).await.ok()?.replicas;
+        (replicas.iter().filter(|replica| replica.purged_index >= 30).count() == 3).then_some(())
+    })
+    .await?;
+    let (dir, http) = (cluster.brokers.dir(3)?.to_owned(), cluster.brokers.addresses(3)?.http);
+    cluster.brokers.kill(3).await?;
+    std::fs::remove_dir_all(dir.join("data"))?;
+    cluster.restart(3).await?;
+    eventually("the broker to report that it is catching up", TIMEOUT, || async {
+        let response = http_get(http, "/health/ready", TIMEOUT).await.ok()?;
+        (response.status == 503 && response.body.contains("catching up")).then_some(())
+    })
+    .await?;
+
+    let config = std::fs::read_to_string(dir.join("altair.yaml"))?;
+    for (old, new) in [(": 59m", ": 1s"), (": 64KiB", ": 64MiB")] {
+        cluster.brokers.kill(3).await?;
+        std::fs::write(dir.join("altair.yaml"), config.replace(old, new))?;
+        cluster.brokers.start(3)?;
+        wait_for_readiness_probe(&cluster, 3).await?;
+    }
+
+    // Brokers that start together must not wait for each other's readiness.
+    cluster.brokers.stop_all(TIMEOUT).await;
+    cluster.brokers.start_all(TIMEOUT).await?;
+    for id in 1..=3 {
+        wait_for_readiness_probe(&cluster, id).await?;
+    }
+    Ok(())
 }
 
 /// When the other brokers are down, Kubernetes must neither restart this broker nor route traffic to it.
@@ -91,6 +150,7 @@ async fn rolling_restart_loses_and_rejects_no_writes() -> Result<()> {
     for id in (1..=3).rev() {
         ensure!(cluster.brokers.stop(id, TIMEOUT).await?, "broker {id} had to be killed");
         cluster.restart(id).await?;
+        wait_for_readiness_probe(&cluster, id).await?;
     }
     let writes = writer.finish().await?;
     ensure!(writes.unknown() == 0, "{} writes have an unknown outcome", writes.unknown());

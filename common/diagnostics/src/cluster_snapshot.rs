@@ -295,6 +295,8 @@ facts! {
         partitions: BTreeMap<String, ConsumerProgress>,
         /// The group's recent membership changes, oldest first.
         moves: Vec<MembershipChange>,
+        /// When the group was created or its last member left, as Unix time in milliseconds.
+        emptied_ms: Option<i64>,
         /// Records produced to the group's topics in each recent 10-second step, oldest first.
         written: Vec<u64>,
         /// Records that the group committed in the same steps.

@@ -103,6 +103,39 @@
         moves: *moves
         partitions: { orders/0: { owner: worker, committed: 4711, committed_ms: 999900, lag: 3000, lag_ms: 99000 } }
 
+# The last member has just committed and left.
+- explain: group billing
+  expect: nobody-reads
+  also: []
+  facts:
+    partitions: { orders/0: { readers: [{ client: worker, read: 5000, asked_ms: 999000 }] } }
+    groups:
+      billing:
+        emptied_ms: 999100
+        partitions: { orders/0: { committed: 4711, committed_ms: 999000, lag: 3000, lag_ms: 99000 } }
+
+# The offsets were reset, and an unrelated client reads the partition.
+- explain: group billing
+  expect: nobody-reads
+  also: []
+  facts:
+    partitions: { orders/0: { readers: [{ client: worker, read: 5000, asked_ms: 999000 }] } }
+    groups:
+      billing:
+        read: [0, 0]
+        partitions: { orders/0: { committed: 4711, committed_ms: 999000, lag: 3000, lag_ms: 99000 } }
+
+# A consumer commits without joining the group.
+- explain: group billing
+  expect: slow-handler
+  also: []
+  facts:
+    partitions: { orders/0: { readers: [{ client: worker, read: 5000, asked_ms: 999000 }] } }
+    groups:
+      billing:
+        emptied_ms: 900000
+        partitions: { orders/0: { committed: 4711, committed_ms: 999000, lag: 3000, lag_ms: 99000 } }
+
 - explain: group billing
   expect: nobody-reads
   facts:

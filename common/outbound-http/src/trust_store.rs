@@ -2,6 +2,7 @@
 
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
 /// A set of trusted root certificates.
@@ -22,6 +23,20 @@ impl TrustStore {
             tracing::warn!(%error, "failed to load a system root certificate");
         }
         Self::new(loaded.certs)
+    }
+
+    /// Also trusts the certificates in a PEM file. Blocks while it reads the file.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or contains no valid certificate.
+    pub fn add_pem_file(&mut self, path: &str) -> Result<(), String> {
+        let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
+            .and_then(Iterator::collect)
+            .map_err(|error| error.to_string())?;
+        match self.0.add_parsable_certificates(certificates) {
+            (0, _) => Err("the file contains no valid certificate".to_owned()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns `true` if no server can be verified.

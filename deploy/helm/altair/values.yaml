@@ -22,6 +22,26 @@ resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
 
+# The primary IP family of the Kubernetes cluster: IPv4 or IPv6. IPv6 listeners also accept IPv4 connections.
+ipFamily: IPv4
+# Omits the fixed user and group IDs, so that OpenShift can assign them.
+openShift: false
+
+# How long a restarted pod must be ready before a rolling update stops the next one.
+minReadySeconds: 10
+# The StatefulSet's update strategy. With the type OnDelete, a pod is updated only when you delete it.
+updateStrategy:
+  type: RollingUpdate
+# Lets `helm upgrade` proceed while a broker is down, although the rolling update can then lose the quorum.
+allowUnreadyUpgrade: false
+
+podDisruptionBudget:
+  enabled: true
+  # A topic with three replicas tolerates only one unavailable broker, whatever the size of the cluster.
+  maxUnavailable: 1
+  # With IfHealthyBudget, node drains hang while the cluster has no quorum, because no pod is ready then.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+
 security:
   # Enables authentication and TLS. The chart generates the password and the certificate authority (CA) unless
   # you provide them. With `helm template` or Argo CD, provide both; see docs/kubernetes.md.

@@ -84,13 +84,15 @@ class Installation(ChartTest):
             release = self.install(name, option, chart="deploy/helm/altair")
             before = release.get("configmap/altair")["data"]
             release.upgrade("--reuse-values")
+            self.assertEqual(release.get("statefulset/altair")["spec"]["minReadySeconds"], 10)
+            self.assertEqual(release.get("pdb/altair")["spec"]["unhealthyPodEvictionPolicy"], "AlwaysAllow")
             self.assertEqual(release.get("configmap/altair")["data"], before)
             brokers, clients = release.get("networkpolicy/altair")["spec"]["ingress"]
             self.assertEqual(
                 brokers["from"], [{"podSelector": release.get("statefulset/altair")["spec"]["selector"]}]
             )
             self.assertEqual([port["port"] for port in clients["ports"]], [7400, 8080, 9092])
-        release.upgrade("--reuse-values", SWITCHES)
+        release.upgrade("--reuse-values", SWITCHES, "--set=updateStrategy.type=OnDelete")
 
     def test_remote_storage_uses_a_service_account_or_a_secret(self):
         release = self.install("tiered", f"--values={EXAMPLES / 'tiered.yaml'}")
@@ -104,6 +106,30 @@ class Installation(ChartTest):
         self.assertIn({"name": "AWS_REGION", "value": "eu-west-1"}, variables)
         for key in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
             self.assertIn({"name": key, "valueFrom": {"secretKeyRef": {"name": "s3", "key": key}}}, variables)
+
+    def test_upgrade_fails_if_it_could_stop_a_second_broker(self):
+        release = self.install("rollout", "--set=updateStrategy.rollingUpdate.partition=1")
+        release.kubectl("create serviceaccount default")
+        for number in nodes.BROKERS:
+            release.kubectl(f"run altair-{number} --image=altair")
+
+        def set_ready(*ready):
+            statuses = {"statefulset/altair": {"replicas": 3, "readyReplicas": len(ready)}}
+            for number in nodes.BROKERS:
+                condition = {"type": "Ready", "status": str(number in ready)}
+                statuses[f"pod/altair-{number}"] = {"conditions": [condition]}
+            for name, status in statuses.items():
+                patch = f"patch {name} --subresource=status --patch-file=/dev/stdin"
+                release.kubectl(patch, json.dumps({"status": status}))
+
+        set_ready(2, 3)
+        with self.assertRaisesRegex(AssertionError, "altair-1 is not ready"):
+            release.upgrade()
+        release.upgrade("--set=updateStrategy.type=OnDelete")
+        release.upgrade("--set=allowUnreadyUpgrade=true")
+        for ready in [(1, 2), (), (1, 2, 3)]:
+            set_ready(*ready)
+            release.upgrade()
 
     def test_invalid_values_are_rejected(self):
         for values, message in [

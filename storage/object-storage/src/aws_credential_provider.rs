@@ -6,6 +6,7 @@
 //! | `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_ROLE_ARN` | temporary credentials for the role from STS, as on EKS |
 //! | `AWS_CONTAINER_CREDENTIALS_FULL_URI` or `…_RELATIVE_URI` | from the container credential endpoint (ECS, EKS) |
 //! | `AWS_EC2_METADATA_SERVICE_ENDPOINT` | from the instance metadata service at this address |
+//! | `AWS_PROFILE` or `AWS_SHARED_CREDENTIALS_FILE` | from the files of the AWS tools, which are read again |
 //!
 //! **Invariant:** no endpoint is contacted unless one of these variables is set. Outside AWS, the default
 //! instance metadata address may belong to someone else, or requests to it may hang.
@@ -22,7 +23,10 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use crate::aws_endpoints::AwsRegion;
+use crate::aws_profile::AwsProfile;
 use crate::aws_xml::{parse_error_body, xml_text};
+use crate::bucket_settings::EnvLookup;
 use crate::http_client::{HttpAttemptError, HttpClient, redact_url};
 use crate::options::TIMED_OUT;
 use crate::sigv4::{Credentials, percent_encode, system_time_ms};
@@ -33,6 +37,7 @@ const REFRESH_MARGIN_MS: i64 = 300_000;
 const MIN_REFRESH_INTERVAL_MS: i64 = 60_000;
 /// STS error codes that are transient despite their status 400.
 const TRANSIENT_ERROR_CODES: [&str; 2] = ["IDPCommunicationError", "Throttling"];
+const EXPIRED_TOKEN_ERROR_CODES: [&str; 2] = ["ExpiredToken", "TokenRefreshRequired"];
 /// Timeout for fetching temporary credentials.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ECS credential endpoint, against which a relative URI is resolved.
@@ -42,9 +47,6 @@ const ECS_ENDPOINT: &str = "http://169.254.170.2";
 const LOCAL_AGENT_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
 /// Lifetime of an IMDSv2 session token, in seconds.
 const IMDS_TOKEN_TTL_SECS: u32 = 300;
-
-/// Reads the environment: returns the value of the first given variable that is not empty.
-pub(crate) type EnvLookup<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
 
 /// Holds static credentials, or fetches and caches temporary ones.
 pub(crate) struct CredentialProvider {
@@ -68,6 +70,7 @@ enum CredentialSource {
     WebIdentity { sts: String, role: String, session: String, token_file: String },
     Container { uri: String, token: Option<String>, token_file: Option<String> },
     InstanceMetadata { endpoint: String },
+    Profile(AwsProfile),
 }
 
 /// The JSON format in which container endpoints and the instance metadata service return credentials.
@@ -85,7 +88,7 @@ impl CredentialProvider {
     ///
     /// # Errors
     /// `InvalidRequest` if credentials would be fetched from a remote host without TLS.
-    pub(crate) fn new(env_var: EnvLookup<'_>, region: &str, session: &str) -> Result<Self, ApiError> {
+    pub(crate) fn new(env_var: EnvLookup<'_>, session: &str) -> Result<Self, ApiError> {
         let key = env_var(&["AWS_ACCESS_KEY_ID"]).zip(env_var(&["AWS_SECRET_ACCESS_KEY"]));
         let static_credentials = key.map(|(key, secret)| ExpiringCredentials {
             credentials: Credentials { key, secret, token: env_var(&["AWS_SESSION_TOKEN"]) },
@@ -95,7 +98,7 @@ impl CredentialProvider {
         let source = if static_credentials.is_some() {
             CredentialSource::Static
         } else {
-            CredentialSource::from_env(env_var, region, session)?
+            CredentialSource::from_env(env_var, session)?
         };
         Ok(Self { source, cached: Mutex::new(static_credentials), fetch_lock: Default::default() })
     }
@@ -103,6 +106,14 @@ impl CredentialProvider {
     /// Returns true if no credentials are configured, so requests are sent unsigned.
     pub(crate) fn is_anonymous(&self) -> bool {
         self.source == CredentialSource::Anonymous
+    }
+
+    /// Returns the profile that provides the credentials, if one does.
+    pub(crate) fn profile(&self) -> Option<&AwsProfile> {
+        match &self.source {
+            CredentialSource::Profile(profile) => Some(profile),
+            _ => None,
+        }
     }
 
     /// Returns credentials, refreshing them if they expire soon. Returns `None` if none are configured.
@@ -116,7 +127,7 @@ impl CredentialProvider {
         match self.use_cached() {
             Some((credentials, false)) => Ok(Some(credentials)),
             Some((credentials, true)) => Ok(self.fetch(http).await.unwrap_or_else(|error| {
-                tracing::warn!(reason = error.reason, "failed to refresh S3 credentials that expire soon");
+                tracing::warn!(reason = error.reason, "failed to refresh S3 credentials");
                 Some(credentials)
             })),
             None => {
@@ -129,12 +140,20 @@ impl CredentialProvider {
         }
     }
 
-    /// Discards credentials that a server considers expired. Returns false if they cannot be replaced.
-    pub(crate) fn invalidate(&self, rejected: &Credentials) -> bool {
+    /// Discards the credentials of a request that failed with the S3 error `code`, if they are outdated and can
+    /// be replaced. Returns true in that case.
+    pub(crate) fn invalidate(&self, rejected: &Credentials, code: &str) -> bool {
+        let is_outdated = match &self.source {
+            CredentialSource::Static => false,
+            // Servers report a revoked key with many different codes.
+            CredentialSource::Profile(profile) => {
+                profile.read_credentials().is_ok_and(|new| new != *rejected)
+            }
+            _ => EXPIRED_TOKEN_ERROR_CODES.contains(&code),
+        };
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_temporary = self.source != CredentialSource::Static;
-        cached.take_if(|cached| is_temporary && cached.credentials.token == rejected.token);
-        is_temporary
+        cached.take_if(|cached| is_outdated && cached.credentials == *rejected);
+        is_outdated
     }
 
     /// Returns the cached credentials unless they have expired, and whether this caller must refresh them.
@@ -165,6 +184,11 @@ impl CredentialProvider {
                         token.iter().map(|token| ("authorization", token.as_str())).collect();
                     parse_document(&send_without_body(http, "GET", uri, &headers).await?).map(Some)
                 }
+                CredentialSource::Profile(profile) => Ok(Some(ExpiringCredentials {
+                    credentials: profile.read_credentials().map_err(HttpAttemptError::permanent)?,
+                    expires_at_ms: i64::MAX,
+                    refresh_at_ms: system_time_ms() + MIN_REFRESH_INTERVAL_MS,
+                })),
                 CredentialSource::InstanceMetadata { endpoint } => {
                     fetch_from_imds(http, endpoint).await.map(Some)
                 }
@@ -182,11 +206,11 @@ impl CredentialProvider {
 }
 
 impl CredentialSource {
-    fn from_env(env_var: EnvLookup<'_>, region: &str, session: &str) -> Result<Self, ApiError> {
+    fn from_env(env_var: EnvLookup<'_>, session: &str) -> Result<Self, ApiError> {
         let role = env_var(&["AWS_WEB_IDENTITY_TOKEN_FILE"]).zip(env_var(&["AWS_ROLE_ARN"]));
         if let Some((token_file, role)) = role {
             let sts = env_var(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])
-                .unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
+                .unwrap_or_else(|| AwsRegion::from_env(env_var).sts_url());
             let session = env_var(&["AWS_ROLE_SESSION_NAME"]).unwrap_or_else(|| session.to_owned());
             return Ok(Self::WebIdentity { sts, role, session, token_file });
         }
@@ -207,7 +231,10 @@ impl CredentialSource {
         let is_disabled =
             env_var(&["AWS_EC2_METADATA_DISABLED"]).is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let imds_endpoint = env_var(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"]).filter(|_| !is_disabled);
-        Ok(imds_endpoint.map_or(Self::Anonymous, |endpoint| Self::InstanceMetadata { endpoint }))
+        Ok(match imds_endpoint {
+            Some(endpoint) => Self::InstanceMetadata { endpoint },
+            None => AwsProfile::from_env(env_var).map_or(Self::Anonymous, Self::Profile),
+        })
     }
 }
 

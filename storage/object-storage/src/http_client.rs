@@ -50,11 +50,19 @@ impl HttpClient {
     /// Creates a client that trusts the system's root certificates. Without any, it can still reach plain
     /// HTTP servers. Fails if the proxy settings, which it reads through `env_var`, are invalid.
     pub fn new(env_var: impl Fn(&str) -> Option<String>, timeout: Duration) -> Result<Self, ApiError> {
+        Self::with_roots(env_var, timeout, TrustStore::from_system())
+    }
+
+    pub(crate) fn with_roots(
+        env_var: impl Fn(&str) -> Option<String>,
+        timeout: Duration,
+        roots: TrustStore,
+    ) -> Result<Self, ApiError> {
         let proxy = HttpProxy::from_env(env_var).map_err(|error| {
             ApiError::new(ErrorCode::InvalidRequest, error.to_string())
                 .hint("use a URL such as http://proxy.example:3128")
         })?;
-        let pool = build_client(proxy, TrustStore::from_system(), Some(timeout)).map_err(|error| {
+        let pool = build_client(proxy, roots, Some(timeout)).map_err(|error| {
             ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}"))
         })?;
         Ok(Self { pool, timeout, max_response_bytes: MAX_RESPONSE_BYTES })

@@ -7,7 +7,10 @@
 //! own store.
 
 mod aws_credential_provider;
+mod aws_endpoints;
+mod aws_profile;
 mod aws_xml;
+mod bucket_settings;
 mod http_client;
 mod local_directory_store;
 mod location;
@@ -20,6 +23,7 @@ mod sigv4;
 mod store;
 
 pub use aws_xml::fuzz_response;
+pub use bucket_settings::BucketSettings;
 pub use http_client::{HttpAttemptError, HttpClient};
 pub use location::StoreLocation;
 pub use memory_store::MemoryStore;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use crate::bucket_settings::BucketSettings;
 use crate::http_client::redact_url;
 use crate::local_directory_store::LocalStore;
 use crate::options::StoreOptions;
@@ -38,26 +39,26 @@ impl StoreLocation {
         }
     }
 
-    /// Opens the store at this location. `endpoint` is the URL of an S3-compatible server; if it is `None`,
-    /// the environment may set one. Credentials come from the environment. Makes no request.
+    /// Opens the store at this location. Credentials come from the environment. Makes no request.
     ///
     /// # Errors
-    /// `InvalidRequest` if the location or the endpoint is invalid.
+    /// `InvalidRequest` if the location or a setting is invalid.
     pub fn open(
         &self,
-        endpoint: Option<&str>,
+        settings: BucketSettings<'_>,
         options: StoreOptions,
     ) -> Result<Arc<dyn ObjectStore>, ApiError> {
         match self {
-            Self::Directory(_) if endpoint.is_some() => {
-                let message = "an endpoint applies only to S3 buckets, not to directories";
+            Self::Directory(_) if settings != BucketSettings::default() => {
+                let message =
+                    "an endpoint, an addressing style or server-side encryption applies only to S3 buckets";
                 Err(ApiError::new(ErrorCode::InvalidRequest, message)
                     .hint("specify a bucket as s3://bucket/prefix"))
             }
             Self::Directory(path) => Ok(Arc::new(LocalStore::new(path.clone(), options))),
             Self::Bucket { bucket, prefix } => {
                 let env_var = |name: &str| std::env::var(name).ok();
-                Ok(Arc::new(S3Store::open(bucket, prefix, endpoint, options, &env_var)?))
+                Ok(Arc::new(S3Store::open(bucket, prefix, settings, options, &env_var)?))
             }
         }
     }
@@ -112,7 +113,13 @@ mod tests {
         for invalid in ["", "s3://", "s3:///a", "s3://a b", "s3://a/../b", "http://a", "file://a"] {
             assert!(invalid.parse::<StoreLocation>().is_err(), "{invalid}");
         }
-        assert!(StoreLocation::Directory("a".into()).open(Some("http://a"), StoreOptions::BROKER).is_err());
+        let none = BucketSettings::default();
+        for settings in [
+            BucketSettings { endpoint: Some("http://a"), ..none },
+            BucketSettings { kms_key_id: Some("a"), ..none },
+        ] {
+            assert!(StoreLocation::Directory("a".into()).open(settings, StoreOptions::BROKER).is_err());
+        }
     }
 
     #[test]

@@ -16,16 +16,19 @@ use aws_lc_rs::digest::{Digest, SHA256, digest};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::uri::Scheme;
-use http::{Request, Response, StatusCode, Uri};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
+use outbound_http::TrustStore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::aws_credential_provider::CredentialProvider;
-use crate::aws_xml::{S3ListObjectsPage, is_markup, parse_error_body};
-use crate::http_client::{HttpAttemptError, HttpClient, redact_url};
+use crate::aws_endpoints::{AwsRegion, BucketUrl};
+use crate::aws_profile::AwsProfile;
+use crate::aws_xml::{S3ListObjectsPage, is_markup, parse_error_body, xml_text};
+use crate::bucket_settings::BucketSettings;
+use crate::http_client::{HttpAttemptError, HttpClient};
 use crate::options::{StoreOptions, TIMED_OUT};
 use crate::sigv4::{UnsignedRequest, percent_encode, signed_headers, system_time_ms};
 use crate::store::{FileEntry, ObjectStore, StoreError};
@@ -34,19 +37,16 @@ use crate::store::{FileEntry, ObjectStore, StoreError};
 const MAX_INITIAL_ATTEMPTS: u32 = 7;
 /// S3 error codes that are transient even if the HTTP status does not indicate it.
 const TRANSIENT_ERROR_CODES: [&str; 4] = ["RequestTimeout", "SlowDown", "Throttling", "OperationAborted"];
-const EXPIRED_TOKEN_ERROR_CODES: [&str; 2] = ["ExpiredToken", "TokenRefreshRequired"];
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(10);
-const DEFAULT_REGION: &str = "us-east-1";
+const NO_CREDENTIALS_HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, \
+    or AWS_EC2_METADATA_SERVICE_ENDPOINT=http://169.254.169.254 for the role of an EC2 instance";
 
 /// An object store under a key prefix of an S3 bucket.
 pub(crate) struct S3Store {
     name: String,
-    scheme: Scheme,
-    /// The server's host, including the port.
-    host: String,
-    /// URL path of the bucket, without a trailing `/`.
-    path: String,
+    url: BucketUrl,
+    encryption_headers: Vec<(&'static str, String)>,
     region: String,
     credential_provider: CredentialProvider,
     /// Key prefix of the store. Ends with `/` unless it is empty.
@@ -70,59 +70,54 @@ impl S3Store {
     /// Opens a bucket in Amazon S3 or at a custom endpoint. `env_var` reads an environment variable.
     ///
     /// # Errors
-    /// `InvalidRequest` if the endpoint, proxy or credential settings are invalid.
+    /// `InvalidRequest` if the endpoint, encryption, CA, proxy or credential settings are invalid.
     pub(crate) fn open(
         bucket: &str,
         key_prefix: &str,
-        endpoint: Option<&str>,
+        settings: BucketSettings<'_>,
         options: StoreOptions,
         env_var: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ApiError> {
         let env_var = |names: &[&str]| {
             names.iter().filter_map(|name| env_var(name)).find(|value| !value.trim().is_empty())
         };
-        let region =
-            env_var(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| DEFAULT_REGION.to_owned());
-        let endpoint =
-            endpoint.map(str::to_owned).or_else(|| env_var(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
-        let invalid = |endpoint: &str| {
-            let message = format!("invalid S3 endpoint {:?}", redact_url(endpoint));
-            ApiError::new(ErrorCode::InvalidRequest, message)
-                .hint("use a URL such as https://s3.example.com:9000")
+        if !settings.is_kms_key_valid() {
+            let message = "the KMS key must be an ID, an alias or an ARN, and cannot be used with AES256";
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
+        let credential_provider = CredentialProvider::new(&env_var, options.role_session_name)?;
+        let profile = credential_provider.profile().map(AwsProfile::read_variables).unwrap_or_default();
+        let env_var = |names: &[&str]| {
+            env_var(names).or_else(|| names.iter().find_map(|name| profile.get(*name).cloned()))
         };
-        // Amazon expects virtual-hosted-style URLs, but its certificates do not cover bucket names with a
-        // dot. Other servers often have a single host name, so they get path-style URLs.
-        let is_path_style = endpoint.is_some() || bucket.contains('.');
-        let endpoint = endpoint.unwrap_or_else(|| match is_path_style {
-            true => format!("https://s3.{region}.amazonaws.com"),
-            false => format!("https://{bucket}.s3.{region}.amazonaws.com"),
-        });
-        let uri: Uri = endpoint.parse().map_err(|_| invalid(&endpoint))?;
-        let scheme = uri.scheme().filter(|scheme| [Scheme::HTTP, Scheme::HTTPS].contains(scheme));
-        // Reject user info in the URL, because it would put a secret on the command line.
-        let host = uri.authority().filter(|host| !host.as_str().contains('@'));
-        let (scheme, host) = scheme.zip(host).ok_or_else(|| invalid(&endpoint))?;
-        let path = uri.path().trim_end_matches('/');
-        let path = if is_path_style { format!("{path}/{bucket}") } else { path.to_owned() };
-        let credential_provider = CredentialProvider::new(&env_var, &region, options.role_session_name)?;
-        let key_prefix = key_prefix.trim_matches('/');
-        let key_prefix = if key_prefix.is_empty() { String::new() } else { format!("{key_prefix}/") };
-        let (scheme, host, name) = (scheme.clone(), host.to_string(), bucket.to_owned());
-        let (responses, accepts_checksums) = (AtomicU64::new(0), OnceLock::new());
-        let mut http = HttpClient::new(|name| env_var(&[name]), options.timeout)?;
+        let style = profile.get("AWS_ADDRESSING_STYLE").map(String::as_str);
+        let addressing_style = settings
+            .addressing_style
+            .or(style.filter(|style| BucketSettings::ADDRESSING_STYLES.contains(style)));
+        let url = BucketUrl::new(bucket, BucketSettings { addressing_style, ..settings }, &env_var)?;
+        let mut roots = TrustStore::from_system();
+        if let Some(file) = env_var(&["AWS_CA_BUNDLE"]) {
+            roots.add_pem_file(&file).map_err(|reason| {
+                ApiError::new(
+                    ErrorCode::InvalidRequest,
+                    format!("cannot load AWS_CA_BUNDLE {file}: {reason}"),
+                )
+            })?;
+        }
+        let mut http = HttpClient::with_roots(|name| env_var(&[name]), options.timeout, roots)?;
         http.max_response_bytes = options.max_object_bytes;
+        let key_prefix = key_prefix.trim_matches('/');
         Ok(Self {
-            name,
-            scheme,
-            host,
-            path,
-            region,
+            name: bucket.to_owned(),
+            url,
+            encryption_headers: settings.encryption_headers(),
+            region: AwsRegion::from_env(&env_var).name,
             credential_provider,
-            key_prefix,
+            key_prefix: if key_prefix.is_empty() { String::new() } else { format!("{key_prefix}/") },
             http,
             options,
-            responses,
-            accepts_checksums,
+            responses: AtomicU64::new(0),
+            accepts_checksums: OnceLock::new(),
         })
     }
 
@@ -154,6 +149,12 @@ impl S3Store {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
+            if error.reason.ends_with("UnknownIssuer") {
+                return Err(format!(
+                    "{}: set AWS_CA_BUNDLE to a PEM file with the server's CA",
+                    error.reason
+                ));
+            }
             // The timeout applies to a silent server. One that responds with a transient error gets all attempts.
             let before = std::mem::replace(&mut responses, self.responses.load(Ordering::Relaxed));
             if responses > before {
@@ -202,21 +203,22 @@ impl S3Store {
     ) -> Result<Option<Response<Bytes>>, HttpAttemptError> {
         let path = match s3_request.key {
             // An empty key addresses the bucket itself.
-            "" => format!("{}/", self.path),
-            key => format!("{}/{}", self.path, percent_encode(key, true)),
+            "" => format!("{}/", self.url.path),
+            key => format!("{}/{}", self.url.path, percent_encode(key, true)),
         };
         let unsigned = UnsignedRequest {
             method: s3_request.method,
-            host: &self.host,
+            host: &self.url.host,
             path: &path,
             query: &s3_request.query,
             body_sha256: s3_request.body_sha256,
             region: &self.region,
             has_checksum,
+            extra_headers: if s3_request.method == "PUT" { &self.encryption_headers } else { &[] },
             time_ms: system_time_ms(),
         };
         let separator = if s3_request.query.is_empty() { "" } else { "?" };
-        let uri = format!("{}://{}{path}{separator}{}", self.scheme, self.host, s3_request.query);
+        let uri = format!("{}://{}{path}{separator}{}", self.url.scheme, self.url.host, s3_request.query);
         let mut request = Request::builder().method(s3_request.method).uri(uri);
         let credentials = self.credential_provider.credentials(&self.http).await?;
         for (name, value) in signed_headers(&unsigned, credentials.as_ref()) {
@@ -245,8 +247,8 @@ impl S3Store {
         if code == "NoSuchKey" && s3_request.method != "PUT" {
             return Ok(None);
         }
-        let can_refresh = EXPIRED_TOKEN_ERROR_CODES.contains(&code.as_str())
-            && credentials.is_some_and(|credentials| self.credential_provider.invalidate(&credentials));
+        let can_refresh =
+            credentials.is_some_and(|credentials| self.credential_provider.invalidate(&credentials, &code));
         let error = self.classify_error(&response, code, message);
         Err(HttpAttemptError { is_transient: error.is_transient || can_refresh, ..error })
     }
@@ -260,23 +262,27 @@ impl S3Store {
         let is_transient = is_server_failure
             || transient_statuses.contains(&status)
             || TRANSIENT_ERROR_CODES.contains(&code.as_str());
-        let region = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
-        let reason = match (status, region) {
-            (StatusCode::MOVED_PERMANENTLY | StatusCode::BAD_REQUEST, Some(region))
-                if region != self.region =>
-            {
-                format!("the bucket is in region {region}: set AWS_REGION")
+        let header = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
+        let region = header
+            .map(str::to_owned)
+            .or_else(|| xml_text(&String::from_utf8_lossy(response.body()), "Region"));
+        let is_name = |region: &str| {
+            (1..64).contains(&region.len()) && region.bytes().all(|byte| byte.is_ascii_graphic())
+        };
+        let region = region.filter(|region| is_name(region) && *region != self.region);
+        let parts = [status.to_string(), code, message];
+        let error = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ");
+        let reason = match (status.as_u16(), region) {
+            (300..=400, Some(region)) => {
+                format!("the bucket is in region {region}: set AWS_REGION ({error})")
             }
-            (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, _)
-                if self.credential_provider.is_anonymous() =>
-            {
-                format!("{status}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+            (300..400, None) => {
+                format!("redirects are not followed: check AWS_REGION and the endpoint ({error})")
             }
-            _ => [status.to_string(), code, message]
-                .into_iter()
-                .filter(|part| !part.is_empty())
-                .collect::<Vec<_>>()
-                .join(", "),
+            (401 | 403, _) if self.credential_provider.is_anonymous() => {
+                format!("{status}: {NO_CREDENTIALS_HINT}")
+            }
+            _ => error,
         };
         HttpAttemptError { reason, is_transient }
     }

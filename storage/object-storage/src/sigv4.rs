@@ -12,7 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 const SERVICE: &str = "s3";
 
 /// AWS credentials: an access key ID and its secret.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub(crate) key: String,
     pub(crate) secret: String,
@@ -39,6 +39,7 @@ pub(crate) struct UnsignedRequest<'a> {
     pub(crate) region: &'a str,
     /// Whether to send a checksum header, so that the server verifies the body before storing it.
     pub(crate) has_checksum: bool,
+    pub(crate) extra_headers: &'a [(&'static str, String)],
     /// Time of the request, in Unix milliseconds.
     pub(crate) time_ms: i64,
 }
@@ -51,12 +52,14 @@ pub(crate) fn signed_headers(
     let time = format_amz_date(request.time_ms);
     let digest = request.body_sha256;
     let body = hex(digest.as_ref());
-    // Signing requires the headers to be sorted by name.
     let mut signed = vec![("host", request.host.to_owned())];
     signed.extend(request.has_checksum.then(|| ("x-amz-checksum-sha256", BASE64_STANDARD.encode(digest))));
     signed.extend([("x-amz-content-sha256", body.clone()), ("x-amz-date", time.clone())]);
+    signed.extend_from_slice(request.extra_headers);
     let Some(Credentials { key, secret, token }) = credentials else { return signed };
     signed.extend(token.clone().map(|token| ("x-amz-security-token", token)));
+    // Signing requires the headers to be sorted by name.
+    signed.sort_unstable();
     let names: Vec<&str> = signed.iter().map(|(name, _)| *name).collect();
     let names = names.join(";");
     let UnsignedRequest { method, path, query, region, .. } = request;
@@ -134,6 +137,7 @@ mod tests {
             body_sha256: digest::digest(&digest::SHA256, b""),
             region: "us-east-1",
             has_checksum: false,
+            extra_headers: &[],
             time_ms: 1_369_353_600_000,
         };
         let headers = signed_headers(&request, Some(&credentials));

@@ -289,9 +289,8 @@ errors! {
     RecordTooLarge: "ALT-3003", "record_too_large", INVALID_ARGUMENT, http 413, kafka 10, retriable false, definite true,
         "record or batch too large",
         "The batch is larger than the topic's max_batch_bytes (1 MiB by default, at most 11 MiB). The limit \
-         applies to the compressed size. Brokers reject a batch that decompresses to more than 1 MiB and \
-         more than 100 times its compressed size. Altair's own clients send such a batch uncompressed, so \
-         its full size counts.",
+         applies to the compressed size. Altair's own clients do not compress a batch above 1 MiB that \
+         would shrink to less than a hundredth, so its full size counts.",
         "send smaller batches or records, or raise the topic's max_batch_bytes", run "altair-cli topic describe <topic>";
     UnsupportedCompression: "ALT-3004", "unsupported_compression", INVALID_ARGUMENT, http 415, kafka 76, retriable false, definite true,
         "unsupported compression type",

@@ -9,6 +9,8 @@ use crate::limits::{INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX};
 /// Maximum zstd window size, as a power of two. Larger windows are rejected, because the sender would
 /// otherwise control the decoder's memory use.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+/// The window of a streaming encoder at level 22. The decoder touches only as much of it as it outputs.
+pub(super) const PRODUCER_ZSTD_WINDOW_LOG_MAX: u32 = 27;
 const ZSTD_LEVEL: i32 = 3;
 /// The magic bytes of the xerial snappy framing. They are followed by the version and the minimum compatible
 /// version, 4 bytes each.
@@ -75,7 +77,7 @@ pub(crate) fn decompress_block(
     max: usize,
 ) -> Result<Vec<u8>, RecordError> {
     let limit = inflate_limit(block.len(), max);
-    let decompressed = decompress_with_limit(compression, block, limit)?;
+    let decompressed = decompress_with_limit(compression, block, limit, ZSTD_WINDOW_LOG_MAX)?;
     assert!(decompressed.len() <= limit, "the decompressed size must be within the limit (I14)");
     Ok(decompressed)
 }
@@ -84,6 +86,7 @@ pub(super) fn decompress_with_limit(
     compression: Compression,
     block: &[u8],
     limit: usize,
+    zstd_window_log_max: u32,
 ) -> Result<Vec<u8>, RecordError> {
     let to_error = |source| RecordError::Inflate { compression, source };
     match compression {
@@ -94,7 +97,7 @@ pub(super) fn decompress_with_limit(
         Compression::Lz4 => read_with_limit(compression, lz4_flex::frame::FrameDecoder::new(block), limit),
         Compression::Zstd => {
             let mut decoder = zstd::stream::read::Decoder::with_buffer(block).map_err(to_error)?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(to_error)?;
+            decoder.window_log_max(zstd_window_log_max).map_err(to_error)?;
             read_with_limit(compression, decoder, limit)
         }
     }

@@ -10,10 +10,11 @@ use super::batch_header::{
     ATTRIBUTE_COMPRESSION, BatchHeader, CRC_START, MAX_TIMESTAMP_POS, RECORD_COUNT_POS, seal, stamp,
 };
 use super::builder::RecordBatchBuilder;
-use super::compression_codecs::{compress_block, decompress_block, decompress_with_limit, inflate_limit};
+use super::compression_codecs::{PRODUCER_ZSTD_WINDOW_LOG_MAX, decompress_block, decompress_with_limit};
 use super::compression_type::Compression;
 use super::decode::decode_records;
 use super::error::RecordError;
+use super::recompress::compress_within_ratio;
 use super::record_iter::{for_each_record, next_header};
 use super::validate_without_decompress::check_envelope;
 use super::varint::Cursor;
@@ -89,19 +90,7 @@ pub fn retain_records(
     if count == 0 {
         return Ok(None);
     }
-    let compression = header.compression()?;
-    if compression != Compression::None {
-        let uncompressed = &out[BATCH_HEADER_LEN..];
-        let block = compress_block(compression, uncompressed)?;
-        if block.len() < uncompressed.len()
-            && uncompressed.len() <= inflate_limit(block.len(), INFLATED_BYTES_MAX)
-        {
-            out.truncate(BATCH_HEADER_LEN);
-            out.extend_from_slice(&block);
-        } else {
-            out[CRC_START + 1] &= !ATTRIBUTE_COMPRESSION.to_be_bytes()[1];
-        }
-    }
+    compress_records(&mut out, header.compression()?)?;
     if !header.has_append_time() {
         out[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&max_timestamp.to_be_bytes());
     }
@@ -185,18 +174,48 @@ pub fn dense(batch: &Bytes) -> Result<Vec<Bytes>, RecordError> {
     batches.collect()
 }
 
-/// Rebuilds a batch without compression, even if its compression ratio exceeds [`inflate_limit`].
+/// Rebuilds a batch without compression, even if its compression ratio exceeds [`super::inflate_limit`].
 ///
 /// # Errors
 /// If the batch is corrupt, or decompresses to more than `max_bytes`.
 pub fn decompress_batch(batch: &[u8], max_bytes: usize) -> Result<Bytes, RecordError> {
     let header = BatchHeader::parse(batch)?;
     check_envelope(&header, batch, true)?;
-    let records = decompress_with_limit(header.compression()?, &batch[BATCH_HEADER_LEN..], max_bytes)?;
+    let records = decompress_with_limit(
+        header.compression()?,
+        &batch[BATCH_HEADER_LEN..],
+        max_bytes,
+        PRODUCER_ZSTD_WINDOW_LOG_MAX,
+    )?;
     for_each_record(&header, &records, |_| Ok(()))?;
     let mut out = [&batch[..BATCH_HEADER_LEN], &records[..]].concat();
     out[CRC_START + 1] &= !ATTRIBUTE_COMPRESSION.to_be_bytes()[1];
     finalize_batch(out)
+}
+
+/// Rebuilds a batch whose compression ratio or zstd window exceeds what [`super::decode_records`] accepts. An LZ4
+/// batch can become a gzip batch.
+///
+/// # Errors
+/// As [`decompress_batch`].
+pub fn recompress_batch(batch: &[u8], max_bytes: usize) -> Result<Bytes, RecordError> {
+    let mut out = Vec::from(decompress_batch(batch, max_bytes)?);
+    compress_records(&mut out, BatchHeader::parse(batch)?.compression()?)?;
+    finalize_batch(out)
+}
+
+/// Compresses the records after the header if that makes them smaller, and sets the header's codec.
+fn compress_records(batch: &mut Vec<u8>, compression: Compression) -> Result<(), RecordError> {
+    batch[CRC_START + 1] &= !ATTRIBUTE_COMPRESSION.to_be_bytes()[1];
+    if compression == Compression::None {
+        return Ok(());
+    }
+    let (codec, block) = compress_within_ratio(compression, &batch[BATCH_HEADER_LEN..])?;
+    if BATCH_HEADER_LEN + block.len() < batch.len() {
+        *batch = [&batch[..BATCH_HEADER_LEN], &block].concat();
+        batch[CRC_START + 1] |= codec.id();
+    }
+    Ok(())
 }
 
 fn decompressed_records<'a>(header: &BatchHeader, batch: &'a [u8]) -> Result<Cow<'a, [u8]>, RecordError> {

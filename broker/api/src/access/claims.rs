@@ -7,6 +7,7 @@ use engine::metadata::state::claims::check_claims;
 use engine::security::{AclOperation, CLUSTER_RESOURCE, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use crate::access::AccessLayer;
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
@@ -95,6 +96,22 @@ impl AccessLayer {
             let next = visible.next().map(|claim| claim.resource.clone());
             Ok(ClaimPage { claims, next })
         })
+    }
+
+    /// Fails unless `owner`, if there is one, has applied the resource. A caller that resolves the resource's ID first
+    /// and deletes by that ID cannot delete a resource that was recreated.
+    pub(crate) fn check_owner(
+        &self,
+        owner: Option<&str>,
+        resource: &ClaimedResource,
+    ) -> Result<(), ApiError> {
+        let Some(owner) = owner else { return Ok(()) };
+        let image = self.deps().metadata.image();
+        if image.claims.get(resource).is_some_and(|claim| claim.applied && claim.owner == owner) {
+            return Ok(());
+        }
+        Err(ApiError::new(ErrorCode::ResourceOwned, format!("{resource} does not belong to the given owner"))
+            .hint("list the owners again, because the resource may have been recreated"))
     }
 
     /// Requires the permission to delete each resource. Otherwise a caller could claim a resource in the name of an

@@ -316,6 +316,7 @@ mod tests {
             fetched: None,
             requests: None,
             connections: Some(1),
+            request_time_us: None,
         });
         let [first, second] = [(); 2].map(|()| open.register([10, 0, 0, 1].into(), None).unwrap());
         for _ in 0..2 {

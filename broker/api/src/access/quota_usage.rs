@@ -43,7 +43,8 @@ impl Default for QuotaUsageTracker {
 pub struct ThrottleDelay(Mutex<Duration>);
 
 impl ThrottleDelay {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Duration> {
+    /// Gives access to the delay.
+    pub fn lock(&self) -> MutexGuard<'_, Duration> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

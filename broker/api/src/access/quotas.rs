@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine::metadata::command::SecurityEntryPrecondition;
-use engine::security::{Quota, QuotaKind, QuotaMetric, ResourceKind, SecurityEntry, quota_path};
+use engine::metadata::feature_level;
+use engine::security::{
+    Quota, QuotaKind, QuotaMetric, ResourceKind, SecurityEntry, USER_CLIENT_SEPARATOR, quota_path,
+    user_client_name,
+};
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use wire::api_error::ApiError;
 
@@ -52,6 +56,7 @@ impl QuotaUpdate {
             quota.fetched = quota.fetched.or(old.fetched.filter(|_| keeps("fetch_bytes")));
             quota.requests = quota.requests.or(old.requests.filter(|_| keeps("requests")));
             quota.connections = quota.connections.or(old.connections.filter(|_| keeps("connections")));
+            quota.request_time_us = old.request_time_us;
         }
         validate_quota(&quota)?;
         if quota.has_no_limits() {
@@ -82,7 +87,39 @@ impl AccessLayer {
             let rate = security.quotas.resolve(kind, name, |quota| quota.rate(metric))?;
             Some(((kind, metric, name.to_owned()), rate))
         };
-        names.into_iter().filter_map(rate).collect()
+        let mut rates: Vec<_> = names.into_iter().filter_map(rate).collect();
+        let (user, client_id) = (context.principal.name(), &*context.client_id);
+        if let Some(rate) = security.quotas.resolve_user_client(user, client_id, metric) {
+            rates.retain(|((kind, ..), _)| *kind == QuotaKind::Topic);
+            rates.push(((QuotaKind::UserClient, metric, user_client_name(user, client_id)), rate));
+        }
+        rates
+    }
+
+    /// Returns true if the caller has a quota for request time, and adds any excess to the context's throttle delay.
+    pub fn check_request_time(&self, context: &RequestContext) -> bool {
+        !self.applicable_rates(context, QuotaMetric::RequestTime, None).is_empty()
+            && self.charge_quota(context, QuotaMetric::RequestTime, None, 0).is_ok()
+    }
+
+    /// Charges the time for which a request has occupied a thread. Any excess delays the next request.
+    pub fn charge_request_time(&self, context: &RequestContext, time: Duration) {
+        let rates = self.applicable_rates(context, QuotaMetric::RequestTime, None);
+        self.quota_usage.charge(&rates, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    /// Fails if some broker would not enforce this quota.
+    async fn require_quota_support(
+        &self,
+        kind: QuotaKind,
+        limits_request_time: bool,
+        deadline: tokio::time::Instant,
+    ) -> Result<(), ApiError> {
+        if kind != QuotaKind::UserClient && !limits_request_time {
+            return Ok(());
+        }
+        let message = "this kind of quota is not available until the cluster upgrade is finalized";
+        self.require_feature_level(feature_level::KAFKA_SECURITY_ENTRIES, message, deadline).await
     }
 
     /// Charges `amount` to every quota that applies to the request.
@@ -107,6 +144,7 @@ impl AccessLayer {
                 QuotaMetric::Produced => "produced bytes",
                 QuotaMetric::Fetched => "fetched bytes",
                 QuotaMetric::Requests => "requests",
+                QuotaMetric::RequestTime => "request time",
             };
             let error = quota_exceeded(kind, &name, unit, wait);
             self.record_rejection(context, (ResourceKind::Topic, topic.unwrap_or_default()), &error);
@@ -150,12 +188,13 @@ impl AccessLayer {
         context: &RequestContext,
         update: QuotaUpdate,
     ) -> BoxFuture<'_, Result<Quota, ApiError>> {
-        let deadline = context.deadline;
+        let caller = context.clone();
         let path = quota_path(update.quota.kind, &update.quota.name);
         let admitted = self.admit(context, Operation::SetQuota, &[CLUSTER_RESOURCE]);
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, [path.clone()])), async move {
+            self.require_quota_support(update.quota.kind, false, caller.deadline).await?;
             let edit = |existing| update.merge(existing).map(|quota| Some(SecurityEntry::Quota(quota)));
-            let saved = self.edit_security_entry(&path, edit, deadline).await?;
+            let saved = self.edit_security_entry(&path, edit, &caller).await?;
             update.merge(saved)
         })
     }
@@ -172,9 +211,10 @@ impl AccessLayer {
         rates: BTreeMap<QuotaMetric, Option<u64>>,
         dry_run: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        let deadline = context.deadline;
+        let caller = context.clone();
         let path = quota_path(kind, &name);
         let admitted = self.admit(context, Operation::ChangeRates, &[CLUSTER_RESOURCE]);
+        let limits_request_time = rates.get(&QuotaMetric::RequestTime).is_some_and(Option::is_some);
         let edit = move |existing| {
             let mut quota = match existing {
                 Some(SecurityEntry::Quota(quota)) => quota,
@@ -188,7 +228,8 @@ impl AccessLayer {
             return ready(admitted.and_then(|_| edit(None).map(drop))).boxed();
         }
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, [path.clone()])), async move {
-            self.edit_security_entry(&path, edit, deadline).await.map(drop)
+            self.require_quota_support(kind, limits_request_time, caller.deadline).await?;
+            self.edit_security_entry(&path, edit, &caller).await.map(drop)
         })
     }
 
@@ -226,7 +267,15 @@ impl AccessLayer {
 
 /// Validates a quota's name and limits.
 pub(crate) fn validate_quota(quota: &Quota) -> Result<(), ApiError> {
-    if !(1..=NAME_BYTES_MAX).contains(&quota.name.len()) {
+    let names: [&str; 2] = match quota.kind {
+        QuotaKind::UserClient => quota
+            .name
+            .split_once(USER_CLIENT_SEPARATOR)
+            .ok_or_else(|| invalid("the quota name has no client ID", "use the form USER/CLIENT"))?
+            .into(),
+        _ => [&quota.name; 2],
+    };
+    if !names.iter().all(|name| (1..=NAME_BYTES_MAX).contains(&name.len())) {
         return Err(invalid(
             "invalid quota name: must be 1 to 249 bytes long",
             "use * to set the default quota",
@@ -235,17 +284,23 @@ pub(crate) fn validate_quota(quota: &Quota) -> Result<(), ApiError> {
     if quota.kind == QuotaKind::Topic {
         validate_resource_name(ResourceKind::Topic, &quota.name, false)?;
     }
-    let limits = [quota.produced, quota.fetched, quota.requests, quota.connections.map(u64::from)];
+    let limits = [
+        quota.produced,
+        quota.fetched,
+        quota.requests,
+        quota.request_time_us,
+        quota.connections.map(u64::from),
+    ];
     if limits.contains(&Some(0)) {
         return Err(invalid(
             "invalid quota: a limit of 0 would block all requests",
             "use a deny ACL to block access",
         ));
     }
-    if quota.kind == QuotaKind::Topic && quota.connections.is_some() {
+    if matches!(quota.kind, QuotaKind::Topic | QuotaKind::UserClient) && quota.connections.is_some() {
         return Err(invalid(
-            "connection quotas apply only to users and clients",
-            "set a byte rate for the topic instead",
+            "connection quotas apply only to a user or to a client ID",
+            "set a byte rate instead",
         ));
     }
     Ok(())

@@ -36,6 +36,8 @@ pub struct RequestContext {
     /// If set, a request that exceeds a quota is served and the resulting delay is recorded here. If `None`,
     /// it is rejected.
     pub throttle_delay: Option<Arc<ThrottleDelay>>,
+    /// If set, the request deletes a topic or a queue only if this owner has applied it.
+    pub required_owner: Option<Arc<str>>,
 }
 
 /// The set of partitions that a request may read and write.
@@ -69,7 +71,7 @@ pub struct AuthenticatedUser {
     pub auth_method: AuthMethod,
     /// Expiry time, as Unix time in milliseconds.
     pub expires_ms: Option<i64>,
-    /// Roles granted by the credential itself, prefixed with `role:`.
+    /// Further principals whose ACLs apply: a token's roles, prefixed with `role:`, or a certificate's distinguished name.
     pub roles: Vec<String>,
 }
 
@@ -87,11 +89,39 @@ pub enum AuthMethod {
     Certificate,
     /// A token from the OIDC issuer.
     OidcToken,
-    /// A session token from single sign-on, with the session ID by which the user can revoke it.
-    SsoSession(String),
+    /// A session token from single sign-on.
+    SsoSession {
+        /// The session ID by which the user can revoke the session.
+        id: String,
+        /// The time of the login, as Unix time in milliseconds. Tokens from before feature level 14 lack it.
+        issued_ms: Option<i64>,
+        /// A readable name from the identity provider, which grants nothing.
+        display_name: Option<String>,
+    },
+}
+
+impl AuthenticatedUser {
+    /// The time until which the revocation of this session is stored. It lies a fixed time after the login,
+    /// whatever the session's lifetime, so that a revocation cutoff never covers a later login.
+    pub(crate) fn revocation_expiry_ms(&self) -> Option<i64> {
+        match self.auth_method {
+            AuthMethod::SsoSession { issued_ms: Some(issued_ms), .. } => {
+                self.expires_ms.max(Some(issued_ms.saturating_add(engine::security::SESSION_TTL_MS)))
+            }
+            _ => self.expires_ms,
+        }
+    }
 }
 
 impl Principal {
+    /// The readable name of a single sign-on user, if it differs from the user's name.
+    #[must_use]
+    pub fn display_name(&self) -> Option<&str> {
+        let Self::User(user) = self else { return None };
+        let AuthMethod::SsoSession { display_name, .. } = &user.auth_method else { return None };
+        display_name.as_deref()
+    }
+
     /// The user's name, or an empty string if the principal is not a user.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -114,6 +144,7 @@ impl RequestContext {
             routing_scope: PartitionRoutingScope::Broker,
             is_unordered: false,
             throttle_delay: None,
+            required_owner: None,
         }
     }
 

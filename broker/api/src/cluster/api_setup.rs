@@ -60,6 +60,7 @@ impl Api {
             counter_history: HealthCounterSnapshots::default(),
             storage_sampler: Default::default(),
             health_history: HealthHistory::default(),
+            catch_up: Default::default(),
             process: OnceLock::new(),
             encryption,
         }));

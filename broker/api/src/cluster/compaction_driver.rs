@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::image::{MetadataImage, Partition, Topic};
-use engine::metadata::topic::config::kafka_only_settings::max_compaction_lag_ms;
+use engine::metadata::topic::cleanup_policy::AutomaticCompactionTiming;
 use engine::partition::{CompactionBounds, Replica};
 use engine::runtime::TaskScope;
 use futures::future::{BoxFuture, join_all};
@@ -49,10 +49,14 @@ impl Api {
 
     async fn drive_compaction(&self, topic: &Topic, announced: &mut AnnouncedCompactionRounds) {
         let led = self.locally_led_partitions(topic);
-        let max_lag_ms = max_compaction_lag_ms(&topic.attributes.labels);
+        let timing = AutomaticCompactionTiming::new(
+            &topic.overridden,
+            &topic.attributes.labels,
+            self.access.deps().config.topics.min_compaction_lag_ms,
+        );
         let mut completed = Vec::new();
         for (partition, replica) in &led {
-            let result = replica.request_compaction(false, max_lag_ms).await;
+            let result = replica.request_compaction(false, timing).await;
             self.access.task_failures().record("starting compaction", partition.group, &result);
             match result {
                 Ok(true) => continue,
@@ -154,7 +158,7 @@ impl Api {
             started += usize::from(
                 self.routing
                     .replica(&image, self.routing.topic(&image, name)?, *index)?
-                    .request_compaction(true, None)
+                    .request_compaction(true, AutomaticCompactionTiming::default())
                     .await?,
             );
         }

@@ -25,7 +25,9 @@ use std::sync::{Arc, OnceLock};
 use crate::access::AccessLayer;
 use crate::backup::BackupLayer;
 use crate::cluster::monitoring::explain::{ClusterFactsCache, TopCauseCache};
-use crate::cluster::monitoring::health::{HealthCounterSnapshots, HealthHistory, StorageSampler};
+use crate::cluster::monitoring::health::{
+    CatchUpWait, HealthCounterSnapshots, HealthHistory, StorageSampler,
+};
 use crate::cluster::monitoring::throughput_history::ThroughputHistory;
 use crate::cluster::monitoring::timeseries::TimeSeriesStore;
 use crate::groups::ConsumerGroupLayer;
@@ -95,6 +97,7 @@ pub struct ApiState {
     /// Counter snapshots of the last minute, for `/health`.
     counter_history: HealthCounterSnapshots,
     health_history: HealthHistory,
+    catch_up: CatchUpWait,
     storage_sampler: StorageSampler,
     process: OnceLock<ProcessSettingsAndLog>,
     /// `None` if the data directory is unencrypted.

@@ -1,11 +1,13 @@
 //! Validates declared resources, so that a client can check a whole file before its first change.
 
 use engine::queue::QueueSettings;
-use engine::security::{AclRule, CLUSTER_RESOURCE, Quota, ResourceKind};
+use engine::security::{AclOperation, AclRule, CLUSTER_RESOURCE, Quota, ResourceKind, SecurityState};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use crate::access::auth::acl_validation::{validate_acl, validate_principal_name};
+use crate::access::auth::authorize::evaluate_acls;
 use crate::access::auth::security_admin::validate_password;
 use crate::cluster::Api;
 use crate::queues::validate_settings;
@@ -32,7 +34,8 @@ pub enum ResourceCheck {
     Acl(AclRule),
     /// A quota.
     Quota(Quota),
-    /// A permission of the caller. The request's user is ignored.
+    /// A permission of the caller, which the deny ACLs of the earlier checks must not remove. The request's
+    /// user is ignored.
     Permission(CheckPermissionRequest),
     /// The brokers' capacity for this many more partition replicas.
     AddedReplicas(u32),
@@ -65,8 +68,9 @@ impl Api {
                 return Err(invalid("a request can contain at most 1,000 checks", "send several requests"));
             }
             let mut results = Vec::new();
+            let mut planned = SecurityState::clone(&self.access.security());
             for check in checks {
-                results.push(check.and_then(|check| self.run_resource_check(&context, check)));
+                results.push(check.and_then(|check| self.run_resource_check(&context, check, &mut planned)));
                 tokio::task::yield_now().await;
             }
             // The client lists the resources next, possibly on another broker.
@@ -79,6 +83,7 @@ impl Api {
         &self,
         context: &RequestContext,
         check: ResourceCheck,
+        planned: &mut SecurityState,
     ) -> Result<ResolvedSettings, ApiError> {
         let (image, mut resolved) = (self.access.deps().metadata.image(), ResolvedSettings::default());
         match check {
@@ -97,16 +102,43 @@ impl Api {
                 user.roles.iter().chain([&user.name]).try_for_each(|name| validate_principal_name(name))?;
                 user.password.iter().try_for_each(validate_password)?;
             }
-            ResourceCheck::Acl(rule) => validate_acl(&rule)?,
+            ResourceCheck::Acl(rule) => {
+                validate_acl(&rule)?;
+                if !rule.allow {
+                    planned.acl_index.add(rule.into());
+                }
+            }
             ResourceCheck::Quota(quota) => _ = QuotaUpdate::from(quota).merge(None)?,
             ResourceCheck::Permission(CheckPermissionRequest { permission, kind, name, .. }) => {
                 let name = if kind == ResourceKind::Cluster { CLUSTER_RESOURCE } else { name.as_str() };
                 if let Some((_, denial)) = self.access.first_denied(context, (permission, kind), &[name]) {
                     return Err(denial);
                 }
+                if self.access.is_security_enabled() {
+                    check_not_denied(planned, context, (permission, kind), name)?;
+                }
             }
             ResourceCheck::AddedReplicas(count) => check_replica_limit(&image, count, 1)?,
         }
         Ok(resolved)
     }
+}
+
+/// Fails if the caller would lack a permission in the `planned` state.
+fn check_not_denied(
+    planned: &SecurityState,
+    context: &RequestContext,
+    (permission, kind): (AclOperation, ResourceKind),
+    name: &str,
+) -> Result<(), ApiError> {
+    let decision = evaluate_acls(planned, context, (permission, kind), name);
+    if decision.allowed || context.principal == crate::Principal::Broker {
+        return Ok(());
+    }
+    let cause = decision.rule.map_or("a deny ACL".to_owned(), |rule| format!("the ACL \"{rule}\""));
+    let message =
+        format!("{cause} would remove your own permission to {} the {}", permission.name(), kind.name());
+    Err(ApiError::new(ErrorCode::Conflict, message).hint(
+        "a deny ACL also applies to administrators: limit it to other principals, hosts or permissions",
+    ))
 }

@@ -74,7 +74,8 @@ pub struct FetchOffsetsRequest {
     /// If true, the response includes every commit that was acknowledged before the call.
     pub linearizable: bool,
     /// For members that apply their own offset reset policy. If true, a partition that was created after the
-    /// group started consuming and has no committed offset is reported with its log start offset.
+    /// group subscribed and has no committed offset is reported with its log start offset, and negative
+    /// commits are returned in two's complement.
     pub fill_new_partitions: bool,
     /// If true, an offset that an open transaction may still change is reported as `OffsetUndecided`.
     pub require_stable: bool,
@@ -107,8 +108,7 @@ impl CommittedOffset {
             Err(error) if error.retriable() => return Err(error),
             Err(_) => return Ok(()),
         };
-        self.result =
-            Ok(Some(OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), time_ms: 0 }));
+        self.result = Ok(Some(bare_offset(offset)));
         Ok(())
     }
 }
@@ -352,6 +352,9 @@ impl ConsumerGroupLayer {
                 None if request.partitions.iter().any(is_pending) => Arc::default(),
                 None => return Err(validate::unknown_group(&group)),
             };
+            let negative =
+                if request.fill_new_partitions { image.negative_offsets(&group) } else { BTreeMap::new() };
+            let negative_commit = |offset: &i64| bare_offset(Offset(offset.cast_unsigned()));
             if request.partitions.is_empty() {
                 let all = entry.offsets.iter().flat_map(|(topic, topic_offsets)| {
                     let name = member_assignment_view::topic_name(&image, *topic);
@@ -363,12 +366,20 @@ impl ConsumerGroupLayer {
                 let is_visible = |offset: &CommittedOffset| {
                     self.access.may_describe(&context, ResourceKind::Topic, &offset.topic_partition.topic)
                 };
-                return Ok(all.filter(is_visible).map(reject_pending).collect());
+                let negative = negative.iter().filter_map(|(partition_id, offset)| {
+                    let topic_partition = member_assignment_view::to_topic_partition(&image, *partition_id)?;
+                    Some(CommittedOffset { topic_partition, result: Ok(Some(negative_commit(offset))) })
+                });
+                return Ok(all.chain(negative).filter(is_visible).map(reject_pending).collect());
             }
             validate::check_partition_count(request.partitions.len())?;
             let offsets = request.partitions.into_iter().map(|tp| {
-                let result = validate::resolve_partition(&image, &tp)
-                    .map(|partition_id| entry.committed(partition_id).cloned());
+                let result = validate::resolve_partition(&image, &tp).map(|partition_id| {
+                    entry
+                        .committed(partition_id)
+                        .cloned()
+                        .or_else(|| negative.get(&partition_id).map(negative_commit))
+                });
                 CommittedOffset { topic_partition: tp, result }
             });
             let mut offsets: Vec<CommittedOffset> = offsets.map(reject_pending).collect();
@@ -379,7 +390,7 @@ impl ConsumerGroupLayer {
         })
     }
 
-    /// Fills in the log start offset for partitions that were created after the group started consuming.
+    /// Fills in the log start offset for partitions that were created after the group subscribed.
     /// Fails if no leader reports that offset: with no offset the member would start at the end,
     /// and a guessed one could be out of range and reset it to the end.
     async fn fill_new_partition_offsets(
@@ -390,8 +401,9 @@ impl ConsumerGroupLayer {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let is_new_partition = |tp: &TopicPartition| {
-            validate::resolve_partition(image, tp)
-                .is_ok_and(|partition_id| image.is_newer_than_group(group, partition_id))
+            validate::resolve_partition(image, tp).is_ok_and(|partition_id| {
+                image.is_new_partition(group, partition_id, &self.access.deps().config.groups)
+            })
         };
         let mut unset: Vec<&mut CommittedOffset> = offsets
             .iter_mut()
@@ -441,6 +453,10 @@ impl ConsumerGroupLayer {
 pub(crate) fn native_committer(member: Option<MemberIdentity>) -> Result<CommitterIdentity, ApiError> {
     let Some(member) = member else { return Ok(CommitterIdentity::NonMember) };
     Ok(CommitterIdentity::Member { member: validate::parse_member_id(&member.id)?, epoch: member.epoch })
+}
+
+fn bare_offset(offset: Offset) -> OffsetAndMetadata {
+    OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), time_ms: 0 }
 }
 
 fn pending_offset_error(topic_partition: &TopicPartition) -> ApiError {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use engine::config::GroupsConfig;
 use engine::group::{GroupWithOffsets, Member, PartitionOwnership, RecordLossByPartition};
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::security::ResourceKind;
@@ -99,8 +100,8 @@ impl ConsumerGroupLayer {
                     .collect::<Result<Vec<_>, _>>()?;
                 let image = self.access.deps().metadata.image();
                 let describe_one = |id: GroupId| {
-                    let result =
-                        describe_group(&image, &id).map_err(|error| self.access.not_ready_if_stale(error));
+                    let result = describe_group(&image, &id, &self.access.deps().config.groups)
+                        .map_err(|error| self.access.not_ready_if_stale(error));
                     DescribeGroupResult { result, id }
                 };
                 let mut groups: Vec<DescribeGroupResult> = ids.into_iter().map(describe_one).collect();
@@ -172,7 +173,11 @@ fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupWithOffsets
     }
 }
 
-fn describe_group(image: &MetadataImage, id: &GroupId) -> Result<GroupDescription, ApiError> {
+fn describe_group(
+    image: &MetadataImage,
+    id: &GroupId,
+    config: &GroupsConfig,
+) -> Result<GroupDescription, ApiError> {
     let entry = image.consumer_groups.get(id).ok_or_else(|| validate::unknown_group(id))?;
     let group = &entry.group;
     let mut partition_counts: BTreeMap<MemberId, u32> = BTreeMap::new();
@@ -195,7 +200,7 @@ fn describe_group(image: &MetadataImage, id: &GroupId) -> Result<GroupDescriptio
         members,
         partitions: partitions
             .filter_map(|partition_id| {
-                describe_partition(image, id, entry, &classic.owners, &losses, partition_id)
+                describe_partition(image, id, entry, &classic.owners, &losses, partition_id, config)
             })
             .collect(),
         lag: None,
@@ -215,13 +220,14 @@ fn describe_partition(
     classic_owners: &BTreeMap<TopicIdPartition, MemberId>,
     losses: &RecordLossByPartition,
     partition_id: TopicIdPartition,
+    config: &GroupsConfig,
 ) -> Option<GroupPartitionDescription> {
     let slot = entry.group.assignment.slots().get(&partition_id).copied().unwrap_or_default();
     let (owner, next_owner) = current_and_next_owner(slot);
     let owner = owner.or_else(|| classic_owners.get(&partition_id).copied());
     let topic_partition = member_assignment_view::to_topic_partition(image, partition_id)?;
     let (committed, is_new_partition) =
-        (entry.committed(partition_id).cloned(), image.is_newer_than_group(id, partition_id));
+        (entry.committed(partition_id).cloned(), image.is_new_partition(id, partition_id, config));
     let loss = losses.get(&partition_id).copied().unwrap_or_default();
     Some(GroupPartitionDescription {
         topic_partition,

@@ -73,7 +73,7 @@ pub struct GroupPartitionDescription {
     pub next_owner: Option<MemberId>,
     /// The committed offset.
     pub committed: Option<OffsetAndMetadata>,
-    /// True if the partition was created after the group started consuming. The group reads such a partition
+    /// True if the partition was created after the group subscribed. The group reads such a partition
     /// from its first record.
     pub is_new_partition: bool,
     /// The recorded count of records that were deleted from this partition before the group consumed them.

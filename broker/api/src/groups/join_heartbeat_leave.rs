@@ -176,7 +176,12 @@ impl ConsumerGroupLayer {
                 session_timeout_ms,
                 heartbeat_interval_ms: u32::try_from(interval_ms).unwrap_or(u32::MAX),
                 lease_ms: millis_u32(lease),
-                assignment: member_assignment_view::member_assignment(&image, &view, epoch),
+                assignment: member_assignment_view::member_assignment(
+                    &image,
+                    &view,
+                    epoch,
+                    &self.access.deps().config.groups,
+                ),
                 coordinator: self.coordinator(),
             })
         })
@@ -249,7 +254,10 @@ impl ConsumerGroupLayer {
                         epoch,
                         generation: view.group.generation,
                         lease_ms: millis_u32(lease),
-                        assignment: has_changed.then(|| member_assignment_view::member_assignment(&image, &view, epoch)),
+                        assignment: has_changed.then(|| {
+                            let config = &self.access.deps().config.groups;
+                            member_assignment_view::member_assignment(&image, &view, epoch, config)
+                        }),
                         coordinator: self.coordinator(),
                     });
                 }

@@ -69,7 +69,7 @@ impl ConsumerGroupLayer {
                 for partition in led {
                     let default_offset = || {
                         image
-                            .is_newer_than_group(id, partition.id)
+                            .is_new_partition(id, partition.id, &self.access.deps().config.groups)
                             .then_some(topic.first_offset(partition.start))
                     };
                     let committed = entry.committed(partition.id).map(|committed| committed.offset);

@@ -1,5 +1,6 @@
 //! Builds the partition assignment that is sent to a group member.
 
+use engine::config::GroupsConfig;
 use engine::metadata::image::MetadataImage;
 use mutant::Mutant;
 use wire::ids::{LeaderEpoch, MemberEpoch, Offset, TopicId, TopicIdPartition, TopicPartition};
@@ -31,7 +32,7 @@ pub struct AssignedPartition {
     pub committed: Option<Offset>,
     /// The leader epoch of the last consumed record, if the commit included one.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// True if the partition was created after the group started consuming. Without a committed offset, such
+    /// True if the partition was created after the group subscribed. Without a committed offset, such
     /// a partition is read from its first record, regardless of the offset reset policy.
     pub is_new_partition: bool,
 }
@@ -62,6 +63,7 @@ pub(super) fn member_assignment(
     image: &MetadataImage,
     member: &BorrowedGroupMember<'_>,
     epoch: MemberEpoch,
+    config: &GroupsConfig,
 ) -> MemberAssignment {
     let mut assignment = MemberAssignment { paused: member.group.paused, ..Default::default() };
     for (partition_id, owner) in member.group.assignment.owned_by(member.id) {
@@ -80,7 +82,7 @@ pub(super) fn member_assignment(
             assigned_epoch: owner.assigned_epoch,
             committed: committed.map(|committed| Offset(committed.offset.0 + mutant_skew)),
             leader_epoch: committed.and_then(|committed| committed.leader_epoch),
-            is_new_partition: image.is_newer_than_group(member.group_id, partition_id),
+            is_new_partition: image.is_new_partition(member.group_id, partition_id, config),
         });
     }
     assignment

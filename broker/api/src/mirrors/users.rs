@@ -85,6 +85,7 @@ impl MirrorLayer {
         let returned = export.origins.iter().filter(|(_, origin)| is_first_pass && **origin == cluster);
         let returned = returned.map(|(path, _)| path.as_str()).collect();
         UserImportPlan::for_mirror(local, &export.entries, &admins, &export.cluster_id, returned)
+            .for_level(image.feature_level)
     }
 
     /// Fails unless a mirror with these settings can start to copy users.

@@ -23,7 +23,7 @@ use crate::queues::request_response_types::{
 };
 use crate::queues::{QueueLayer, WebhookAttempt, validate_settings, validate_target_topics};
 use crate::topics::key_order;
-use crate::{Operation, RequestContext};
+use crate::{ClaimKind, Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
 /// when they return.
@@ -165,11 +165,12 @@ impl QueueLayer {
         context: &RequestContext,
         request: DeleteQueueRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        let deadline = context.deadline;
+        let (deadline, owner) = (context.deadline, context.required_owner.clone());
         self.access.run_admitted(
             self.access.admit(context, Operation::DeleteQueue, &[&request.name]),
             async move {
                 let queue = self.find_user_queue(&request.name, deadline).await?;
+                self.access.check_owner(owner.as_deref(), &ClaimKind::Queue.named(&request.name))?;
                 let expects_members = request.if_unused || queue.settings.auto_created;
                 self.require_no_members(&queue, expects_members, deadline).await?;
                 if request.if_unused {

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use engine::metadata::image::Topic;
+use engine::metadata::topic::config::BASELINE_BATCH_BYTES_MAX;
 use engine::partition::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_place};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
-use wire::limits::{
-    BATCH_BYTES_MAX, INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX, INFLATED_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX,
-};
+use wire::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
 use wire::murmur2::partition_for_key;
 use wire::record::{
-    BatchHeader, Compression, RecordError, RecordView, admit_and_visit, admit_split, keys, split_batches,
+    BatchHeader, Compression, RecordError, RecordView, admit_and_visit, admit_split, keys, recompress_batch,
+    split_batches,
 };
 
 use crate::invalid;
@@ -65,7 +65,7 @@ pub(crate) fn validate_batches(
     }
     let is_cpu_bound = schemas.as_ref().is_some_and(RecordValidator::is_cpu_bound);
     let mut validate =
-        |batch| require_keys_if_compacted(topic, admit(batch, decompress_budget, schemas.as_mut())?);
+        |batch| require_keys_if_compacted(topic, admit(topic, batch, decompress_budget, schemas.as_mut())?);
     let validate_all = || batches.into_iter().map(&mut validate).collect();
     if is_cpu_bound || compressed_bytes > MAX_INLINE_DECOMPRESS_BYTES {
         run_blocking_in_place(validate_all)
@@ -76,12 +76,14 @@ pub(crate) fn validate_batches(
 
 /// Validates the encoding of a batch and, in the same pass, its records against their schemas.
 fn admit(
+    topic: &Topic,
     batch: (BatchHeader, Bytes),
     decompress_budget: &mut usize,
-    schemas: Option<&mut RecordValidator<'_>>,
+    mut schemas: Option<&mut RecordValidator<'_>>,
 ) -> Result<(BatchHeader, Bytes), ApiError> {
     let mut violation = None;
-    let admitted = match schemas {
+    let compressed = (batch.0.compression()? != Compression::None).then(|| batch.1.clone());
+    let mut check = |batch, decompress_budget: &mut usize| match &mut schemas {
         None => admit_split(batch, decompress_budget),
         Some(schemas) => admit_and_visit(batch, decompress_budget, &mut |record: &RecordView<'_>| {
             if violation.is_none()
@@ -92,8 +94,39 @@ fn admit(
             }
         }),
     };
-    let admitted = admitted.map_err(|error| validation_error(error, *decompress_budget))?;
+    let admitted = match (check(batch, decompress_budget), compressed) {
+        (
+            Err(
+                RecordError::InflatedTooLarge { .. }
+                | RecordError::Inflate { .. }
+                | RecordError::Count { .. },
+            ),
+            Some(batch),
+        ) => run_blocking_in_place(|| -> Result<_, ApiError> {
+            Ok(check(recompress(topic, &batch, decompress_budget)?, decompress_budget)?)
+        })?,
+        (admitted, _) => admitted?,
+    };
     violation.map_or(Ok(admitted), Err)
+}
+
+/// Converts a batch that Kafka accepts, but whose compression ratio or window Altair's readers reject.
+fn recompress(
+    topic: &Topic,
+    batch: &[u8],
+    decompress_budget: &mut usize,
+) -> Result<(BatchHeader, Bytes), ApiError> {
+    let max_bytes = INFLATED_BYTES_MAX.min(*decompress_budget);
+    let convert = || {
+        let converted = recompress_batch(batch, max_bytes).map_err(validation_error)?;
+        // The producer has met the topic's limit, so the result only has to be small enough for every broker.
+        if converted.len() > BASELINE_BATCH_BYTES_MAX as usize {
+            check_batch_size(topic, converted.len())?;
+        }
+        Ok((BatchHeader::parse(&converted)?, converted))
+    };
+    // A small invalid batch can cost as much time as the largest valid one.
+    convert().inspect_err(|_| *decompress_budget -= max_bytes)
 }
 
 /// Checks the topic's constraints on a batch that this broker has just encoded. Its checksum and records are
@@ -188,15 +221,15 @@ fn check_batch_size(topic: &Topic, bytes: usize) -> Result<(), ApiError> {
     }
     let message = format!("a batch of {bytes} bytes exceeds the topic's max_batch_bytes of {max_bytes}");
     let error = ApiError::new(ErrorCode::RecordTooLarge, message);
-    // The default hint suggests raising the limit, which is impossible once it is at the maximum.
-    Err(if max_bytes < BATCH_BYTES_MAX { error } else { error.hint("send smaller batches or records") })
+    // The default hint suggests raising the limit, which cannot help if the batch exceeds the maximum.
+    Err(if bytes <= BATCH_BYTES_MAX { error } else { error.hint("send smaller batches or records") })
 }
 
 /// Converts a validation error to an API error. A batch that decompresses beyond a limit is not corrupt, so
 /// the error explains the limit.
-fn validation_error(error: RecordError, decompress_budget: usize) -> ApiError {
+fn validation_error(error: RecordError) -> ApiError {
     let RecordError::InflatedTooLarge { limit } = error else { return error.into() };
-    if limit == decompress_budget {
+    if limit < INFLATED_BYTES_MAX {
         let max_mib = INFLATED_REQUEST_BYTES_MAX >> 20;
         return ApiError::new(
             ErrorCode::InvalidRecord,
@@ -205,11 +238,6 @@ fn validation_error(error: RecordError, decompress_budget: usize) -> ApiError {
         .hint("send fewer batches per request");
     }
     ApiError::new(ErrorCode::InvalidRecord, error.to_string())
-        .reason(format!(
-            "a batch may decompress to at most {} MiB; the compression ratio is also limited to \
-             {INFLATE_RATIO_MAX}:1 if the decompressed size exceeds {} MiB",
-            INFLATED_BYTES_MAX >> 20,
-            INFLATE_FLOOR_BYTES >> 20
-        ))
-        .hint("put fewer records into a batch, or send it uncompressed")
+        .reason(format!("a batch may decompress to at most {} MiB", INFLATED_BYTES_MAX >> 20))
+        .hint("put fewer records into a batch")
 }

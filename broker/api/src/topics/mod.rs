@@ -11,13 +11,15 @@ pub(crate) mod quarantined_segments;
 pub(crate) mod read_only_checks;
 mod remote_descriptions;
 pub(crate) mod remote_location;
+mod replica_assignment;
+mod request_types;
 mod resolve_settings;
 pub(crate) mod restore_checks;
 mod settings_stored_in_labels;
 mod undelete;
 mod value_checks;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,15 +44,20 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{PartitionIndex, TopicId};
+use wire::ids::{BrokerId, PartitionIndex, TopicId};
 use wire::{limits, topic_name};
 
 use crate::topics::read_only_checks::check_update_allowed;
+use crate::topics::replica_assignment::with_assignment;
 use crate::topics::restore_checks::check_restore_supported;
 use crate::{Operation, Principal, RequestContext};
 
 pub use describe::{DescribeTopicResult, PartitionDescription, TopicDescription, TopicWatcher};
 pub use layer::TopicLayer;
+pub use request_types::{
+    CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, TopicDeletionResult,
+    UpdateTopicRequest,
+};
 pub use undelete::{DeletedTopicDescription, UndeleteTopicRequest};
 
 /// A dry run warns if the cluster would have more partitions than this. Each partition costs memory and
@@ -72,81 +79,6 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_LEADER_WARNING: &str = "not every partition has a leader yet";
 /// How long to wait for the initial voters of a new cluster to register as brokers.
 const BOOTSTRAP_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A request to create a topic.
-#[derive(Debug, Clone, Default)]
-pub struct CreateTopicRequest {
-    /// The topic name.
-    pub name: String,
-    /// The number of partitions. 0 uses `topics.default_partitions`.
-    pub partitions: u32,
-    /// The replication factor. 0 uses `topics.default_rf`, or as many replicas as can be placed if that is
-    /// fewer.
-    pub replication_factor: u32,
-    /// The topic settings, with their values as text.
-    pub config: BTreeMap<String, String>,
-    /// The topic's labels.
-    pub labels: BTreeMap<String, String>,
-    /// If true, the topic cannot be deleted and its retention cannot be reduced until the protection is
-    /// removed.
-    pub protected: bool,
-    /// Accept the values that Kafka accepts, but that are otherwise rejected as likely mistakes, such as a retention of 0.
-    pub accepts_kafka_values: bool,
-    /// Validate the request without creating the topic.
-    pub dry_run: bool,
-    /// If set, wait up to this long for every partition to have a leader.
-    pub wait: Option<Duration>,
-}
-
-/// The result of creating or updating a topic.
-#[derive(Debug, Clone)]
-pub struct CreateOrUpdateTopicResult {
-    /// The resulting topic.
-    pub topic: TopicDescription,
-    /// Warnings to show to the user.
-    pub warnings: Vec<String>,
-    /// The time until every partition had a leader. `None` if the request did not wait or the wait timed out.
-    pub ready_after: Option<Duration>,
-}
-
-/// A request to delete a topic.
-#[derive(Debug, Clone, Default)]
-pub struct DeleteTopicRequest {
-    /// The topic name.
-    pub name: String,
-    /// Validate the request without deleting the topic.
-    pub dry_run: bool,
-}
-
-/// The result of deleting a topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TopicDeletionResult {
-    /// The id of the deleted topic.
-    pub id: TopicId,
-    /// How long the topic's data is kept, unless a disk that holds it runs low on space.
-    pub removed_after_ms: u64,
-}
-
-/// A request to update a topic.
-#[derive(Debug, Clone, Default)]
-pub struct UpdateTopicRequest {
-    /// The topic name.
-    pub name: String,
-    /// The new number of partitions. 0 leaves it unchanged.
-    pub partitions: u32,
-    /// The settings to set, with their values as text.
-    pub set: BTreeMap<String, String>,
-    /// The settings to reset to their defaults.
-    pub reset: Vec<String>,
-    /// The labels to set. A value of `None` removes the label.
-    pub labels: BTreeMap<String, Option<String>>,
-    /// Whether the topic is protected from deletion and from reduced retention. `None` leaves it unchanged.
-    pub protected: Option<bool>,
-    /// Accept the values that Kafka accepts, but that are otherwise rejected as likely mistakes, such as a retention of 0.
-    pub accepts_kafka_values: bool,
-    /// Validate the request without changing the topic.
-    pub dry_run: bool,
-}
 
 impl TopicLayer {
     /// Creates a topic.
@@ -214,7 +146,8 @@ impl TopicLayer {
                 let (partitions, rf, min_isr) =
                     (create.partitions, create.replication_factor, create.config.min_insync_replicas);
                 let offline_warning = offline_brokers_warning(&image, rf);
-                let command = attributes::create_command(create, &attrs)?;
+                let command =
+                    with_assignment(attributes::create_command(create, &attrs)?, request.assignment);
                 self.access.propose_metadata(command, deadline).await?;
                 warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
                 warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
@@ -492,6 +425,8 @@ impl TopicLayer {
                 reject_internal_topic(&name)?;
                 let image = self.access.deps().metadata.image();
                 let id = self.routing.topic(&image, &name)?.id;
+                self.access
+                    .check_owner(context.required_owner.as_deref(), &crate::ClaimKind::Topic.named(&name))?;
                 // Only a dry run relies on the local image for this check, because the image may not show yet
                 // that the protection was removed.
                 if dry_run && image.topic_by_id(id).is_some_and(|topic| topic.attributes.protected) {
@@ -612,7 +547,9 @@ impl TopicLayer {
                         self.access.propose_metadata(command, deadline).await?;
                     }
                     if request.partitions > count {
-                        warnings.extend(self.add_partitions(id, request.partitions, deadline).await?);
+                        warnings.extend(
+                            self.add_partitions(id, request.partitions, request.assignment, deadline).await?,
+                        );
                     }
                 }
                 let image = self.access.deps().metadata.image();
@@ -627,9 +564,12 @@ impl TopicLayer {
         &self,
         id: TopicId,
         total: u32,
+        assignment: Vec<Vec<BrokerId>>,
         deadline: Instant,
     ) -> Result<Option<String>, ApiError> {
-        self.access.propose_metadata(Command::AddPartitions { id, total }, deadline).await?;
+        self.access
+            .propose_metadata(with_assignment(Command::AddPartitions { id, total }, assignment), deadline)
+            .await?;
         let until = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
         Ok(self
             .wait_for_partition_leaders(id, total, until)

@@ -82,6 +82,14 @@ pub enum CommitterIdentity {
         /// The latest epoch that the member received.
         epoch: MemberEpoch,
     },
+    /// A Kafka member that uses broker-side assignment. With its current epoch, it may also commit partitions that it
+    /// does not own. Requires feature level 14.
+    KafkaMember {
+        /// The member ID.
+        member: MemberId,
+        /// The latest epoch that the member received.
+        epoch: MemberEpoch,
+    },
 }
 
 /// Commits offsets with Kafka semantics, which allow an offset to move backwards.

@@ -5,8 +5,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 
-/// Represents a negative offset in a Kafka commit, which deletes the committed offset. Requires feature level 13.
+/// The offset -1 in a Kafka commit, which deletes the committed offset. Requires feature level 13.
 pub const NO_OFFSET: Offset = Offset(u64::MAX);
+
+/// True for a negative offset in a Kafka commit. All but [`NO_OFFSET`] require feature level 14.
+#[must_use]
+pub fn is_negative(offset: Offset) -> bool {
+    offset.0.cast_signed() < 0
+}
 
 /// The offset that a group committed for a partition. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

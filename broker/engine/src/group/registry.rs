@@ -570,7 +570,18 @@ fn validate_offset(
     if !catalog.has_partition(tp) {
         return Err(GroupError::UnknownPartition { topic_partition: tp });
     }
-    if let CommitterIdentity::Member { member, epoch: requested } = commit.committer {
+    let required_owner = match commit.committer {
+        CommitterIdentity::KafkaMember { member, epoch }
+            if entry.group.members.get(&member).is_some_and(|member| member.epoch == epoch) =>
+        {
+            None
+        }
+        CommitterIdentity::Member { member, epoch } | CommitterIdentity::KafkaMember { member, epoch } => {
+            Some((member, epoch))
+        }
+        CommitterIdentity::NonMember | CommitterIdentity::Classic { .. } => None,
+    };
+    if let Some((member, requested)) = required_owner {
         let owner = entry.group.assignment.owner(tp).filter(|owner| owner.member == member);
         let assigned_epoch = owner.ok_or(GroupError::NotOwner { topic_partition: tp })?.assigned_epoch;
         if requested < assigned_epoch {

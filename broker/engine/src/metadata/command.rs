@@ -399,6 +399,9 @@ pub enum Command {
     RemoteStorage(RemoteStorageCommand),
     /// A write of a mirror, which is applied only if the fence still admits it. Requires feature level 14.
     Fenced(MirrorFence, Box<Self>),
+    /// A command that creates partitions, with the brokers of each one. The first broker is the preferred leader.
+    /// Requires feature level 14.
+    WithReplicaAssignment(Vec<Vec<BrokerId>>, Box<Self>),
 }
 
 /// An atomic, conditional update of a group's settings and its queue.

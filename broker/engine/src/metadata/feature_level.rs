@@ -143,6 +143,8 @@ features! {
     SCHEDULE_COMPACTION = 14, "a long delay does not keep other delayed records on disk";
     /// Topics get an initial offset, and metadata snapshots list the names that have had a key index.
     INITIAL_OFFSETS = 14, "a recreated topic does not reuse the offsets of a topic with a key index";
+    /// Older brokers would reject a session token that has an issue time and a display name.
+    SSO_SESSION_DETAILS = 14, "a single sign-on shows a readable name, and is not revoked by earlier logouts";
     /// Adds a security entry with the clusters from which a mirror's source copies its users.
     USER_MIRROR_CYCLES = 14, "mirrors of users cannot form a cycle through other clusters";
     /// Adds [`Command::Fenced`] and [`crate::queue::AckChange::Copy`].
@@ -151,6 +153,14 @@ features! {
     REMOTE_COPY_DETECTION = 14, "copies of a cluster that share remote storage do not delete each other's objects";
     /// Remote storage gets descriptions and sealed keys, and the committed checksum of an encrypted index is keyed.
     REMOTE_DESCRIPTIONS = 14, "tiered topics can be restored from remote storage without their cluster";
+    /// librdkafka stops committing if the epochs of its records decrease, as they would on an older broker.
+    TOPIC_RECORD_EPOCHS = 14, "a running Kafka consumer reads a recreated topic from its first record";
+    /// Adds [`crate::group::CommitterIdentity::KafkaMember`], and group fields for subscriptions and negative offsets.
+    KAFKA_GROUP_RULES = 14, "commits, offset resets and the session timeout of consumer groups follow Kafka's rules";
+    /// Adds [`Command::WithReplicaAssignment`].
+    MANUAL_ASSIGNMENTS = 14, "Kafka clients can choose the brokers of new partitions";
+    /// Older brokers cannot parse these security entries.
+    KAFKA_SECURITY_ENTRIES = 14, "Kafka's ClusterAction ACLs, request time quotas, and quotas for a user with a client ID";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -188,6 +188,7 @@ pub(crate) fn check_command(image: &MetadataImage, command: &Command) -> Result<
         Command::RemoteStorage(RemoteStorageCommand::AddKey { .. }) => {
             REMOTE_KEYS.check(image.remote_storage.keys.len(), 1)
         }
+        Command::WithReplicaAssignment(_, command) => check_command(image, command),
         Command::CreateTopic(_) | Command::CreateTopicWithAttributes { .. } => {
             REMOTE_PURGES.check(image.remote_storage.purged_topics.len(), 1)
         }

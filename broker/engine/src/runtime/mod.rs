@@ -9,6 +9,7 @@
 
 mod accept_loop;
 mod disk_io;
+mod distinguished_name;
 mod dns;
 mod fan_out_limiter;
 mod fatal_shutdown;
@@ -45,8 +46,8 @@ pub use simulation_event_reporter::{BrokerEventReporter, InternalBrokerEvent};
 pub use task_failures::{FailingTask, TaskFailures, TaskSubject};
 pub use task_scope::TaskScope;
 pub use tls::{
-    AcceptedConnection, BrokerTlsContext, CertUserNameField, TlsCertLoadError, TlsMode, TlsPeerNetwork,
-    TlsPemContents, pem_allows_client_auth,
+    AcceptedConnection, BrokerTlsContext, CertUserNameField, CertificateUser, TlsCertLoadError, TlsMode,
+    TlsPeerNetwork, TlsPemContents, pem_allows_client_auth,
 };
 pub use wall_clock::Clock;
 

@@ -30,6 +30,7 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::distinguished_name::format_distinguished_name;
 use super::net::{BoxStream, Listener, Net};
 
 /// Connections that have not completed the handshake within this time are closed.
@@ -125,7 +126,16 @@ pub struct AcceptedConnection {
     /// True if the connection uses TLS.
     pub is_encrypted: bool,
     /// The user named by the client certificate, if any.
-    pub user: Option<Arc<str>>,
+    pub user: Option<Arc<CertificateUser>>,
+}
+
+/// The names under which ACLs apply to the holder of a client certificate.
+#[derive(Debug)]
+pub struct CertificateUser {
+    /// The field that `tls.user_from` selects.
+    pub name: String,
+    /// The whole subject, which is the user's name in Kafka.
+    pub distinguished_name: String,
 }
 
 fn parse_certificates(
@@ -334,7 +344,10 @@ fn certificate_expiry_ms(certificate: &CertificateDer<'_>) -> Option<i64> {
     Some(certificate.validity().not_after.timestamp().saturating_mul(1_000))
 }
 
-fn certificate_user(certificate: &CertificateDer<'_>, from: CertUserNameField) -> Option<Arc<str>> {
+fn certificate_user(
+    certificate: &CertificateDer<'_>,
+    from: CertUserNameField,
+) -> Option<Arc<CertificateUser>> {
     use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok().flatten();
@@ -351,7 +364,11 @@ fn certificate_user(certificate: &CertificateDer<'_>, from: CertUserNameField) -
             .iter()
             .find_map(|name| if let GeneralName::RFC822Name(name) = name { Some(*name) } else { None }),
     };
-    user.filter(|user| !user.is_empty()).map(Into::into)
+    let name = user.filter(|user| !user.is_empty())?.to_owned();
+    Some(Arc::new(CertificateUser {
+        name,
+        distinguished_name: format_distinguished_name(certificate.subject()),
+    }))
 }
 
 /// Verifies that a certificate belongs to a broker, ignoring host names. The separate client-facing

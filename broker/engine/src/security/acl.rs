@@ -23,6 +23,8 @@ pub const ADMIN_ROLE: &str = "admin";
 pub const CLUSTER_RESOURCE: &str = "cluster";
 /// Maximum length of a user name, in bytes.
 const NAME_BYTES_MAX: usize = 249;
+/// Maximum length of a role name, in bytes. A directory can name a group by its whole path.
+const ROLE_BYTES_MAX: usize = 1_024;
 
 /// True if a name from an external source, such as a certificate or token, is a valid user name and not a
 /// role or the wildcard.
@@ -30,6 +32,12 @@ const NAME_BYTES_MAX: usize = 249;
 pub fn is_valid_user_name(name: &str) -> bool {
     let is_well_formed = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
     is_well_formed && name != WILDCARD && !name.starts_with(ROLE_PREFIX)
+}
+
+/// True if an ACL can name this role of an identity provider. `name` has no `role:` prefix.
+#[must_use]
+pub fn is_valid_role_name(name: &str) -> bool {
+    (1..=ROLE_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control) && name != WILDCARD
 }
 
 /// The operation that an ACL allows or denies on a resource.
@@ -56,6 +64,8 @@ pub enum AclOperation {
     AlterConfigs,
     /// Kafka's `IDEMPOTENT_WRITE`. Grants nothing, because `Write` already allows idempotent writes.
     IdempotentWrite,
+    /// Kafka's `CLUSTER_ACTION`. Grants nothing, because brokers authenticate each other with certificates.
+    ClusterAction,
 }
 
 /// The type of resource that a request accesses.
@@ -83,7 +93,8 @@ impl AclOperation {
         [Self::All, Self::Read, Self::Write, Self::Create, Self::Delete, Self::Alter, Self::Describe];
     /// The Kafka-specific permissions. They are stored as they are, so that Kafka's tools list their ACLs as
     /// they created them.
-    pub const KAFKA_SPECIFIC: [Self; 3] = [Self::DescribeConfigs, Self::AlterConfigs, Self::IdempotentWrite];
+    pub const KAFKA_SPECIFIC: [Self; 4] =
+        [Self::DescribeConfigs, Self::AlterConfigs, Self::IdempotentWrite, Self::ClusterAction];
 
     /// The name shown to users.
     #[must_use]
@@ -99,6 +110,7 @@ impl AclOperation {
             Self::DescribeConfigs => "describe-configs",
             Self::AlterConfigs => "alter-configs",
             Self::IdempotentWrite => "idempotent-write",
+            Self::ClusterAction => "cluster-action",
         }
     }
 
@@ -299,7 +311,7 @@ impl PrincipalAcls {
 
 impl AclIndex {
     /// Adds an ACL.
-    pub(super) fn add(&mut self, rule: Arc<AclRule>) {
+    pub fn add(&mut self, rule: Arc<AclRule>) {
         // Fail closed: with an unparsable host, an allow ACL is ignored and a deny ACL applies to every host.
         let hosts = HostPattern::parse(&rule.host);
         let Some(hosts) = hosts.ok().or((!rule.allow).then_some(HostPattern::Any)) else { return };
@@ -337,18 +349,29 @@ impl AclIndex {
         }
     }
 
-    /// True if a deny ACL applies to any resource whose name starts with the name in `request`.
+    /// Returns a deny ACL that applies to a resource whose name starts with the name in `request`.
     #[must_use]
-    pub fn denies_under_prefix(&self, request: &AuthorizationRequest<'_>) -> bool {
+    pub fn find_denial_under_prefix(&self, request: &AuthorizationRequest<'_>) -> Option<Arc<AclRule>> {
         let AuthorizationRequest { principal, roles, host, permission, kind, name } = *request;
         let principals = std::iter::once(principal).chain(roles.iter().map(String::as_str)).chain([WILDCARD]);
         let acl_sets = principals.filter_map(|principal| self.by_principal.get(principal)?.get(&kind));
         let mut rules =
             acl_sets.flat_map(|acls| acls.literal.values().chain(acls.prefixes.values())).flatten();
-        rules.any(|(hosts, rule)| {
+        rules.find_map(|(hosts, rule)| {
             let applies = rule.permission == AclOperation::All || rule.permission == permission;
-            !rule.allow && applies && hosts.matches(host) && rule.name.starts_with(name)
+            (!rule.allow && applies && hosts.matches(host) && rule.name.starts_with(name))
+                .then(|| rule.clone())
         })
+    }
+
+    /// True if any deny ACL names this principal.
+    #[must_use]
+    pub fn has_deny(&self, principal: &str) -> bool {
+        let acl_sets = self.by_principal.get(principal).into_iter().flat_map(|by_kind| by_kind.values());
+        acl_sets
+            .flat_map(|acls| acls.literal.values().chain(acls.prefixes.values()))
+            .flatten()
+            .any(|(_, rule)| !rule.allow)
     }
 
     /// True if the operation is allowed on at least one possible resource of this kind.
@@ -371,12 +394,33 @@ impl AclIndex {
     #[must_use]
     pub fn authorize(&self, request: &AuthorizationRequest<'_>) -> AuthorizationDecision {
         let decision = self.evaluate(request);
+        if (request.permission, request.kind) == (AclOperation::Create, ResourceKind::Topic)
+            && decision.rule.is_none()
+            && !topic_name::is_internal(request.name)
+        {
+            return self.authorize_creation_on_cluster(request);
+        }
         if request.kind != ResourceKind::Subject || decision.rule.is_some() {
             return decision;
         }
         let topic = request.name.strip_suffix("-key").or_else(|| request.name.strip_suffix("-value"));
         let mut implied = implying_requests(request, topic).map(|implying| self.evaluate(&implying));
         implied.find(|implied| implied.allowed).unwrap_or(decision)
+    }
+
+    /// `Create` on the cluster allows creating topics, as in Kafka. `All` on the cluster does not.
+    fn authorize_creation_on_cluster(&self, request: &AuthorizationRequest<'_>) -> AuthorizationDecision {
+        let (kind, name) = (ResourceKind::Cluster, CLUSTER_RESOURCE);
+        let is_allowed = self.evaluate(&AuthorizationRequest { kind, name, ..*request }).allowed;
+        let principals =
+            [request.principal, WILDCARD].into_iter().chain(request.roles.iter().map(String::as_str));
+        let rule = principals
+            .filter_map(|principal| self.by_principal.get(principal)?.get(&kind))
+            .flat_map(|acls| acls.matching(name))
+            .find(|(hosts, rule)| {
+                is_allowed && rule.permission == AclOperation::Create && hosts.matches(request.host)
+            });
+        AuthorizationDecision { allowed: rule.is_some(), rule: rule.map(|(_, rule)| rule.clone()) }
     }
 
     fn evaluate(&self, request: &AuthorizationRequest<'_>) -> AuthorizationDecision {
@@ -495,14 +539,16 @@ mod tests {
         assert!(allowed_on_any("alice", AclOperation::Read) && !allowed_on_any("alice", AclOperation::Write));
         let denies = |name| {
             let (principal, permission, kind) = ("alice", AclOperation::Read, ResourceKind::Topic);
-            rules.denies_under_prefix(&AuthorizationRequest {
-                principal,
-                roles: &[],
-                host: None,
-                permission,
-                kind,
-                name,
-            })
+            rules
+                .find_denial_under_prefix(&AuthorizationRequest {
+                    principal,
+                    roles: &[],
+                    host: None,
+                    permission,
+                    kind,
+                    name,
+                })
+                .is_some()
         };
         assert!(denies("shop.") && denies("") && !denies("shop.orders"));
     }
@@ -597,6 +643,22 @@ mod tests {
             };
             let index: AclIndex = rules.iter().cloned().collect();
             prop_assert_eq!(index.authorize(&question).allowed, authorize_by_scan(&rules, &question));
+        }
+    }
+
+    #[test]
+    fn only_create_on_the_cluster_allows_creating_topics() {
+        let on_cluster =
+            |allow, permission| AclRule { kind: ResourceKind::Cluster, ..rule("a", allow, permission, "*") };
+        let (create, all) = (on_cluster(true, AclOperation::Create), on_cluster(true, AclOperation::All));
+        for (rules, expected) in [
+            (vec![all.clone(), create.clone()], true),
+            (vec![all], false),
+            (vec![create.clone(), on_cluster(false, AclOperation::All)], false),
+            (vec![create, rule("a", false, AclOperation::Create, "t")], false),
+            (vec![on_cluster(false, AclOperation::Create), rule("a", true, AclOperation::Create, "t")], true),
+        ] {
+            assert_eq!(is_allowed(&rules, "a", AclOperation::Create, "t"), expected, "{rules:?}");
         }
     }
 }

@@ -10,10 +10,12 @@ mod stored_state;
 pub use acl::{
     ADMIN_ROLE, AclIndex, AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest,
     CLUSTER_RESOURCE, HostPattern, InvalidHostPattern, ROLE_PREFIX, ResourceKind, WILDCARD,
-    is_valid_user_name,
+    is_valid_role_name, is_valid_user_name,
 };
 pub use oidc_token_validation::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_like_jwt};
-pub use quota::{Quota, QuotaKind, QuotaMetric, Quotas, TokenBucket};
+pub use quota::{
+    Quota, QuotaKind, QuotaMetric, Quotas, TokenBucket, USER_CLIENT_SEPARATOR, user_client_name,
+};
 pub use stored_state::{
     API_KEY_PREFIX, ApiKey, PER_USER_KEYS_PATH, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS,
     SIGNING_KEY_PATH, SecurityEntry, SecurityState, SessionSigningKey, User, acl_id, acl_path, api_key_path,

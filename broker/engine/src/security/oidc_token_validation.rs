@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::acl::{ADMIN_ROLE, ROLE_PREFIX, is_valid_user_name};
+use super::acl::{ADMIN_ROLE, ROLE_PREFIX, is_valid_role_name, is_valid_user_name};
 use super::jws::{PublicJwk, parse_jwks};
 
 /// Allowed clock skew between the issuer and the brokers, in seconds.
@@ -40,7 +40,7 @@ pub struct OidcIssuer {
 }
 
 /// The identity extracted from a valid token.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TokenIdentity {
     /// The user name.
     pub user: String,
@@ -48,6 +48,10 @@ pub struct TokenIdentity {
     pub roles: Vec<String>,
     /// Expiry time, including the allowed clock skew, as Unix time in milliseconds.
     pub expires_ms: i64,
+    /// A readable name for the user of a single sign-on. It grants nothing, because users can often choose it.
+    pub display_name: Option<String>,
+    /// Why `roles` may differ from the roles that the issuer of an access token meant.
+    pub roles_warning: Option<&'static str>,
 }
 
 /// The reason why a token was rejected.
@@ -59,6 +63,11 @@ pub enum TokenError {
     /// The token has expired.
     #[error("the token has expired")]
     Expired,
+    /// The token refers to another source for this roles claim.
+    #[error(
+        "the identity provider left the claim {0:?} out of the token, usually because the user has too many groups"
+    )]
+    RolesOmitted(String),
     /// The token is malformed or fails validation.
     #[error("invalid token: {0}")]
     Invalid(String),
@@ -97,11 +106,48 @@ impl OidcIssuer {
         Ok(Self { config, keys: parse_jwks(jwks)? })
     }
 
-    /// Validates a token and returns the identity in it.
+    /// Validates a client's token and returns the identity in it. A roles claim that is a string is split at
+    /// whitespace, like the `scope` claim.
     ///
     /// # Errors
     /// A [`TokenError`] that says why the token was rejected.
     pub fn validate(&self, token: &str, now_ms: i64) -> Result<TokenIdentity, TokenError> {
+        let (identity, claims) = self.verify(token, now_ms)?;
+        let (names, warning) = match self.find_roles_claim(&claims) {
+            Some(Value::String(text)) => {
+                let names: Vec<&str> = text.split_whitespace().collect();
+                let warning = (names.len() > 1)
+                    .then_some("the roles claim is a string, so each of its words is a role");
+                (names, warning)
+            }
+            claim => (list_strings(claim), None),
+        };
+        let omitted = "the issuer left the roles out of the token, so their deny ACLs do not apply";
+        let roles_warning = self.omits_roles(&claims).then_some(omitted).or(warning);
+        Ok(TokenIdentity { roles: self.map_roles(names), roles_warning, ..identity })
+    }
+
+    /// Validates the ID token of a single sign-on. A roles claim that is a string is one role.
+    ///
+    /// # Errors
+    /// As [`Self::validate`]. Also fails if the token omits the roles, which would bypass their deny ACLs.
+    pub fn validate_for_sso(&self, token: &str, now_ms: i64) -> Result<TokenIdentity, TokenError> {
+        let (identity, claims) = self.verify(token, now_ms)?;
+        if self.omits_roles(&claims) {
+            return Err(TokenError::RolesOmitted(self.config.roles_claim.clone()));
+        }
+        let mut names = list_strings(self.find_roles_claim(&claims));
+        names.retain(|name| is_valid_role_name(name));
+        let display_name = ["preferred_username", "email", "name"]
+            .into_iter()
+            .find_map(|claim| claims.get(claim)?.as_str().filter(|name| is_valid_user_name(name)))
+            .filter(|name| *name != identity.user)
+            .map(str::to_owned);
+        Ok(TokenIdentity { roles: self.map_roles(names), display_name, ..identity })
+    }
+
+    /// Verifies a token. Returns its user and expiry time, and all of its claims.
+    fn verify(&self, token: &str, now_ms: i64) -> Result<(TokenIdentity, Value), TokenError> {
         let (signing_input, signature) = token.rsplit_once('.').unwrap_or_default();
         let (header, claims) = signing_input.split_once('.').unwrap_or_default();
         let header: JwtHeader =
@@ -132,7 +178,7 @@ impl OidcIssuer {
                 self.config.user_claim
             )));
         }
-        Ok(TokenIdentity { user: user.to_owned(), roles: self.roles(&claims), expires_ms })
+        Ok((TokenIdentity { user: user.to_owned(), expires_ms, ..TokenIdentity::default() }, claims))
     }
 
     fn find_key(&self, id: Option<&str>) -> Result<&PublicJwk, TokenError> {
@@ -167,25 +213,39 @@ impl OidcIssuer {
         Ok(())
     }
 
-    fn roles(&self, claims: &Value) -> Vec<String> {
+    fn find_roles_claim<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
         let claim = self.config.roles_claim.as_str();
         if claim.is_empty() {
-            return Vec::new();
+            return None;
         }
         // Try the literal name first, because Auth0 names custom claims with URLs, which contain dots.
-        let found = claims.get(claim).or_else(|| {
+        claims.get(claim).or_else(|| {
             let mut path = claim.split('.').filter(|name| !name.is_empty());
             path.try_fold(claims, |found, name| found.get(name))
-        });
-        let names: Vec<&str> = match found {
-            Some(Value::Array(names)) => names.iter().filter_map(Value::as_str).collect(),
-            Some(Value::String(names)) => names.split_whitespace().collect(),
-            _ => Vec::new(),
-        };
+        })
+    }
+
+    /// True if the roles are in an aggregated or distributed claim (OpenID Connect Core, section 5.6.2).
+    fn omits_roles(&self, claims: &Value) -> bool {
+        let claim = self.config.roles_claim.as_str();
+        let is_listed = |name: &str| claims.get("_claim_names").is_some_and(|all| all.get(name).is_some());
+        claim.split('.').find(|name| !name.is_empty()).is_some_and(|root| is_listed(claim) || is_listed(root))
+    }
+
+    /// Converts the issuer's role names to principals.
+    fn map_roles(&self, names: Vec<&str>) -> Vec<String> {
         let is_admin = names.iter().any(|name| !name.is_empty() && *name == self.config.admin_role);
         // Ignore the issuer's own `admin` role, which often refers to a different application.
         let others = names.into_iter().filter(|name| *name != ADMIN_ROLE);
         others.chain(is_admin.then_some(ADMIN_ROLE)).map(|name| format!("{ROLE_PREFIX}{name}")).collect()
+    }
+}
+
+/// The strings in a claim that is an array or a single string.
+fn list_strings(claim: Option<&Value>) -> Vec<&str> {
+    match claim {
+        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
+        other => other.and_then(Value::as_str).into_iter().collect(),
     }
 }
 
@@ -298,7 +358,8 @@ mod tests {
             TokenIdentity {
                 user: "alice".into(),
                 roles: vec!["role:ops".into(), "role:dev".into()],
-                expires_ms
+                expires_ms,
+                ..TokenIdentity::default()
             }
         );
     }
@@ -318,6 +379,24 @@ mod tests {
         for claim in ["", "https://shop.example.com/groups", "realm.roles.more"] {
             assert!(roles(claim).is_empty(), "{claim}");
         }
+    }
+
+    #[test]
+    fn ambiguous_roles_are_reported_for_access_tokens_and_never_guessed_for_sso() {
+        let primary = signer("one");
+        let issuer = issuer(&[&primary]);
+        let validate = |name: &str, value: Value| {
+            let mut claims = claims();
+            claims[name] = value;
+            let token = sign_token(&primary, "one", &claims);
+            let access = issuer.validate(&token, NOW_MS).unwrap();
+            let sso = issuer.validate_for_sso(&token, NOW_MS).map(|identity| identity.roles.len());
+            (access.roles.len(), access.roles_warning.is_some(), sso.ok())
+        };
+        assert_eq!(validate("realm", json!({ "roles": "Wiki Admins" })), (2, true, Some(1)));
+        assert_eq!(validate("realm", json!({ "roles": "ops" })), (1, false, Some(1)));
+        assert_eq!(validate("_claim_names", json!({ "realm": "src1" })), (2, true, None));
+        assert_eq!(validate("_claim_names", json!({ "address": "src1" })), (2, false, Some(2)));
     }
 
     #[test]

@@ -18,11 +18,22 @@ pub enum QuotaKind {
     Client,
     /// A topic, across all of its clients.
     Topic,
+    /// The clients of one user that have one client ID. See [`user_client_name`].
+    UserClient,
 }
+
+/// Returns the name of a [`QuotaKind::UserClient`] quota. Either part can be `*`.
+#[must_use]
+pub fn user_client_name(user: &str, client_id: &str) -> String {
+    format!("{user}{USER_CLIENT_SEPARATOR}{client_id}")
+}
+
+/// Separates the user from the client ID in the name of a quota, at its first occurrence.
+pub const USER_CLIENT_SEPARATOR: char = '/';
 
 impl QuotaKind {
     /// All quota kinds.
-    pub const ALL: [Self; 3] = [Self::User, Self::Client, Self::Topic];
+    pub const ALL: [Self; 4] = [Self::User, Self::Client, Self::Topic, Self::UserClient];
 
     /// The name shown to users.
     #[must_use]
@@ -31,6 +42,7 @@ impl QuotaKind {
             Self::User => "user",
             Self::Client => "client",
             Self::Topic => "topic",
+            Self::UserClient => "user-client",
         }
     }
 }
@@ -44,6 +56,8 @@ pub enum QuotaMetric {
     Fetched,
     /// Number of requests.
     Requests,
+    /// Microseconds for which Kafka requests occupy a thread.
+    RequestTime,
 }
 
 /// Limits of one user, client or topic at each broker. A limit that is `None` falls back to the default (`*`), if there is one.
@@ -65,13 +79,24 @@ pub struct Quota {
     /// Maximum number of open connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
+    /// Maximum [`QuotaMetric::RequestTime`] per second. Only Kafka clients set it, as `request_percentage`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_time_us: Option<u64>,
 }
 
 impl Quota {
     /// Creates a quota without any limits.
     #[must_use]
     pub const fn new(kind: QuotaKind, name: String) -> Self {
-        Self { kind, name, produced: None, fetched: None, requests: None, connections: None }
+        Self {
+            kind,
+            name,
+            produced: None,
+            fetched: None,
+            requests: None,
+            connections: None,
+            request_time_us: None,
+        }
     }
 
     /// The per-second limit for `metric`, if one is set.
@@ -81,6 +106,7 @@ impl Quota {
             QuotaMetric::Produced => self.produced,
             QuotaMetric::Fetched => self.fetched,
             QuotaMetric::Requests => self.requests,
+            QuotaMetric::RequestTime => self.request_time_us,
         }
     }
 
@@ -90,14 +116,20 @@ impl Quota {
             QuotaMetric::Produced => self.produced = rate,
             QuotaMetric::Fetched => self.fetched = rate,
             QuotaMetric::Requests => self.requests = rate,
+            QuotaMetric::RequestTime => self.request_time_us = rate,
         }
     }
 
     /// True if no limit is set.
     #[must_use]
     pub fn has_no_limits(&self) -> bool {
-        let rates = [self.produced, self.fetched, self.requests];
-        rates.iter().all(Option::is_none) && self.connections.is_none()
+        !self.has_native_limits() && self.request_time_us.is_none()
+    }
+
+    /// True if a limit is set that Altair's own APIs can show.
+    #[must_use]
+    pub fn has_native_limits(&self) -> bool {
+        [self.produced, self.fetched, self.requests].iter().any(Option::is_some) || self.connections.is_some()
     }
 }
 
@@ -133,6 +165,20 @@ impl Quotas {
     /// Iterates over all quotas.
     pub fn all(&self) -> impl Iterator<Item = &Quota> {
         self.0.values().flat_map(ChunkedMap::values)
+    }
+
+    /// Resolves a rate for a user together with a client ID. As in Kafka, the user's own quota takes precedence over the
+    /// combinations with the default user.
+    #[must_use]
+    pub fn resolve_user_client(&self, user: &str, client_id: &str, metric: QuotaMetric) -> Option<u64> {
+        let by_name = self.0.get(&QuotaKind::UserClient).filter(|_| !user.is_empty())?;
+        let rate = |user| {
+            [client_id, WILDCARD]
+                .into_iter()
+                .find_map(|client| by_name.get(&user_client_name(user, client))?.rate(metric))
+        };
+        let own_rate = || self.0.get(&QuotaKind::User)?.get(user)?.rate(metric);
+        rate(user).or_else(|| rate(WILDCARD).filter(|_| own_rate().is_none()))
     }
 
     /// Resolves one limit for a name: its own, or else the default (`*`). Each limit is resolved separately, so setting one limit for a
@@ -225,6 +271,7 @@ mod tests {
             fetched: None,
             requests: Some(requests),
             connections: None,
+            request_time_us: None,
         };
         let mut quotas = Quotas::default();
         assert!(quotas.is_empty());
@@ -291,5 +338,18 @@ mod tests {
                 prop_assert!(taken as f64 <= most, "{} of {} at {:?}", taken, most, now);
             }
         }
+    }
+
+    #[test]
+    fn most_specific_quota_of_a_user_and_client_applies() {
+        let mut quotas = Quotas::default();
+        for (rate, name) in (1..).zip(["anna/web", "anna/*", "*/web", "*/*"]) {
+            quotas.insert(Quota { produced: Some(rate), ..Quota::new(QuotaKind::UserClient, name.into()) });
+        }
+        quotas.insert(Quota { produced: Some(9), ..Quota::new(QuotaKind::User, "carl".into()) });
+        let callers = [("anna", "web"), ("anna", "job"), ("bert", "web"), ("bert", ""), ("carl", "web")];
+        let rates =
+            callers.map(|(user, client)| quotas.resolve_user_client(user, client, QuotaMetric::Produced));
+        assert_eq!(rates, [Some(1), Some(2), Some(3), Some(4), None]);
     }
 }

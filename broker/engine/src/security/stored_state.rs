@@ -31,7 +31,8 @@ pub const SESSION_TTL_MS: i64 = 12 * 3_600_000;
 pub struct User {
     /// A random value that changes with each password change, which invalidates all earlier sessions.
     pub stamp: u64,
-    /// The SCRAM verifiers, one per hash algorithm. Empty if the user has no password.
+    /// The SCRAM verifiers, sorted by hash algorithm. Empty if the user has no password. An algorithm has two,
+    /// with the same salt, if the password is valid with and without a trailing line break.
     pub verifiers: Vec<Verifier>,
     /// The user's roles, without the `role:` prefix.
     #[serde(default)]
@@ -68,7 +69,8 @@ pub struct ApiKey {
 pub struct RevokedSession {
     /// The user that the session belonged to.
     pub user: String,
-    /// The session's original expiry time, as Unix time in milliseconds. The revocation is kept until then.
+    /// The latest time at which the session expires, as Unix time in milliseconds. The revocation is kept until
+    /// then.
     pub until_ms: i64,
 }
 
@@ -168,8 +170,8 @@ pub fn revoked_session_path(id: &str) -> String {
     format!("ended/{id}")
 }
 
-/// The pseudo session ID of a user's revocation cutoff, which revokes all of their sessions that expire no
-/// later than it does. No real session ID starts with `@`.
+/// The pseudo session ID of a user's revocation cutoff, which revokes all of their sessions with the same or
+/// an earlier [`RevokedSession::until_ms`]. No real session ID starts with `@`.
 #[must_use]
 pub fn revocation_cutoff_id(user: &str) -> String {
     format!("@{user}")
@@ -418,6 +420,7 @@ mod tests {
                     fetched: None,
                     requests: None,
                     connections: None,
+                    request_time_us: None,
                 };
                 (quota_path(quota.kind, &quota.name), SecurityEntry::Quota(quota))
             }

@@ -110,6 +110,9 @@ struct CallerIdentityDocument {
     secured: bool,
     /// The user name, or null if the caller is not logged in.
     user: Option<String>,
+    /// A readable name from the identity provider, if it differs from `user`. ACLs do not use it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    display_name: Option<String>,
     /// The user's roles.
     roles: Vec<String>,
     /// True if the user has the `admin` role or authentication is disabled.
@@ -170,6 +173,7 @@ fn current_session(api: &Api, context: &RequestContext) -> Result<CallerIdentity
     Ok(CallerIdentityDocument {
         secured,
         user: Some(user.name).filter(|name| !name.is_empty()),
+        display_name: context.principal.display_name().map(str::to_owned),
         roles: user.roles,
         admin,
         sso_console_url: api.access.sso_console_url(),
@@ -217,6 +221,7 @@ async fn log_out(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
     let anonymous = CallerIdentityDocument {
         secured,
         user: None,
+        display_name: None,
         roles: Vec::new(),
         admin: !secured,
         sso_console_url,

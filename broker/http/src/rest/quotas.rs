@@ -30,7 +30,7 @@ document! {
     #[serde(deny_unknown_fields)]
     #[schemars(rename = "Quota")]
     struct QuotaDocument from quota: Quota {
-        /// The entity type: `user`, `client` or `topic`.
+        /// The entity type: `user`, `client`, `user-client` or `topic`.
         kind: String = quota.kind.name().to_owned(),
         /// The entity name, or `*` for the default that applies to each entity without its own quota.
         name: String = quota.name,
@@ -51,7 +51,10 @@ fn parse_kind(text: &str) -> Result<QuotaKind, HttpProblem> {
 
 fn list_response(req: &RestRequest) -> Result<JsonResponse<QuotaListDocument>, HttpProblem> {
     let quotas = req.api.access.list_quotas(&req.context)?;
-    Ok(QuotaListDocument { quotas: quotas.into_iter().map(QuotaDocument::from).collect() }.into())
+    Ok(QuotaListDocument {
+        quotas: quotas.into_iter().filter(Quota::has_native_limits).map(QuotaDocument::from).collect(),
+    }
+    .into())
 }
 
 async fn list(req: RestRequest) -> Result<JsonResponse<QuotaListDocument>, HttpProblem> {
@@ -67,7 +70,15 @@ async fn set(req: RestRequest, body: QuotaDocument) -> Result<JsonResponse<Quota
         requests,
         connections,
     } = body;
-    let quota = Quota { kind: parse_kind(&kind_name)?, name, produced, fetched, requests, connections };
+    let quota = Quota {
+        kind: parse_kind(&kind_name)?,
+        name,
+        produced,
+        fetched,
+        requests,
+        connections,
+        request_time_us: None,
+    };
     req.api.access.set_quota(&req.context, quota.into()).await?;
     list_response(&req)
 }

@@ -303,6 +303,7 @@ async fn create(req: RestRequest, body: CreateTopicBody) -> Result<JsonResponse<
         dry_run,
         wait: Some(READY_TIMEOUT),
         accepts_kafka_values: false,
+        assignment: Vec::new(),
     };
     let topic =
         TopicDocument::from_change(req.api.topics.create_topic(&req.context, request).await?, dry_run);
@@ -339,6 +340,7 @@ async fn update(
         labels: change.labels.unwrap_or_default(),
         protected: change.protected,
         accepts_kafka_values: false,
+        assignment: Vec::new(),
         dry_run,
     };
     let changed = req.api.topics.update_topic(&req.context, request).await?;

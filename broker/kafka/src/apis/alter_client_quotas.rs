@@ -49,7 +49,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     // Concurrent changes to one entity would be applied in an arbitrary order.
     let (mut positions, mut changes) = (BTreeMap::new(), Vec::new());
     for QuotaAlteration { entity, ops } in entries {
-        let key: Vec<_> =
+        let key: std::collections::BTreeSet<_> =
             entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect();
         let position: usize = *positions.entry(key).or_insert(changes.len());
         if position == changes.len() {
@@ -76,23 +76,24 @@ fn parse_rates(ops: Vec<QuotaOp>) -> Result<BTreeMap<QuotaMetric, Option<u64>>, 
         |message: String, hint: &str| ApiError::new(ErrorCode::InvalidRequest, message).hint(hint);
     let mut rates = BTreeMap::new();
     for QuotaOp { key, value, remove } in ops {
-        let Some((_, meter)) = QUOTA_KEYS.iter().find(|(name, _)| *name == key) else {
+        let Some((_, meter, scale)) = QUOTA_KEYS.iter().find(|(name, ..)| *name == key) else {
             // Admin tools remove every possible quota key, including unsupported ones.
             if remove {
                 continue;
             }
             return Err(invalid_request(
                 format!("unsupported quota key {key:?}"),
-                "use producer_byte_rate or consumer_byte_rate",
+                "use producer_byte_rate, consumer_byte_rate or request_percentage",
             ));
         };
+        let scaled = if *meter == QuotaMetric::RequestTime { (value * scale).round() } else { value };
         // An `f64` is formatted without a decimal point only if it is an integer, so fractions fail to parse.
-        let rate = if remove { None } else { Some(value.to_string().parse().ok()) };
+        let rate = if remove { None } else { Some(scaled.to_string().parse().ok()) };
         let rate = rate.map(|rate: Option<u64>| {
             rate.filter(|rate| *rate <= MAX_RATE).ok_or_else(|| {
                 invalid_request(
                     format!("invalid value {value} for {key}"),
-                    "use a non-negative integer number of bytes per second",
+                    "use a positive number; a byte rate must be an integer",
                 )
             })
         });

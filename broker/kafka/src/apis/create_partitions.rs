@@ -79,7 +79,14 @@ async fn add_partitions(
             check_replicas(&assignment.broker_ids, described.replication_factor as usize)?;
         }
     }
-    let update =
-        UpdateTopicRequest { name: topic.name.clone(), partitions: requested, dry_run, ..Default::default() };
+    let brokers = Vec::from_iter(topic.assignments.iter().flatten().map(|assigned| &assigned.broker_ids[..]));
+    let assignment = call.api.topics.resolve_assignment(&brokers).map_err(invalid_assignment)?;
+    let update = UpdateTopicRequest {
+        name: topic.name.clone(),
+        partitions: requested,
+        assignment,
+        dry_run,
+        ..Default::default()
+    };
     call.api.topics.update_topic(&call.context, update).await.map(drop).map_err(to_kafka_error)
 }

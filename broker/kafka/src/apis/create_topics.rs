@@ -177,6 +177,16 @@ async fn create_topic(
     let TopicConfigChanges { set: config, labels, .. } =
         TopicConfigChanges::from_entries(entries).map_err(to_kafka_error)?;
     let (partitions, replication_factor) = requested_dimensions(topic)?;
+    let brokers: BTreeMap<_, _> = topic
+        .assignments
+        .iter()
+        .map(|assigned| (assigned.partition_index, &assigned.broker_ids[..]))
+        .collect();
+    let assignment = call
+        .api
+        .topics
+        .resolve_assignment(&Vec::from_iter(brokers.into_values()))
+        .map_err(invalid_assignment)?;
     let request = CreateTopicRequest {
         name: topic.name.clone(),
         partitions,
@@ -184,6 +194,7 @@ async fn create_topic(
         config,
         labels: labels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect(),
         accepts_kafka_values: true,
+        assignment,
         dry_run,
         ..Default::default()
     };

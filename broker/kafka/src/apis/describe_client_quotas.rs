@@ -82,16 +82,17 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let entries = quotas.ok().map(|quotas| {
         let entries = quotas.iter().filter_map(|quota| {
             let entity = QuotaEntity::from_quota(quota)?;
-            // Each quota has exactly one entity component, so a strict filter with zero or several components
-            // matches nothing.
-            let is_match = components.iter().all(|component| component.matches(&entity))
-                && (!strict || components.len() == 1);
-            let value = |(key, meter): &(&str, _)| {
+            let is_match =
+                components.iter().all(|component| entity.iter().any(|part| component.matches(part)))
+                    && (!strict || components.len() == entity.len());
+            let value = |(key, meter, scale): &(&str, _, f64)| {
                 #[expect(clippy::cast_precision_loss, reason = "realistic rates are below 2^53")]
-                quota.rate(*meter).map(|rate| QuotaValue { key: (*key).to_owned(), value: rate as f64 })
+                quota
+                    .rate(*meter)
+                    .map(|rate| QuotaValue { key: (*key).to_owned(), value: rate as f64 / scale })
             };
             let values: Vec<QuotaValue> = QUOTA_KEYS.iter().filter_map(value).collect();
-            (is_match && !values.is_empty()).then(|| QuotaEntry { entity: vec![entity], values })
+            (is_match && !values.is_empty()).then_some(QuotaEntry { entity, values })
         });
         entries.collect()
     });

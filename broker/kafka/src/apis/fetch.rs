@@ -16,13 +16,12 @@ use wire::limits::TOPIC_NAME_LEN_MAX;
 
 use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects, node_id};
 use crate::codec::FetchedRecordBatches;
-use crate::error_code_mapping::{
-    self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
-};
+use crate::error_code_mapping::{self, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::fetch_session::{FetchPartitionKey, FetchSession, FetchTopicKey, SessionPartition};
 use crate::fetch_session_cache::{FETCH_SESSION_ID_NOT_FOUND, FetchSessionOwner, NO_SESSION};
 use crate::leader_epoch_mapping;
 use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaRequestContext, duration_from_ms};
+use crate::throttling::throttle_time_ms;
 
 messages! {
     struct Request {
@@ -93,8 +92,10 @@ const FINAL_EPOCH: i32 = -1;
 /// Replaces a negative offset. It is out of range too, and errors of the topic or the leader epoch take precedence.
 pub(super) const NEGATIVE_OFFSET: Offset = Offset(u64::MAX);
 /// First version whose clients receive `OFFSET_NOT_AVAILABLE` from a replica that has not caught up. Older
-/// clients get `LEADER_NOT_AVAILABLE`.
-const OFFSET_NOT_AVAILABLE_MIN_VERSION: i16 = 10;
+/// clients fetch only from leaders, and get `NOT_LEADER_OR_FOLLOWER`.
+const OFFSET_NOT_AVAILABLE_MIN_VERSION: i16 = 11;
+/// First version whose clients wait for the throttle time themselves.
+const CLIENT_THROTTLING_MIN_VERSION: i16 = 8;
 /// First version that identifies topics by id.
 pub const TOPIC_ID_MIN_VERSION: i16 = 13;
 
@@ -117,7 +118,11 @@ pub(super) async fn handle(call: KafkaRequestContext, mut request: Request) -> R
         }
         owner.check_in(session_id, session);
     }
-    Ok(Response { session_id, ..response })
+    Ok(Response {
+        session_id,
+        throttle_time_ms: throttle_time_ms(&call, CLIENT_THROTTLING_MIN_VERSION),
+        ..response
+    })
 }
 
 /// Moves the request's partitions into its session, which is temporary if the returned ID is [`NO_SESSION`].
@@ -334,7 +339,11 @@ fn fill_partition_data(
             });
             data.aborted_transactions = Some(aborted.collect());
             data.log_start_offset = offset(fetched.log_start);
-            data.records = FetchedRecordBatches(fetched.batches.into());
+            data.records = FetchedRecordBatches(leader_epoch_mapping::translate_batches(
+                &call.api,
+                &item.topic,
+                fetched.batches.into(),
+            ));
         }
         Err(error) => {
             data.error_code = match error.code {
@@ -342,7 +351,7 @@ fn fill_partition_data(
                 ErrorCode::NotReady if call.version >= OFFSET_NOT_AVAILABLE_MIN_VERSION => {
                     error_code_mapping::kafka_code(&error)
                 }
-                ErrorCode::NotReady => LEADER_NOT_AVAILABLE,
+                ErrorCode::NotReady => ErrorCode::NotLeader.kafka_number(),
                 _ => error_code_mapping::fetch_error_code(&error),
             };
             data.current_leader = LeaderIdAndEpoch::from_error(&error, call, &item.topic);

@@ -90,7 +90,8 @@ async fn list_partition_offset(
     if known_epoch.is_some_and(|known| known > found.leader_epoch) {
         return failed(UNKNOWN_LEADER_EPOCH);
     }
-    let leader_epoch = i32::try_from(found.leader_epoch.0).unwrap_or(i32::MAX);
+    let leader_epoch =
+        leader_epoch_mapping::to_record_epoch(&call.api, &topic_partition.topic, found.leader_epoch);
     let record = match timestamp {
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD if !call.api.topics.is_tiered(&topic_partition.topic) => None,
         LATEST_TIERED => match find_offset(call, topic_partition, OffsetSpec::Earliest).await {

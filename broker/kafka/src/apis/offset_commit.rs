@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit, RejectedCommit};
-use engine::group::NO_OFFSET;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicId};
@@ -49,10 +48,7 @@ const GROUP_NOT_FOUND_MIN_VERSION: i16 = 9;
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let has_topic_ids = call.version >= TOPIC_ID_MIN_VERSION;
     let mut commit = RequestedCommit { request, has_topic_ids };
-    let committed = match commit.resolve(&call) {
-        Ok(request) => call.api.groups.commit_kafka_offsets(&call.context, request).await,
-        Err(error) => Err(error),
-    };
+    let committed = call.api.groups.commit_kafka_offsets(&call.context, commit.resolve(&call)).await;
     let error_code = |error: &ApiError| match error.code {
         ErrorCode::UnknownGroup if call.version < GROUP_NOT_FOUND_MIN_VERSION => {
             ErrorCode::IllegalGeneration.kafka_number()
@@ -70,11 +66,11 @@ pub(super) struct RequestedCommit {
 
 impl RequestedCommit {
     /// Resolves the topic IDs and converts the request.
-    pub(super) fn resolve(&mut self, call: &KafkaRequestContext) -> Result<KafkaCommitRequest, ApiError> {
+    pub(super) fn resolve(&mut self, call: &KafkaRequestContext) -> KafkaCommitRequest {
         let request = &mut self.request;
         let mut commit = KafkaCommitRequest { group: request.group_id.clone(), ..Default::default() };
         if self.has_topic_ids {
-            resolve_names(call, &mut request.topics)?;
+            resolve_names(call, &mut request.topics);
             commit
                 .topic_ids
                 .extend(request.topics.iter().map(|topic| (topic.name.clone(), TopicId(topic.topic_id))));
@@ -83,7 +79,7 @@ impl RequestedCommit {
         {
             commit.offsets.extend(topic.partitions.iter_mut().map(|partition| PartitionCommit {
                 topic_partition: to_topic_partition(&topic.name, partition.partition_index),
-                offset: u64::try_from(partition.committed_offset).map_or(NO_OFFSET, Offset),
+                offset: Offset(partition.committed_offset.cast_unsigned()),
                 leader_epoch: u32::try_from(partition.committed_leader_epoch).ok().map(LeaderEpoch),
                 metadata: partition.committed_metadata.take().unwrap_or_default(),
             }));
@@ -93,7 +89,7 @@ impl RequestedCommit {
         if generation >= 0 || !id.is_empty() || instance.is_some() {
             commit.identity = Some(ClassicMemberIdentity { id, instance, generation });
         }
-        Ok(commit)
+        commit
     }
 
     /// Returns the error code of every requested partition.

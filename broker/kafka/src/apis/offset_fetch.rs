@@ -95,7 +95,7 @@ async fn fetch_topics(
 ) -> Result<Vec<OffsetTopic<OffsetFetchResponsePartition>>, ApiError> {
     let has_topic_ids = call.version >= TOPIC_ID_MIN_VERSION;
     if has_topic_ids && let Some(topics) = &mut requested {
-        resolve_names(call, topics)?;
+        resolve_names(call, topics);
     }
     let offsets = match &requested {
         Some(topics) if topics.iter().all(|topic| topic.partitions.is_empty()) => Vec::new(),
@@ -125,7 +125,7 @@ async fn fetch_topics(
     // A topic may have been created or recreated during the query, which used the names.
     let queried_names: Vec<String> = requested.iter().map(|topic| topic.name.clone()).collect();
     if has_topic_ids {
-        resolve_names(call, &mut requested)?;
+        resolve_names(call, &mut requested);
     }
     let mut seen: BTreeMap<(String, Uuid), BTreeSet<i32>> = BTreeMap::new();
     let topics = requested.into_iter().zip(queried_names).map(|(mut topic, name)| {
@@ -213,7 +213,7 @@ fn partition_result(partition_index: i32, offset: Option<CommittedOffset>) -> Of
     };
     match offset.map(|offset| offset.result) {
         Some(Ok(Some(committed))) => OffsetFetchResponsePartition {
-            committed_offset: i64::try_from(committed.offset.0).unwrap_or(i64::MAX),
+            committed_offset: committed.offset.0.cast_signed(),
             committed_leader_epoch: committed
                 .leader_epoch
                 .and_then(|epoch| i32::try_from(epoch.0).ok())

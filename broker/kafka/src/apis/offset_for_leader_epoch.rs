@@ -44,8 +44,10 @@ async fn epoch_end_offset(
     requested: OffsetForLeaderPartition,
 ) -> EpochEndOffset {
     let partition = to_topic_partition(topic, requested.partition);
+    let (epoch, base) =
+        leader_epoch_mapping::from_record_epoch(&call.api, &partition.topic, requested.leader_epoch);
     let query = EpochEndOffsetQuery {
-        epoch: leader_epoch_mapping::from_record_epoch(&call.api, &partition.topic, requested.leader_epoch),
+        epoch,
         current_leader_epoch: leader_epoch_mapping::from_client(
             &call.api,
             &partition.topic,
@@ -59,7 +61,7 @@ async fn epoch_end_offset(
         // An undefined epoch has an undefined end.
         Ok(_) if requested.leader_epoch < 0 => {}
         Ok((epoch, end)) => {
-            result.leader_epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
+            result.leader_epoch = leader_epoch_mapping::add_base(base, epoch);
             result.end_offset = i64::try_from(end.0).unwrap_or(i64::MAX);
         }
         Err(error) => result.error_code = error_code_mapping::fetch_error_code(&error),

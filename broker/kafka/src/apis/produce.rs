@@ -19,6 +19,7 @@ use crate::error_code_mapping::{
     self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
 };
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::throttling::throttle_time_ms;
 use crate::transaction_conversions::{
     INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
 };
@@ -71,6 +72,8 @@ messages! {
 }
 
 const CORRUPT_MESSAGE: i16 = 2;
+/// First version whose clients wait for the throttle time themselves.
+const CLIENT_THROTTLING_MIN_VERSION: i16 = 6;
 /// First version that reports which records of a batch are invalid (KIP-467).
 const RECORD_ERRORS_MIN_VERSION: i16 = 8;
 /// First version that identifies topics by id.
@@ -108,7 +111,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         return ResponseAction::Send(Response {
             responses,
             node_endpoints: leaders.endpoints(&call),
-            ..Default::default()
+            throttle_time_ms: throttle_time_ms(&call, CLIENT_THROTTLING_MIN_VERSION),
         });
     }
     let partitions = responses.iter().flat_map(|topic| &topic.partitions);

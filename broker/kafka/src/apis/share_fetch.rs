@@ -108,12 +108,15 @@ async fn fetch(call: &KafkaRequestContext, request: Request) -> Result<Response,
     let acknowledged = acknowledge(call, leases.clone(), acknowledgements, request.is_renew_ack);
     let fetched = call.api.queues.share_fetch(&call.context, leases, fetch_request);
     match join(acknowledged, fetched).await {
-        (Ok(acknowledged), Ok(fetched)) => Ok(build_response(
-            call,
-            if epoch == INITIAL_EPOCH { &listed[..] } else { &[] },
-            acknowledged,
-            fetched,
-        )),
+        (Ok(acknowledged), Ok(fetched)) => Ok(Response {
+            throttle_time_ms: crate::throttling::to_millis(fetched.throttle_time),
+            ..build_response(
+                call,
+                if epoch == INITIAL_EPOCH { &listed[..] } else { &[] },
+                acknowledged,
+                fetched,
+            )
+        }),
         (Err(error), _) | (_, Err(error)) => {
             // The client repeats a failed fetch immediately, but only its next heartbeat can recreate the group.
             if error.code == ErrorCode::UnknownGroup {

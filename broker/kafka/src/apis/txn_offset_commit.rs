@@ -80,7 +80,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 .add_partitions_to_transaction(&call.context, producer.clone(), Vec::new())
                 .await?;
         }
-        call.api.transactions.commit_in_transaction(&call.context, producer, commit?).await
+        call.api.transactions.commit_in_transaction(&call.context, producer, commit).await
     };
     let committed = committed.await;
     let topics = requested.results(&call, committed, |error: &ApiError| match error.code {

@@ -181,7 +181,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Waits until a broker's `/health/ready` endpoint returns 200.
+    /// Waits until a broker serves requests. Its replicas may still be catching up.
     ///
     /// # Errors
     /// Fails if the broker exits, does not become ready in time, or does not exist.
@@ -196,11 +196,12 @@ impl LocalCluster {
                     format!("broker {id} exited before it was ready ({state}); last log lines:\n{log}");
                 return Err(LocalClusterError::new(message, None));
             }
-            let last_failure = match http_get(member.addresses.http, "/health/ready", PROBE_TIMEOUT).await {
-                Ok(response) if response.status == 200 => return Ok(()),
-                Ok(response) => format!("HTTP {} {}", response.status, response.body.trim()),
-                Err(error) => error.to_string(),
-            };
+            let last_failure =
+                match http_get(member.addresses.http, "/health/ready?catch_up=false", PROBE_TIMEOUT).await {
+                    Ok(response) if response.status == 200 => return Ok(()),
+                    Ok(response) => format!("HTTP {} {}", response.status, response.body.trim()),
+                    Err(error) => error.to_string(),
+                };
             if Instant::now() >= ready_by {
                 let log = member.dir.join("broker.log");
                 let message = format!(

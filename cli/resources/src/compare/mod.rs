@@ -3,6 +3,7 @@
 mod comparison;
 mod queues;
 mod security;
+mod shared_acls;
 mod subjects;
 mod topics;
 mod undeclared;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::comparison::Comparison;
+use super::shared_acls;
 use crate::file_fields::{self, FieldMap};
 use crate::model::{AclEntry, ResourceKind};
 use crate::plan::{Operation, Phase, ResourceChange};
@@ -36,7 +37,9 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
         if current.is_none() {
             comparison.plan.added_acls.push(acl.clone());
         }
-        comparison.record(ResourceChange::from_fields(&id, current, FieldMap::new()), Some(acl));
+        if !shared_acls::join(comparison, &id) {
+            comparison.record(ResourceChange::from_fields(&id, current, FieldMap::new()), Some(acl));
+        }
     }
     for (name, quota) in &declared.quotas {
         let (id, current) = (ResourceKind::Quota.id(name), state.resources.quotas.get(name));
@@ -50,6 +53,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
 }
 
 /// Rejects a plan after which the caller could not manage ACLs, and so could neither finish nor revert it.
+/// Also lists the caller's new deny ACLs for the dry run, because only a broker knows the caller's address.
 pub(super) fn check_caller_access(comparison: &mut Comparison<'_>) {
     let (caller, current, plan) = (&comparison.state.caller, &comparison.state.resources, &comparison.plan);
     let mut new_roles = caller.roles.clone();
@@ -60,8 +64,16 @@ pub(super) fn check_caller_access(comparison: &mut Comparison<'_>) {
     }
     let removed: BTreeSet<&AclEntry> = plan.removed_acls.iter().collect();
     let new_acls = current.acls.iter().filter(|acl| !removed.contains(acl)).chain(&plan.added_acls);
-    if !caller.name.is_empty()
-        && may_alter_cluster(&caller.name, &caller.roles, current.acls.iter())
+    if caller.name.is_empty() {
+        return;
+    }
+    let applies_now = |acl: &AclEntry| names_caller(acl, &caller.name, &caller.roles);
+    let through_new_role = (current.acls.iter().chain(&plan.added_acls))
+        .filter(|acl| !applies_now(acl) && names_caller(acl, &caller.name, &new_roles))
+        .map(|acl| AclEntry { principal: "*".to_owned(), ..acl.clone() });
+    let added = plan.added_acls.iter().filter(|acl| applies_now(acl)).cloned();
+    let denials = added.chain(through_new_role).filter(|acl| acl.deny).collect();
+    if may_alter_cluster(&caller.name, &caller.roles, current.acls.iter())
         && !may_alter_cluster(&caller.name, &new_roles, new_acls)
     {
         let message = "the changes would remove your own permission to alter the cluster";
@@ -71,17 +83,21 @@ pub(super) fn check_caller_access(comparison: &mut Comparison<'_>) {
             "apply them as another administrator",
         );
     }
+    comparison.plan.caller_denials = denials;
 }
 
-/// The caller's address is unknown here, so a deny ACL for particular hosts is assumed not to match.
-fn may_alter_cluster<'a>(user: &str, roles: &[String], acls: impl Iterator<Item = &'a AclEntry>) -> bool {
-    let is_caller = |principal: &str| match principal.strip_prefix("role:") {
+fn names_caller(acl: &AclEntry, user: &str, roles: &[String]) -> bool {
+    match acl.principal.strip_prefix("role:") {
         Some(role) => roles.iter().any(|own| own == role),
-        None => principal == user || principal == "*",
-    };
+        None => acl.principal == user || acl.principal == "*",
+    }
+}
+
+/// Deny ACLs for particular hosts are left to the dry run.
+fn may_alter_cluster<'a>(user: &str, roles: &[String], acls: impl Iterator<Item = &'a AclEntry>) -> bool {
     let (denying, allowing): (Vec<&AclEntry>, Vec<_>) = acls
         .filter(|acl| acl.resource == "cluster" && matches!(acl.permission.as_str(), "all" | "alter"))
-        .filter(|acl| is_caller(&acl.principal))
+        .filter(|acl| names_caller(acl, user, roles))
         .partition(|acl| acl.deny);
     !allowing.is_empty() && denying.iter().all(|acl| !acl.host.is_empty())
 }

@@ -25,7 +25,9 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
             }
             update(comparison, &id, current, &topic)
         } else {
-            comparison.schedule(Phase::Topics, &id, Operation::CreateTopic(topic.create_request(name)));
+            let mut request = topic.create_request(name);
+            request.config.extend(topic.kafka_values_option());
+            comparison.schedule(Phase::Topics, &id, Operation::CreateTopic(request));
             ResourceChange::from_fields(&id, None, file_fields::topic(topic))
         };
         comparison.record(change, None);
@@ -79,7 +81,8 @@ fn update(
         ..Default::default()
     };
     if request != pb::UpdateTopicRequest::default() {
-        let request = pb::UpdateTopicRequest { name: id.name.clone(), ..request };
+        let mut request = pb::UpdateTopicRequest { name: id.name.clone(), ..request };
+        request.set.extend(topic.kafka_values_option());
         comparison.schedule(Phase::Topics, id, Operation::UpdateTopic(request));
     }
     if let Some(factor) =

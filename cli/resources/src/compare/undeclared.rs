@@ -9,6 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::comparison::{Comparison, resource_ref};
+use super::shared_acls;
 use crate::model::ResourceKind::{Acl, Queue, Quota, Subject, Topic, User};
 use crate::model::{AclEntry, ResourceId, ResourceSet, SubjectSpec};
 use crate::plan::{ChangeAction, Operation, Phase, ResourceChange, UndeclaredPolicy};
@@ -34,13 +35,19 @@ pub(super) fn compare(comparison: &mut Comparison<'_>, policy: UndeclaredPolicy)
     for id in state.reservations.iter().filter(|id| undeclared.remove(*id).is_some()) {
         comparison.warn(id, "it is kept without an owner, because the run that declared it was interrupted");
     }
+    warn_about_redelivery(comparison, &undeclared);
+    let has_only_owner = listed.is_empty() && !declared.has_lists;
+    if policy == UndeclaredPolicy::Release || policy == UndeclaredPolicy::Delete && !has_only_owner {
+        shared_acls::leave(comparison, owner, |id| listed.contains_key(id));
+        undeclared.retain(|id, acl| !shared_acls::transfer(comparison, owner, id, *acl));
+    }
     match policy {
         _ if undeclared.is_empty() => {}
         UndeclaredPolicy::Keep => {
             let count = pluralize(undeclared.len() as u64, "undeclared resource");
             comparison.plan.warnings.push(format!("owner {owner:?} has {count}, which --prune would delete"));
         }
-        UndeclaredPolicy::Delete if listed.is_empty() && !declared.has_lists => {
+        UndeclaredPolicy::Delete if has_only_owner => {
             let hint = "to delete all resources of the owner, declare an empty list such as `topics: []`";
             return invalid(
                 "the input has only an owner, so --prune would delete all of its resources",
@@ -71,6 +78,30 @@ pub(super) fn index(set: &ResourceSet) -> ResourceIndex<'_> {
         .chain(set.users.keys().map(|name| User.id(name)))
         .chain(set.quotas.keys().map(|name| Quota.id(name)));
     named.map(|id| (id, None)).chain(set.acls.iter().map(|acl| (Acl.id(acl), Some(acl)))).collect()
+}
+
+/// Warns if a new queue reads the topics of an undeclared one from the start, as it does after a renaming.
+fn warn_about_redelivery(comparison: &mut Comparison<'_>, undeclared: &ResourceIndex<'_>) {
+    let (declared, current) = (comparison.declared, &comparison.state.resources.queues);
+    let replaced: Vec<_> =
+        current.iter().filter(|(name, _)| undeclared.contains_key(&Queue.id(name))).collect();
+    for (name, new) in &declared.queues {
+        if current.contains_key(name) || new.settings.start() == "latest" {
+            continue;
+        }
+        let overlapping = replaced.iter().find(|(_, old)| {
+            old.settings.topics.iter().any(|topic| new.reads(topic))
+                || new.settings.topics.iter().any(|topic| old.reads(topic))
+        });
+        if let Some((old, _)) = overlapping {
+            let message = format!(
+                "it starts at the earliest offset, so the retained records that {} has processed are delivered \
+                 again; to skip all existing records, declare `start: latest`",
+                comparison.plan.describe(&Queue.id(old))
+            );
+            comparison.warn(&Queue.id(name), &message);
+        }
+    }
 }
 
 /// Rejects the deletion of resources that a remaining resource or a client depends on.
@@ -143,6 +174,7 @@ fn delete_subjects(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>)
 
 /// Allow ACLs and quotas need no confirmation, because applying the previous files undoes their deletion.
 fn delete(comparison: &mut Comparison<'_>, id: ResourceId, acl: Option<&AclEntry>) {
+    comparison.plan.pruned.insert(id.kind.id(comparison.state.acl_ids.get(&id).unwrap_or(&id.name)));
     let loss = match id.kind {
         Subject => Some("soft-deletes all versions"),
         Topic => {

@@ -68,15 +68,31 @@ impl DocumentResolver<'_> {
     }
 
     fn add_topic(&mut self, topic: TopicSection) -> Result<(), String> {
-        let TopicSection { name, partitions, replication_factor, config, labels, protected } = topic;
+        let TopicSection {
+            name,
+            partitions,
+            replication_factor,
+            config,
+            labels,
+            protected,
+            allow_kafka_values,
+        } = topic;
         self.declare(ResourceKind::Topic, &name)?;
         // In a request, 0 would select the default.
         if [partitions, replication_factor].contains(&Some(0)) {
             return Err("partitions and replication_factor must be at least 1".to_owned());
         }
-        self.set
-            .topics
-            .insert(name, TopicSpec { partitions, replication_factor, config: config.0, labels, protected });
+        self.set.topics.insert(
+            name,
+            TopicSpec {
+                partitions,
+                replication_factor,
+                config: config.0,
+                labels,
+                protected,
+                allow_kafka_values,
+            },
+        );
         Ok(())
     }
 
@@ -258,7 +274,10 @@ impl DocumentResolver<'_> {
 
     fn add_quota(&mut self, quota: QuotaSection) -> Result<(), String> {
         let QuotaSection { user, client, topic, produce_bytes, fetch_bytes, requests, connections } = quota;
-        let (kind, name) = exactly_one([("user", user), ("client", client), ("topic", topic)])?;
+        let (kind, name) = match (user, client, topic) {
+            (Some(user), Some(client), None) => ("user-client", format!("{user}/{client}")),
+            (user, client, topic) => exactly_one([("user", user), ("client", client), ("topic", topic)])?,
+        };
         let key = format!("{kind}/{name}");
         self.declare(ResourceKind::Quota, &key)?;
         let [produce_bytes, fetch_bytes] = [produce_bytes, fetch_bytes].map(|size| size.map(|size| size.0));

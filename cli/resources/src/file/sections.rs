@@ -117,6 +117,8 @@ sections! {
         labels: BTreeMap<String, String>,
         /// Protects the topic against deletion and shorter retention.
         protected: Option<bool>,
+        /// Accepts the values that are otherwise reserved for Kafka clients, such as a retention of 0.
+        allow_kafka_values: bool,
     }
 
     QueueSection ["name", "topics"] {

@@ -9,7 +9,7 @@ use super::yaml_node::{LineError, Node, NodeValue};
 
 /// Each line has the name of a topic setting and its aliases. A test of the broker's setting table generates it.
 const TOPIC_SETTING_NAMES: &str = include_str!("topic_setting_names.txt");
-const PERMISSIONS: [&str; 10] = [
+const PERMISSIONS: [&str; 11] = [
     "all",
     "read",
     "write",
@@ -20,6 +20,7 @@ const PERMISSIONS: [&str; 10] = [
     "describe-configs",
     "alter-configs",
     "idempotent-write",
+    "cluster-action",
 ];
 
 pub(super) trait FileValue: Sized {
@@ -66,7 +67,19 @@ fn unknown_name<'n>(what: &str, node: &Node, names: impl IntoIterator<Item = &'n
     // In `{password:text}`, the key includes the value.
     let text = node.text().unwrap_or_default();
     let name: String = text.chars().take_while(|character| !":= ".contains(*character)).take(60).collect();
-    let similarity = |known: &str| strsim::jaro_winkler(&name.to_lowercase(), known);
+    let lowercase = name.to_lowercase();
+    // Kafka's broker setting `log.retention.ms` corresponds to `retention.ms`, not to `local.retention.ms`.
+    let unprefixed = ["log", "cleaner"].iter().fold(lowercase.as_str(), |name, prefix| {
+        name.strip_prefix(prefix).and_then(|rest| rest.strip_prefix(['.', '_', '-'])).unwrap_or(name)
+    });
+    if unprefixed.starts_with("retention")
+        && (unprefixed.ends_with("hours") || unprefixed.ends_with("minutes"))
+    {
+        return node.error(format!(
+            "unknown {what} {name:?}; use the topic setting \"retention.ms\" with a unit, as in 168h"
+        ));
+    }
+    let similarity = |known: &str| strsim::jaro_winkler(unprefixed, known);
     let nearest =
         names.into_iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).unwrap_or_default();
     if name == nearest {

@@ -87,8 +87,9 @@ pub(crate) enum AclResourceType {
 /// Flags that select ACLs: one ACL for each combination of principal, permission and resource.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct AclSelectorArgs {
-    /// A user name, role:NAME, or '*' for all users; can be repeated
-    #[arg(long = "principal", value_name = "NAME", value_delimiter = ',')]
+    /// A user name, role:NAME, or '*' for all users; can be repeated. Commas separate principals, except in a
+    /// distinguished name or after a backslash
+    #[arg(long = "principal", value_name = "NAME")]
     pub(crate) principals: Vec<String>,
     /// Permissions to allow: all, read, write, create, delete, alter, describe; can be repeated
     #[arg(long, value_enum, value_name = "PERMISSION", value_delimiter = ',', hide_possible_values = true)]

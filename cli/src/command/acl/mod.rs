@@ -174,7 +174,7 @@ impl AclSelectorArgs {
             return usage("no permission specified", "for example --allow read,write");
         }
         let mut rules = Vec::new();
-        for principal in &self.principals {
+        for principal in self.principals.iter().flat_map(|list| split_principals(list)) {
             for (right, deny) in &permissions {
                 for (resource, name) in &resources {
                     rules.push(pb::Rule {
@@ -203,6 +203,24 @@ fn describe_acl(rule: &pb::Rule) -> String {
 
 fn resource_pattern(rule: &pb::Rule) -> String {
     format!("{}{}", rule.name, if rule.prefix { "…" } else { "" })
+}
+
+/// Splits a list of principals at the commas that no backslash precedes. A distinguished name, such as
+/// `CN=carol,O=shop`, extends to the end of the list and keeps its backslashes.
+fn split_principals(mut list: &str) -> Vec<String> {
+    let mut principals = Vec::new();
+    loop {
+        let mut splits = list.match_indices(',').filter_map(|(index, _)| list.split_at_checked(index));
+        let (first, rest) = splits.find(|(first, _)| !first.ends_with('\\')).unwrap_or((list, ""));
+        // A name in base64 can end with padding.
+        if first.trim_end_matches('=').contains('=') {
+            principals.push(list.to_owned());
+            return principals;
+        }
+        principals.push(first.replace("\\,", ","));
+        let Some(rest) = rest.strip_prefix(',') else { return principals };
+        list = rest.trim_start();
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use backup::StoreLocation as Store;
+use backup::{BucketSettings, StoreLocation as Store};
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
@@ -69,15 +69,43 @@ pub(crate) enum BackupCommand {
     RestoreTiered(TieredRestoreArgs),
 }
 
-/// The endpoint of an object store and the keys of encrypted backups.
+/// The address and the server-side encryption of a bucket.
 #[derive(Debug, Args)]
-pub(crate) struct StoreAccessArgs {
+pub(crate) struct BucketArgs {
     /// URL of an S3-compatible object store other than Amazon S3 [default: $AWS_ENDPOINT_URL_S3]. Credentials
     /// are read from the environment variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN.
-    /// On EKS or ECS, the IAM role of the pod or task is used if these are not set. The region is read from
-    /// AWS_REGION
+    /// If these are not set, the IAM role of the EKS pod or ECS task is used, or else AWS_PROFILE. The region is
+    /// read from AWS_REGION, and a private CA from AWS_CA_BUNDLE
     #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
+    /// Put the bucket's name in the path of URLs, or in their host name [default: path with an endpoint or a dot
+    /// in the name, otherwise virtual]
+    #[arg(long, value_name = "STYLE", value_parser = BucketSettings::ADDRESSING_STYLES)]
+    pub(crate) addressing_style: Option<String>,
+    /// Encryption that uploads request from the bucket. Reading does not need it
+    #[arg(long, value_name = "ALGORITHM", value_parser = BucketSettings::ENCRYPTION_ALGORITHMS)]
+    server_side_encryption: Option<String>,
+    /// ID, alias or ARN of the KMS key for uploads. The algorithm then defaults to aws:kms
+    #[arg(long, value_name = "KEY")]
+    kms_key_id: Option<String>,
+}
+
+impl BucketArgs {
+    pub(crate) fn settings(&self) -> BucketSettings<'_> {
+        BucketSettings {
+            endpoint: self.endpoint.as_deref(),
+            addressing_style: self.addressing_style.as_deref(),
+            server_side_encryption: self.server_side_encryption.as_deref(),
+            kms_key_id: self.kms_key_id.as_deref(),
+        }
+    }
+}
+
+/// The settings of a bucket and the keys of encrypted backups.
+#[derive(Debug, Args)]
+pub(crate) struct StoreAccessArgs {
+    #[command(flatten)]
+    pub(crate) bucket: BucketArgs,
     /// File with the keys of an encrypted backup, one per line: the first key is used for encryption, and any
     /// of them for decryption [default: the keys in ALTAIR_BACKUP_KEYS]
     #[arg(long, value_name = "FILE")]
@@ -164,10 +192,8 @@ pub(crate) struct TieredRestoreArgs {
     /// The remote_storage.url of the source cluster, or a copy of its objects
     #[arg(long, value_name = "LOCATION")]
     pub(crate) from: Store,
-    /// URL of an S3-compatible object store other than Amazon S3 [default: $AWS_ENDPOINT_URL_S3]. Credentials
-    /// are read as for `backup create`
-    #[arg(long, value_name = "URL")]
-    pub(crate) endpoint: Option<String>,
+    #[command(flatten)]
+    pub(crate) bucket: BucketArgs,
     /// File with the root keys of one of the source's brokers, if they were encrypted
     #[arg(long, value_name = "FILE")]
     pub(crate) keys_file: Option<PathBuf>,

@@ -68,7 +68,7 @@ fn open_store(
     location: &StoreLocation,
     access: &StoreAccessArgs,
 ) -> Result<BackupStore, CommandFailure> {
-    let store = location.open(access.endpoint.as_deref(), StoreOptions::for_backups(context.timeout()))?;
+    let store = location.open(access.bucket.settings(), StoreOptions::for_backups(context.timeout()))?;
     let from_environment = || {
         let text = std::env::var_os(KEYS_VARIABLE)?.to_string_lossy().into_owned();
         Some(KeySource::Text { origin: KEYS_VARIABLE, text })
@@ -141,8 +141,11 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
         options.name,
         shell_quote(&store.location()).unwrap_or_default()
     );
-    if let Some(endpoint) = args.access.endpoint.as_deref().and_then(shell_quote) {
+    if let Some(endpoint) = args.access.bucket.endpoint.as_deref().and_then(shell_quote) {
         next += &format!(" --endpoint {endpoint}");
+    }
+    if let Some(style) = &args.access.bucket.addressing_style {
+        next += &format!(" --addressing-style {style}");
     }
     if let Some(file) = args.access.keys_file.and_then(|file| shell_quote(&file.to_string_lossy())) {
         next += &format!(" --keys-file {file}");

@@ -40,7 +40,7 @@ pub(super) async fn run(
 ) -> Result<(), CommandFailure> {
     // A mount that disappears must be an error, and not look like missing objects.
     let store_options = StoreOptions { creates_root: false, ..StoreOptions::for_backups(context.timeout()) };
-    let store = args.from.open(args.endpoint.as_deref(), store_options)?;
+    let store = args.from.open(args.bucket.settings(), store_options)?;
     let root_keys = args.keys_file.map(|file| KeySource::File(file).load()).transpose();
     let options = TieredRestoreOptions {
         source_cluster: args.source_cluster,

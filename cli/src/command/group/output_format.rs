@@ -93,7 +93,7 @@ kind! {
 }
 
 kind! {
-    pub(super) SEEKS = "partitions" [
+    pub(crate) SEEKS = "partitions" [
         partition "PARTITION" TopicPartition, before "BEFORE" Number, after "AFTER" Number, log_start_offset "START" Number,
         high_watermark "END" Number
     ] seek_row(entry: &pb::ResetOffset, dry_run: bool)

@@ -7,7 +7,7 @@ use wire::place::LogPosition;
 
 use super::super::format_helpers::check_item_error;
 use super::super::sub::args::SubscriptionReplayArgs;
-use super::output_format::SEEKS;
+pub(crate) use super::output_format::SEEKS;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;

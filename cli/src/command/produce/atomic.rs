@@ -3,6 +3,7 @@
 use client::{ClientError, DeliveryError, Producer};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use super::delivery_report::{ProduceReport, SUMMARY, delivery_failure};
 use super::parser_selection::InputLocationFormatter;
@@ -63,5 +64,7 @@ pub(super) async fn run(
 }
 
 fn nothing_written(error: ApiError) -> CommandFailure {
-    CommandFailure::Api(error.reason("no records were written").hint(""))
+    // The hints for invalid input assume that the earlier records were written.
+    let error = if error.code == ErrorCode::InvalidRecord { error.hint("") } else { error };
+    CommandFailure::Api(error.reason("no records were written"))
 }

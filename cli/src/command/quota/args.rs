@@ -65,7 +65,7 @@ fn parse_count_limit(text: &str) -> Result<QuotaFlagValue, String> {
 
 /// The user, client or topic that a quota applies to.
 #[derive(Debug, Clone, Default, Args)]
-#[group(required = true, multiple = false)]
+#[group(required = true)]
 pub(crate) struct QuotaEntity {
     /// A user name, or '*' for the default per-user quota
     #[arg(long = "principal", value_name = "NAME")]
@@ -74,6 +74,6 @@ pub(crate) struct QuotaEntity {
     #[arg(long, value_name = "NAME")]
     pub(crate) client: Option<String>,
     /// A topic, or '*'
-    #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
+    #[arg(long, conflicts_with_all = ["user", "client"], value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: Option<String>,
 }

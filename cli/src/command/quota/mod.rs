@@ -16,7 +16,7 @@ kind! {
         kind "TYPE", name "NAME", produce_bytes "PRODUCE/S" Size, fetch_bytes "FETCH/S" Size,
         requests "REQUESTS/S" Number, connections "CONNECTIONS" Number
     ] plain_row(quota: &pb::Quota)
-    kind: "string", "user, client or topic" = quota.kind;
+    kind: "string", "user, client, user-client or topic" = quota.kind;
     name: "string", "name of the user, client or topic; * is the default for those without their own quota" = quota.name;
     produce_bytes: "number or null", "produce limit in bytes per second per broker; null if unlimited" = quota.produce_bytes;
     fetch_bytes: "number or null", "fetch limit in bytes per second" = quota.fetch_bytes;
@@ -96,6 +96,9 @@ pub(crate) async fn run(context: &CommandContext, command: QuotaCommand) -> Resu
 impl QuotaEntity {
     fn kind_and_name(&self) -> (String, String) {
         let Self { user, client, topic } = self;
+        if let (Some(user), Some(client)) = (user, client) {
+            return ("user-client".to_owned(), format!("{user}/{client}"));
+        }
         let candidates = [("user", user), ("client", client), ("topic", topic)];
         let found = candidates.into_iter().find_map(|(kind, name)| Some((kind.to_owned(), name.clone()?)));
         found.unwrap_or_default()

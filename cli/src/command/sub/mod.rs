@@ -36,7 +36,11 @@ pub(crate) async fn run(
         SubscriptionCommand::Test { name } => test_endpoint(context, name).await,
         SubscriptionCommand::Pause { names } => modify_subscription::pause(context, &names, true).await,
         SubscriptionCommand::Resume { names } => modify_subscription::pause(context, &names, false).await,
-        SubscriptionCommand::Replay(args) => queue_seek::run(context, &args).await,
+        SubscriptionCommand::Replay(args) => {
+            context.out.exit_if_field_help(&queue_seek::SEEKS)?;
+            modify_subscription::reject_plain_queue(context, &args.name).await?;
+            queue_seek::run(context, &args).await
+        }
         SubscriptionCommand::Update(args) => modify_subscription::update(context, &args).await,
         SubscriptionCommand::Delete { names, yes, dry_run } => {
             modify_subscription::delete(context, &names, yes, dry_run).await

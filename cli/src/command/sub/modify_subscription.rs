@@ -4,6 +4,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::json;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::super::queue::missing_topics_note;
@@ -208,6 +210,21 @@ pub(super) async fn pause(
     outcome
 }
 
+/// Queues and subscriptions share their names and RPCs, so a mistaken name could discard a queue's progress.
+pub(super) async fn reject_plain_queue(context: &CommandContext, name: &str) -> Result<(), CommandFailure> {
+    let request = pb::ListQueuesRequest { filter: name.to_owned(), push_only: false };
+    let listed =
+        context.client()?.queues().list_queues(context.log_request("Queues/ListQueues", request)).await?;
+    let settings =
+        listed.queues.into_iter().find(|queue| queue.name == name).and_then(|queue| queue.settings);
+    if settings.is_some_and(|settings| settings.push.is_none()) {
+        let message = format!("{name:?} is a queue, not a subscription: it has no endpoint");
+        let hint = "manage it with `altair-cli group`";
+        return Err(ApiError::new(ErrorCode::UnknownGroup, message).hint(hint).into());
+    }
+    Ok(())
+}
+
 pub(super) async fn delete(
     context: &CommandContext,
     names: &[String],
@@ -224,6 +241,7 @@ pub(super) async fn delete(
     }
     let queues = context.client()?.queues();
     let delete = async |name: &str| {
+        reject_plain_queue(context, name).await?;
         let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
         queues.delete_queue(context.log_request("Queues/DeleteQueue", request)).await?;
         let state = if dry_run { "could be deleted" } else { "deleted" };

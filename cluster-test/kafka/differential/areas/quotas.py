@@ -86,3 +86,14 @@ def script_unusual_changes(s: Session) -> None:
     for fields in cases:
         alter(s, entry | fields, validate_only=True)
     alter(s, entry, entry, validate_only=True)
+
+
+def script_user_with_client_id(s: Session) -> None:
+    values = {"request_percentage": 12.5, KEYS[0]: 1024.0}
+    both = entity(s, "user", "client-id")
+    alter(s, {"Entity": both, "Ops": [{"Key": key, "Value": value} for key, value in values.items()]})
+    for strict in (False, True):
+        describe(s, component("user", ANY), strict=strict)
+        describe(s, component("user", ANY), component("client-id", EXACT, s.name("q")), strict=strict)
+    alter(s, {"Entity": both[::-1], "Ops": [{"Key": key, "Remove": True} for key in values]})
+    describe(s)

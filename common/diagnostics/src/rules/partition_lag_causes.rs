@@ -70,9 +70,17 @@ impl LaggingPartition<'_> {
         // A client that fetches and commits without joining the group also counts as a consumer.
         let is_recent = |ms: i64, window_ms: i64| self.facts.time_ms - ms < window_ms;
         let is_fetching = self.partition().is_some_and(|partition| {
-            partition.readers.iter().any(|reader| is_recent(reader.asked_ms, ACTIVE_FETCH_WINDOW_MS))
+            partition.readers.iter().any(|reader| {
+                is_recent(reader.asked_ms, ACTIVE_FETCH_WINDOW_MS)
+                    && reader.read >= self.progress.next_offset()
+            })
         });
-        let is_committing = self.progress.committed_ms.is_some_and(|ms| is_recent(ms, COMMIT_STALL_MS));
+        // The commit of a member that has left is no evidence of such a client, nor is one that made no progress.
+        let is_committing = self
+            .progress
+            .committed_ms
+            .is_some_and(|ms| is_recent(ms, COMMIT_STALL_MS) && self.group.emptied_ms < Some(ms))
+            && last_minute_rate(&self.group.read) != Some(0);
         if self.progress.owner.is_some() || is_fetching && is_committing && self.group.members.is_empty() {
             return None;
         }

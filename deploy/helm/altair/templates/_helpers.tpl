@@ -17,6 +17,11 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end }}
 {{- end }}
 
+{{- /* A wildcard address as a YAML scalar. The argument is a list of the root context and the port. */}}
+{{- define "altair.listenAddress" -}}
+{{- if eq (toString (first .).Values.ipFamily) "IPv6" }}"[::]:{{ last . }}"{{ else }}0.0.0.0:{{ last . }}{{ end }}
+{{- end }}
+
 {{- define "altair.config" -}}
 node:
   id: ${ALTAIR_NUMBER}
@@ -28,11 +33,11 @@ cluster:
   seeds: {{- include "altair.seeds" . | trim | nindent 4 }}
   bootstrap_expect: {{ min 3 .Values.replicas }}
 grpc:
-  addr: 0.0.0.0:7400
+  addr: {{ include "altair.listenAddress" (list . 7400) }}
 http:
-  addr: 0.0.0.0:8080
+  addr: {{ include "altair.listenAddress" (list . 8080) }}
 peer:
-  addr: 0.0.0.0:7500
+  addr: {{ include "altair.listenAddress" (list . 7500) }}
   advertise: ${ALTAIR_POD}.{{ include "altair.name" . }}-peers.${ALTAIR_NAMESPACE}.svc:7500
 storage:
   data_dir: /var/lib/altair
@@ -111,8 +116,9 @@ nodePorts: {{ toJson $ports }}
 {{- end }}
 host: {{ quote $host }}
 {{- if contains ":" $host }}{{ $host = printf "[%s]" $host }}{{ end }}
+{{- $nodeHost := eq (toString $root.Values.ipFamily) "IPv6" | ternary "[${ALTAIR_NODE_IP}]" "${ALTAIR_NODE_IP}" }}
 {{- range $protocol, $port := $ports }}
-{{ $protocol }}: "{{ $host | default "${ALTAIR_NODE_IP}" }}:{{ $port }}"
+{{ $protocol }}: "{{ $host | default $nodeHost }}:{{ $port }}"
 {{- end }}
 {{- end }}
 

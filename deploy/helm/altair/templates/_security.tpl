@@ -33,9 +33,11 @@
 {{- define "altair.podSecurityContext" -}}
 securityContext:
   runAsNonRoot: true
+  {{- if not .Values.openShift }}
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
 {{- end }}

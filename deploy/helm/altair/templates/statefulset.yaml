@@ -1,6 +1,7 @@
 {{- /* Kubernetes rejects a new volume size in an existing StatefulSet, so fail early with instructions. */ -}}
 {{- $name := include "altair.name" . }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- include "altair.checkPodsReady" (list $ .) }}
 {{- $size := (index .spec.volumeClaimTemplates 0).spec.resources.requests.storage }}
 {{- if ne (include "altair.bytes" $size) (include "altair.bytes" $.Values.storage.size) }}
 {{- $patch := printf "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"%s\"}}}}" $.Values.storage.size }}
@@ -26,6 +27,11 @@ spec:
   # A broker becomes ready only when it can reach a quorum, so all pods must start in parallel. Rolling
   # updates still replace one pod at a time.
   podManagementPolicy: Parallel
+  minReadySeconds: {{ hasKey .Values "minReadySeconds" | ternary .Values.minReadySeconds 10 | int }}
+  {{- $strategy := merge (deepCopy (.Values.updateStrategy | default dict)) (dict "type" "RollingUpdate") }}
+  {{- /* Kubernetes rejects OnDelete unless the patch also removes the rollingUpdate that it has defaulted. */}}
+  {{- if eq $strategy.type "OnDelete" }}{{ $_ := set $strategy "rollingUpdate" nil }}{{ end }}
+  updateStrategy: {{- toYaml $strategy | nindent 4 }}
   selector:
     matchLabels: {{- include "altair.labels" . | nindent 6 }}
   template:
@@ -133,6 +139,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # A restarted broker becomes ready when its replicas have caught up.
           readinessProbe:
             httpGet: { path: /health/ready, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2

@@ -12,7 +12,7 @@ fn provider(variables: &[(&str, &str)]) -> Result<CredentialProvider, ApiError> 
             .find_map(|name| variables.iter().find(|(key, _)| key == name))
             .map(|(_, value)| (*value).to_owned())
     };
-    CredentialProvider::new(&env_var, "eu-west-1", "altair")
+    CredentialProvider::new(&env_var, "altair")
 }
 
 fn credentials_json(key: &str) -> String {
@@ -41,6 +41,11 @@ fn credential_source_is_used_only_if_configured() {
     assert_eq!(source(&[imds, ("AWS_EC2_METADATA_DISABLED", "True")]), CredentialSource::Anonymous);
     let static_vars = [("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s"), imds];
     assert_eq!(source(&static_vars), CredentialSource::Static);
+    assert_eq!(source(&[("HOME", "/home/a")]), CredentialSource::Anonymous);
+    assert_eq!(source(&[("AWS_PROFILE", "a"), imds]), source(&[imds]));
+    let role =
+        source(&[("AWS_ROLE_ARN", "a"), ("AWS_WEB_IDENTITY_TOKEN_FILE", "a"), ("AWS_REGION", "cn-north-1")]);
+    assert!(matches!(role, CredentialSource::WebIdentity { sts, .. } if sts.ends_with(".amazonaws.com.cn")));
     let relative = source(&[("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/v2/x"), imds]);
     assert!(
         matches!(relative, CredentialSource::Container { uri, .. } if uri == format!("{ECS_ENDPOINT}/v2/x"))
@@ -142,4 +147,17 @@ async fn refresh_is_shared_and_may_fail_until_the_credentials_expire() {
     provider.cached.lock().unwrap().as_mut().unwrap().expires_at_ms = 0;
     let error = provider.credentials(&http).await.unwrap_err();
     assert!(error.is_transient && error.reason.ends_with("cannot check ***"), "{error:?}");
+}
+
+#[tokio::test]
+async fn credentials_file_is_read_again_and_may_be_incomplete_for_a_while() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let provider = provider(&[("AWS_SHARED_CREDENTIALS_FILE", file.path().to_str().unwrap())]).unwrap();
+    for (key, expected) in [("old", "old"), ("", "old"), ("new", "new")] {
+        let text =
+            format!("[default]\naws_secret_access_key=s\naws_session_token=t\naws_access_key_id={key}");
+        std::fs::write(&file, text).unwrap();
+        assert_eq!(fetch_access_key(&provider).await, expected);
+        provider.cached.lock().unwrap().as_mut().unwrap().refresh_at_ms -= 2 * MIN_REFRESH_INTERVAL_MS;
+    }
 }

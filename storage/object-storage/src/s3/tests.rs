@@ -1,13 +1,23 @@
 //! Tests of the S3 store against mock servers and MinIO on loopback.
 
+mod settings;
+
 use super::*;
 use crate::mock_http_server::{error_response, serve, serve_in_order, serve_one_connection};
 use crate::store::assert_every_operation_fails;
 
+fn at(endpoint: &str) -> BucketSettings<'_> {
+    BucketSettings { endpoint: Some(endpoint), ..BucketSettings::default() }
+}
+
 fn open(endpoint: Option<&str>, variables: &[(&str, &str)]) -> Result<S3Store, ApiError> {
+    open_bucket(endpoint.map(at).unwrap_or_default(), variables)
+}
+
+fn open_bucket(settings: BucketSettings<'_>, variables: &[(&str, &str)]) -> Result<S3Store, ApiError> {
     let env_var =
         |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-    S3Store::open("backups", "/shop/", endpoint, StoreOptions::for_backups(Duration::from_secs(40)), &env_var)
+    S3Store::open("backups", "/shop/", settings, StoreOptions::for_backups(Duration::from_secs(40)), &env_var)
 }
 
 #[test]
@@ -18,11 +28,14 @@ fn bucket_url_is_derived_and_debug_output_hides_secrets() {
         ("AWS_REGION", "eu-west-1"),
     ];
     let bucket = open(None, &keys).unwrap();
-    assert_eq!((bucket.host.as_str(), bucket.path.as_str()), ("backups.s3.eu-west-1.amazonaws.com", ""));
+    assert_eq!(
+        (bucket.url.host.as_str(), bucket.url.path.as_str()),
+        ("backups.s3.eu-west-1.amazonaws.com", "")
+    );
     assert_eq!((bucket.location().as_str(), bucket.key_prefix.as_str()), ("s3://backups/shop", "shop/"));
     assert!(!bucket.credential_provider.is_anonymous() && !format!("{bucket:?}").contains("planted"));
     let bucket = open(Some("http://10.0.0.7:9000"), &[]).unwrap();
-    assert_eq!((bucket.host.as_str(), bucket.path.as_str()), ("10.0.0.7:9000", "/backups"));
+    assert_eq!((bucket.url.host.as_str(), bucket.url.path.as_str()), ("10.0.0.7:9000", "/backups"));
     assert!(bucket.credential_provider.is_anonymous());
     for invalid in ["10.0.0.7", "ftp://a", "http://user:planted@a", "http://"] {
         assert!(!open(Some(invalid), &[]).unwrap_err().message.contains("planted"), "{invalid}");
@@ -101,14 +114,11 @@ async fn https_goes_through_the_proxy() {
 async fn unresponsive_server_times_out() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
-    let bucket = S3Store::open(
-        "backups",
-        "",
-        Some(&url),
-        StoreOptions::for_backups(Duration::from_millis(50)),
-        &|_| None,
-    )
-    .unwrap();
+    let bucket =
+        S3Store::open("backups", "", at(&url), StoreOptions::for_backups(Duration::from_millis(50)), &|_| {
+            None
+        })
+        .unwrap();
     let error = bucket.get("a".to_owned()).await.unwrap_err();
     assert!(matches!(error, StoreError::Failed { .. }), "{error}");
 }
@@ -127,7 +137,7 @@ fn busy_server_is_retried_for_one_minute() {
 }
 
 fn open_with(url: &str, options: StoreOptions) -> S3Store {
-    S3Store::open("data", "", Some(url), options, &|_| None).unwrap()
+    S3Store::open("data", "", at(url), options, &|_| None).unwrap()
 }
 
 #[tokio::test]

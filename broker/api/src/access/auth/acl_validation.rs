@@ -1,7 +1,9 @@
 //! Validation of new ACLs. An ACL that can never match is rejected, because it would give a false sense of
 //! protection.
 
-use engine::security::{AclOperation, AclRule, ROLE_PREFIX, ResourceKind, WILDCARD};
+use engine::security::{
+    AclOperation, AclRule, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_role_name, is_valid_user_name,
+};
 use wire::api_error::ApiError;
 use wire::topic_name::{self, INTERNAL_PREFIX};
 use wire::topic_pattern::TopicPattern;
@@ -14,7 +16,7 @@ const NAME_BYTES_MAX: usize = 249;
 /// Maximum length of a user or role name, in bytes.
 const USER_BYTES_MAX: usize = 249;
 
-/// Validates a user or role name: it must be printable and must not contain ACL syntax.
+/// Validates a stored user's name or role: it must be printable and must not contain ACL syntax.
 pub(crate) fn validate_principal_name(name: &str) -> Result<(), ApiError> {
     let is_valid = (1..=USER_BYTES_MAX).contains(&name.len())
         && !name.chars().any(char::is_control)
@@ -31,13 +33,28 @@ pub(crate) fn validate_principal_name(name: &str) -> Result<(), ApiError> {
     ))
 }
 
+/// Validates the principal of an ACL, which can be any user or role that a token or certificate names.
+fn validate_acl_principal(principal: &str) -> Result<(), ApiError> {
+    let (role, lowercase) = (principal.strip_prefix(ROLE_PREFIX), principal.to_ascii_lowercase());
+    let name = role.unwrap_or(principal);
+    let hint = match role {
+        _ if name.trim() != name => "remove the spaces around the name",
+        Some(role) if is_valid_role_name(role) => return Ok(()),
+        Some(_) => {
+            "use role: and 1 to 1,024 bytes of printable text, such as role:ops, or * alone for all users"
+        }
+        None if ["user:", "role:", "group:"].iter().any(|prefix| lowercase.starts_with(prefix)) => {
+            "omit Kafka's principal type: use alice for User:alice, and role:ops for a role or group"
+        }
+        None if principal == WILDCARD || is_valid_user_name(principal) => return Ok(()),
+        None => "use 1 to 249 bytes of printable text, such as alice or shop.billing",
+    };
+    Err(invalid("invalid user or role name", hint))
+}
+
 /// Validates a new ACL.
 pub(crate) fn validate_acl(rule: &AclRule) -> Result<(), ApiError> {
-    match rule.principal.strip_prefix(ROLE_PREFIX) {
-        Some(role) => validate_principal_name(role)?,
-        None if rule.principal == WILDCARD => {}
-        None => validate_principal_name(&rule.principal)?,
-    }
+    validate_acl_principal(&rule.principal)?;
     validate_resource_name(rule.kind, &rule.name, rule.prefix)?;
     validate_permission(rule)?;
     rule.validate_host().map_err(|error| invalid(&error.to_string(), "use a value such as 10.1.0.0/16"))
@@ -58,6 +75,9 @@ fn validate_permission(rule: &AclRule) -> Result<(), ApiError> {
              permission includes idempotent-write, so idempotent-write cannot be denied",
             "omit this ACL, or use the write permission",
         ),
+        AclOperation::ClusterAction if rule.kind != ResourceKind::Cluster => {
+            (false, "the cluster-action permission applies only to the cluster", "omit this ACL")
+        }
         _ => return Ok(()),
     };
     if rule.allow && is_supported { Ok(()) } else { Err(invalid(message, hint)) }
@@ -165,14 +185,22 @@ mod tests {
         for permission in AclOperation::KAFKA_SPECIFIC {
             let accepted = ResourceKind::ALL.into_iter().filter(|kind| is_accepted(permission, *kind, true));
             let supported: &[ResourceKind] = match permission {
-                AclOperation::IdempotentWrite => &[ResourceKind::Cluster],
+                AclOperation::IdempotentWrite | AclOperation::ClusterAction => &[ResourceKind::Cluster],
                 _ => &[ResourceKind::Cluster, ResourceKind::Topic, ResourceKind::Group],
             };
             assert_eq!(accepted.collect::<Vec<_>>(), supported, "{permission:?}");
-            assert!(
-                !supported.iter().any(|kind| is_accepted(permission, *kind, false)),
-                "{permission:?} cannot be denied alone"
+            assert_eq!(
+                supported.iter().any(|kind| is_accepted(permission, *kind, false)),
+                permission == AclOperation::ClusterAction,
+                "{permission:?}"
             );
+        }
+    }
+
+    #[test]
+    fn misspelled_principal_is_rejected() {
+        for principal in ["user:alice", "USER:alice", "group:ops", "alice ", "role: ops"] {
+            assert!(validate_acl_principal(principal).is_err(), "{principal:?}");
         }
     }
 }

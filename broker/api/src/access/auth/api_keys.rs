@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use engine::metadata::command::SecurityEntryPrecondition;
 use engine::metadata::secret_text::SecretText;
-use engine::security::{API_KEY_PREFIX, ApiKey, SecurityEntry, api_key_path, key_digest};
+use engine::security::{API_KEY_PREFIX, AclIndex, ApiKey, SecurityEntry, api_key_path, key_digest};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 
@@ -50,11 +50,13 @@ pub struct CreateApiKeyRequest {
 
 impl RequestContext {
     /// True if the caller is `user` and did not authenticate with an API key. A leaked key must not be able
-    /// to create more credentials.
-    pub(crate) fn may_manage_own_credentials(&self, user: &str) -> bool {
+    /// to create more credentials. Nor may a caller escape a deny ACL that is bound to its certificate or token.
+    pub(crate) fn may_manage_own_credentials(&self, user: &str, acls: &AclIndex) -> bool {
         match &self.principal {
             Principal::User(login) => {
-                login.name == user && !matches!(login.auth_method, AuthMethod::ApiKey(_))
+                login.name == user
+                    && !matches!(login.auth_method, AuthMethod::ApiKey(_))
+                    && !login.roles.iter().any(|principal| acls.has_deny(principal))
             }
             Principal::Anonymous | Principal::Broker => false,
         }
@@ -72,7 +74,7 @@ impl AccessLayer {
         request: CreateApiKeyRequest,
     ) -> BoxFuture<'_, Result<(ApiKeyDescription, SecretText), ApiError>> {
         let deadline = context.deadline;
-        let is_own = context.may_manage_own_credentials(&request.user);
+        let is_own = context.may_manage_own_credentials(&request.user, &self.security().acl_index);
         let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
         let admitted = self.admit(context, Operation::CreateKey, names);
         let id = self.deps().env.random.uuid().simple().to_string().chars().take(12).collect::<String>();

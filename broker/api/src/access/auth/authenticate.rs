@@ -10,6 +10,7 @@ use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as URL_BASE64};
 use engine::metadata::command::SecurityEntryPrecondition;
+use engine::runtime::CertificateUser;
 use engine::security::{
     API_KEY_PREFIX, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS, SecurityEntry, SecurityState,
     SessionSigningKey, is_valid_user_name, key_digest, looks_like_jwt, revocation_cutoff_id,
@@ -47,7 +48,7 @@ pub struct PresentedCredentials<'a> {
     /// The value of the `authorization` header.
     pub authorization: Option<&'a [u8]>,
     /// The user named in the client certificate.
-    pub certificate: Option<&'a str>,
+    pub certificate: Option<&'a CertificateUser>,
     /// True if third parties cannot read the connection. Loopback connections are treated as private
     /// regardless of this flag.
     pub is_private: bool,
@@ -168,17 +169,16 @@ impl AccessLayer {
             return ready(Ok(Principal::Anonymous)).boxed();
         }
         let Some(header) = credentials.authorization else {
-            let certificate_principal = |name: &str| {
-                let (name, auth_method) = (name.to_owned(), AuthMethod::Certificate);
+            let certificate_principal = |user: &CertificateUser| {
                 Principal::User(Arc::new(AuthenticatedUser {
-                    name,
-                    auth_method,
+                    name: user.name.clone(),
+                    auth_method: AuthMethod::Certificate,
                     expires_ms: None,
-                    roles: Vec::new(),
+                    roles: vec![user.distinguished_name.clone()],
                 }))
             };
             // A certificate may only name a user, never a role.
-            let certificate_user = credentials.certificate.filter(|name| is_valid_user_name(name));
+            let certificate_user = credentials.certificate.filter(|user| is_valid_user_name(&user.name));
             return ready(Ok(certificate_user.map_or(Principal::Anonymous, certificate_principal))).boxed();
         };
         let actor = |user: &str| AuditActor {
@@ -349,15 +349,15 @@ impl AccessLayer {
             let permit = self.acquire_hash_permit(host, &name).await?;
             // A user created with Kafka's tools may have a credential for only one of the hash algorithms.
             let first = security.users.get(&name).and_then(|user| user.verifiers.first());
-            let verifier =
-                verifier_or_dummy(&security, &name, first.map_or(Hash::Sha256, |stored| stored.hash));
+            let verifiers =
+                verifiers_or_dummy(&security, &name, first.map_or(Hash::Sha256, |stored| stored.hash));
             // A concurrent request may have verified the same password while this one waited for the permit.
             let is_valid = is_cached()
                 || self
                     .deps()
                     .env
                     .io
-                    .run(move || verifier.is_some_and(|stored| stored.matches_password(&password)))
+                    .run(move || verifiers.iter().any(|stored| stored.matches_password(&password)))
                     .await;
             drop(permit);
             if !is_valid {
@@ -416,7 +416,7 @@ impl AccessLayer {
         let Principal::User(login) = &context.principal else { return ready(Ok(())).boxed() };
         let (login, deadline) = (login.clone(), context.deadline);
         async move {
-            let (AuthMethod::Session(_, id) | AuthMethod::SsoSession(id)) = &login.auth_method else {
+            let (AuthMethod::Session(_, id) | AuthMethod::SsoSession { id, .. }) = &login.auth_method else {
                 return Ok(());
             };
             let (security, now_ms) = (self.security(), self.now_ms());
@@ -424,9 +424,9 @@ impl AccessLayer {
                 SecurityEntry::Revoked(RevokedSession { user: login.name.clone(), until_ms: expires_ms })
             };
             let mut revoked =
-                BTreeMap::from([(id.clone(), revocation(login.expires_ms.unwrap_or_default()))]);
+                BTreeMap::from([(id.clone(), revocation(login.revocation_expiry_ms().unwrap_or_default()))]);
             // Only a user's latest revocations are stored individually. Older ones are replaced by a cutoff
-            // that revokes every session expiring no later than they do.
+            // that revokes every session that started no later than they did.
             let mut user_sessions: Vec<_> =
                 security.revoked_sessions.iter().filter(|(_, session)| session.user == login.name).collect();
             user_sessions.sort_by_key(|(_, session)| std::cmp::Reverse(session.until_ms));
@@ -493,7 +493,8 @@ impl AccessLayer {
             .filter(|_| !security.users.is_empty())
             .ok_or_else(users_not_loaded)?;
         let first = ClientFirst::parse(&request.client_first).map_err(|error| scram_failed(&error))?;
-        let verifier = verifier_or_dummy(&security, &first.user, hash).ok_or_else(users_not_loaded)?;
+        let verifiers = verifiers_or_dummy(&security, &first.user, hash);
+        let verifier = verifiers.first().ok_or_else(users_not_loaded)?;
         let now_s = self.now_ms() / 1_000;
         let Some(last) = &request.client_final else {
             let nonce_body =
@@ -523,7 +524,8 @@ impl AccessLayer {
         if mac != nonce_mac(signing_key, request, nonce_body) || (now_s - issued_s).abs() > SCRAM_TIMEOUT_S {
             return Err(login_failed("invalid or expired SCRAM nonce"));
         }
-        let message = verifier.finish(&first, &last).map_err(|error| scram_failed(&error))?;
+        let message = verifiers.iter().find_map(|verifier| verifier.finish(&first, &last).ok());
+        let message = message.ok_or_else(|| scram_failed(&ScramError::Wrong))?;
         let user = security.users.get(&first.user).ok_or_else(|| scram_failed(&ScramError::Wrong))?;
         let expires_ms = self.now_ms().saturating_add(SESSION_TTL_MS);
         Ok(ScramResponse {
@@ -534,12 +536,12 @@ impl AccessLayer {
     }
 }
 
-/// The SCRAM verifier for `name`. For an unknown user, returns a deterministic dummy that no password
-/// matches, so that the response does not reveal whether the user exists.
-fn verifier_or_dummy(security: &SecurityState, name: &str, hash: Hash) -> Option<Verifier> {
-    let user = security.users.get(name);
-    let known = user.and_then(|user| user.verifiers.iter().find(|stored| stored.hash == hash).cloned());
-    known.or_else(|| {
+/// The SCRAM verifiers for `name`, which share their salt. For an unknown user, returns a deterministic dummy
+/// that no password matches, so that the response does not reveal whether the user exists.
+fn verifiers_or_dummy(security: &SecurityState, name: &str, hash: Hash) -> Vec<Verifier> {
+    let stored = security.users.get(name).into_iter().flat_map(|user| &user.verifiers);
+    let known: Vec<Verifier> = stored.filter(|stored| stored.hash == hash).cloned().collect();
+    let dummy = || {
         let signing_key = security.signing_key.as_ref()?;
         let mut salt = signing_key.mac("salt", name);
         // Copy the salt length and iteration count of a real user, because imported credentials may differ
@@ -554,7 +556,8 @@ fn verifier_or_dummy(security: &SecurityState, name: &str, hash: Hash) -> Option
         }
         salt.truncate(bytes);
         Some(Verifier::dummy(hash, salt, iterations))
-    })
+    };
+    if known.is_empty() { dummy().into_iter().collect() } else { known }
 }
 
 /// A MAC that proves that the cluster issued the nonce for this client-first message and this kind of

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use engine::security::{
-    AclOperation, AuthorizationDecision, AuthorizationRequest, ResourceKind, SecurityState, User,
-    is_valid_user_name, revocation_cutoff_id,
+    AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, ResourceKind, SecurityState, User,
+    acl_id, is_valid_user_name, revocation_cutoff_id,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -66,9 +66,11 @@ impl AccessLayer {
         {
             return Some((names.first()?, error));
         }
-        let name =
-            names.iter().find(|name| !evaluate_acls(&security, context, (permission, kind), name).allowed)?;
-        Some((name, denied_error(context, (permission, kind), name)))
+        names.iter().find_map(|name| {
+            let AuthorizationDecision { allowed, rule } =
+                evaluate_acls(&security, context, (permission, kind), name);
+            (!allowed).then(|| (*name, denied_error(context, (permission, kind), name, rule.as_deref())))
+        })
     }
 
     /// Fails unless the caller may read these topics and every topic that the patterns could match. Topics
@@ -92,7 +94,8 @@ impl AccessLayer {
 
     /// Audits the denial of a topic pattern, and returns its error.
     fn deny_pattern(&self, context: &RequestContext, pattern: &str) -> ApiError {
-        let error = denied_error(context, READ_TOPIC, pattern);
+        let rule = evaluate_pattern(&self.security(), context, pattern).rule;
+        let error = denied_error(context, READ_TOPIC, pattern, rule.as_deref());
         self.audit_missing_permission(context, READ_TOPIC, pattern, &error);
         error
     }
@@ -102,11 +105,7 @@ impl AccessLayer {
         if !self.is_security_enabled() || context.principal == Principal::Broker {
             return true;
         }
-        let security = self.security();
-        let prefix: String = pattern.chars().take_while(|character| !"*>".contains(*character)).collect();
-        // Probe with a name that no topic can have: only a prefix or wildcard ACL matches it.
-        evaluate_acls(&security, context, READ_TOPIC, &format!("{prefix}\u{10ffff}")).allowed
-            && !is_denied_under_prefix(&security, context, READ_TOPIC, &prefix)
+        evaluate_pattern(&self.security(), context, pattern).allowed
     }
 
     /// True if the caller may read `topic`. Used by frontends that select topics themselves and skip
@@ -119,8 +118,10 @@ impl AccessLayer {
     pub(crate) fn authorize_read_any(&self, context: &RequestContext, pattern: &str) -> Result<(), ApiError> {
         let allowed = self.may_read_pattern(context, pattern)
             || is_allowed_on_any(&self.security(), context, READ_TOPIC);
-        let denial =
-            || self.deny_pattern(context, pattern).hint("add an ACL that allows reading at least one topic");
+        let denial = || match self.deny_pattern(context, pattern) {
+            error if error.hint.is_empty() => error.hint("add an ACL that allows reading at least one topic"),
+            by_deny_acl => by_deny_acl,
+        };
         allowed.then_some(()).ok_or_else(denial)
     }
 
@@ -260,23 +261,23 @@ pub(crate) fn is_allowed_on_any(
     })
 }
 
-/// True if a deny ACL applies to any name that starts with `prefix`.
-fn is_denied_under_prefix(
+/// Evaluates whether the caller may read every topic that `pattern` could match.
+fn evaluate_pattern(
     security: &SecurityState,
     context: &RequestContext,
-    (permission, kind): (AclOperation, ResourceKind),
-    prefix: &str,
-) -> bool {
-    let roles = effective_roles(security, context);
+    pattern: &str,
+) -> AuthorizationDecision {
+    let prefix: String = pattern.chars().take_while(|character| !"*>".contains(*character)).collect();
+    // Probe with a name that no topic can have: only a prefix or wildcard ACL matches it.
+    let decision = evaluate_acls(security, context, READ_TOPIC, &format!("{prefix}\u{10ffff}"));
+    if !decision.allowed {
+        return decision;
+    }
+    let (roles, (permission, kind)) = (effective_roles(security, context), READ_TOPIC);
     let (principal, host) = (context.principal.name(), context.host);
-    security.acl_index.denies_under_prefix(&AuthorizationRequest {
-        principal,
-        roles: &roles,
-        host,
-        permission,
-        kind,
-        name: prefix,
-    })
+    let request = AuthorizationRequest { principal, roles: &roles, host, permission, kind, name: &prefix };
+    let denial = security.acl_index.find_denial_under_prefix(&request);
+    AuthorizationDecision { allowed: denial.is_none(), rule: denial.or(decision.rule) }
 }
 
 /// The caller's stored roles plus the roles granted by its credential.
@@ -302,13 +303,14 @@ pub(crate) fn check_not_revoked(
     let has_stamp = |stamp: &u64| security.users.get(&*login.name).is_some_and(|user| user.stamp == *stamp);
     let is_session_active = |id: &String| {
         let cutoff = security.revoked_sessions.get(&revocation_cutoff_id(&login.name));
-        let is_cut_off = cutoff.is_some_and(|last| login.expires_ms.is_none_or(|ms| ms <= last.until_ms));
+        let is_cut_off =
+            cutoff.is_some_and(|last| login.revocation_expiry_ms().is_none_or(|ms| ms <= last.until_ms));
         !security.revoked_sessions.contains_key(id) && !is_cut_off
     };
     let is_valid = match &login.auth_method {
         AuthMethod::Password(stamp) => has_stamp(stamp),
         AuthMethod::Session(stamp, id) => has_stamp(stamp) && is_session_active(id),
-        AuthMethod::SsoSession(id) => is_session_active(id),
+        AuthMethod::SsoSession { id, .. } => is_session_active(id),
         AuthMethod::ApiKey(id) => security.api_keys.get(id).is_some_and(|key| {
             let owner = security.users.get(&key.user);
             key.user == *login.name
@@ -329,13 +331,21 @@ fn denied_error(
     context: &RequestContext,
     (permission, kind): (AclOperation, ResourceKind),
     name: &str,
+    rule: Option<&AclRule>,
 ) -> ApiError {
     let truncated: String = name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect();
     let resource = if kind == ResourceKind::Cluster { String::new() } else { format!(" {truncated:?}") };
     let action = format!("{} {}{resource}", permission.name(), kind.name());
     match &context.principal {
         Principal::User(login) => {
-            ApiError::new(ErrorCode::Denied, format!("user {:?} may not {action}", login.name))
+            let alias = context.principal.display_name().map(|name| format!(" ({name})")).unwrap_or_default();
+            let error =
+                ApiError::new(ErrorCode::Denied, format!("user {:?}{alias} may not {action}", login.name));
+            let Some(rule) = rule.filter(|rule| !rule.allow) else { return error };
+            // Clients read the ID from the reason.
+            error
+                .reason(format!("denied by ACL {}: {rule}", acl_id(rule)))
+                .hint("ask an administrator to remove or narrow that ACL, which overrides every allow ACL")
         }
         Principal::Anonymous | Principal::Broker => {
             ApiError::new(ErrorCode::LoginRequired, format!("authentication required to {action}"))

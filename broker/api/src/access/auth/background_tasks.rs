@@ -118,7 +118,13 @@ impl AccessLayer {
             user.roles.push(ADMIN_ROLE.to_owned());
         }
         if admin.password.is_set() {
-            user.verifiers = self.derive_verifiers(SecretText(admin.password.reveal().to_owned())).await;
+            // A Kubernetes Secret often ends with a line break. A shell drops it, but a client that gets the
+            // same Secret in its environment sends it.
+            let password = admin.password.reveal();
+            let trimmed = Some(password.trim_end_matches(['\r', '\n']));
+            let trimmed = trimmed.filter(|trimmed| !trimmed.is_empty() && *trimmed != password);
+            let forms = std::iter::once(password).chain(trimmed).map(|form| SecretText(form.to_owned()));
+            user.verifiers = self.derive_verifiers(forms.collect()).await;
             changes.push(put_entry(user_path(&name), &SecurityEntry::User(user), expected));
             return match self.commit_security_changes(changes, deadline).await {
                 // Another broker created the user first.

@@ -2,7 +2,7 @@
 //! While they are missing or may be outdated, a token is not reported as invalid, and the client gets
 //! `NotReady` instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub(crate) struct OidcValidator {
     /// Notified when a token is signed with a key that is not in the JWKS.
     pub(crate) unknown_key: Notify,
     pub(crate) refreshes: watch::Sender<JwksRefreshProgress>,
+    /// The warnings about roles claims that were logged. Each is logged only for the first token.
+    logged_warnings: Mutex<BTreeSet<&'static str>>,
 }
 
 pub(crate) struct IssuerKeysAndTokenCache {
@@ -67,7 +69,13 @@ impl OidcValidator {
             return Ok(if is_expired(&user) { Err(TokenError::Expired) } else { Ok(user) });
         }
         // Verify outside the lock, because the signature check is the most expensive step.
-        let result = issuer.validate(token, now_ms).map(|TokenIdentity { user: name, roles, expires_ms }| {
+        let result = issuer.validate(token, now_ms).map(|identity| {
+            let TokenIdentity { user: name, roles, expires_ms, roles_warning, .. } = identity;
+            if let Some(reason) = roles_warning
+                && self.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(reason)
+            {
+                tracing::warn!(user = %name, reason, "an access token may have the wrong roles");
+            }
             Arc::new(AuthenticatedUser {
                 name,
                 auth_method: AuthMethod::OidcToken,

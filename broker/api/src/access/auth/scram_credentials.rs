@@ -33,7 +33,7 @@ impl AccessLayer {
         name: String,
         passwords: BTreeMap<Hash, Option<Verifier>>,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        let deadline = context.deadline;
+        let (caller, deadline) = (context.clone(), context.deadline);
         let admitted = self.admit(context, Operation::SaltPassword, &[CLUSTER_RESOURCE]);
         let audited = [user_path(&name)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
@@ -78,7 +78,7 @@ impl AccessLayer {
                 let keep_user = may_log_in || !user.roles.is_empty();
                 Ok(keep_user.then_some(SecurityEntry::User(user)))
             };
-            self.edit_security_entry(&user_path(&name), edit, deadline).await.map(drop)
+            self.edit_security_entry(&user_path(&name), edit, &caller).await.map(drop)
         })
     }
 }

@@ -113,12 +113,12 @@ impl AccessLayer {
         context: &RequestContext,
         request: PutUserRequest,
     ) -> BoxFuture<'_, Result<UserDescription, ApiError>> {
-        let deadline = context.deadline;
+        let caller = context.clone();
         let admitted = self.admit(context, Operation::PutUser, &[CLUSTER_RESOURCE]);
         let audited = [user_path(&request.name)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             let PutUserRequest { name, password, roles, exists } = request;
-            self.save_user(UserChange { name, roles: Some(roles), password, exists }, deadline).await
+            self.save_user(UserChange { name, roles: Some(roles), password, exists }, &caller).await
         })
     }
 
@@ -133,14 +133,14 @@ impl AccessLayer {
         name: String,
         password: SecretText,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        let deadline = context.deadline;
-        let is_own = context.may_manage_own_credentials(&name);
+        let caller = context.clone();
+        let is_own = context.may_manage_own_credentials(&name, &self.security().acl_index);
         let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
         let admitted = self.admit(context, Operation::ChangePassword, names);
         let audited = [user_path(&name)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             let change = UserChange { name, roles: None, password: Some(password), exists: true };
-            self.save_user(change, deadline).await.map(drop)
+            self.save_user(change, &caller).await.map(drop)
         })
     }
 
@@ -162,21 +162,28 @@ impl AccessLayer {
             let Some(user) = self.security().users.get(&name).cloned() else { return Ok(false) };
             let compare = move || {
                 !user.verifiers.is_empty()
-                    && user.verifiers.iter().all(|stored| stored.matches_password(&password.0))
+                    && user
+                        .verifiers
+                        .chunk_by(|a, b| a.hash == b.hash)
+                        .all(|forms| forms.iter().any(|stored| stored.matches_password(&password.0)))
             };
             Ok(self.deps().env.io.run(compare).await)
         })
     }
 
     /// Applies `change` to a user, preserving concurrent changes to the other fields.
-    async fn save_user(&self, change: UserChange, deadline: Instant) -> Result<UserDescription, ApiError> {
+    async fn save_user(
+        &self,
+        change: UserChange,
+        caller: &RequestContext,
+    ) -> Result<UserDescription, ApiError> {
         let UserChange { name, roles, password, exists } = change;
         validate_principal_name(&name)?;
         roles.iter().flatten().try_for_each(|role| validate_principal_name(role))?;
         let password = match password {
             Some(password) => {
                 validate_password(&password)?;
-                Some((self.new_password_stamp(), self.derive_verifiers(password).await))
+                Some((self.new_password_stamp(), self.derive_verifiers(vec![password]).await))
             }
             None => None,
         };
@@ -201,7 +208,7 @@ impl AccessLayer {
             }
             Ok(Some(SecurityEntry::User(user)))
         };
-        match self.edit_security_entry(&user_path(&name), edit, deadline).await? {
+        match self.edit_security_entry(&user_path(&name), edit, caller).await? {
             Some(SecurityEntry::User(user)) => Ok(describe_user(&name, &user)),
             _ => Err(unknown_user(&name)),
         }
@@ -213,8 +220,9 @@ impl AccessLayer {
         &self,
         path: &str,
         edit: impl Fn(Option<SecurityEntry>) -> Result<Option<SecurityEntry>, ApiError> + Send + Sync,
-        deadline: Instant,
+        caller: &RequestContext,
     ) -> Result<Option<SecurityEntry>, ApiError> {
+        let deadline = caller.deadline;
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let existing = self.deps().metadata.image().security_entries.get(path).cloned();
             let entry: Option<SecurityEntry> =
@@ -227,7 +235,8 @@ impl AccessLayer {
                 existing.map_or(SecurityEntryPrecondition::Absent, SecurityEntryPrecondition::Equals);
             let text = edited.as_ref().map(serialize_entry);
             match self
-                .commit_security_changes(
+                .commit_security_changes_as(
+                    Some(caller),
                     vec![SecurityEntryWrite { key: path.to_owned(), text, expected }],
                     deadline,
                 )
@@ -252,14 +261,14 @@ impl AccessLayer {
     /// # Errors
     /// `UnknownUser`.
     pub fn delete_user(&self, context: &RequestContext, name: String) -> BoxFuture<'_, Result<(), ApiError>> {
-        let deadline = context.deadline;
+        let (caller, deadline) = (context.clone(), context.deadline);
         let admitted = self.admit(context, Operation::DeleteUser, &[CLUSTER_RESOURCE]);
         let audited = [user_path(&name)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             if !self.security().users.contains_key(&name) {
                 return Err(unknown_user(&name));
             }
-            self.commit_security_changes(self.user_deletion_changes(&name), deadline).await
+            self.commit_security_changes_as(Some(&caller), self.user_deletion_changes(&name), deadline).await
         })
     }
 
@@ -286,14 +295,14 @@ impl AccessLayer {
     /// Adds or removes ACLs. Returns those that were actually added or removed, with their IDs.
     ///
     /// # Errors
-    /// `InvalidRequest`; `Conflict` for the removal of a built-in ACL.
+    /// `InvalidRequest`; `Conflict` for the removal of a built-in ACL, or if the caller would be locked out.
     pub fn alter_acls(
         &self,
         context: &RequestContext,
         rules: Vec<AclRule>,
         add: bool,
     ) -> BoxFuture<'_, Result<Vec<(String, AclRule)>, ApiError>> {
-        let deadline = context.deadline;
+        let (caller, deadline) = (context.clone(), context.deadline);
         let admitted = self.admit(context, Operation::ChangeRules, &[CLUSTER_RESOURCE]);
         let audited: Vec<String> = rules.iter().take(MAX_ACLS_PER_REQUEST).map(acl_path).collect();
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
@@ -309,8 +318,11 @@ impl AccessLayer {
                 if rules.iter().any(|rule| AclOperation::KAFKA_SPECIFIC.contains(&rule.permission)) {
                     let message = "Kafka-specific permissions are not available until the cluster upgrade \
                         is finalized";
-                    self.require_feature_level(feature_level::KAFKA_ACL_OPERATIONS, message, deadline)
-                        .await?;
+                    let level = match rules.iter().any(|rule| rule.permission == AclOperation::ClusterAction) {
+                        true => feature_level::KAFKA_SECURITY_ENTRIES,
+                        false => feature_level::KAFKA_ACL_OPERATIONS,
+                    };
+                    self.require_feature_level(level, message, deadline).await?;
                 }
                 if rules.iter().any(|rule| rule.kind == ResourceKind::Subject) {
                     let message = "ACLs on schema subjects are not available until the cluster upgrade is \
@@ -344,7 +356,7 @@ impl AccessLayer {
                 expected: SecurityEntryPrecondition::Any,
             };
             if !changed.is_empty() {
-                self.commit_security_changes(changed.iter().map(change).collect(), deadline).await?;
+                self.commit_security_changes_as(Some(&caller), changed.iter().map(change).collect(), deadline).await?;
             }
             Ok(changed)
         })
@@ -397,9 +409,9 @@ impl AccessLayer {
             self.security().users.get(name).map(|user| describe_user(name, user)).unwrap_or_default();
         name.clone_into(&mut caller.name);
         if let Principal::User(login) = &context.principal {
-            caller
-                .roles
-                .extend(login.roles.iter().map(|role| role.trim_start_matches(ROLE_PREFIX).to_owned()));
+            caller.roles.extend(
+                login.roles.iter().filter_map(|role| role.strip_prefix(ROLE_PREFIX)).map(str::to_owned),
+            );
         }
         Ok(caller)
     }
@@ -447,25 +459,34 @@ impl AccessLayer {
         self.deps().env.random.uuid().as_u64_pair().1
     }
 
-    /// Derives a SCRAM verifier from the password for each hash algorithm.
-    pub(crate) async fn derive_verifiers(&self, password: SecretText) -> Vec<Verifier> {
+    /// Derives a SCRAM verifier from each form of a password, for each hash algorithm.
+    pub(crate) async fn derive_verifiers(&self, forms: Vec<SecretText>) -> Vec<Verifier> {
         let salts = [Hash::Sha256, Hash::Sha512].map(|hash| (hash, self.random_secret()));
         let derive = move || {
-            salts.map(|(hash, salt)| {
-                Verifier::new(
-                    hash,
-                    &password.0,
-                    salt.get(..SALT_BYTES).unwrap_or_default().to_vec(),
-                    ITERATIONS,
-                )
-            })
+            let mut verifiers = Vec::new();
+            for (hash, salt) in salts {
+                let salt = salt.get(..SALT_BYTES).unwrap_or_default();
+                verifiers
+                    .extend(forms.iter().map(|form| Verifier::new(hash, &form.0, salt.to_vec(), ITERATIONS)));
+            }
+            verifiers
         };
-        self.deps().env.io.run(derive).await.into()
+        self.deps().env.io.run(derive).await
     }
 
     /// Commits changes to the security entries, first creating the session signing key if it does not exist.
     pub(crate) async fn commit_security_changes(
         &self,
+        changes: Vec<SecurityEntryWrite>,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        self.commit_security_changes_as(None, changes, deadline).await
+    }
+
+    /// Like [`Self::commit_security_changes`], but also rejects changes that would lock out `caller`.
+    async fn commit_security_changes_as(
+        &self,
+        caller: Option<&RequestContext>,
         changes: Vec<SecurityEntryWrite>,
         deadline: Instant,
     ) -> Result<(), ApiError> {
@@ -484,6 +505,9 @@ impl AccessLayer {
         }
         let guard = self.security_update_lock.lock().await;
         self.check_admin_remains(&changes)?;
+        if let Some(caller) = caller {
+            self.check_caller_remains_admin(caller, &changes)?;
+        }
         self.propose_metadata(Command::UpdateSecurity(changes), deadline).await?;
         drop(guard);
         self.deps().metadata.wait_for_propagation().await;
@@ -493,6 +517,33 @@ impl AccessLayer {
     /// The security state that would result from these changes.
     pub(crate) fn security_after(&self, changes: &[SecurityEntryWrite]) -> SecurityState {
         self.security().with_changes(changes.iter().map(|change| (change.key.as_str(), change.text.as_ref())))
+    }
+
+    /// Fails if the caller could not undo these changes from its current address. That another administrator
+    /// exists is not enough, because the broker does not know from which address that user can connect.
+    fn check_caller_remains_admin(
+        &self,
+        caller: &RequestContext,
+        changes: &[SecurityEntryWrite],
+    ) -> Result<(), ApiError> {
+        if !self.is_security_enabled() || caller.principal == Principal::Broker {
+            return Ok(());
+        }
+        let evaluate = |security: &SecurityState| {
+            evaluate_acls(security, caller, (AclOperation::Alter, ResourceKind::Cluster), CLUSTER_RESOURCE)
+        };
+        let after = evaluate(&self.security_after(changes));
+        if after.allowed || !evaluate(&self.security()).allowed {
+            return Ok(());
+        }
+        let address = caller.host.map(|host| format!(" at {}", host.to_canonical())).unwrap_or_default();
+        let message = format!(
+            "this change would take the alter permission on the cluster from its own caller, {:?}{address}",
+            caller.principal.name()
+        );
+        Err(ApiError::new(ErrorCode::Conflict, message)
+            .reason(after.rule.map(|rule| format!("the ACL \"{rule}\" would apply")).unwrap_or_default())
+            .hint("make the change as another administrator, or from an address that keeps the permission"))
     }
 
     /// Fails if these changes would remove the cluster's last administrator.
@@ -526,15 +577,14 @@ pub(crate) fn unknown_user(name: &str) -> ApiError {
 }
 
 fn describe_user(name: &str, user: &User) -> UserDescription {
+    let mut scram_credentials: Vec<_> =
+        user.verifiers.iter().map(|stored| (stored.hash, stored.iterations)).collect();
+    scram_credentials.dedup();
     UserDescription {
         name: name.to_owned(),
         roles: user.roles.clone(),
         created_ms: user.created_ms,
         has_password: !user.verifiers.is_empty(),
-        scram_credentials: user
-            .verifiers
-            .iter()
-            .map(|verifier| (verifier.hash, verifier.iterations))
-            .collect(),
+        scram_credentials,
     }
 }

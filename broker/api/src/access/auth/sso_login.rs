@@ -9,6 +9,7 @@ use std::sync::Arc;
 use aws_lc_rs::{constant_time, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use engine::metadata::feature_level;
 use engine::security::{SessionSigningKey, TokenIdentity};
 use futures::future::{BoxFuture, FutureExt as _};
 use wire::api_error::ApiError;
@@ -92,7 +93,7 @@ impl AccessLayer {
         id_token: Option<String>,
     ) -> BoxFuture<'_, Option<String>> {
         let used_sso = match &context.principal {
-            Principal::User(login) => matches!(login.auth_method, AuthMethod::SsoSession(_)),
+            Principal::User(login) => matches!(login.auth_method, AuthMethod::SsoSession { .. }),
             Principal::Anonymous | Principal::Broker => id_token.is_some(),
         };
         match self.auth_state.sso.get() {
@@ -126,9 +127,12 @@ impl AccessLayer {
         let parameters = verify_ticket(&key, &callback.ticket, &callback.state, self.now_ms())?;
         let (identity, id_token) = provider.redeem_code(callback, parameters, self.now_ms()).await?;
         // The ID token's expiry limits only when it is accepted, and is often just minutes away.
-        let expires_ms = self.now_ms().saturating_add(provider.session_ttl_ms());
+        let now_ms = self.now_ms();
+        let expires_ms = now_ms.saturating_add(provider.session_ttl_ms());
+        let level = self.deps().metadata.image().feature_level;
+        let issued_ms = (level >= feature_level::SSO_SESSION_DETAILS).then_some(now_ms);
         let issuer = &self.deps().config.oidc.issuer;
-        let token = sso_session::issue(&key, issuer, &TokenIdentity { expires_ms, ..identity })?;
+        let token = sso_session::issue(&key, issuer, &TokenIdentity { expires_ms, ..identity }, issued_ms)?;
         Ok(SsoSession { principal: Principal::User(self.verify_broker_token(&token)?), token, id_token })
     }
 }

@@ -13,10 +13,11 @@ use std::net::IpAddr;
 
 use engine::chunked_map::ChunkedMap;
 use engine::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
+use engine::metadata::feature_level;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
-    AclOperation, HostPattern, QuotaKind, ResourceKind, SecurityEntry, WILDCARD, acl_path, quota_path,
-    user_path,
+    AclOperation, HostPattern, QuotaKind, ResourceKind, SecurityEntry, USER_CLIENT_SEPARATOR, WILDCARD,
+    acl_path, quota_path, user_path,
 };
 
 use crate::access::auth::acl_validation::validate_principal_name;
@@ -93,6 +94,27 @@ impl UserImportPlan {
         }
         plan.revoke_stale_keys(local);
         plan
+    }
+
+    /// Skips the entries that some broker of a cluster at this feature level would ignore.
+    pub(crate) fn for_level(mut self, level: u32) -> Self {
+        let is_too_new = |write: &SecurityEntryWrite| match write.text.as_ref().and_then(parse) {
+            Some(SecurityEntry::Rule(rule)) => rule.permission == AclOperation::ClusterAction,
+            Some(SecurityEntry::Quota(quota)) => {
+                quota.kind == QuotaKind::UserClient || quota.request_time_us.is_some()
+            }
+            _ => false,
+        };
+        if level < feature_level::KAFKA_SECURITY_ENTRIES {
+            self.steps.retain(|(_, path), writes| {
+                let is_skipped = writes.iter().any(is_too_new);
+                self.skipped.extend(
+                    is_skipped.then(|| (path.clone(), "the cluster upgrade is not finalized".to_owned())),
+                );
+                !is_skipped
+            });
+        }
+        self
     }
 
     /// Plans one pass of a mirror of `cluster`. The paths in `returned` are treated as marked.
@@ -263,6 +285,9 @@ fn owning_user<'a>(path: &'a str, entry: &'a SecurityEntry) -> Option<&'a str> {
         SecurityEntry::Key(key) => Some(&key.user),
         SecurityEntry::Rule(rule) => Some(&rule.principal),
         SecurityEntry::Quota(quota) if quota.kind == QuotaKind::User => Some(&quota.name),
+        SecurityEntry::Quota(quota) if quota.kind == QuotaKind::UserClient => {
+            quota.name.split(USER_CLIENT_SEPARATOR).next()
+        }
         _ => path.strip_prefix("user/"),
     }
 }

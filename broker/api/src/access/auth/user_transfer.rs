@@ -144,7 +144,8 @@ impl AccessLayer {
                 &request.entries,
                 &caller,
                 request.overwrite,
-            );
+            )
+            .for_level(image.feature_level);
             let written = plan.steps().flatten().filter(|write| write.text.is_some());
             let imported: Vec<String> = written.map(|write| write.key.clone()).collect();
             if !request.dry_run {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::group::{CommitterIdentity, GroupCommand, GroupError, NO_OFFSET};
+use engine::group::{CommitterIdentity, GroupCommand, GroupError, NO_OFFSET, is_negative};
 use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
@@ -27,7 +27,7 @@ pub struct KafkaCommitRequest {
     /// The committing member, with its generation or member epoch. `None` for an admin tool or a consumer
     /// with manually assigned partitions.
     pub identity: Option<ClassicMemberIdentity>,
-    /// One offset per partition. An offset lower than the committed one is accepted, and [`NO_OFFSET`]
+    /// One offset per partition. An offset lower than the committed one is accepted, and a negative one
     /// deletes it.
     pub offsets: Vec<PartitionCommit>,
     /// The topic IDs that the client sent, by topic name. The offsets do not apply to a recreated topic.
@@ -139,13 +139,20 @@ impl ConsumerGroupLayer {
         Ok(results.collect())
     }
 
-    /// Removes the commits of [`NO_OFFSET`] if the feature level does not support them. Only a group without
+    /// Removes the commits of negative offsets if the feature level does not support them. Only a group without
     /// members can then delete its offsets. A member or a transaction leaves them unchanged.
     pub(crate) fn take_unsupported_commits(
         &self,
         offsets: &mut Vec<PartitionCommit>,
     ) -> Vec<PartitionCommit> {
-        if self.access.deps().metadata.image().feature_level >= feature_level::OFFSET_CLEARING {
+        let level = self.access.deps().metadata.image().feature_level;
+        if level < feature_level::KAFKA_GROUP_RULES {
+            offsets
+                .iter_mut()
+                .filter(|commit| is_negative(commit.offset))
+                .for_each(|commit| commit.offset = NO_OFFSET);
+        }
+        if level >= feature_level::OFFSET_CLEARING {
             return Vec::new();
         }
         offsets.extract_if(.., |commit| commit.offset == NO_OFFSET).collect()
@@ -176,7 +183,11 @@ impl ConsumerGroupLayer {
         let member = member_id(&identity.id);
         if image.consumer_groups.member(group, member).is_some_and(|(_, member)| member.classic.is_none()) {
             let epoch = MemberEpoch(u64::try_from(identity.generation).unwrap_or(0));
-            let committer = CommitterIdentity::Member { member, epoch };
+            let committer = if image.feature_level >= feature_level::KAFKA_GROUP_RULES {
+                CommitterIdentity::KafkaMember { member, epoch }
+            } else {
+                CommitterIdentity::Member { member, epoch }
+            };
             image.consumer_groups.check_commit(group, Some(committer), &[], &*image)?;
             return Ok(committer);
         }

@@ -162,7 +162,8 @@ impl ConsumerGroupLayer {
 
     /// Returns the session timeout and the heartbeat interval in milliseconds. Group settings override the broker's.
     fn member_timing(&self, image: &MetadataImage, group: &GroupId) -> (u32, u32) {
-        let (broker, config) = (&self.access.deps().config.groups, image.group_config(group));
+        let (broker, config) =
+            (image.kafka_group_defaults(group, &self.access.deps().config.groups), image.group_config(group));
         let to_u32 = |ms: u64| u32::try_from(ms).unwrap_or(u32::MAX);
         let timeout = config.consumer_session_timeout_ms().unwrap_or(to_u32(broker.session_timeout_ms));
         let interval = config.consumer_heartbeat_interval_ms().filter(|interval| *interval < timeout);

@@ -30,8 +30,9 @@ type SettingsEdit<'a> = dyn Fn(&MetadataImage, &mut QueueSettings) -> Result<(),
 impl QueueLayer {
     /// The broker settings that are the defaults of group settings.
     #[must_use]
-    pub fn group_defaults(&self) -> &GroupsConfig {
-        &self.access.deps().config.groups
+    pub fn group_defaults(&self, group: &str) -> GroupsConfig {
+        let deps = self.access.deps();
+        deps.metadata.image().kafka_group_defaults(&wire::ids::GroupId(group.to_owned()), &deps.config.groups)
     }
 
     /// Returns the settings of a group ID. The group need not exist.
@@ -105,7 +106,8 @@ impl QueueLayer {
                 let (stored, previous) = (image.group_config(&queue.name), queue.settings.clone());
                 let mut config = stored.clone();
                 let altered = config.alter(&mut queue.settings, &changes);
-                let altered = altered.and_then(|()| config.check_heartbeat_intervals(self.group_defaults()));
+                let altered =
+                    altered.and_then(|()| config.check_heartbeat_intervals(&self.group_defaults(&group)));
                 altered.map_err(|message| ApiError::new(ErrorCode::InvalidConfig, message))?;
                 // A new dead-letter topic exposes the records to the readers of that topic.
                 if queue.settings.dead_letters.is_some()
@@ -118,7 +120,7 @@ impl QueueLayer {
                 validate_target_topics::check_targets(&image, &group, &queue.settings)?;
                 // Below this level, only a queue can store settings.
                 let has_level = image.feature_level >= GROUP_CONFIGS;
-                if !has_level && !config.fits_in_queue(self.group_defaults()) {
+                if !has_level && !config.fits_in_queue(&self.group_defaults(&group)) {
                     let message = "this group config is not available until the cluster upgrade is finalized";
                     return Err(ApiError::new(ErrorCode::InvalidConfig, message));
                 }

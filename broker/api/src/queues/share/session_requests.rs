@@ -64,6 +64,8 @@ pub struct ShareFetchRequest {
 /// The response to a fetch or an acknowledgement.
 #[derive(Debug, Clone, Default)]
 pub struct ShareResponse<T> {
+    /// How long a quota has delayed the request.
+    pub throttle_time: Duration,
     /// The queue's lease duration, in milliseconds.
     pub lease_ms: u32,
     /// The result in each partition. A fetch omits the partitions that have neither records nor an error.
@@ -139,8 +141,11 @@ impl QueueLayer {
         self.access.run_admitted(admitted, async move {
             let queue = self.find_share_queue(&session.group, context.deadline).await?;
             let image = self.access.deps().metadata.image();
-            let mut response =
-                ShareResponse { lease_ms: queue.settings.lease_ms, partitions: BTreeMap::new() };
+            let mut response = ShareResponse {
+                throttle_time: Duration::ZERO,
+                lease_ms: queue.settings.lease_ms,
+                partitions: BTreeMap::new(),
+            };
             let mut led = BTreeSet::new();
             request.wait = request.wait.min(MAX_WAIT);
             for id in std::mem::take(&mut request.partitions) {
@@ -163,7 +168,8 @@ impl QueueLayer {
             }
             if !delay.is_zero() {
                 let limit = request.wait.max(RETRY_WAIT);
-                drop(timeout(delay.min(limit), self.access.stopping()).await);
+                response.throttle_time = delay.min(limit);
+                drop(timeout(response.throttle_time, self.access.stopping()).await);
                 if delay > limit {
                     return Ok(response);
                 }
@@ -209,7 +215,7 @@ impl QueueLayer {
             for error in partitions.values().filter_map(|result| result.as_ref().err()) {
                 self.access.record_rejection(&context, (ResourceKind::Group, &session.group), error);
             }
-            Ok(ShareResponse { lease_ms, partitions })
+            Ok(ShareResponse { throttle_time: Duration::ZERO, lease_ms, partitions })
         })
     }
 

@@ -151,7 +151,8 @@ impl ConsumerGroupRegistry {
                 0 => Ok(()),
                 members => Err(GroupError::MembersOnly { members: saturating_u32(members) }),
             },
-            CommitterIdentity::Member { member, epoch } => {
+            CommitterIdentity::Member { member, epoch }
+            | CommitterIdentity::KafkaMember { member, epoch } => {
                 let entry = entry.ok_or_else(|| GroupError::UnknownGroup { group: id.clone() })?;
                 entry.group.validate_member(member, epoch).map(drop)
             }

@@ -2,14 +2,16 @@
 
 mod offset_clearing;
 mod record_loss_tracking;
+mod subscription_history;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use wire::ids::{GroupId, RaftGroupId, TopicId};
 
+use self::subscription_history::JoiningMembers;
 use super::MetadataState;
-use crate::group::{GroupCommand, GroupReply, NO_OFFSET, RebalanceStatus, RebalanceTiming};
+use crate::group::{GroupCommand, GroupReply, RebalanceStatus, RebalanceTiming, is_negative};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -32,6 +34,8 @@ impl MetadataState {
             self.record_loss(id, *at, *log_start, *time_ms);
             return Ok(CommandReply::Group(GroupReply::Done));
         }
+        let joining =
+            JoiningMembers::from_command(command, self.image.consumer_groups.get(id).map(Arc::as_ref));
         // Move the groups out of the image during the call, because they need to borrow the image to look up
         // topics.
         let mut groups = std::mem::take(&mut self.image.consumer_groups);
@@ -54,11 +58,15 @@ impl MetadataState {
         assert!(!tracks_creation || groups == with_marker, "every group must have a creation marker");
         let (reply, rebalance) = applied.map_err(MetadataCommandError::Group)?;
         self.discard_overridden_offsets(id, command, &reply);
-        if matches!(command, GroupCommand::DeleteOffsets { .. }) {
+        if let Some(members) = joining {
+            self.record_subscriptions(id, members);
+        }
+        if let GroupCommand::DeleteOffsets { partitions } = command {
             self.prune_losses(id);
+            self.forget_negative_offsets(id, partitions);
         }
         if let GroupCommand::CommitAsKafka(commit) = command {
-            let cleared = commit.offsets.iter().filter(|commit| commit.offset == NO_OFFSET);
+            let cleared = commit.offsets.iter().filter(|commit| is_negative(commit.offset));
             self.clear_offsets(id, cleared.map(|commit| commit.topic_partition).collect());
         }
         match rebalance {
@@ -72,10 +80,17 @@ impl MetadataState {
     /// Gives a new group a creation marker (the next Raft group id), which shows which partitions were
     /// created after the group. Removes the marker of a deleted group.
     pub(super) fn sync_creation_marker(&mut self, id: &GroupId) {
+        if self.update_creation_marker(id) {
+            self.start_subscription_history(id);
+        }
+    }
+
+    /// Returns true if the group got a marker.
+    fn update_creation_marker(&mut self, id: &GroupId) -> bool {
         let exists = self.image.consumer_groups.get(id).is_some();
         let has_marker = self.image.group_fields.contains_key(id);
         if exists == has_marker || self.image.feature_level < feature_level::GROUP_CREATION_POINT {
-            return;
+            return false;
         }
         let fields = Arc::make_mut(&mut self.image.group_fields);
         if has_marker {
@@ -85,12 +100,22 @@ impl MetadataState {
         {
             fields.insert(id.clone(), marker);
         }
+        exists
+    }
+
+    /// Stores a tagged field of a group. The callers' limits keep it far below the size at which encoding fails.
+    fn set_group_field(&mut self, id: &GroupId, tag: u32, value: &impl serde::Serialize) {
+        if let Some(fields) = Arc::make_mut(&mut self.image.group_fields).get_mut(id)
+            && let Ok(changed) = fields.clone().with(tag, value)
+        {
+            *fields = changed;
+        }
     }
 
     /// Adds creation markers to groups that predate the feature. These groups count as created now.
     pub(super) fn backfill_creation_markers(&mut self) {
         let ids: Vec<GroupId> = self.image.consumer_groups.all().keys().cloned().collect();
-        ids.iter().for_each(|id| self.sync_creation_marker(id));
+        ids.iter().for_each(|id| _ = self.update_creation_marker(id));
     }
 
     /// Rebalances each group whose membership changed in this entry, once for all changes, and updates the
@@ -271,5 +296,40 @@ mod tests {
         let one_by_one: Vec<_> = joins.iter().map(|command| single.apply(50, command)).collect();
         assert_eq!((replies, batched.image()), (one_by_one, single.image()));
         assert_eq!(group(&single).generation.0, 9);
+    }
+
+    #[test]
+    fn partition_is_new_only_if_it_appears_during_the_subscription() {
+        let current = feature_level::KAFKA_GROUP_RULES;
+        for (level, replay_added_topics, is_replayed, timeout_ms) in [
+            (current, false, false, 45_000),
+            (current, true, true, 45_000),
+            (current - 1, false, true, 10_000),
+        ] {
+            let (mut cluster, id) = (MetadataFixture::with_brokers(1), GroupId("g".into()));
+            cluster.apply_ok(Command::RaiseLevel { level });
+            cluster.apply_ok(join(1, "awaited"));
+            cluster.apply_ok(Command::RaiseLevel { level: current });
+            for (number, name) in (1..).zip(["awaited", "added", "discovered"]) {
+                cluster.apply_ok(Command::CreateTopic(new_topic(number, name, 1, 1)));
+            }
+            for command in [join(1, "discovered"), join(2, "added"), join(3, "awaited")] {
+                cluster.apply_ok(command);
+            }
+            cluster.apply_ok(Command::AddPartitions { id: TopicId(Uuid::from_u128(2)), total: 2 });
+            let (image, config) = (
+                cluster.state.image(),
+                crate::config::GroupsConfig { replay_added_topics, ..Default::default() },
+            );
+            let is_new = [(1, 0), (2, 0), (2, 1), (3, 0)].map(|(topic, index)| {
+                let partition = TopicIdPartition {
+                    topic: TopicId(Uuid::from_u128(topic)),
+                    partition: PartitionIndex(index),
+                };
+                image.is_new_partition(&id, partition, &config)
+            });
+            assert_eq!(is_new, [true, is_replayed, true, true]);
+            assert_eq!(image.kafka_group_defaults(&id, &config).session_timeout_ms, timeout_ms);
+        }
     }
 }

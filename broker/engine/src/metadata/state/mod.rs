@@ -166,7 +166,10 @@ impl MetadataState {
             | Command::PurgeTopic { .. }
             | Command::UndeleteTopic { .. }
             | Command::UndeleteTopicAs { .. }
-            | Command::AddPartitions { .. } => self.apply_topic_command(index, command),
+            | Command::AddPartitions { .. } => self.apply_topic_command(index, command, &[]),
+            Command::WithReplicaAssignment(assignment, command) => {
+                self.apply_topic_command(index, command, assignment)
+            }
             Command::AlterTopic { id, set, reset } => {
                 let (set, reset) = (set.clone(), reset.clone());
                 self.alter_topic(&ChangeTopic {
@@ -223,16 +226,21 @@ impl MetadataState {
         &mut self,
         index: u64,
         command: &Command,
+        assignment: &[Vec<BrokerId>],
     ) -> Result<CommandReply, MetadataCommandError> {
         match command {
             Command::CreateTopic(topic) => {
                 self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
-                    state.create_writable_topic(topic, TopicAttributes::default())
+                    state.create_writable_topic(topic, TopicAttributes::default(), assignment)
                 })
             }
             Command::CreateTopicWithAttributes { topic, tagged_fields } => {
                 self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
-                    state.create_writable_topic(topic, TopicAttributes::from_fields(tagged_fields.clone()))
+                    state.create_writable_topic(
+                        topic,
+                        TopicAttributes::from_fields(tagged_fields.clone()),
+                        assignment,
+                    )
                 })
             }
             Command::DeleteTopic { id, time_ms } => {
@@ -247,7 +255,7 @@ impl MetadataState {
                 })
             }
             Command::AddPartitions { id, total } => {
-                self.change_topic_and_notify(*id, None, |state| state.add_partitions(*id, *total))
+                self.change_topic_and_notify(*id, None, |state| state.add_partitions(*id, *total, assignment))
             }
             Command::PurgeTopic { id } => self.purge_topic(index, *id),
             _ => Ok(CommandReply::Done),

@@ -40,11 +40,14 @@ impl MetadataState {
         &mut self,
         topic: &CreateTopic,
         mut attributes: TopicAttributes,
+        assignment: &[Vec<BrokerId>],
     ) -> Result<CommandReply, MetadataCommandError> {
-        if !topic.overridden.contains(RESTORING) {
+        if topic.overridden.contains(RESTORING) {
+            attributes.is_restored = self.image.feature_level >= feature_level::TOPIC_RECORD_EPOCHS;
+        } else {
             attributes.initial_offset = self.image.indexed_names.initial_offset(&topic.name, topic.time_ms);
         }
-        self.create_topic(topic, attributes)
+        self.create_topic(topic, attributes, assignment)
     }
 
     /// Keeps later topics with the same name from reusing the offsets of `topic`, if it has a key index.
@@ -58,6 +61,7 @@ impl MetadataState {
         &mut self,
         topic: &CreateTopic,
         attributes: TopicAttributes,
+        assignment: &[Vec<BrokerId>],
     ) -> Result<CommandReply, MetadataCommandError> {
         if let Some(existing) = self.image.topics.get(&topic.id) {
             // This is the proposer's retry, and its first attempt was already applied.
@@ -97,7 +101,7 @@ impl MetadataState {
             deleted_ms: None,
             attributes: Arc::new(attributes),
         };
-        self.place_partitions(&mut entry, topic.partitions, &candidates)?;
+        self.place_partitions(&mut entry, topic.partitions, &candidates, assignment)?;
         self.register_topic_name(topic.name.clone(), topic.id);
         Arc::make_mut(&mut self.image.topics).insert(topic.id, Arc::new(entry));
         Ok(CommandReply::TopicCreated { id: topic.id, warnings: Vec::new() })
@@ -107,6 +111,7 @@ impl MetadataState {
         &mut self,
         id: TopicId,
         total: u32,
+        assignment: &[Vec<BrokerId>],
     ) -> Result<CommandReply, MetadataCommandError> {
         let topic = self.live_topic(id)?;
         let current_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
@@ -125,7 +130,7 @@ impl MetadataState {
         check_partition_growth(topic, total)?;
         let mut entry = Topic::clone(topic);
         let candidates = self.placement_candidates(&entry.name, entry.replication_factor)?;
-        self.place_partitions(&mut entry, total, &candidates)?;
+        self.place_partitions(&mut entry, total, &candidates, assignment)?;
         Arc::make_mut(&mut self.image.topics).insert(id, Arc::new(entry));
         Ok(CommandReply::Done)
     }
@@ -298,8 +303,15 @@ impl MetadataState {
         topic: &mut Topic,
         total: u32,
         candidates: &[PlacementCandidate],
+        manual: &[Vec<BrokerId>],
     ) -> Result<(), MetadataCommandError> {
         let current_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        if !manual.is_empty() {
+            self.check_manual_assignment(topic, total - current_count, manual)?;
+            self.append_partitions(topic, manual);
+            Arc::make_mut(&mut topic.attributes).is_placed_manually = true;
+            return Ok(());
+        }
         let counts = ReplicaCountsByBroker::from_candidates(&self.image, candidates);
         let eligible: Vec<BrokerId> = candidates.iter().map(|candidate| candidate.id).collect();
         counts.check_total(&eligible, total - current_count, topic.replication_factor)?;
@@ -327,14 +339,41 @@ impl MetadataState {
             assignment.iter().all(|brokers| brokers.len() == factor),
             "every partition must be assigned all of its replicas"
         );
-        for (index, brokers) in (current_count..total).zip(assignment) {
-            let partition = self.new_partition(PartitionIndex(index), &brokers);
+        self.append_partitions(topic, &assignment);
+        Ok(())
+    }
+
+    /// Repeats the proposer's checks, because the topic and the brokers may have changed since.
+    fn check_manual_assignment(
+        &self,
+        topic: &Topic,
+        added: u32,
+        assignment: &[Vec<BrokerId>],
+    ) -> Result<(), MetadataCommandError> {
+        let is_valid = |brokers: &Vec<BrokerId>| {
+            let known: BTreeSet<_> = brokers.iter().filter(|id| self.image.broker(**id).is_some()).collect();
+            [brokers.len(), known.len()] == [topic.replication_factor as usize; 2]
+        };
+        if assignment.len() != added as usize || !assignment.iter().all(is_valid) {
+            let rule = "the replica assignment does not match the current partitions and brokers".to_owned();
+            return Err(MetadataCommandError::TopicState { name: topic.name.clone(), rule });
+        }
+        let mut counts = ReplicaCountsByBroker::new(&self.image);
+        assignment
+            .iter()
+            .flatten()
+            .try_for_each(|broker| counts.check(*broker, 1).map(|()| counts.add(*broker)))
+    }
+
+    fn append_partitions(&mut self, topic: &mut Topic, assignment: &[Vec<BrokerId>]) {
+        for brokers in assignment {
+            let index = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+            let partition = self.new_partition(PartitionIndex(index), brokers);
             let location = (topic.id, partition.index);
             let previous = Arc::make_mut(&mut self.image.groups).insert(partition.group, location);
             assert_eq!(previous, None, "Raft group ids must be unique");
             topic.partitions.push(Arc::new(partition));
         }
-        Ok(())
     }
 
     fn new_partition(&mut self, index: PartitionIndex, brokers: &[BrokerId]) -> Partition {

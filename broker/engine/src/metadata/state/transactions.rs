@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::MetadataState;
-use crate::group::{GroupCommand, GroupError, GroupReply, NO_OFFSET, PartitionOffsetCommit, RejectedOffset};
+use crate::group::{
+    GroupCommand, GroupError, GroupReply, PartitionOffsetCommit, RejectedOffset, is_negative,
+};
 use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -44,7 +46,7 @@ impl MetadataState {
             if has_commit_stamps {
                 offsets.offsets.values_mut().for_each(|offset| offset.time_ms = command.time_ms());
             }
-            let cleared = offsets.offsets.iter().filter(|(_, pending)| pending.offset == NO_OFFSET);
+            let cleared = offsets.offsets.iter().filter(|(_, pending)| is_negative(pending.offset));
             let cleared: Vec<TopicIdPartition> = cleared.map(|(partition, _)| *partition).collect();
             let mut groups = std::mem::take(&mut self.image.consumer_groups);
             groups.commit_validated(&group, offsets.offsets, command.time_ms(), &self.image);

@@ -32,6 +32,10 @@ impl TaggedFields {
         self.0.get(&tag).and_then(|value| codec::decode(codec::FIELD, value).ok())
     }
 
+    pub(crate) fn contains(&self, tag: u32) -> bool {
+        self.0.contains_key(&tag)
+    }
+
     /// Removes and decodes a field. Returns `None` if it was absent or was not a valid `T`.
     pub(crate) fn take<T: DeserializeOwned>(&mut self, tag: u32) -> Option<T> {
         let value = self.get(tag);

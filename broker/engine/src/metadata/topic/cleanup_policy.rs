@@ -1,9 +1,11 @@
 //! A topic's cleanup policy: whether old records are deleted, compacted, or both.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::config::kafka_only_settings::{SEGMENT_MS, max_compaction_lag_ms, stored_value};
 use super::setting_table::{
     CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO, KEY_INDEX, effective_value,
+    override_value,
 };
 
 /// The parsed cleanup settings of a topic.
@@ -21,6 +23,36 @@ pub struct CleanupPolicy {
     pub compaction_lag_ms: u64,
     /// See [`KEY_INDEX`].
     pub has_key_index: bool,
+}
+
+/// The limits on the age of records that apply only to automatic compaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AutomaticCompactionTiming {
+    /// The broker's default for [`COMPACTION_LAG_MS`], or 0 if the topic has its own value.
+    pub default_min_lag_ms: u64,
+    /// The minimum lag of the newest `segment_bytes`, which stand for the active segment that Kafka does not compact.
+    pub active_segment_lag_ms: u64,
+    /// A round is due once a record has waited this long.
+    pub max_lag_ms: Option<u64>,
+}
+
+impl AutomaticCompactionTiming {
+    /// Combines a topic's settings and labels with the broker's default. The maximum lag overrides both minimums.
+    pub fn new(
+        overridden: &BTreeSet<String>,
+        labels: &BTreeMap<String, String>,
+        default_min_lag_ms: u64,
+    ) -> Self {
+        let max_lag_ms = max_compaction_lag_ms(labels);
+        let cap = |lag_ms: Option<u64>| lag_ms.unwrap_or(0).min(max_lag_ms.unwrap_or(u64::MAX));
+        Self {
+            default_min_lag_ms: cap(override_value(overridden, COMPACTION_LAG_MS)
+                .is_none()
+                .then_some(default_min_lag_ms)),
+            active_segment_lag_ms: cap(stored_value(labels, SEGMENT_MS).and_then(|text| text.parse().ok())),
+            max_lag_ms,
+        }
+    }
 }
 
 impl CleanupPolicy {

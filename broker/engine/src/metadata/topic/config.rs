@@ -111,6 +111,11 @@ impl TopicSettingParseError {
     /// Returns a hint on how to correct the setting.
     pub fn hint(&self) -> String {
         match self {
+            Self::UnknownKey { key, .. }
+                if key.contains("retention") && (key.ends_with("hours") || key.ends_with("minutes")) =>
+            {
+                "use retention_ms with a unit, as in 168h".to_owned()
+            }
             Self::UnknownKey { nearest, .. } => {
                 format!("did you mean {nearest}? valid settings: {}", table::setting_key_list())
             }
@@ -135,8 +140,8 @@ pub fn canonical_key(key: &str) -> Result<&'static str, TopicSettingParseError> 
         }
     }
     // Truncate the name first, because it is untrusted input and the cost of the comparison grows with its
-    // length.
-    let truncated = truncate_for_error(&normalized);
+    // length. Kafka's broker setting `log.retention.ms` corresponds to `retention.ms`, not to `local.retention.ms`.
+    let truncated = truncate_for_error(normalized.trim_start_matches("log_").trim_start_matches("cleaner_"));
     let nearest = TOPIC_SETTINGS
         .iter()
         .map(|setting| setting.key)
@@ -446,6 +451,8 @@ mod tests {
     fn misspelled_key_error_suggests_the_nearest_key() {
         for (wrong, right) in [
             ("retention.msec", "retention_ms"),
+            ("log.retention.ms", "retention_ms"),
+            ("log.retention.bytes", "retention_bytes"),
             ("retention_byte", "retention_bytes"),
             ("min.insync", "min_insync_replicas"),
             ("segmentbytes", "segment_bytes"),

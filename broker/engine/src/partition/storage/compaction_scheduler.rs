@@ -22,7 +22,7 @@ use wire::topic_name::SCHEDULE;
 
 use super::compaction_state::{CompactionState, CompactionStats};
 use super::disk_guard::DiskSpaceState;
-use crate::metadata::topic::cleanup_policy::CleanupPolicy;
+use crate::metadata::topic::cleanup_policy::{AutomaticCompactionTiming, CleanupPolicy};
 use crate::partition::apply::command::Command;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
@@ -99,13 +99,17 @@ impl Replica {
     }
 
     /// Requests a compaction round over the current log. Must be called on the leader. Unless `force` is set,
-    /// a round is requested only if one is due and this replica has finished the previous round. A round is
-    /// always due once a record has waited for `max_lag_ms`. Returns true if a round was requested or, with
+    /// a round is requested only if one is due and this replica has finished the previous round.
+    /// Returns true if a round was requested or, with
     /// `force`, if a running round already covers the whole log.
     ///
     /// # Errors
     /// `NotLeader` and `NotReady` are definite. After `OutcomeUnknown` the request may still take effect.
-    pub async fn request_compaction(&self, force: bool, max_lag_ms: Option<u64>) -> Result<bool, ApiError> {
+    pub async fn request_compaction(
+        &self,
+        force: bool,
+        timing: AutomaticCompactionTiming,
+    ) -> Result<bool, ApiError> {
         // A round reads only local segments. It would remove tombstones whose keys still have remote records.
         if self.has_remote_records() {
             let message = format!("partition {} still has records in remote storage", self.name());
@@ -122,13 +126,19 @@ impl Replica {
             let tombstones_expired = age_ms(state.completed_by_all_ms) >= cleanup.delete_retention_ms;
             let tombstones =
                 if tombstones_expired { state.completed_by_all } else { state.target.tombstone_end };
+            let min_lag_ms = cleanup.compaction_lag_ms.max(timing.default_min_lag_ms);
+            let active_lag_ms = min_lag_ms.max(timing.active_segment_lag_ms);
             let is_within_lag = |offset| {
-                inner
-                    .log
-                    .append_time_at(offset)
-                    .is_none_or(|append_time| age_ms(append_time.last_ms) < cleanup.compaction_lag_ms)
+                let is_active = inner.log.bytes_between(offset..inner.stable_offset())
+                    <= inner.log.config().segment_bytes;
+                let lag_ms = if is_active { active_lag_ms } else { min_lag_ms };
+                lag_ms > 0
+                    && inner
+                        .log
+                        .append_time_at(offset)
+                        .is_none_or(|append_time| age_ms(append_time.last_ms) < lag_ms)
             };
-            let upto = match cleanup.compaction_lag_ms {
+            let upto = match active_lag_ms {
                 0 => inner.stable_offset(),
                 _ => first_matching_offset(state.target.end..inner.stable_offset(), is_within_lag),
             };
@@ -143,8 +153,8 @@ impl Replica {
                 ),
                 since_last_round: inner.compaction_stats.last_finished.map(|last| last.elapsed()),
             };
-            let is_due =
-                backlog.is_due(cleanup.dirty_ratio, max_lag_ms) || tombstones > state.target.tombstone_end;
+            let is_due = backlog.is_due(cleanup.dirty_ratio, timing.max_lag_ms)
+                || tombstones > state.target.tombstone_end;
             (state, CompactionBounds { end: upto, tombstone_end: tombstones }, is_due)
         };
         let is_running = state.completed != state.target;

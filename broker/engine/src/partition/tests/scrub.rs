@@ -366,7 +366,7 @@ async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction
 
     produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("new")).await;
     let leader = wait_for_leader(&cluster.brokers).await.replica().unwrap();
-    leader.request_compaction(true, None).await.unwrap();
+    leader.request_compaction(true, Default::default()).await.unwrap();
     let is_compacted = |broker: &TestBroker| {
         broker.replica().is_some_and(|replica| replica.core().log.lock().compaction.completed.end.0 >= 122)
     };

@@ -81,7 +81,10 @@ async fn remote_segments_are_deleted_only_by_current_explicit_settings() {
     enforce_retention(&replica).await;
     assert_eq!(layout(&replica), (0, 0, 1));
     set_stale_retention(&replica, None);
-    assert_eq!(replica.request_compaction(true, None).await.unwrap_err().code, ErrorCode::NotReady);
+    assert_eq!(
+        replica.request_compaction(true, Default::default()).await.unwrap_err().code,
+        ErrorCode::NotReady
+    );
 
     set_tiered(&brokers[0], true, "0").await;
     enforce_until(&brokers, (0, 10, 1)).await;

@@ -189,3 +189,15 @@ fn automatically_added_partitions_are_no_difference() {
     };
     assert!(cluster_with(&topic(4)).plan(&owned(&topic(2)), Keep).unwrap().changes.is_empty());
 }
+
+#[test]
+fn renamed_queue_warns_that_records_are_delivered_again() {
+    for (fields, expected) in
+        [("[a.b]", true), ("['a.>']", true), ("[a.b], start: latest", false), ("[other]", false)]
+    {
+        let mut cluster = cluster_with("queues: [{name: old, topics: [a.b]}]");
+        let plan =
+            cluster.plan(&owned(&format!("queues: [{{name: new, topics: {fields}}}]")), Delete).unwrap();
+        assert_eq!(plan.warnings.concat().contains("queue old has processed"), expected, "{fields}");
+    }
+}

@@ -70,6 +70,7 @@ impl ModelCluster {
                     config: new.config,
                     labels: new.labels,
                     protected: Some(new.protected),
+                    allow_kafka_values: false,
                 };
                 assert!(set.topics.insert(name, topic).is_none());
             }

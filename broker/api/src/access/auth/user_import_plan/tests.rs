@@ -92,3 +92,17 @@ fn mirror_removes_its_copies_and_nothing_else() {
     mirror(&mut local, &[], &["seal"]);
     assert_eq!(local, own);
 }
+
+#[test]
+fn quota_that_older_brokers_would_ignore_is_skipped() {
+    let quota = r#"{"kind":"user_client","name":"anna/web","produced":1}"#;
+    let entry = serde_json::to_string(&SecurityEntry::Quota(serde_json::from_str(quota).unwrap())).unwrap();
+    let source = [(quota_path(QuotaKind::UserClient, "anna/web"), SecretText(entry))].into();
+    let counts = [1, 0].map(|missing_levels| {
+        let plan =
+            UserImportPlan::for_restore(&LocalEntries::default(), &source, &ProtectedAdmins::default(), true)
+                .for_level(feature_level::KAFKA_SECURITY_ENTRIES - missing_levels);
+        (plan.steps().count(), plan.skipped.len())
+    });
+    assert_eq!(counts, [(0, 1), (1, 0)]);
+}

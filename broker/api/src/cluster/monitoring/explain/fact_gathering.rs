@@ -176,6 +176,8 @@ impl Api {
                 .extend(described.filter_map(|entry| Some((entry.id.0, group_to_facts(entry.result.ok()?)))));
         }
         for (name, group) in &mut facts_by_group {
+            let entry = image.consumer_groups.get(&wire::ids::GroupId(name.clone()));
+            group.emptied_ms = entry.map(|entry| entry.group.idle_since_ms);
             let events = self.0.time_series.events(&TimeSeriesScope::Group(name.clone())).into_iter();
             let member_events = events.filter(|event| !event.client.is_empty());
             group.moves = member_events

@@ -2,6 +2,7 @@
 //!
 //! To add a condition, pass it to [`ComponentHealth::report`] in the check of its component.
 
+mod catch_up;
 mod certificate_expiry;
 mod clock;
 mod component_status;
@@ -37,6 +38,7 @@ use crate::{Api, ApiDependencies, Operation, RequestContext};
 use component_status::{format_timestamp, with_partition};
 use storage_sample::StorageSample;
 
+pub(crate) use catch_up::CatchUpWait;
 pub use certificate_expiry::check_certificate_expiry;
 pub use component_status::{ComponentHealth, HealthChange};
 pub(crate) use history::HealthHistory;

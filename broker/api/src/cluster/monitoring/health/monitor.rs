@@ -14,6 +14,15 @@ use crate::cluster::monitoring::health::last_minute_checks::{
 use crate::cluster::monitoring::health::storage_sample::StorageSample;
 
 impl Api {
+    /// Like [`Self::readiness`], but also fails until the local replicas have caught up after the start.
+    ///
+    /// # Errors
+    /// A human-readable reason why the broker is not ready.
+    pub fn readiness_after_catch_up(&self) -> Result<(), String> {
+        self.readiness()?;
+        self.0.catch_up.check(self.access.deps(), self.access.broker_id)
+    }
+
     /// Spawns the task that snapshots the counters and runs the health checks every few seconds, until
     /// `tasks` shuts down.
     pub fn spawn_health_monitor(&self, tasks: &TaskScope) {
@@ -26,6 +35,8 @@ impl Api {
                 }
                 api.access.connections().close_excess();
                 api.0.counter_history.record(api.health_counters());
+                // The wait must start and end even if no client probes the broker.
+                drop(api.readiness_after_catch_up());
                 drop(api.health().await);
             }
         });

@@ -11,6 +11,7 @@ use super::load_model::preferred_leader_broker;
 use super::plan_builder::{MovePlanner, live_partitions, replica_brokers};
 use crate::metadata::command::Command;
 use crate::metadata::image::{Partition, Replica, Topic};
+use crate::metadata::job::JobSpec;
 
 /// The tolerated load difference between two brokers, in percent of the mean broker load.
 #[derive(Debug, Clone, Copy)]
@@ -62,6 +63,13 @@ pub(super) fn balance_leaders(planner: &mut MovePlanner<'_>, tolerance: Imbalanc
         planner.commands.push(Command::SetPreferredLeader { group, replica: new_leader.id });
         planner.weights.record_leader_change(group, from, to);
     }
+}
+
+/// Only a rebalance that an operator has requested undoes a manual replica assignment.
+fn balanced_partitions<'a>(planner: &MovePlanner<'a>) -> impl Iterator<Item = (&'a Topic, &'a Partition)> {
+    let image = planner.input.image;
+    let is_requested = image.running_jobs().any(|job| job.start.spec == JobSpec::Rebalance);
+    live_partitions(image).filter(move |(topic, _)| is_requested || !topic.attributes.is_placed_manually)
 }
 
 /// Returns the eligible brokers with their loads, least loaded first.
@@ -123,7 +131,7 @@ fn select_replica_to_move(
             && target_load.saturating_add(weights.replica_weight(partition.group, to)).saturating_add(margin)
                 < source_load
     };
-    let movable = live_partitions(planner.input.image).filter_map(|(topic, partition)| {
+    let movable = balanced_partitions(planner).filter_map(|(topic, partition)| {
         let old = partition.replicas.iter().find(|replica| replica.broker == from)?;
         can_move(partition).then_some((topic, partition, *old))
     });
@@ -145,7 +153,7 @@ fn select_leader_to_move(
 ) -> Option<(RaftGroupId, Replica)> {
     let weights = &planner.weights;
     let (source_load, target_load) = (weights.leader_load(from), weights.leader_load(to));
-    live_partitions(planner.input.image).find_map(|(_, partition)| {
+    balanced_partitions(planner).find_map(|(_, partition)| {
         let new_leader = partition.replicas.iter().find(|replica| replica.broker == to)?;
         let weight = weights.leader_weight(partition.group);
         let can_move = preferred_leader_broker(partition) == Some(from)

@@ -578,3 +578,26 @@ fn undeleted_topic_excludes_replicas_on_removed_brokers() {
     assert!(!restored.is_moving());
     assert_eq!(restored.replicas, single_replica.replicas);
 }
+
+#[test]
+fn manual_assignment_lasts_until_an_operator_rebalances() {
+    for (is_requested, expected) in [(false, vec![2]), (true, vec![1, 2, 3])] {
+        let mut sim = BalancerSim::new(3);
+        let create = Box::new(Command::CreateTopic(new_topic(1, "t", 3, 1)));
+        let on_broker = |broker, partitions| vec![vec![BrokerId(broker)]; partitions];
+        sim.cluster.apply_err(Command::WithReplicaAssignment(on_broker(9, 3), create.clone()));
+        sim.cluster.apply_err(Command::WithReplicaAssignment(on_broker(2, 2), create.clone()));
+        sim.cluster.apply_ok(Command::WithReplicaAssignment(on_broker(2, 3), create));
+        let grow = Command::AddPartitions { id: TopicId(Uuid::from_u128(1)), total: 6 };
+        sim.cluster.apply_ok(Command::WithReplicaAssignment(on_broker(2, 3), Box::new(grow)));
+        sim.elect_leaders();
+        if is_requested {
+            sim.start_job(JobSpec::Rebalance).unwrap();
+        }
+        sim.run_until_stable();
+        let partitions = &sim.image().topic("t").unwrap().partitions;
+        let brokers: BTreeSet<u32> =
+            partitions.iter().map(|partition| partition.replicas[0].broker.0).collect();
+        assert_eq!(Vec::from_iter(brokers), expected);
+    }
+}

@@ -1,29 +1,56 @@
-//! Applies commits of [`NO_OFFSET`], with which a Kafka client gives up its position in a partition.
+//! Applies commits of negative offsets, with which a Kafka client gives up its position in a partition.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use wire::ids::{GroupId, TopicIdPartition};
 
-use crate::group::NO_OFFSET;
+use crate::group::{NO_OFFSET, is_negative};
 use crate::metadata::feature_level;
-use crate::metadata::image::CLEARED_PARTITIONS_TAG;
+use crate::metadata::image::{CLEARED_PARTITIONS_TAG, MetadataImage};
 use crate::metadata::state::MetadataState;
 
 /// Maximum number of cleared partitions that one group remembers.
 const MAX_CLEARED_PARTITIONS: usize = 2_048;
+/// Tag of the field in [`MetadataImage::group_fields`] that [`MetadataImage::negative_offsets`] reads.
+const NEGATIVE_OFFSETS_TAG: u32 = 6;
+/// Maximum number of negative offsets that one group remembers, which is enough for the largest topic.
+const MAX_NEGATIVE_OFFSETS: usize = 10_000;
+
+impl MetadataImage {
+    /// Returns the partitions in which a group's last commit was negative. KafkaJS stores a pending reset as -1 or -2.
+    pub fn negative_offsets(&self, id: &GroupId) -> BTreeMap<TopicIdPartition, i64> {
+        let stored = self.group_fields.get(id).and_then(|fields| fields.get(NEGATIVE_OFFSETS_TAG));
+        let mut offsets: BTreeMap<TopicIdPartition, i64> = stored.unwrap_or_default();
+        let entry = self.consumer_groups.get(id);
+        offsets.retain(|tp, _| {
+            self.topic_by_id(tp.topic).is_some() && entry.is_some_and(|entry| entry.committed(*tp).is_none())
+        });
+        offsets
+    }
+}
 
 impl MetadataState {
-    /// Deletes the offsets of the `partitions` in which the current command has just stored [`NO_OFFSET`], so
-    /// that no image contains that value.
+    /// Deletes the offsets of the `partitions` in which the current command has just stored a negative one, so
+    /// that no reader takes it for a position.
     pub(in crate::metadata::state) fn clear_offsets(
         &mut self,
         id: &GroupId,
         mut partitions: Vec<TopicIdPartition>,
     ) {
         let stored = |partition| Some(self.image.consumer_groups.get(id)?.committed(partition)?.offset);
-        partitions.retain(|partition| stored(*partition) == Some(NO_OFFSET));
+        let keeps_values = self.image.feature_level >= feature_level::KAFKA_GROUP_RULES;
+        partitions.retain(|partition| {
+            stored(*partition)
+                .is_some_and(|offset| offset == NO_OFFSET || keeps_values && is_negative(offset))
+        });
         if partitions.is_empty() || self.image.feature_level < feature_level::OFFSET_CLEARING {
             return;
+        }
+        if keeps_values {
+            let committed = partitions.iter().filter_map(|tp| Some((*tp, stored(*tp)?.0.cast_signed())));
+            let offsets: BTreeMap<_, _> =
+                committed.chain(self.image.negative_offsets(id)).take(MAX_NEGATIVE_OFFSETS).collect();
+            self.set_group_field(id, NEGATIVE_OFFSETS_TAG, &offsets);
         }
         self.image.consumer_groups.remove_offsets(id, &partitions);
         self.prune_losses(id);
@@ -32,11 +59,16 @@ impl MetadataState {
         let newer = newer.filter_map(|tp| Some(self.image.partition(tp.topic, tp.partition)?.group));
         let cleared: Vec<_> =
             newer.chain(self.image.cleared_partitions(id)).take(MAX_CLEARED_PARTITIONS).collect();
-        if !cleared.is_empty()
-            && let Some(fields) = Arc::make_mut(&mut self.image.group_fields).get_mut(id)
-            && let Ok(changed) = fields.clone().with(CLEARED_PARTITIONS_TAG, &cleared)
-        {
-            *fields = changed;
+        if !cleared.is_empty() {
+            self.set_group_field(id, CLEARED_PARTITIONS_TAG, &cleared);
+        }
+    }
+
+    pub(super) fn forget_negative_offsets(&mut self, id: &GroupId, partitions: &[TopicIdPartition]) {
+        let mut offsets = self.image.negative_offsets(id);
+        if self.image.group_fields.get(id).is_some_and(|fields| fields.contains(NEGATIVE_OFFSETS_TAG)) {
+            partitions.iter().for_each(|partition| _ = offsets.remove(partition));
+            self.set_group_field(id, NEGATIVE_OFFSETS_TAG, &offsets);
         }
     }
 }

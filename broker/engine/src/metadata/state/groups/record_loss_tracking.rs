@@ -2,8 +2,6 @@
 //! tagged fields, because the next commit erases the gap between the committed offset and the log start
 //! offset that would otherwise show the loss.
 
-use std::sync::Arc;
-
 use wire::ids::{GroupId, Offset, TopicIdPartition};
 
 use crate::group::{RecordLossByPartition, UnconsumedRecordLoss};
@@ -49,13 +47,13 @@ impl MetadataState {
                 time_ms,
             },
         );
-        self.store_losses(id, &losses);
+        self.set_group_field(id, GROUP_LOSSES, &losses);
     }
 
     /// Drops the totals of partitions whose offsets were deleted.
     pub(super) fn prune_losses(&mut self, id: &GroupId) {
         if !self.image.losses(id).is_empty() {
-            self.store_losses(id, &self.current_losses(id));
+            self.set_group_field(id, GROUP_LOSSES, &self.current_losses(id));
         }
     }
 
@@ -65,14 +63,6 @@ impl MetadataState {
         let mut losses = self.image.losses(id);
         losses.retain(|partition, _| entry.is_some_and(|entry| entry.committed(*partition).is_some()));
         losses
-    }
-
-    fn store_losses(&mut self, id: &GroupId, losses: &RecordLossByPartition) {
-        let Some(fields) = Arc::make_mut(&mut self.image.group_fields).get_mut(id) else { return };
-        // `LOSSES_MAX` keeps the value far below the size at which encoding fails.
-        if let Ok(changed) = fields.clone().with(GROUP_LOSSES, losses) {
-            *fields = changed;
-        }
     }
 }
 

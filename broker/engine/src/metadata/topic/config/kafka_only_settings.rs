@@ -25,6 +25,8 @@ pub const DECOMPRESSED_RECORD_BYTES_MAX: &str = "max.decompressed.message.bytes"
 pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 /// Whether the topic is tiered. Only an explicit `false` is stored in a label.
 pub const TIERING_ENABLED: &str = "remote.storage.enable";
+/// How long automatic compaction leaves the newest segment alone.
+pub const SEGMENT_MS: &str = "segment.ms";
 const LONG_MAX: &str = "9223372036854775807";
 
 /// Settings that are accepted but not stored. Tools set these lists, which can have any length, during a
@@ -88,7 +90,7 @@ pub const SETTINGS: [(&str, KafkaSettingType, Option<&str>); 30] = [
     (TIERING_ENABLED, KafkaSettingType::False("a label cannot enable tiered storage"), Some("false")),
     ("segment.index.bytes", KafkaSettingType::Int(4, i32::MAX), Some("10485760")),
     ("segment.jitter.ms", KafkaSettingType::Long(0), Some("0")),
-    ("segment.ms", KafkaSettingType::Long(1), Some("604800000")),
+    (SEGMENT_MS, KafkaSettingType::Long(1), Some("604800000")),
     (
         "unclean.leader.election.enable",
         KafkaSettingType::False("only a replica with all committed records can become leader"),
@@ -158,6 +160,7 @@ pub fn has_effect(name: &str) -> bool {
         TIMESTAMP_BEFORE_MAX,
         DECOMPRESSED_RECORD_BYTES_MAX,
         DEAD_LETTERS_ENABLED,
+        SEGMENT_MS,
     ]
     .contains(&name)
 }

@@ -1,0 +1,121 @@
+//! Settings and batches that applications bring from Kafka.
+
+use api::{QuotaKind, QuotaMetric};
+use bytes::Buf as _;
+use wire::record::{BATCH_HEADER_LEN, Compression, decode_records, seal};
+
+use crate::log_gaps::{context, rest_values, run_cli};
+use crate::support::kafka::{
+    OFFSET_FOR_LEADER_EPOCH, PRODUCE, RawKafkaClient, batch, epoch_end_body, produce_body, request,
+};
+use crate::support::{TEST_TIMEOUT, config, poll_until, start, start_with};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batch_with_the_window_of_zstd_level_22_is_stored_in_a_readable_form() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    let plain = batch(&["hello"], Compression::None);
+    let (header, records) = plain.split_at(BATCH_HEADER_LEN);
+    // A frame with a window of 2^27 bytes and one raw block.
+    let frame = [0x28, 0xb5, 0x2f, 0xfd, 0, 17 << 3, u8::try_from(records.len() << 3 | 1).unwrap(), 0, 0];
+    let mut sent = [header, &frame, records].concat();
+    (sent[11], sent[22]) = (u8::try_from(sent.len() - 12).unwrap(), Compression::Zstd.id());
+    seal(&mut sent);
+    assert!(decode_records(&sent, 1 << 20).is_err());
+    assert_eq!(RawKafkaClient::connect(&broker).await.produce("t", 0, -1, &sent).await, (0, 0));
+    assert_eq!(rest_values(&broker, "from=earliest").await, "hello");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn throttled_producer_is_told_its_delay_and_is_served_afterwards() {
+    for (metric, rate) in [(QuotaMetric::Produced, 1_000), (QuotaMetric::RequestTime, 10_000)] {
+        let broker = start().await;
+        broker.topic("t", 1).await;
+        let (all_clients, rates) = ((QuotaKind::Client, "*".to_owned()), [(metric, Some(rate))].into());
+        broker.node.api().access.alter_quota_rates(&context(), all_clients, rates, false).await.unwrap();
+        let mut client = RawKafkaClient::connect(&broker).await;
+        let records = batch(&["a"; 100], Compression::None);
+        // The body starts with the client ID "c", whose length replaces that of the header's null ID.
+        let mut produce = request(PRODUCE, 6, 0, &[b"c", &produce_body("t", 0, -1, &records)[..]].concat());
+        produce[12..14].copy_from_slice(&[0, 1]);
+        let throttled = async {
+            loop {
+                client.send(&produce).await;
+                let (_, response) = client.receive().await.unwrap();
+                if response.slice(response.len() - 4..).get_i32() > 0 {
+                    break;
+                }
+            }
+        };
+        tokio::time::timeout(TEST_TIMEOUT, throttled).await.unwrap();
+        assert_eq!(client.produce("t", 0, -1, &records).await.0, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn automatic_compaction_waits_for_segment_ms_and_for_the_default_lag() {
+    for (default_lag_ms, setting) in [(0, "segment.ms=1h"), (3_600_000, "segment.ms=1")] {
+        let mut settings = config();
+        settings.topics.min_compaction_lag_ms = default_lag_ms;
+        let broker = start_with(settings).await;
+        let cli = async |line: &str| {
+            let output = run_cli(&broker, line).await;
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        // The topic `u` is written last and has no lag, so its compaction shows that one of `t` was due.
+        for (topic, setting) in [("t", setting), ("u", "min_compaction_lag_ms=0")] {
+            cli(&format!(
+                "topic create {topic} -p 1 --cleanup compact -c min.cleanable.dirty.ratio=0 -c {setting}"
+            ))
+            .await;
+            for value in ["first", "second"] {
+                cli(&format!("produce {topic} --key k {value}")).await;
+            }
+        }
+        poll_until(
+            async || cli("consume u --from earliest --count 1").await,
+            |oldest| oldest.contains("second"),
+        )
+        .await;
+        assert_eq!(rest_values(&broker, "from=earliest").await, "first second");
+        cli("topic compact t").await;
+        poll_until(async || rest_values(&broker, "from=earliest").await, |values| values == "second").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn throttled_producer_cannot_pipeline_its_requests() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    let (topic, rates) = ((QuotaKind::Topic, "t".to_owned()), [(QuotaMetric::Produced, Some(20))].into());
+    broker.node.api().access.alter_quota_rates(&context(), topic, rates, false).await.unwrap();
+    let mut client = RawKafkaClient::connect(&broker).await;
+    let body = produce_body("t", 0, -1, &batch(&["a"], Compression::None));
+    client.send(&request(PRODUCE, 3, 0, &body).repeat(50)).await;
+    client.receive().await.unwrap();
+    let stored = rest_values(&broker, "from=earliest&limit=100").await.split(' ').count();
+    assert!(stored < 50, "all {stored} records were written at once");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn position_from_a_deleted_topic_is_valid_only_in_its_restored_copy() {
+    let (broker, dir) = (start().await, tempfile::tempdir().unwrap());
+    let path = dir.path().join("backup").display().to_string();
+    let mut client = RawKafkaClient::connect(&broker).await;
+    let (create, produce, delete) = ("topic create t -p 1", "produce t a", "topic delete t --yes");
+    for (lines, expected_end) in [
+        (vec![create, produce, &format!("backup create b --to {path}"), delete, create, produce], 0),
+        (vec![delete, &format!("backup restore b --from {path}")], 1),
+    ] {
+        for line in lines {
+            let output = run_cli(&broker, line).await;
+            assert!(output.status.success(), "{line}: {output:?}");
+        }
+        // An epoch from before feature level 14, and one of an older topic.
+        for epoch in [9, 1 << 21] {
+            let response = client.call(OFFSET_FOR_LEADER_EPOCH, 2, &epoch_end_body("t", epoch)).await;
+            assert_eq!(response.slice(response.len() - 8..).get_i64(), expected_end, "epoch {epoch}");
+        }
+    }
+}
