@@ -17,8 +17,7 @@ from isolated_cluster import BROKERS, TIMEOUT_SECS, Cluster, Document, Unavailab
 from kafka_client import KafkaClient, RejectedError
 
 MIB = 1 << 20
-# Replacing 10,000 replicas takes about a quarter of an hour.
-RECOVERY_TIMEOUT_SECS = 2_400
+RECOVERY_TIMEOUT_SECS = 900
 
 Steps = Iterator[None]
 """A case fills the state to a limit, yields once, verifies the state, and goes beyond the limit."""

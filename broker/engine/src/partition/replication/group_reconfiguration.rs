@@ -96,8 +96,6 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
         let storage = storage_state();
         let changed = latest.changed_since(&view).filter(|_| storage == last_storage);
-        let has_changed =
-            |group: &RaftGroupId| changed.as_ref().is_none_or(|changed| changed.contains(group));
         activate_changed(&mut active, changed.as_ref());
         // A group that is not checked in this round stays active.
         busy.iter()
@@ -105,16 +103,19 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             .chain(due.iter().map(|replica| replica.group()))
             .for_each(|group| active.activate(group));
         (view, last_storage) = (latest, storage);
-        let mut open: Vec<Arc<Replica>> =
-            shared.take_active(&mut active).into_iter().filter_map(|(_, replica)| replica).collect();
-        let has_waiting = {
+        let (has_waiting, mut open) = {
             let mut limiter = locked(&limiter);
             let has_waiting = !limiter.waiting.is_empty();
-            limiter.waiting.retain(|group| !has_changed(group));
-            limiter.wake_waiting();
-            limiter.waiting.iter().for_each(|group| active.activate(*group));
-            open.retain(|replica| !limiter.waiting.contains(&replica.group()));
-            has_waiting
+            match &changed {
+                Some(changed) => changed.iter().for_each(|group| _ = limiter.waiting.remove(group)),
+                None => limiter.waiting.clear(),
+            }
+            limiter.wake_waiting().into_iter().for_each(|group| active.activate(group));
+            let open = shared
+                .take_active(&mut active)
+                .into_iter()
+                .filter(|(group, _)| !limiter.waiting.contains(group));
+            (has_waiting, Vec::from_iter(open.filter_map(|(_, replica)| replica)))
         };
         open.retain(|replica| replica.is_leader());
         let is_moving = |replica: &Arc<Replica>| {
@@ -183,9 +184,11 @@ async fn advance_group(
             locked(limiter).backoff.record_attempt(replica.group(), Instant::now());
         }
     } else {
-        // A leader that must step down can also go idle: a new candidate shows up as a change in the Raft
-        // metrics, the image or the peer states.
-        let stays = partition.preferred == replica.id() || must_step_down(shared, image, replica);
+        // A leader without a successor can also go idle: a new candidate shows up as a change in the Raft metrics,
+        // the image or the peer states. Otherwise every step of a broker replacement would check all partitions.
+        let stays = partition.preferred == replica.id()
+            || !partition.isr.contains(&partition.preferred) && !replica.core().log.damage.is_confirmed()
+            || must_step_down(shared, image, replica);
         return stays && !status.membership_changing;
     }
     false

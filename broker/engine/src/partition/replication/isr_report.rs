@@ -34,7 +34,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 struct LagTracker {
     term: u64,
     history: LeaderLogEndHistory,
-    /// True if every voter was caught up and there was nothing to report. This holds until something changes,
+    /// True if every live voter was caught up and there was nothing to report. This holds until something changes,
     /// so idle partitions do not have to be measured five times per second.
     is_idle: bool,
 }
@@ -157,7 +157,10 @@ fn measure(
     let in_sync = tracker.history.in_sync(now_ms, replica.id(), &voters, shared.lag_limits());
     let is_caught_up =
         |voter: &VoterProgress| voter.replica == replica.id() || voter.matched >= status.last_index;
-    let all_caught_up = in_sync.len() == voters.len() && voters.iter().all(is_caught_up);
+    let all_caught_up = voters
+        .iter()
+        .filter(|voter| voter.alive)
+        .all(|voter| in_sync.contains(&voter.replica) && is_caught_up(voter));
     core.in_sync.store(in_sync.len(), Ordering::Relaxed);
     let min_isr = usize::try_from(core.config.load().min_insync_replicas).unwrap_or(usize::MAX);
     core.last_health
