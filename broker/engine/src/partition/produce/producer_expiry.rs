@@ -18,6 +18,7 @@ use crate::partition::apply::command::Command;
 use crate::partition::apply::state_machine::PRODUCER_EXPIRY_MS;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
+use crate::runtime::{MemoryLimit, memory_limit};
 
 /// Interval between expiry checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,9 +33,12 @@ const SOFT_LIMIT_EXPIRY_MS: i64 = 24 * 3600 * 1000;
 /// longer than the default delivery timeout of two minutes.
 const PRODUCER_HARD_LIMIT: usize = 4_000_000;
 pub(crate) const HARD_LIMIT_EXPIRY_MS: i64 = 15 * 60 * 1000;
+/// A small broker reaches the hard limit at one producer for this much of its memory, and the soft limit at half as many.
+const MEMORY_BYTES_PER_PRODUCER: u64 = 512;
 
 /// Runs until the token is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
+    let memory = memory_limit();
     loop {
         tokio::select! {
             biased;
@@ -55,11 +59,11 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         // Under memory pressure the broker's internal keys expire first. They never shorten the deduplication
         // window of clients.
         let known = total - internal;
-        let (internal_expiry_ms, expiry_ms) = (expiry_for_count(total), expiry_for_count(known));
+        let [internal_expiry_ms, expiry_ms] = [total, known].map(|count| expiry_for_count(count, &memory));
         if expiry_ms == HARD_LIMIT_EXPIRY_MS {
             tracing::warn!(
                 known,
-                "the partition has too many producers, so idle producers now expire after 15 minutes; a \
+                "the broker has too many producers, so idle producers now expire after 15 minutes; a \
                  batch that is retried after that time may be duplicated"
             );
         }
@@ -81,10 +85,11 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
 }
 
 /// Returns the idle time in milliseconds after which producers expire, given the number of known producers.
-fn expiry_for_count(producer_count: usize) -> i64 {
+fn expiry_for_count(producer_count: usize, memory: &MemoryLimit) -> i64 {
+    let hard_limit = memory.fraction(MEMORY_BYTES_PER_PRODUCER, PRODUCER_HARD_LIMIT);
     match producer_count {
-        PRODUCER_HARD_LIMIT.. => HARD_LIMIT_EXPIRY_MS,
-        PRODUCER_SOFT_LIMIT.. => SOFT_LIMIT_EXPIRY_MS,
+        count if count >= hard_limit => HARD_LIMIT_EXPIRY_MS,
+        count if count >= PRODUCER_SOFT_LIMIT.min(hard_limit / 2) => SOFT_LIMIT_EXPIRY_MS,
         _ => PRODUCER_EXPIRY_MS,
     }
 }
@@ -116,13 +121,17 @@ mod tests {
     #[test]
     fn expiry_shortens_as_producer_count_grows() {
         let cases = [
-            (0, 7 * DAY_MS),
-            (PRODUCER_SOFT_LIMIT - 1, 7 * DAY_MS),
-            (PRODUCER_SOFT_LIMIT, DAY_MS),
-            (PRODUCER_HARD_LIMIT, 900_000),
+            (2_048, PRODUCER_SOFT_LIMIT - 1, 7 * DAY_MS),
+            (2_048, PRODUCER_SOFT_LIMIT, DAY_MS),
+            (2_048, PRODUCER_HARD_LIMIT - 1, DAY_MS),
+            (65_536, PRODUCER_HARD_LIMIT, 900_000),
+            (512, 0, 7 * DAY_MS),
+            (512, 1 << 19, DAY_MS),
+            (512, 1 << 20, 900_000),
         ];
-        for (known, expiry_ms) in cases {
-            assert_eq!(expiry_for_count(known), expiry_ms, "{known}");
+        for (mib, known, expiry_ms) in cases {
+            let memory = MemoryLimit { bytes: mib << 20, set_by: None };
+            assert_eq!(expiry_for_count(known, &memory), expiry_ms, "{known} producers in {mib} MiB");
         }
     }
 
