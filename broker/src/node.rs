@@ -436,7 +436,8 @@ impl Node {
 async fn open_storage(config: &BrokerConfig, env: &mut Env) -> Result<OpenedStorage, BrokerStartError> {
     if env.remote_store.is_none() {
         let invalid = BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot use remote_storage.url");
-        env.remote_store = open_remote_store(&config.remote_storage).map_err(invalid)?;
+        env.remote_store =
+            open_remote_store(&config.remote_storage).map_err(|error| invalid(error.message))?;
     }
     let (root, broker, wal_config) =
         (config.storage.data_dir.clone(), config.node.id, wal_config(config, &env.probe));

@@ -723,14 +723,10 @@ async fn partition_created_after_group_reports_start_offset_on_request() {
     let member = TestGroupMember::join(&broker, join_request("g", &["orders", "later"])).await;
     broker.topic("later", 1).await;
     let first_partition = |topic: &str| TopicPartition { topic: topic.into(), partition: PartitionIndex(0) };
-    let fetch_offsets = async |begins_later| {
+    let fetch_offsets = async |for_kafka_client| {
         let partitions = vec![first_partition("orders"), first_partition("later")];
-        let request = FetchOffsetsRequest {
-            group: "g".into(),
-            partitions,
-            fill_new_partitions: begins_later,
-            ..Default::default()
-        };
+        let request =
+            FetchOffsetsRequest { group: "g".into(), partitions, for_kafka_client, ..Default::default() };
         let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
         let found = broker.node.api().groups.fetch_offsets(&context, request).await.unwrap();
         found.into_iter().map(|entry| entry.result.unwrap().map(|entry| entry.offset.0)).collect::<Vec<_>>()

@@ -266,7 +266,11 @@ async fn invalid_produce_requests_return_specific_errors() {
             ),
             "corrupt_batch",
         ),
-        (produce("t", Some(0), tampered_batch(Compression::Gzip, |block| block.repeat(2))), "invalid_record"),
+        (produce("t", Some(0), tampered_batch(Compression::Gzip, |block| block.repeat(2))), "corrupt_batch"),
+        (
+            produce("t", Some(0), tampered_batch(Compression::Gzip, |block| block.repeat(20))),
+            "invalid_record",
+        ),
         (
             produce("t", Some(0), tampered_batch(Compression::Zstd, |block| block.repeat(20))),
             "invalid_record",

@@ -30,7 +30,7 @@ pub async fn run_cli(broker: &TestBroker, line: &str) -> Output {
 }
 
 /// Runs a command that must succeed and returns its standard output and standard error.
-async fn cli(broker: &TestBroker, line: &str) -> (String, String) {
+pub async fn cli(broker: &TestBroker, line: &str) -> (String, String) {
     let output = run_cli(broker, line).await;
     let errors = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{line}: {errors}");

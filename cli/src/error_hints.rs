@@ -121,6 +121,10 @@ impl ErrorHintContext {
         }
         if error.code == ErrorCode::Denied {
             if let Some(acl) = error.reason.strip_prefix("denied by ACL ") {
+                // A removal by ID lists the ACLs first, which this ACL denies.
+                if error.message.ends_with("may not describe cluster") {
+                    return Some("altair-cli acl remove --help".to_owned());
+                }
                 return Some(format!("altair-cli acl remove {}", shell_quote(acl.split_once(':')?.0)?));
             }
             return grant_command_for_denial(&error.message, self.topic_permission);

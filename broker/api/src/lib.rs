@@ -19,7 +19,7 @@
 //!
 //! # Layers
 //! Each layer holds the layers below it in named fields: [`AccessLayer`], [`RoutingLayer`], [`SchemaLayer`],
-//! [`TopicLayer`], [`RecordsLayer`], [`BackupLayer`], [`ConsumerGroupLayer`], [`TransactionLayer`],
+//! [`TopicLayer`], [`RecordsLayer`], [`ConsumerGroupLayer`], [`BackupLayer`], [`TransactionLayer`],
 //! [`QueueLayer`], [`MirrorLayer`], [`ProduceHandler`] and [`Api`]. A call therefore shows which layer owns the
 //! method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
 
@@ -71,9 +71,8 @@ pub use access::tracing_spans::{
 };
 pub use access::{AccessLayer, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
 pub use backup::BackupLayer;
-pub use backup::reads::{
-    BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest,
-};
+pub use backup::group_offsets::BackupGroupOffsets;
+pub use backup::reads::{BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest};
 pub use backup::restore::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use cluster::metadata_quorum::{MetadataQuorumDescription, QuorumMemberDescription};
 pub use cluster::resource_validation::{ResolvedSettings, ResourceCheck};

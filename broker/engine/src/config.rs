@@ -340,6 +340,8 @@ section! {
         /// Require authentication for requests and enforce ACLs. Users and ACLs can be created before this is
         /// enabled.
         pub enabled: bool as BoolSetting [AllowedRange::Any] = false;
+        /// Apply the allow ACLs for all users (`*`) also to gRPC and HTTP clients without credentials.
+        pub allow_anonymous: bool as BoolSetting [AllowedRange::Any] = false;
         /// Accept cleartext passwords on connections without TLS, where they can be intercepted. SCRAM
         /// authentication is always accepted.
         pub clear_passwords: bool as BoolSetting [AllowedRange::Any] = false;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use engine::group::RESET_TO_EARLIEST;
 use futures::future::try_join_all;
 use mirror::{GroupOffsetQuery, SourceGroup, SourceGroupOffset};
 use wire::api_error::ApiError;
@@ -141,7 +142,9 @@ fn convert_offsets(
     for topic in response.topics.into_iter().filter(|topic| query.topics.contains_key(&topic.name)) {
         for committed in topic.partitions {
             check_error_code(committed.error_code, action)?;
-            if let (Ok(offset), 0..) = (u64::try_from(committed.committed_offset), committed.partition_index)
+            let offset = committed.committed_offset.cast_unsigned();
+            if (committed.committed_offset >= 0 || offset == RESET_TO_EARLIEST.0)
+                && committed.partition_index >= 0
             {
                 let partition = to_topic_partition(&topic.name, committed.partition_index);
                 offsets.push(SourceGroupOffset {

@@ -139,6 +139,7 @@ impl KafkaConnection {
             frames.set_allowed_lengths(
                 if self.session.expects_raw_token() { 1 } else { MIN_REQUEST_BYTES }..=max_length,
             );
+            frames.reads_oversized_batches = self.settings.reads_oversized_batches && !needs_authentication;
             let has_in_flight = !in_flight.is_empty();
             tokio::select! {
                 biased;

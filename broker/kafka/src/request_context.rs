@@ -26,6 +26,8 @@ pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 pub(crate) struct KafkaListenerState {
     /// Maximum size in bytes of a request, and of the records in one response.
     pub(crate) max_message_bytes: usize,
+    /// True if the in-flight budget of a connection can hold a request of twice that size.
+    pub(crate) reads_oversized_batches: bool,
     /// See [`KafkaConfig::auto_create`].
     pub(crate) auto_create: bool,
     /// Deduplicates warnings about invalid client requests.

@@ -13,6 +13,8 @@ use tokio::io::{AsyncReadExt as _, ReadHalf};
 use tokio::time::{Instant, Sleep, sleep};
 use wire::api_error::ApiError;
 
+use crate::apis::PRODUCE;
+
 /// Minimum length of a request: the API key, API version and correlation id.
 pub(crate) const MIN_REQUEST_BYTES: usize = 8;
 /// Size of the length prefix.
@@ -47,6 +49,9 @@ pub(crate) struct FrameReader {
     stream: ReadHalf<BoxStream>,
     buffer: BytesMut,
     allowed_lengths: RangeInclusive<usize>,
+    /// If true, a produce request may have twice the maximum length, so that its oversized batch gets an error.
+    /// After a disconnect, the producer would resend that batch until all its other records had expired too.
+    pub(crate) reads_oversized_batches: bool,
     in_flight: InFlightLimiter,
     /// The request being received, once its length prefix has been read.
     partial: Option<PartialFrame>,
@@ -74,6 +79,7 @@ impl FrameReader {
             stream,
             buffer,
             allowed_lengths,
+            reads_oversized_batches: false,
             in_flight,
             partial: None,
             last_activity: Instant::now(),
@@ -167,10 +173,18 @@ impl FrameReader {
 
     /// Returns the validated length of the next request, or `None` if its length prefix is incomplete.
     fn peek_length(&self) -> io::Result<Option<usize>> {
-        let Some((length, _)) = self.buffer.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
+        let Some((length, header)) = self.buffer.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
         let length = i32::from_be_bytes(*length);
+        let may_be_produce = header.first_chunk().is_none_or(|key| i16::from_be_bytes(*key) == PRODUCE);
         match usize::try_from(length) {
             Ok(length) if self.allowed_lengths.contains(&length) => Ok(Some(length)),
+            Ok(length)
+                if self.reads_oversized_batches
+                    && may_be_produce
+                    && self.allowed_lengths.contains(&(length / 2)) =>
+            {
+                Ok(Some(length))
+            }
             _ => {
                 let (min, max) = (self.allowed_lengths.start(), self.allowed_lengths.end());
                 let message = format!(

@@ -22,6 +22,7 @@ pub fn frontend(
     let max_message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
     let settings = Arc::new(KafkaListenerState {
         max_message_bytes,
+        reads_oversized_batches: limits.in_flight_bytes >= 2 * limits.message_bytes,
         auto_create: config.auto_create,
         log_limiter: WarningDeduplicator::default(),
         apis: apis::supported_apis().copied().collect(),

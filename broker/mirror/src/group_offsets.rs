@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::{DeleteOffsetsRequest, KafkaCommitRequest, PartitionCommit};
+use engine::group::RESET_TO_EARLIEST;
 use mutant::Mutant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -45,6 +46,7 @@ async fn copy_group(
     for SourceGroupOffset { partition, offset, metadata } in &group.offsets {
         let committed = local.remove(partition);
         let offset = match states.get(partition) {
+            Ok(state) if Offset(*offset) == RESET_TO_EARLIEST => state.log_start,
             Ok(_) if mutant::is_active(Mutant::CopiedOffsetUnclamped) => Offset(*offset),
             Ok(state) => state.end.min(Offset(*offset)),
             Err(error) => {

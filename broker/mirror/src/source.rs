@@ -174,7 +174,7 @@ pub struct SourceGroup {
 pub struct SourceGroupOffset {
     /// The partition.
     pub partition: TopicPartition,
-    /// The next offset that the group reads.
+    /// The next offset that the group reads, or [`engine::group::RESET_TO_EARLIEST`].
     pub offset: u64,
     /// The metadata that the consumer committed with the offset.
     pub metadata: String,

@@ -1,10 +1,11 @@
 //! Settings and batches that applications bring from Kafka.
 
-use api::{QuotaKind, QuotaMetric};
+use api::{FetchOffsetsRequest, KafkaCommitRequest, PartitionCommit, QuotaKind, QuotaMetric};
 use bytes::Buf as _;
+use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::record::{BATCH_HEADER_LEN, Compression, decode_records, seal};
 
-use crate::log_gaps::{context, rest_values, run_cli};
+use crate::log_gaps::{cli, context, rest_values};
 use crate::support::kafka::{
     OFFSET_FOR_LEADER_EPOCH, PRODUCE, RawKafkaClient, batch, epoch_end_body, produce_body, request,
 };
@@ -58,11 +59,7 @@ async fn automatic_compaction_waits_for_segment_ms_and_for_the_default_lag() {
         let mut settings = config();
         settings.topics.min_compaction_lag_ms = default_lag_ms;
         let broker = start_with(settings).await;
-        let cli = async |line: &str| {
-            let output = run_cli(&broker, line).await;
-            assert!(output.status.success(), "{output:?}");
-            String::from_utf8(output.stdout).unwrap()
-        };
+        let cli = async |line: &str| cli(&broker, line).await.0;
         // The topic `u` is written last and has no lag, so its compaction shows that one of `t` was due.
         for (topic, setting) in [("t", setting), ("u", "min_compaction_lag_ms=0")] {
             cli(&format!(
@@ -109,8 +106,7 @@ async fn position_from_a_deleted_topic_is_valid_only_in_its_restored_copy() {
         (vec![delete, &format!("backup restore b --from {path}")], 1),
     ] {
         for line in lines {
-            let output = run_cli(&broker, line).await;
-            assert!(output.status.success(), "{line}: {output:?}");
+            cli(&broker, line).await;
         }
         // An epoch from before feature level 14, and one of an older topic.
         for epoch in [9, 1 << 21] {
@@ -118,4 +114,73 @@ async fn position_from_a_deleted_topic_is_valid_only_in_its_restored_copy() {
             assert_eq!(response.slice(response.len() - 8..).get_i64(), expected_end, "epoch {epoch}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_keep_a_pending_reset_and_the_start_of_a_new_partition() {
+    let (source, dir) = (start().await, tempfile::tempdir().unwrap());
+    source.topic("t", 3).await;
+    let commit = |(index, offset): (u32, i64)| PartitionCommit {
+        topic_partition: TopicPartition { topic: "t".into(), partition: PartitionIndex(index) },
+        offset: Offset(offset.cast_unsigned()),
+        leader_epoch: None,
+        metadata: String::new(),
+    };
+    let mut client = RawKafkaClient::connect(&source).await;
+    for partition in 0..3 {
+        assert_eq!(client.produce("t", partition, -1, &batch(&["a"], Compression::None)).await, (0, 0));
+    }
+    let offsets = [(0, 1), (1, -2), (2, -1)].map(commit).into();
+    let request = KafkaCommitRequest { group: "g".into(), offsets, ..Default::default() };
+    assert!(source.node.api().groups.commit_kafka_offsets(&context(), request).await.unwrap().is_empty());
+    let path = dir.path().join("backup").display().to_string();
+    for line in
+        ["topic update t -p 4 --yes", "produce t --partition 3 a", &format!("backup create b --to {path}")]
+    {
+        cli(&source, line).await;
+    }
+    let (grpc, kafka) = (source.node.addresses().grpc, source.node.address_of("kafka").unwrap());
+    for (line, expected) in [
+        (format!("backup restore b --from {path}"), &[(0, 1), (1, 0), (3, 0)][..]),
+        (format!("mirror create m --topic t --from {grpc}"), &[(0, 1), (1, 0), (3, 0)]),
+        (format!("mirror create m --topic t --from kafka://{kafka}"), &[(0, 1), (1, 0)]),
+    ] {
+        let target = start().await;
+        cli(&target, &line).await;
+        let committed = async || {
+            let request = FetchOffsetsRequest { group: "g".into(), ..Default::default() };
+            let found = target.node.api().groups.fetch_offsets(&context(), request).await.unwrap_or_default();
+            Vec::from_iter(
+                found.into_iter().map(|entry| {
+                    (entry.topic_partition.partition.0, entry.result.unwrap().unwrap().offset.0)
+                }),
+            )
+        };
+        poll_until(committed, |offsets| offsets == expected).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn record_above_the_request_limit_is_rejected_without_a_disconnect() {
+    const MESSAGE_TOO_LARGE: i16 = 10;
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    let small = batch(&["a"], Compression::None);
+    let mut large = [&small[..], &vec![0; 20 << 20]].concat();
+    let length = u32::try_from(large.len() - 12).unwrap();
+    large[8..12].copy_from_slice(&length.to_be_bytes());
+    seal(&mut large);
+    assert_eq!(client.produce("t", 0, -1, &large).await.0, MESSAGE_TOO_LARGE);
+    assert_eq!(client.produce("t", 0, -1, &small).await, (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_limit_applies_to_batches_that_a_topic_could_store() {
+    let mut settings = config();
+    settings.limits.message_bytes = 2 << 20;
+    let broker = start_with(settings).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    client.send(&request(PRODUCE, 3, 0, &produce_body("t", 0, -1, &vec![0; 3 << 20]))).await;
+    assert_eq!(client.receive().await, None);
 }

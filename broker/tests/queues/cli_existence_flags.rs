@@ -72,11 +72,16 @@ async fn setup_and_teardown_scripts_can_be_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plain_queue_is_not_deleted_or_replayed_as_a_subscription() {
+async fn plain_queue_is_not_changed_as_a_subscription() {
     let broker = start().await;
     run_ok(&broker, "topic create t --partitions 1").await;
     run_ok(&broker, "group create q --topic t --mode queue").await;
-    for command in ["sub replay q --from latest --yes", "sub delete q --dry-run", "sub delete q --yes"] {
+    for command in [
+        "sub update q --ttl 1s",
+        "sub replay q --from latest --yes",
+        "sub delete q --dry-run",
+        "sub delete q --yes",
+    ] {
         let (code, error) = run_err(&broker, command).await;
         assert!(code != 0 && error.contains("not a subscription"), "{command}: {error}");
     }

@@ -4,7 +4,7 @@ use api::{AclOperation, AclRule, ResourceKind};
 use serde_json::json;
 
 use super::user_transfer::{CliSession, start_with_admin};
-use super::{allow_acl, broker_context, create_user};
+use super::{allow_acl, broker_context, create_user, secure_config, wait_for_admin};
 use crate::support::rest::{call, http};
 
 /// Exit codes of the CLI.
@@ -81,4 +81,33 @@ async fn denial_names_the_deny_acl() {
     }
     admin.run(&remove);
     admin.run("topic describe shop.pay");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn administrator_keeps_its_last_token_unless_another_can_log_in() {
+    let (broker, admin, _) = start_with_admin().await;
+    admin.run("user create ci --role admin --no-password");
+    let ci = CliSession::with_token(&broker, &admin.run("token create ci -o value"));
+    let keys = broker.node.api().access.list_api_keys(&broker_context()).unwrap();
+    let delete = format!("token delete --yes {}", keys.iter().find(|key| key.user == "ci").unwrap().id);
+    ci.run("acl add --principal admin --deny alter --cluster --host 127.0.0.0/8");
+    ci.check(&delete, CONFLICT, LOCKOUT);
+    ci.run("acl remove --principal admin --deny alter --cluster --host 127.0.0.0/8");
+    ci.run(&delete);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acl_for_all_users_covers_clients_without_credentials_only_on_request() {
+    for (allow_anonymous, expected) in [(false, 401), (true, 200)] {
+        let mut config = secure_config();
+        config.security.allow_anonymous = allow_anonymous;
+        let broker = crate::support::start_with(config).await;
+        wait_for_admin(&broker).await;
+        let admin = CliSession::with_password(&broker, "admin", super::PASSWORD);
+        admin.run("topic create pay --partitions 1");
+        admin.run("acl add --principal * --allow read --topic pay");
+        for request in ["GET /api/v1/topics/pay", "GET /api/v1/topics"] {
+            assert_eq!(call(http(&broker), request, "", "").await.0, expected, "{request}");
+        }
+    }
 }

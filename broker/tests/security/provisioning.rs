@@ -115,13 +115,15 @@ async fn recreated_resources_have_no_owner() {
         [
             admin.delete_owned_queue(owner, "billing".into()).await,
             admin.delete_owned_topic(owner, "orders".into()).await,
+            admin.delete_owned_subject(owner, "s".into()).await,
+            admin.delete_owned_user(owner, "dave".into()).await,
         ]
         .map(|result| result.map_err(|error| error.code()))
     };
-    assert_eq!(prune("shop").await, [Err(ErrorCode::ResourceOwned); 2]);
+    assert_eq!(prune("shop").await, [Err(ErrorCode::ResourceOwned); 4]);
     admin.claim_resources(request).await.unwrap();
-    assert_eq!(prune("crm").await, [Err(ErrorCode::ResourceOwned); 2]);
-    assert_eq!(prune("shop").await, [Ok(()); 2]);
+    assert_eq!(prune("crm").await, [Err(ErrorCode::ResourceOwned); 4]);
+    assert_eq!(prune("shop").await, [Ok(()); 4]);
     broker.stop().await;
 }
 

@@ -310,7 +310,7 @@ async fn user_certificate_is_rejected_on_peer_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn acls_apply_to_the_distinguished_name_of_a_certificate() {
+async fn acls_and_quotas_apply_to_the_distinguished_name_of_a_certificate() {
     /// What Java's `X500Principal` prints for this subject.
     const SUBJECT: &str = r"CN=carol,1.2.840.113549.1.9.1=#1603634078,OU=\ a\+b\=ü\#,O=Shop\, Inc.,C=DE";
     let test_ca = TestCa::new();
@@ -330,14 +330,62 @@ async fn acls_apply_to_the_distinguished_name_of_a_certificate() {
         |principal, topic| allow_acl(principal, api::AclOperation::All, api::ResourceKind::Topic, topic);
     let deny = api::AclRule { allow: false, ..allow(SUBJECT, "denied") };
     let acls = vec![allow(SUBJECT, "by-subject"), allow("carol", "by-name"), allow("carol", "denied"), deny];
-    brokers[0].node.api().access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let access = &brokers[0].node.api().access;
+    access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let tls = Tls::from_ca_pem(test_ca.1.clone()).with_client_cert(certificate, key);
     let client = Client::start(client_config(&brokers[0]).tls(tls)).unwrap();
     for (topic, is_allowed) in [("by-subject", true), ("by-name", true), ("denied", false)] {
         let created = client.admin().create_topic(client::NewTopic::new(topic).partitions(1)).await;
         assert_eq!(created.is_ok(), is_allowed, "{topic}: {created:?}");
+        let request = api::CheckPermissionRequest {
+            user: SUBJECT.into(),
+            permission: api::AclOperation::Create,
+            kind: api::ResourceKind::Topic,
+            name: topic.into(),
+        };
+        assert_eq!(
+            access.test_permission(&broker_context(), &request).unwrap().0.allowed,
+            is_allowed,
+            "{topic}"
+        );
     }
     let request = pb::ChangePasswordRequest { name: "carol".into(), password: PASSWORD.into() };
     let error = client.security().change_password(request).await.unwrap_err().to_string();
-    assert!(error.contains("may not"), "a password would escape the deny ACL: {error}");
+    assert!(error.contains("only an administrator"), "a password would escape the deny ACL: {error}");
+
+    let holder = api::AuthenticatedUser {
+        name: "carol".into(),
+        auth_method: api::AuthMethod::Certificate,
+        expires_ms: None,
+        roles: vec![SUBJECT.into()],
+    };
+    let context = api::RequestContext { principal: api::Principal::User(holder.into()), ..broker_context() };
+    assert!(!access.check_request_time(&context));
+    let rates = [(api::QuotaMetric::RequestTime, Some(1_000))].into();
+    access
+        .alter_quota_rates(&broker_context(), (api::QuotaKind::User, SUBJECT.into()), rates, false)
+        .await
+        .unwrap();
+    assert!(access.check_request_time(&context), "the subject's quota should apply");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn administrators_cannot_delete_each_other_through_different_brokers() {
+    let (brokers, _dir) = start_tls_cluster(&TestCa::new(), TlsMode::Required).await;
+    let access = |index: usize| &brokers[index].node.api().access;
+    let request = api::PutUserRequest {
+        name: "root".into(),
+        password: Some(api::SecretText(PASSWORD.into())),
+        roles: vec!["admin".into()],
+        exists: false,
+    };
+    access(1).put_user(&broker_context(), request).await.unwrap();
+    let count_users = async || access(0).list_users(&broker_context()).unwrap().len();
+    crate::support::poll_until(count_users, |count| *count == 2).await;
+    let delete = |index, caller, other: &str| {
+        access(index).delete_user(&super::context_for(super::cert_principal(caller)), other.into())
+    };
+    let (first, second) = tokio::join!(delete(0, "admin", "root"), delete(1, "root", "admin"));
+    assert_ne!(first.is_ok(), second.is_ok(), "{first:?}, {second:?}");
+    assert_eq!(first.and(second).unwrap_err().code, wire::error_code::ErrorCode::Conflict);
 }

@@ -20,7 +20,7 @@ impl CliSession {
         Self { address: broker.node.addresses().grpc.to_string(), login }
     }
 
-    fn with_token(broker: &TestBroker, token: &str) -> Self {
+    pub(super) fn with_token(broker: &TestBroker, token: &str) -> Self {
         Self {
             address: broker.node.addresses().grpc.to_string(),
             login: vec![("ALTAIR_TOKEN", token.to_owned())],

@@ -54,6 +54,7 @@ impl ClusterState {
                 self.topics_in_use.insert(topic.name.clone(), "it is being restored".to_owned());
             }
             self.resources.topics.insert(topic.name.clone(), (&topic).into());
+            self.incarnations.insert(ResourceKind::Topic.id(&topic.name), topic.topic_id.clone());
             self.topic_configs.insert(topic.name, topic.config);
         }
         Ok(())
@@ -62,6 +63,7 @@ impl ClusterState {
     pub(crate) async fn read_queues(&mut self, client: &Client) -> Result<(), ClientError> {
         for queue in client.queues().list_queues(pb::ListQueuesRequest::default()).await?.queues {
             if !queue.name.starts_with(INTERNAL_PREFIX) {
+                self.incarnations.insert(ResourceKind::Queue.id(&queue.name), queue.created_ms.to_string());
                 self.resources.queues.insert(queue.name, queue.settings.unwrap_or_default().into());
             }
         }

@@ -35,6 +35,8 @@ pub(crate) struct ClusterState {
     /// The resources that the caller may describe, without secrets.
     pub resources: ResourceSet,
     pub topic_configs: BTreeMap<String, EffectiveConfig>,
+    /// The ID of each topic and the creation time of each queue.
+    pub incarnations: BTreeMap<ResourceId, String>,
     /// The owner of each claimed resource.
     pub owners: BTreeMap<ResourceId, String>,
     /// The claims that were made before their resource existed, and were not confirmed afterwards.

@@ -78,8 +78,8 @@ impl PlanExecutor<'_> {
         Ok(())
     }
 
-    /// Fails if a resource to prune has been recreated, or has gained an owner, since the comparison. For topics and
-    /// queues, the broker checks this again when it selects the ID to delete.
+    /// Fails if a resource to prune has been recreated, or has gained an owner, since the comparison. Except for
+    /// quotas and ACLs, the broker checks this again with each deletion.
     async fn check_still_owned(&self, kinds: &[ResourceKind]) -> Result<(), ApiError> {
         let mut unconfirmed = self.plan.pruned.clone();
         unconfirmed.retain(|id| kinds.contains(&id.kind));
@@ -182,11 +182,8 @@ impl PlanExecutor<'_> {
             }
             Operation::DeleteQueue => client.provisioning().delete_owned_queue(self.owner(), name).await,
             Operation::DeleteTopic => client.provisioning().delete_owned_topic(self.owner(), name).await,
-            Operation::DeleteSubject => {
-                let request = pb::DeleteSubjectRequest { subject: name, ..Default::default() };
-                schemas.delete_subject(request).await.map(drop)
-            }
-            Operation::DeleteUser => security.delete_user(pb::DeleteUserRequest { name }).await.map(drop),
+            Operation::DeleteSubject => client.provisioning().delete_owned_subject(self.owner(), name).await,
+            Operation::DeleteUser => client.provisioning().delete_owned_user(self.owner(), name).await,
             Operation::DeleteQuota(request) => security.delete_quota(request).await.map(drop),
         };
         result.map(|()| None)

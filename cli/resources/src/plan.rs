@@ -27,6 +27,8 @@ pub struct Plan {
     pub(crate) transfers: BTreeMap<String, Vec<pb::ResourceRef>>,
     /// The resources to delete, named as in their claims.
     pub(crate) pruned: BTreeSet<ResourceId>,
+    /// The ID of each topic and the creation time of each queue. A confirmation does not extend to a recreated one.
+    pub(crate) incarnations: BTreeMap<ResourceId, String>,
     /// The deny ACLs that start to apply to the caller's name or roles.
     pub(crate) caller_denials: Vec<AclEntry>,
     /// The version numbers of the declared schemas that the registry already has.

@@ -46,6 +46,7 @@ impl<'a> Reconciler<'a> {
             let state = ClusterState::read(self.client, self.declared, self.undeclared).await;
             let state = state.map_err(ClientError::into_api)?;
             let mut plan = compare(&desired, &state, self.undeclared)?;
+            plan.incarnations = state.incarnations;
             plan.warnings.extend_from_slice(&self.declared.warnings);
             if !self.declared.has_lists {
                 plan.warnings.push("the input declares no resources".to_owned());
@@ -142,10 +143,11 @@ pub async fn apply_without_data_loss(client: &Client, declared: &ResourceSet) ->
 
 /// Fails unless every destructive change is a confirmed change or its remainder.
 fn check_confirmed(declared: &ResourceSet, plan: &Plan, confirmed: &Plan) -> Result<(), ApiError> {
+    let is_same = |id| plan.incarnations.get(id) == confirmed.incarnations.get(id);
     let confirmed: BTreeMap<_, _> =
         confirmed.destructive_changes().map(|change| (&change.id, &change.fields)).collect();
     for change in plan.destructive_changes() {
-        let shown = confirmed.get(&change.id);
+        let shown = confirmed.get(&change.id).filter(|_| is_same(&change.id));
         if !shown
             .is_some_and(|shown| change.fields.iter().all(|(key, values)| shown.get(key) == Some(values)))
         {
@@ -180,6 +182,8 @@ mod tests {
         };
         let is_covered = |new: Plan| check_confirmed(&ResourceSet::default(), &new, &plan("a", "2d")).is_ok();
         assert!(is_covered(plan("a", "2d")) && is_covered(Plan::default()));
+        let incarnations = [(ResourceKind::Topic.id("a"), "7".to_owned())].into();
+        assert!(!is_covered(Plan { incarnations, ..plan("a", "2d") }), "the topic was recreated");
         assert!(!is_covered(plan("b", "2d")) && !is_covered(plan("a", "365d")));
     }
 }

@@ -32,6 +32,28 @@ calls! {
     put_webhook(PutWebhookRequest) -> QueueDescription, IfDefinite;
 }
 
+/// Defines a method that deletes a resource only if it belongs to an owner.
+macro_rules! owned_deletion {
+    ($method:ident, $resource:literal, $service:ident.$call:ident($request:ident.$field:ident)) => {
+        #[doc = concat!("Deletes ", $resource, " only if `owner` has applied it.")]
+        /// Brokers that do not support feature level 14 ignore the owner.
+        ///
+        /// # Errors
+        /// `ResourceOwned` if it has no owner or another one, or any error of a deletion.
+        pub async fn $method(&self, owner: &str, name: String) -> Result<(), ClientError> {
+            let mut request = (owner_metadata(owner)?, pb::$request::default());
+            request.1.$field = name;
+            let call = |connection: CheckedOutConnection, (metadata, message): (_, pb::$request)| async move {
+                connection.$service().$call(Request::from_parts(metadata, Extensions::new(), message)).await
+            };
+            self.core
+                .call_any_broker(RetryCondition::IfDefinite, Duration::ZERO, call, request)
+                .await
+                .map(drop)
+        }
+    };
+}
+
 fn owner_metadata(owner: &str) -> Result<MetadataMap, ClientError> {
     let invalid = |_| ClientError::Failed(ApiError::new(ErrorCode::InvalidRequest, "invalid owner name"));
     let mut metadata = MetadataMap::new();
@@ -40,29 +62,10 @@ fn owner_metadata(owner: &str) -> Result<MetadataMap, ClientError> {
 }
 
 impl ProvisioningAdmin {
-    /// Deletes a topic only if `owner` has applied it. Brokers that do not support feature level 14 ignore the owner.
-    ///
-    /// # Errors
-    /// `ResourceOwned` if the topic has no owner or another one, or any error of a deletion.
-    pub async fn delete_owned_topic(&self, owner: &str, name: String) -> Result<(), ClientError> {
-        let request = (owner_metadata(owner)?, pb::DeleteTopicRequest { name, dry_run: false });
-        let call = |connection: CheckedOutConnection, (metadata, message): (_, pb::DeleteTopicRequest)| async move {
-            connection.admin().delete_topic(Request::from_parts(metadata, Extensions::new(), message)).await
-        };
-        self.core.call_any_broker(RetryCondition::IfDefinite, Duration::ZERO, call, request).await.map(drop)
-    }
-
-    /// Deletes a queue only if `owner` has applied it. Brokers that do not support feature level 14 ignore the owner.
-    ///
-    /// # Errors
-    /// `ResourceOwned` if the queue has no owner or another one, or any error of a deletion.
-    pub async fn delete_owned_queue(&self, owner: &str, name: String) -> Result<(), ClientError> {
-        let request = (owner_metadata(owner)?, pb::DeleteQueueRequest { name, dry_run: false });
-        let call = |connection: CheckedOutConnection, (metadata, message): (_, pb::DeleteQueueRequest)| async move {
-            connection.queues().delete_queue(Request::from_parts(metadata, Extensions::new(), message)).await
-        };
-        self.core.call_any_broker(RetryCondition::IfDefinite, Duration::ZERO, call, request).await.map(drop)
-    }
+    owned_deletion!(delete_owned_topic, "a topic", admin.delete_topic(DeleteTopicRequest.name));
+    owned_deletion!(delete_owned_queue, "a queue", queues.delete_queue(DeleteQueueRequest.name));
+    owned_deletion!(delete_owned_subject, "a subject", schemas.delete_subject(DeleteSubjectRequest.subject));
+    owned_deletion!(delete_owned_user, "a user", security.delete_user(DeleteUserRequest.name));
 
     /// Lists the claims of all owners, on the resources that this client may describe.
     ///

@@ -20,6 +20,8 @@ check_offsets_and_sizes() {
   prints 'No problems found' cli explain topic events
   prints 'written, read and deleted' doctor --write-test
   test -z "$(find remote -name 'doctor-*')"
+  AWS_CA_BUNDLE=missing AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b prints '^problem.*AWS_CA_BUNDLE' \
+    doctor --set remote_storage.url=s3://bucket --set remote_storage.endpoint=https://127.0.0.1:1
   prints '^problem.*the write test failed' doctor --write-test --set "remote_storage.url=file://$PWD/last.log"
   prints '^altair_remote_read_bytes_total 0' http metrics
 }

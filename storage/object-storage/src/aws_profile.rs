@@ -56,7 +56,10 @@ impl AwsProfile {
         });
         credentials.ok_or_else(|| {
             let file = credentials_file.as_deref().unwrap_or("$HOME/.aws/credentials");
-            format!("found no aws_access_key_id and aws_secret_access_key for profile {name:?} in {file}")
+            let state = if std::path::Path::new(file).exists() { "" } else { ", which does not exist" };
+            format!(
+                "found no aws_access_key_id and aws_secret_access_key for profile {name:?} in {file}{state}"
+            )
         })
     }
 

@@ -309,7 +309,7 @@ impl S3Store {
                 // A server that ignores the token would return its first page forever.
                 .filter(|page| token.is_none() || page.continuation_token != token)
                 .ok_or_else(|| {
-                    self.failure("list objects", "the response is not a valid object listing".to_owned())
+                    self.failure("list objects", "the response is not a valid object listing; the endpoint must not include the bucket".to_owned())
                 })?;
             let name = |key: &str| key.strip_prefix(&prefix).map(str::to_owned);
             files.extend(

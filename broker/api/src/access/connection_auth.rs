@@ -216,7 +216,8 @@ impl ConnectionAuth {
         let user_changed = previous.is_none_or(|previous| previous.name != login.name);
         if user_changed || !quotas.is_empty() && identity.user_slot.is_none() {
             identity.user_slot = None;
-            identity.user_slot = self.acquire_slot(QuotaKind::User, &login.name, quotas)?;
+            let name = login.quota_name(quotas, client_id, |quota| quota.connections.is_some());
+            identity.user_slot = self.acquire_slot(QuotaKind::User, name, quotas)?;
         }
         if is_new {
             identity.user = Some(login.clone());

@@ -78,9 +78,16 @@ impl AccessLayer {
         if security.quotas.is_empty() || context.principal == Principal::Broker {
             return Vec::new();
         }
+        let client_id = &*context.client_id;
+        let user = match &context.principal {
+            Principal::User(login) => {
+                login.quota_name(&security.quotas, client_id, |quota| quota.rate(metric).is_some())
+            }
+            Principal::Anonymous | Principal::Broker => "",
+        };
         let names = [
-            (QuotaKind::User, context.principal.name()),
-            (QuotaKind::Client, &*context.client_id),
+            (QuotaKind::User, user),
+            (QuotaKind::Client, client_id),
             (QuotaKind::Topic, topic.unwrap_or_default()),
         ];
         let rate = |(kind, name): (QuotaKind, &str)| {
@@ -88,7 +95,6 @@ impl AccessLayer {
             Some(((kind, metric, name.to_owned()), rate))
         };
         let mut rates: Vec<_> = names.into_iter().filter_map(rate).collect();
-        let (user, client_id) = (context.principal.name(), &*context.client_id);
         if let Some(rate) = security.quotas.resolve_user_client(user, client_id, metric) {
             rates.retain(|((kind, ..), _)| *kind == QuotaKind::Topic);
             rates.push(((QuotaKind::UserClient, metric, user_client_name(user, client_id)), rate));

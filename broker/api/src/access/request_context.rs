@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use engine::security::{Quota, Quotas};
 use tokio::time::Instant;
 
 use crate::access::quota_usage::ThrottleDelay;
@@ -36,7 +37,7 @@ pub struct RequestContext {
     /// If set, a request that exceeds a quota is served and the resulting delay is recorded here. If `None`,
     /// it is rejected.
     pub throttle_delay: Option<Arc<ThrottleDelay>>,
-    /// If set, the request deletes a topic or a queue only if this owner has applied it.
+    /// If set, the request deletes a topic, queue, subject or user only if this owner has applied it.
     pub required_owner: Option<Arc<str>>,
 }
 
@@ -71,7 +72,8 @@ pub struct AuthenticatedUser {
     pub auth_method: AuthMethod,
     /// Expiry time, as Unix time in milliseconds.
     pub expires_ms: Option<i64>,
-    /// Further principals whose ACLs apply: a token's roles, prefixed with `role:`, or a certificate's distinguished name.
+    /// Further principals whose ACLs apply: a token's roles, prefixed with `role:`, or a certificate's subject
+    /// followed by its normalized form.
     pub roles: Vec<String>,
 }
 
@@ -101,6 +103,22 @@ pub enum AuthMethod {
 }
 
 impl AuthenticatedUser {
+    /// The distinguished name of the user's client certificate.
+    pub(crate) fn certificate_subject(&self) -> Option<&str> {
+        self.roles.first().filter(|_| self.auth_method == AuthMethod::Certificate).map(String::as_str)
+    }
+
+    /// The name whose quotas apply: the certificate's subject if it has the given limit, and otherwise the user's name.
+    pub(crate) fn quota_name(
+        &self,
+        quotas: &Quotas,
+        client_id: &str,
+        has_limit: impl Fn(&Quota) -> bool,
+    ) -> &str {
+        let subject = self.certificate_subject();
+        subject.filter(|subject| quotas.for_user(subject, client_id).any(has_limit)).unwrap_or(&self.name)
+    }
+
     /// The time until which the revocation of this session is stored. It lies a fixed time after the login,
     /// whatever the session's lifetime, so that a revocation cutoff never covers a later login.
     pub(crate) fn revocation_expiry_ms(&self) -> Option<i64> {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use engine::group::{GroupWithOffsets, OffsetAndMetadata};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{FetchResult, Isolation};
@@ -13,10 +12,11 @@ use futures::future::BoxFuture;
 use tokio::time::timeout_at;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
+use wire::ids::{Offset, PartitionIndex, TopicId};
 use wire::record::{BatchHeader, filler};
 
 use crate::backup::BackupLayer;
+use crate::backup::group_offsets::BackupGroupOffsets;
 use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext};
 
@@ -32,17 +32,6 @@ pub struct BackupTxnAndOffsetSnapshot {
     pub open: Vec<u64>,
     /// The groups with offsets in the requested topics.
     pub groups: Vec<BackupGroupOffsets>,
-}
-
-/// A consumer group in a [`BackupTxnAndOffsetSnapshot`].
-#[derive(Debug, Clone)]
-pub struct BackupGroupOffsets {
-    /// The group's id.
-    pub group_id: String,
-    /// True if the group is paused.
-    pub paused: bool,
-    /// Its committed offsets.
-    pub offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
 }
 
 /// Arguments of [`BackupLayer::read_partition`].
@@ -117,10 +106,7 @@ impl BackupLayer {
                     ApiError::new(ErrorCode::NotReady, "a transaction is still being committed or aborted");
                 return Err(error.reason("some partitions of the transaction have no leader"));
             }
-            let groups = image.consumer_groups.all().iter();
-            let groups =
-                groups.filter(|(id, _)| self.access.is_allowed(&context, Operation::FetchOffsets, &id.0));
-            let groups = groups.map(|(id, entry)| group_snapshot(&id.0, entry, &by_id));
+            let groups = self.group_offsets(&context, &image, &by_id).await;
             Ok(BackupTxnAndOffsetSnapshot {
                 next_number: image.next_producer.0,
                 open: image
@@ -128,7 +114,7 @@ impl BackupLayer {
                     .open()
                     .filter_map(|(_, transaction)| transaction.state.number())
                     .collect(),
-                groups: groups.filter(|group| !group.offsets.is_empty()).collect(),
+                groups,
             })
         })
     }
@@ -187,23 +173,6 @@ fn transactions_missing_markers(image: &MetadataImage, topics: &BTreeMap<TopicId
     let states = states
         .filter(|state| state.partitions().any(|partition_id| topics.contains_key(&partition_id.topic)));
     states.filter_map(|state| state.number()).collect()
-}
-
-fn group_snapshot(
-    id: &str,
-    entry: &GroupWithOffsets,
-    topics: &BTreeMap<TopicId, String>,
-) -> BackupGroupOffsets {
-    let selected = entry.offsets.iter().filter_map(|(topic, offsets)| Some((topics.get(topic)?, offsets)));
-    let offsets = selected.flat_map(|(topic, offsets)| {
-        offsets.iter().map(move |(partition, committed)| {
-            (
-                TopicPartition { topic: topic.clone(), partition: *partition },
-                OffsetAndMetadata::clone(committed),
-            )
-        })
-    });
-    BackupGroupOffsets { group_id: id.to_owned(), paused: entry.group.paused, offsets: offsets.collect() }
 }
 
 /// Joins the batches, with a filler in place of each aborted one.

@@ -43,6 +43,7 @@ impl Api {
                 access: access.clone(),
                 routing: routing.clone(),
                 records: records.clone(),
+                groups: groups.clone(),
             },
             produce: ProduceHandler::new(transactions.clone(), queues.clone()),
             access,

@@ -7,7 +7,6 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::access::auth::acl_validation::{validate_acl, validate_principal_name};
-use crate::access::auth::authorize::evaluate_acls;
 use crate::access::auth::security_admin::validate_password;
 use crate::cluster::Api;
 use crate::queues::validate_settings;
@@ -115,7 +114,7 @@ impl Api {
                     return Err(denial);
                 }
                 if self.access.is_security_enabled() {
-                    check_not_denied(planned, context, (permission, kind), name)?;
+                    check_not_denied(&self.access, planned, context, (permission, kind), name)?;
                 }
             }
             ResourceCheck::AddedReplicas(count) => check_replica_limit(&image, count, 1)?,
@@ -126,12 +125,13 @@ impl Api {
 
 /// Fails if the caller would lack a permission in the `planned` state.
 fn check_not_denied(
+    access: &crate::AccessLayer,
     planned: &SecurityState,
     context: &RequestContext,
     (permission, kind): (AclOperation, ResourceKind),
     name: &str,
 ) -> Result<(), ApiError> {
-    let decision = evaluate_acls(planned, context, (permission, kind), name);
+    let decision = access.evaluate_acls(planned, context, (permission, kind), name);
     if decision.allowed || context.principal == crate::Principal::Broker {
         return Ok(());
     }

@@ -24,7 +24,7 @@ use crate::{Operation, RequestContext};
 
 /// Timeout for querying offset ranges from partition leaders, so that an unresponsive leader does not block a
 /// commit.
-const OFFSET_RANGE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const OFFSET_RANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits on the offsets and the commit metadata bytes in one command. Commands from many clients share one
 /// Raft entry.
 const MAX_CHUNK_OFFSETS: usize = 4_096;
@@ -76,7 +76,7 @@ pub struct FetchOffsetsRequest {
     /// For members that apply their own offset reset policy. If true, a partition that was created after the
     /// group subscribed and has no committed offset is reported with its log start offset, and negative
     /// commits are returned in two's complement.
-    pub fill_new_partitions: bool,
+    pub for_kafka_client: bool,
     /// If true, an offset that an open transaction may still change is reported as `OffsetUndecided`.
     pub require_stable: bool,
 }
@@ -353,7 +353,7 @@ impl ConsumerGroupLayer {
                 None => return Err(validate::unknown_group(&group)),
             };
             let negative =
-                if request.fill_new_partitions { image.negative_offsets(&group) } else { BTreeMap::new() };
+                if request.for_kafka_client { image.negative_offsets(&group) } else { BTreeMap::new() };
             let negative_commit = |offset: &i64| bare_offset(Offset(offset.cast_unsigned()));
             if request.partitions.is_empty() {
                 let all = entry.offsets.iter().flat_map(|(topic, topic_offsets)| {
@@ -383,7 +383,7 @@ impl ConsumerGroupLayer {
                 CommittedOffset { topic_partition: tp, result }
             });
             let mut offsets: Vec<CommittedOffset> = offsets.map(reject_pending).collect();
-            if request.fill_new_partitions && entry.member_count() > 0 {
+            if request.for_kafka_client && entry.member_count() > 0 {
                 self.fill_new_partition_offsets(&image, &group, &mut offsets, deadline).await?;
             }
             Ok(offsets)
@@ -455,7 +455,7 @@ pub(crate) fn native_committer(member: Option<MemberIdentity>) -> Result<Committ
     Ok(CommitterIdentity::Member { member: validate::parse_member_id(&member.id)?, epoch: member.epoch })
 }
 
-fn bare_offset(offset: Offset) -> OffsetAndMetadata {
+pub(crate) fn bare_offset(offset: Offset) -> OffsetAndMetadata {
     OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), time_ms: 0 }
 }
 

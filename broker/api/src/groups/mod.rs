@@ -4,7 +4,7 @@
 //! Requests carry names and ids exactly as clients sent them. They are validated here, once for all protocol
 //! frontends.
 
-mod committed_offsets;
+pub(crate) mod committed_offsets;
 mod describe;
 mod describe_classic_members;
 mod description_types;

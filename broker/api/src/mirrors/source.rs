@@ -19,7 +19,6 @@ use super::MirrorLayer;
 use super::admin::wait_deadline;
 use super::partition_states::{PartitionCopyState, partitions_of};
 use super::validate::check_patterns;
-use crate::access::auth::authorize::is_allowed_on_any;
 use crate::routing::replica_lookup::unknown_topic;
 use crate::topics::reject_internal_topic;
 use crate::{ListScheduledRecordsQuery, Operation, RequestContext, invalid};
@@ -275,8 +274,11 @@ impl MirrorLayer {
 
     /// Rejects a caller who may not use the operation on any topic, before the request reveals which ids exist.
     fn authorize_any(&self, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
-        if is_allowed_on_any(&self.access.security(), context, (operation.permission(), operation.resource()))
-        {
+        if self.access.is_allowed_on_any(
+            &self.access.security(),
+            context,
+            (operation.permission(), operation.resource()),
+        ) {
             return Ok(());
         }
         self.access.authorize(context, operation, WILDCARD)

@@ -25,10 +25,12 @@ impl SchemaLayer {
         request: DeleteVersions,
     ) -> BoxFuture<'_, Result<Vec<u32>, ApiError>> {
         let admitted = self.access.admit(context, Operation::DeleteSubject, &[&request.subject]);
+        let owner = context.required_owner.clone();
         let (deadline, writable) = (context.deadline, self.check_not_mirrored(context));
         self.access.run_admitted(admitted, async move {
             writable?;
             validate_subject(&request.subject)?;
+            self.access.check_owner(owner.as_deref(), &crate::ClaimKind::Subject.named(&request.subject))?;
             match self.change(SchemaCommand::Delete(request), deadline).await? {
                 SchemaReply::Deleted(versions) => Ok(versions),
                 _ => Err(unexpected_reply()),

@@ -21,9 +21,11 @@ impl TopicLayer {
         }
         let find_broker = |id: &i32| {
             let broker = u32::try_from(*id).ok().and_then(|id| image.broker(BrokerId(id)));
-            broker
-                .filter(|broker| !broker.draining)
-                .ok_or_else(|| format!("broker {id} does not exist or is being drained"))
+            broker.filter(|broker| !broker.draining).ok_or_else(|| {
+                format!(
+                    "broker {id} does not exist or is being drained; see topics.ignore_replica_assignments"
+                )
+            })
         };
         for ids in partitions {
             let brokers = ids.iter().map(find_broker).collect::<Result<Vec<_>, _>>()?;

@@ -26,9 +26,10 @@ impl TopicLayer {
             let key = definition.key;
             if setting.is_kafka_only_value() && !accepts_kafka_values {
                 let expected = definition.value_type.expected();
-                return Err(
-                    TopicSettingParseError::BadValue { key, value: value.to_owned(), expected }.into()
-                );
+                let error = TopicSettingParseError::BadValue { key, value: value.to_owned(), expected };
+                let hint =
+                    format!("{}; if you do mean {value}, also set allow_kafka_values=true", error.hint());
+                return Err(ApiError::from(error).hint(hint));
             }
             if setting.needs_wider_settings() {
                 let message =

@@ -7,6 +7,8 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 
 /// The offset -1 in a Kafka commit, which deletes the committed offset. Requires feature level 13.
 pub const NO_OFFSET: Offset = Offset(u64::MAX);
+/// The offset -2 in a Kafka commit, with which KafkaJS resets a group to the log start offset.
+pub const RESET_TO_EARLIEST: Offset = Offset(u64::MAX - 1);
 
 /// True for a negative offset in a Kafka commit. All but [`NO_OFFSET`] require feature level 14.
 #[must_use]

@@ -37,7 +37,7 @@ pub use command::{
     CommitterIdentity, GroupCommand, GroupReply, JoinCommand, KafkaCommitCommand, OffsetCommitCommand,
     PartitionOffsetCommit, PendingRebalance, RebalanceStatus, RebalanceTiming, RejectedOffset,
 };
-pub use committed_offsets::{NO_OFFSET, OffsetAndMetadata, TopicOffsets, is_negative};
+pub use committed_offsets::{NO_OFFSET, OffsetAndMetadata, RESET_TO_EARLIEST, TopicOffsets, is_negative};
 pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;
 pub use member::{ClassicMembership, Member, Subscription};

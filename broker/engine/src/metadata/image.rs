@@ -95,8 +95,14 @@ pub(crate) const REPLICA_LIMIT_TAG: u32 = 3;
 /// Tag of the consumer group field with the first [`RaftGroupId`] that was still unallocated when the group
 /// was created.
 pub(crate) const GROUP_CREATION_TAG: u32 = 1;
+/// Tag of the consumer group field that [`MetadataImage::losses`] reads.
+pub(crate) const GROUP_LOSSES_TAG: u32 = 2;
 /// Tag of the consumer group field that [`MetadataImage::cleared_partitions`] reads.
 pub(crate) const CLEARED_PARTITIONS_TAG: u32 = 4;
+/// Tag of the consumer group field with the start of each subscription. Groups from before its feature level never get it.
+pub(crate) const SUBSCRIPTION_HISTORY_TAG: u32 = 5;
+/// Tag of the consumer group field that [`MetadataImage::negative_offsets`] reads.
+pub(crate) const NEGATIVE_OFFSETS_TAG: u32 = 6;
 
 /// The last registered start of a broker process on its data directory. Field order is part of the storage
 /// format.

@@ -24,6 +24,26 @@ pub(super) fn format_distinguished_name(name: &X509Name<'_>) -> String {
     components.join(",")
 }
 
+/// Returns the common name that comes first in the certificate, and therefore last in the formatted name.
+pub(super) fn common_name(name: &str) -> Option<String> {
+    let (mut attributes, mut characters) = (vec![String::new()], name.chars());
+    while let Some(character) = characters.next() {
+        match character {
+            ',' | '+' => attributes.push(String::new()),
+            '\\' => attributes.last_mut()?.push(characters.next()?),
+            _ => attributes.last_mut()?.push(character),
+        }
+    }
+    // A role, such as `role:OU=eu,CN=ops`, is not a subject.
+    let is_subject = attributes.first()?.split_once('=').is_some_and(|(key, _)| !key.contains(':'));
+    attributes
+        .iter()
+        .rev()
+        .find_map(|attribute| attribute.strip_prefix("CN="))
+        .filter(|_| is_subject)
+        .map(str::to_owned)
+}
+
 fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == oid).map(|(_, keyword)| *keyword);
@@ -46,4 +66,17 @@ fn escape(text: &str) -> String {
         escaped.push(character);
     }
     escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn common_name_reverses_the_escaping(name in r"[ ,+=\\CNü]{0,9}", unit in r"[ ,+=\\CN]{0,9}") {
+            let subject = format!("CN={},OU={}", escape(&name), escape(&unit));
+            proptest::prop_assert_eq!(common_name(&subject), Some(name));
+        }
+    }
 }

@@ -30,7 +30,7 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::distinguished_name::format_distinguished_name;
+use super::distinguished_name::{common_name, format_distinguished_name};
 use super::net::{BoxStream, Listener, Net};
 
 /// Connections that have not completed the handshake within this time are closed.
@@ -247,6 +247,11 @@ impl BrokerTlsContext {
         files: &TlsPemContents,
     ) -> Result<Self, TlsCertLoadError> {
         Ok(Self { mode, user_from, configs: ArcSwap::from_pointee(RustlsConfigSet::new(files)?) })
+    }
+
+    /// Returns the user of a client certificate with this distinguished name, if the subject determines the user.
+    pub fn user_for_subject(&self, subject: &str) -> Option<String> {
+        common_name(subject).filter(|_| self.user_from == CertUserNameField::CommonName)
     }
 
     /// Replaces the certificates for new connections.

@@ -40,6 +40,22 @@ pub fn is_valid_role_name(name: &str) -> bool {
     (1..=ROLE_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control) && name != WILDCARD
 }
 
+/// Returns the principals whose ACLs apply to a certificate: its subject, and the normalized form of that subject.
+#[must_use]
+pub fn subject_principals(subject: &str) -> Vec<String> {
+    std::iter::once(subject.to_owned()).chain(normalize_subject(subject)).collect()
+}
+
+/// Removes the differences between the ways in which tools print a distinguished name: case, spaces and order. Only
+/// deny ACLs use this form, because a misspelled one would fail silently. No ACL can name it directly.
+fn normalize_subject(name: &str) -> Option<String> {
+    let lowercase = name.contains('=').then(|| name.to_lowercase())?;
+    let trim = |attribute: &str| Vec::from_iter(attribute.split('=').map(str::trim)).join("=");
+    let mut attributes = Vec::from_iter(lowercase.split(',').map(trim));
+    attributes.sort_unstable();
+    Some(format!("\0{}", attributes.join(",")))
+}
+
 /// The operation that an ACL allows or denies on a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -312,10 +328,17 @@ impl PrincipalAcls {
 impl AclIndex {
     /// Adds an ACL.
     pub fn add(&mut self, rule: Arc<AclRule>) {
+        if let Some(subject) = normalize_subject(&rule.principal).filter(|_| !rule.allow) {
+            self.add_for(&subject, rule.clone());
+        }
+        self.add_for(&rule.principal.clone(), rule);
+    }
+
+    fn add_for(&mut self, principal: &String, rule: Arc<AclRule>) {
         // Fail closed: with an unparsable host, an allow ACL is ignored and a deny ACL applies to every host.
         let hosts = HostPattern::parse(&rule.host);
         let Some(hosts) = hosts.ok().or((!rule.allow).then_some(HostPattern::Any)) else { return };
-        let by_kind = Arc::make_mut(self.by_principal.get_or_default(&rule.principal));
+        let by_kind = Arc::make_mut(self.by_principal.get_or_default(principal));
         let acls = by_kind.entry(rule.kind).or_default();
         let is_prefix = rule.prefix && rule.name != WILDCARD;
         if is_prefix {
@@ -329,7 +352,13 @@ impl AclIndex {
 
     /// Removes an ACL that was passed to [`Self::add`].
     pub(super) fn remove(&mut self, rule: &Arc<AclRule>) {
-        let Some(by_kind) = self.by_principal.get_mut(&rule.principal).map(Arc::make_mut) else { return };
+        for principal in subject_principals(&rule.principal) {
+            self.remove_for(&principal, rule);
+        }
+    }
+
+    fn remove_for(&mut self, principal: &str, rule: &Arc<AclRule>) {
+        let Some(by_kind) = self.by_principal.get_mut(principal).map(Arc::make_mut) else { return };
         let Some(acls) = by_kind.get_mut(&rule.kind) else { return };
         let is_prefix = rule.prefix && rule.name != WILDCARD;
         let by_name = if is_prefix { &mut acls.prefixes } else { &mut acls.literal };
@@ -345,7 +374,7 @@ impl AclIndex {
         }
         by_kind.retain(|_, acls| !acls.literal.is_empty() || !acls.prefixes.is_empty());
         if by_kind.is_empty() {
-            self.by_principal.remove(&rule.principal);
+            self.by_principal.remove(principal);
         }
     }
 
@@ -643,6 +672,35 @@ mod tests {
             };
             let index: AclIndex = rules.iter().cloned().collect();
             prop_assert_eq!(index.authorize(&question).allowed, authorize_by_scan(&rules, &question));
+        }
+    }
+
+    #[test]
+    fn only_a_deny_matches_another_spelling_of_a_subject() {
+        let (roles, permission) = (subject_principals("CN=carol,O=shop"), AclOperation::Read);
+        let request = AuthorizationRequest {
+            principal: "carol",
+            roles: &roles,
+            host: None,
+            permission,
+            kind: ResourceKind::Topic,
+            name: "t",
+        };
+        for (spelling, is_same) in [
+            ("cn=carol,o=shop", true),
+            ("O = shop, CN = carol", true),
+            ("CN=carol,O=bank", false),
+            ("CN=car ol,O=shop", false),
+        ] {
+            let mut index = AclIndex::default();
+            index.add(rule(spelling, true, permission, "t").into());
+            assert!(!index.authorize(&request).allowed, "{spelling}");
+            let deny = Arc::new(rule(spelling, false, permission, "t"));
+            index.add(rule("*", true, permission, "t").into());
+            index.add(deny.clone());
+            assert_eq!(index.authorize(&request).allowed, !is_same, "{spelling}");
+            index.remove(&deny);
+            assert!(index.authorize(&request).allowed, "{spelling}");
         }
     }
 

@@ -10,6 +10,8 @@ use serde_json::Value;
 use super::acl::{ADMIN_ROLE, ROLE_PREFIX, is_valid_role_name, is_valid_user_name};
 use super::jws::{PublicJwk, parse_jwks};
 
+const MALFORMED_ROLES: &str =
+    "the roles claim is not a list of strings, so deny ACLs for its roles cannot apply";
 /// Allowed clock skew between the issuer and the brokers, in seconds.
 const MAX_CLOCK_SKEW_S: i64 = 60;
 
@@ -120,7 +122,7 @@ impl OidcIssuer {
                     .then_some("the roles claim is a string, so each of its words is a role");
                 (names, warning)
             }
-            claim => (list_strings(claim), None),
+            claim => (list_strings(claim), (!has_only_strings(claim)).then_some(MALFORMED_ROLES)),
         };
         let omitted = "the issuer left the roles out of the token, so their deny ACLs do not apply";
         let roles_warning = self.omits_roles(&claims).then_some(omitted).or(warning);
@@ -136,7 +138,11 @@ impl OidcIssuer {
         if self.omits_roles(&claims) {
             return Err(TokenError::RolesOmitted(self.config.roles_claim.clone()));
         }
-        let mut names = list_strings(self.find_roles_claim(&claims));
+        let claim = self.find_roles_claim(&claims);
+        if !has_only_strings(claim) {
+            return Err(invalid_token(MALFORMED_ROLES));
+        }
+        let mut names = list_strings(claim);
         names.retain(|name| is_valid_role_name(name));
         let display_name = ["preferred_username", "email", "name"]
             .into_iter()
@@ -238,6 +244,13 @@ impl OidcIssuer {
         // Ignore the issuer's own `admin` role, which often refers to a different application.
         let others = names.into_iter().filter(|name| *name != ADMIN_ROLE);
         others.chain(is_admin.then_some(ADMIN_ROLE)).map(|name| format!("{ROLE_PREFIX}{name}")).collect()
+    }
+}
+
+fn has_only_strings(claim: Option<&Value>) -> bool {
+    match claim {
+        Some(Value::Array(all)) => all.iter().all(Value::is_string),
+        other => other.is_none_or(|value| value.is_string() || value.is_null()),
     }
 }
 
@@ -394,6 +407,9 @@ mod tests {
             (access.roles.len(), access.roles_warning.is_some(), sso.ok())
         };
         assert_eq!(validate("realm", json!({ "roles": "Wiki Admins" })), (2, true, Some(1)));
+        for roles in [json!({ "ops": {} }), json!([{ "name": "ops" }]), json!([1001])] {
+            assert_eq!(validate("realm", json!({ "roles": roles })), (0, true, None));
+        }
         assert_eq!(validate("realm", json!({ "roles": "ops" })), (1, false, Some(1)));
         assert_eq!(validate("_claim_names", json!({ "realm": "src1" })), (2, true, None));
         assert_eq!(validate("_claim_names", json!({ "address": "src1" })), (2, false, Some(2)));

@@ -167,6 +167,13 @@ impl Quotas {
         self.0.values().flat_map(ChunkedMap::values)
     }
 
+    /// Returns the quotas that name this user, alone or with a client ID that matches.
+    pub fn for_user(&self, user: &str, client_id: &str) -> impl Iterator<Item = &Quota> {
+        let combined = |client| self.0.get(&QuotaKind::UserClient)?.get(&user_client_name(user, client));
+        let own = self.0.get(&QuotaKind::User).and_then(|by_name| by_name.get(user));
+        [own, combined(client_id), combined(WILDCARD)].into_iter().flatten()
+    }
+
     /// Resolves a rate for a user together with a client ID. As in Kafka, the user's own quota takes precedence over the
     /// combinations with the default user.
     #[must_use]

@@ -153,12 +153,11 @@ async fn query_offsets(
     require_stable: bool,
 ) -> Result<Vec<CommittedOffset>, ApiError> {
     let query = |partitions: Vec<TopicPartition>| {
-        let (group, linearizable, begins_later) = (group.to_owned(), true, true);
         let request = FetchOffsetsRequest {
-            group,
+            group: group.to_owned(),
             partitions,
-            linearizable,
-            fill_new_partitions: begins_later,
+            linearizable: true,
+            for_kafka_client: true,
             require_stable,
         };
         call.api.groups.fetch_offsets(&call.context, request)

@@ -85,6 +85,14 @@ const TRANSACTION_ABORTABLE: i16 = 120;
 const ABORTABLE_ERROR_VERSION: i16 = 11;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> ResponseAction<Response> {
+    let batches =
+        request.topic_data.iter().flat_map(|topic| &topic.partitions).flat_map(|data| &data.records);
+    // The frame reader admits a longer request only so that an oversized batch is rejected alone.
+    let storable_bytes: usize =
+        batches.map(Bytes::len).filter(|bytes| *bytes <= wire::limits::BATCH_BYTES_MAX).sum();
+    if storable_bytes > call.settings.max_message_bytes {
+        return ResponseAction::Close("the produce request exceeds limits.message_bytes".to_owned());
+    }
     let (expects_response, timeout) = (request.acks != 0, duration_from_ms(request.timeout_ms));
     let transaction =
         request.transactional_id.clone().map(|id| (id, call.version >= IMPLICIT_TXN_MIN_VERSION));

@@ -38,6 +38,12 @@ pub(super) fn check(config: &BrokerConfig, is_running: bool, write_test: bool) -
 }
 
 async fn check_store(config: &BrokerConfig) -> Finding {
+    if let Err(error) = open_remote_store(&config.remote_storage) {
+        return problem(
+            error.message,
+            "correct the remote_storage settings or the AWS environment variables",
+        );
+    }
     let url = &config.remote_storage.url;
     let identity = NodeIdentity::load(&OsDisk::new(), &config.storage.data_dir).ok().flatten();
     match (list_clusters(config).await, identity.and_then(|identity| identity.cluster_id)) {
@@ -66,7 +72,9 @@ async fn check_writes(config: &BrokerConfig) -> Finding {
         Ok(()) => ok("a test object was written, read and deleted"),
         Err(reason) => problem(
             format!("the write test failed: {reason}"),
-            format!("allow the broker to put, get and delete objects, and delete {name} if it exists"),
+            format!(
+                "correct that cause, and delete {name} if it exists; the broker must be able to put, get and delete objects"
+            ),
         ),
     }
 }

@@ -34,7 +34,7 @@ pub(crate) enum AclCommand {
     /// access is denied
     #[command(after_help = "Example: altair-cli acl check alice read orders")]
     Check {
-        /// User name
+        /// User name, or the whole subject of a client certificate, such as CN=carol,OU=shop
         user: String,
         /// Permission to check
         #[arg(value_enum)]

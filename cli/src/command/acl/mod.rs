@@ -97,7 +97,9 @@ fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightRespons
         return notes;
     }
     notes.extend(match &response.rule {
-        Some(_) => Some(format!("denied by an ACL; to see its ID: altair-cli acl list --principal {user}")),
+        Some(rule) => error_hints::shell_quote(&rule.who).map(|principal| {
+            format!("denied by an ACL; to see its ID: altair-cli acl list --principal {principal}")
+        }),
         None => error_hints::grant_command(&request.user, &request.right, &request.resource, &request.name)
             .map(|command| format!("to allow it: {command}")),
     });
@@ -207,7 +209,7 @@ fn resource_pattern(rule: &pb::Rule) -> String {
 
 /// Splits a list of principals at the commas that no backslash precedes. A distinguished name, such as
 /// `CN=carol,O=shop`, extends to the end of the list and keeps its backslashes.
-fn split_principals(mut list: &str) -> Vec<String> {
+pub(super) fn split_principals(mut list: &str) -> Vec<String> {
     let mut principals = Vec::new();
     loop {
         let mut splits = list.match_indices(',').filter_map(|(index, _)| list.split_at_checked(index));

@@ -74,6 +74,10 @@ pub(super) async fn update(
             "for example --url, --to, --rate or --max-attempts",
         ));
     }
+    // Setting a destination turns a queue into a subscription.
+    if args.url.is_none() && args.to.is_none() {
+        reject_plain_queue(context, &args.name).await?;
+    }
     let request =
         pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     context.log_request("Queues/UpdateQueue", redact_header_values(&request.settings));

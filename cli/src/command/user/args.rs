@@ -15,7 +15,7 @@ pub(crate) enum UserCommand {
         /// Name of the new user
         name: String,
         /// Role of the user; can be repeated. The admin role grants all permissions
-        #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
+        #[arg(long = "role", value_name = "ROLE")]
         roles: Vec<String>,
         /// Create the user without a password; it can then authenticate only with API tokens or client
         /// certificates (mTLS)
@@ -30,7 +30,7 @@ pub(crate) enum UserCommand {
         /// Name of the user
         name: String,
         /// Replace the user's roles; can be repeated, and '' removes all roles
-        #[arg(long = "role", value_name = "ROLE", value_delimiter = ',', required = true)]
+        #[arg(long = "role", value_name = "ROLE", required = true)]
         roles: Vec<String>,
     },
     /// Change the password of a user. Every user may change their own password

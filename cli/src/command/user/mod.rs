@@ -8,6 +8,7 @@ use wire::pb;
 
 use self::args::UserCommand;
 use super::format_helpers::nonzero_time;
+use crate::command::acl::split_principals;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
@@ -31,10 +32,15 @@ pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Resul
     match command {
         UserCommand::Create { name, roles, no_password, password } => {
             let password = if no_password { String::new() } else { password.read(&name)? };
+            let roles = roles.iter().flat_map(|list| split_principals(list)).collect();
             put_user(context, pb::PutUserRequest { name, password, roles, exists: false }).await
         }
         UserCommand::Update { name, roles } => {
-            let roles = roles.into_iter().filter(|role| !role.is_empty()).collect();
+            let roles = roles
+                .iter()
+                .flat_map(|list| split_principals(list))
+                .filter(|role| !role.is_empty())
+                .collect();
             put_user(context, pb::PutUserRequest { name, password: String::new(), roles, exists: true }).await
         }
         UserCommand::Passwd { name, password } => {

@@ -7,11 +7,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use engine::metadata::command::SecurityEntryPrecondition;
 use engine::metadata::secret_text::SecretText;
-use engine::security::{API_KEY_PREFIX, AclIndex, ApiKey, SecurityEntry, api_key_path, key_digest};
+use engine::security::{API_KEY_PREFIX, ApiKey, SecurityEntry, api_key_path, key_digest};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use crate::access::AccessLayer;
+use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::access::auth::security_admin::{put_entry, remove_entry, unknown_user};
 use crate::invalid;
@@ -48,22 +50,37 @@ pub struct CreateApiKeyRequest {
     pub note: String,
 }
 
-impl RequestContext {
-    /// True if the caller is `user` and did not authenticate with an API key. A leaked key must not be able
-    /// to create more credentials. Nor may a caller escape a deny ACL that is bound to its certificate or token.
-    pub(crate) fn may_manage_own_credentials(&self, user: &str, acls: &AclIndex) -> bool {
-        match &self.principal {
-            Principal::User(login) => {
-                login.name == user
-                    && !matches!(login.auth_method, AuthMethod::ApiKey(_))
-                    && !login.roles.iter().any(|principal| acls.has_deny(principal))
-            }
-            Principal::Anonymous | Principal::Broker => false,
-        }
-    }
-}
-
 impl AccessLayer {
+    /// Admits a change of `user`'s credentials. Users need no permission for their own, unless they have authenticated
+    /// with an API key, which may have leaked, or would escape a deny ACL that is bound to their certificate or token.
+    pub(super) fn admit_credential_change(
+        &self,
+        context: &RequestContext,
+        operation: Operation,
+        user: &str,
+    ) -> Result<AdmittedRequestAudit, ApiError> {
+        let as_administrator = || self.admit(context, operation, &[CLUSTER_RESOURCE]);
+        let Principal::User(login) = &context.principal else { return as_administrator() };
+        if login.name != user || matches!(login.auth_method, AuthMethod::ApiKey(_)) {
+            return as_administrator();
+        }
+        let security = self.security();
+        let Some(restricted) = login.roles.iter().find(|principal| security.acl_index.has_deny(principal))
+        else {
+            return self.admit(context, operation, &[]);
+        };
+        let restricted = login.certificate_subject().unwrap_or(restricted);
+        as_administrator().map_err(|error| match error.code {
+            ErrorCode::Denied => ApiError::new(
+                error.code,
+                format!("only an administrator can create credentials for user {user:?}"),
+            )
+            .reason(format!("the deny ACLs of {restricted} would not apply to them"))
+            .hint("ask an administrator for the password or token"),
+            _ => error,
+        })
+    }
+
     /// Creates an API key. The secret is returned only once, because the cluster stores only its digest.
     ///
     /// # Errors
@@ -74,9 +91,7 @@ impl AccessLayer {
         request: CreateApiKeyRequest,
     ) -> BoxFuture<'_, Result<(ApiKeyDescription, SecretText), ApiError>> {
         let deadline = context.deadline;
-        let is_own = context.may_manage_own_credentials(&request.user, &self.security().acl_index);
-        let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
-        let admitted = self.admit(context, Operation::CreateKey, names);
+        let admitted = self.admit_credential_change(context, Operation::CreateKey, &request.user);
         let id = self.deps().env.random.uuid().simple().to_string().chars().take(12).collect::<String>();
         let audited = [api_key_path(&id)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
@@ -123,14 +138,15 @@ impl AccessLayer {
         context: &RequestContext,
         id: String,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        let deadline = context.deadline;
+        let (caller, deadline) = (context.clone(), context.deadline);
         let owner = self.security().api_keys.get(&id).map(|key| key.user.clone());
         let is_own = owner.is_some_and(|owner| context.principal.name() == owner);
         let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
         let admitted = self.admit(context, Operation::DeleteKey, names);
         let audited = [api_key_path(&id)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
-            self.commit_security_changes(
+            self.commit_security_changes_as(
+                Some(&caller),
                 vec![remove_entry(api_key_path(&id), SecurityEntryPrecondition::Present)],
                 deadline,
             )

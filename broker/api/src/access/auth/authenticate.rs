@@ -14,7 +14,7 @@ use engine::runtime::CertificateUser;
 use engine::security::{
     API_KEY_PREFIX, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS, SecurityEntry, SecurityState,
     SessionSigningKey, is_valid_user_name, key_digest, looks_like_jwt, revocation_cutoff_id,
-    revoked_session_path, session_id,
+    revoked_session_path, session_id, subject_principals,
 };
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use tokio::sync::SemaphorePermit;
@@ -174,7 +174,7 @@ impl AccessLayer {
                     name: user.name.clone(),
                     auth_method: AuthMethod::Certificate,
                     expires_ms: None,
-                    roles: vec![user.distinguished_name.clone()],
+                    roles: subject_principals(&user.distinguished_name),
                 }))
             };
             // A certificate may only name a user, never a role.
@@ -309,7 +309,7 @@ impl AccessLayer {
                 let user =
                     security.signing_key.as_ref().and_then(|key| sso_session::verify(key, issuer, token));
                 let user = user.ok_or_else(|| login_failed("invalid bearer token"))?;
-                self.check_sso_user_name(&user.name)?;
+                self.check_sso_user_name(&security, &user.name)?;
                 user
             }
             None => {

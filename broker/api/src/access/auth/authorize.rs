@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use engine::security::{
-    AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, ResourceKind, SecurityState, User,
-    acl_id, is_valid_user_name, revocation_cutoff_id,
+    AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, ResourceKind, SecurityState, acl_id,
+    revocation_cutoff_id,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -68,7 +68,7 @@ impl AccessLayer {
         }
         names.iter().find_map(|name| {
             let AuthorizationDecision { allowed, rule } =
-                evaluate_acls(&security, context, (permission, kind), name);
+                self.evaluate_acls(&security, context, (permission, kind), name);
             (!allowed).then(|| (*name, denied_error(context, (permission, kind), name, rule.as_deref())))
         })
     }
@@ -94,7 +94,7 @@ impl AccessLayer {
 
     /// Audits the denial of a topic pattern, and returns its error.
     fn deny_pattern(&self, context: &RequestContext, pattern: &str) -> ApiError {
-        let rule = evaluate_pattern(&self.security(), context, pattern).rule;
+        let rule = self.evaluate_pattern(&self.security(), context, pattern).rule;
         let error = denied_error(context, READ_TOPIC, pattern, rule.as_deref());
         self.audit_missing_permission(context, READ_TOPIC, pattern, &error);
         error
@@ -105,7 +105,7 @@ impl AccessLayer {
         if !self.is_security_enabled() || context.principal == Principal::Broker {
             return true;
         }
-        evaluate_pattern(&self.security(), context, pattern).allowed
+        self.evaluate_pattern(&self.security(), context, pattern).allowed
     }
 
     /// True if the caller may read `topic`. Used by frontends that select topics themselves and skip
@@ -117,7 +117,7 @@ impl AccessLayer {
     /// Fails unless the ACLs allow the caller to read at least one possible topic.
     pub(crate) fn authorize_read_any(&self, context: &RequestContext, pattern: &str) -> Result<(), ApiError> {
         let allowed = self.may_read_pattern(context, pattern)
-            || is_allowed_on_any(&self.security(), context, READ_TOPIC);
+            || self.is_allowed_on_any(&self.security(), context, READ_TOPIC);
         let denial = || match self.deny_pattern(context, pattern) {
             error if error.hint.is_empty() => error.hint("add an ACL that allows reading at least one topic"),
             by_deny_acl => by_deny_acl,
@@ -168,7 +168,7 @@ impl AccessLayer {
         if !self.is_security_enabled() || context.principal != Principal::Anonymous {
             return Ok(());
         }
-        if is_allowed_on_any(&self.security(), context, permission) {
+        if self.is_allowed_on_any(&self.security(), context, permission) {
             return Ok(());
         }
         self.require_authentication(context)
@@ -194,25 +194,74 @@ impl AccessLayer {
             _ => Ok(()),
         }
     }
-}
 
-/// Evaluates the ACLs for the caller and one resource.
-pub(crate) fn evaluate_acls(
-    security: &SecurityState,
-    context: &RequestContext,
-    (permission, kind): (AclOperation, ResourceKind),
-    name: &str,
-) -> AuthorizationDecision {
-    let roles = effective_roles(security, context);
-    let (principal, host) = (context.principal.name(), context.host);
-    security.acl_index.authorize(&AuthorizationRequest {
-        principal,
-        roles: &roles,
-        host,
-        permission,
-        kind,
-        name,
-    })
+    /// Evaluates the ACLs for the caller and one resource.
+    pub(crate) fn evaluate_acls(
+        &self,
+        security: &SecurityState,
+        context: &RequestContext,
+        (permission, kind): (AclOperation, ResourceKind),
+        name: &str,
+    ) -> AuthorizationDecision {
+        let roles = effective_roles(security, context);
+        let (principal, host) = (context.principal.name(), context.host);
+        let decision = security.acl_index.authorize(&AuthorizationRequest {
+            principal,
+            roles: &roles,
+            host,
+            permission,
+            kind,
+            name,
+        });
+        AuthorizationDecision { allowed: decision.allowed && self.may_use_acls(context), ..decision }
+    }
+
+    /// True if the ACLs grant the caller the permission on at least one possible resource of this kind.
+    pub(crate) fn is_allowed_on_any(
+        &self,
+        security: &SecurityState,
+        context: &RequestContext,
+        (permission, kind): (AclOperation, ResourceKind),
+    ) -> bool {
+        let roles = effective_roles(security, context);
+        let (principal, host) = (context.principal.name(), context.host);
+        self.may_use_acls(context)
+            && security.acl_index.allows_any(&AuthorizationRequest {
+                principal,
+                roles: &roles,
+                host,
+                permission,
+                kind,
+                name: "",
+            })
+    }
+
+    /// Evaluates whether the caller may read every topic that `pattern` could match.
+    fn evaluate_pattern(
+        &self,
+        security: &SecurityState,
+        context: &RequestContext,
+        pattern: &str,
+    ) -> AuthorizationDecision {
+        let prefix: String = pattern.chars().take_while(|character| !"*>".contains(*character)).collect();
+        // Probe with a name that no topic can have: only a prefix or wildcard ACL matches it.
+        let decision = self.evaluate_acls(security, context, READ_TOPIC, &format!("{prefix}\u{10ffff}"));
+        if !decision.allowed {
+            return decision;
+        }
+        let (roles, (permission, kind)) = (effective_roles(security, context), READ_TOPIC);
+        let (principal, host) = (context.principal.name(), context.host);
+        let request =
+            AuthorizationRequest { principal, roles: &roles, host, permission, kind, name: &prefix };
+        let denial = security.acl_index.find_denial_under_prefix(&request);
+        AuthorizationDecision { allowed: denial.is_none(), rule: denial.or(decision.rule) }
+    }
+
+    /// False for a client without credentials, unless the ACLs for all users are configured to cover it.
+    fn may_use_acls(&self, context: &RequestContext) -> bool {
+        let config = &self.deps().config.security;
+        context.principal != Principal::Anonymous || !config.enabled || config.allow_anonymous
+    }
 }
 
 /// True if the ACLs allow `principal` to alter the cluster from any host. `token_roles` are the roles granted
@@ -225,59 +274,6 @@ pub(crate) fn may_administer(security: &SecurityState, principal: &str, token_ro
         .acl_index
         .authorize(&AuthorizationRequest { principal, roles, host: None, permission, kind, name })
         .allowed
-}
-
-/// True if the cluster has an administrator: either a stored user who can log in, or a user named in an ACL.
-pub(crate) fn has_administrator(security: &SecurityState) -> bool {
-    let may_log_in = |(name, user): &(&String, &Arc<User>)| {
-        !user.verifiers.is_empty()
-            || security.api_keys.values().any(|key| key.user == **name && !key.is_bootstrap)
-    };
-    let users = security.users.iter().filter(may_log_in).map(|(name, _)| name.as_str());
-    // Users named in ACLs may authenticate with a certificate or an OIDC token.
-    let acl_users = security
-        .acls
-        .values()
-        .map(|rule| rule.principal.as_str())
-        .filter(|principal| is_valid_user_name(principal));
-    users.chain(acl_users).any(|principal| may_administer(security, principal, &[]))
-}
-
-/// True if the ACLs grant the caller the permission on at least one possible resource of this kind.
-pub(crate) fn is_allowed_on_any(
-    security: &SecurityState,
-    context: &RequestContext,
-    (permission, kind): (AclOperation, ResourceKind),
-) -> bool {
-    let roles = effective_roles(security, context);
-    let (principal, host) = (context.principal.name(), context.host);
-    security.acl_index.allows_any(&AuthorizationRequest {
-        principal,
-        roles: &roles,
-        host,
-        permission,
-        kind,
-        name: "",
-    })
-}
-
-/// Evaluates whether the caller may read every topic that `pattern` could match.
-fn evaluate_pattern(
-    security: &SecurityState,
-    context: &RequestContext,
-    pattern: &str,
-) -> AuthorizationDecision {
-    let prefix: String = pattern.chars().take_while(|character| !"*>".contains(*character)).collect();
-    // Probe with a name that no topic can have: only a prefix or wildcard ACL matches it.
-    let decision = evaluate_acls(security, context, READ_TOPIC, &format!("{prefix}\u{10ffff}"));
-    if !decision.allowed {
-        return decision;
-    }
-    let (roles, (permission, kind)) = (effective_roles(security, context), READ_TOPIC);
-    let (principal, host) = (context.principal.name(), context.host);
-    let request = AuthorizationRequest { principal, roles: &roles, host, permission, kind, name: &prefix };
-    let denial = security.acl_index.find_denial_under_prefix(&request);
-    AuthorizationDecision { allowed: denial.is_none(), rule: denial.or(decision.rule) }
 }
 
 /// The caller's stored roles plus the roles granted by its credential.
@@ -341,14 +337,26 @@ fn denied_error(
             let alias = context.principal.display_name().map(|name| format!(" ({name})")).unwrap_or_default();
             let error =
                 ApiError::new(ErrorCode::Denied, format!("user {:?}{alias} may not {action}", login.name));
-            let Some(rule) = rule.filter(|rule| !rule.allow) else { return error };
+            let Some(rule) = rule.filter(|rule| !rule.allow) else {
+                let subject = login
+                    .certificate_subject()
+                    .map(|subject| format!("the subject of the client certificate is {subject}"));
+                return error.reason(subject.unwrap_or_default());
+            };
             // Clients read the ID from the reason.
             error
                 .reason(format!("denied by ACL {}: {rule}", acl_id(rule)))
                 .hint("ask an administrator to remove or narrow that ACL, which overrides every allow ACL")
         }
         Principal::Anonymous | Principal::Broker => {
-            ApiError::new(ErrorCode::LoginRequired, format!("authentication required to {action}"))
+            let error =
+                ApiError::new(ErrorCode::LoginRequired, format!("authentication required to {action}"));
+            match rule.filter(|rule| rule.allow) {
+                Some(_) => {
+                    error.reason("an ACL for all users covers this client only with security.allow_anonymous")
+                }
+                None => error,
+            }
         }
     }
 }

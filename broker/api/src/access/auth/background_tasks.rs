@@ -13,8 +13,9 @@ use wire::error_code::ErrorCode;
 use crate::SecretText;
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_acl;
-use crate::access::auth::authorize::{check_not_revoked, has_administrator};
+use crate::access::auth::authorize::check_not_revoked;
 use crate::access::auth::built_in_acls::built_in_acls;
+use crate::access::auth::lockout::has_administrator;
 use crate::access::auth::security_admin::{put_entry, unknown_user};
 
 /// Interval between scans for connections whose credentials are no longer valid.

@@ -7,6 +7,7 @@ pub(crate) mod authorize;
 pub(crate) mod background_tasks;
 pub(crate) mod broker_auth_caches;
 pub(crate) mod built_in_acls;
+mod lockout;
 pub(crate) mod login_throttle;
 pub(crate) mod oidc_login;
 pub(crate) mod oidc_tokens;

@@ -7,7 +7,7 @@ use engine::metadata::feature_level;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
     AclOperation, AclRule, AuthorizationDecision, ROLE_PREFIX, ResourceKind, SIGNING_KEY_PATH, SecurityEntry,
-    SecurityState, SessionSigningKey, User, acl_id, acl_path, api_key_path, user_path,
+    SecurityState, SessionSigningKey, User, acl_id, acl_path, api_key_path, subject_principals, user_path,
 };
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ use wire::scram::{Hash, ITERATIONS, SALT_BYTES, Verifier};
 
 use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::{validate_acl, validate_principal_name, validate_resource_name};
-use crate::access::auth::authorize::{CLUSTER_RESOURCE, evaluate_acls, has_administrator, is_allowed_on_any};
+use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::access::auth::built_in_acls::is_built_in_acl;
 use crate::invalid;
 use crate::{AuthMethod, AuthenticatedUser, Operation, Principal, RequestContext};
@@ -134,9 +134,7 @@ impl AccessLayer {
         password: SecretText,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let caller = context.clone();
-        let is_own = context.may_manage_own_credentials(&name, &self.security().acl_index);
-        let names: &[&str] = if is_own { &[] } else { &[CLUSTER_RESOURCE] };
-        let admitted = self.admit(context, Operation::ChangePassword, names);
+        let admitted = self.admit_credential_change(context, Operation::ChangePassword, &name);
         let audited = [user_path(&name)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             let change = UserChange { name, roles: None, password: Some(password), exists: true };
@@ -268,6 +266,7 @@ impl AccessLayer {
             if !self.security().users.contains_key(&name) {
                 return Err(unknown_user(&name));
             }
+            self.check_owner(caller.required_owner.as_deref(), &crate::ClaimKind::User.named(&name))?;
             self.commit_security_changes_as(Some(&caller), self.user_deletion_changes(&name), deadline).await
         })
     }
@@ -388,13 +387,22 @@ impl AccessLayer {
         self.admit(context, Operation::CheckRight, &[CLUSTER_RESOURCE])?;
         let CheckPermissionRequest { user, permission, kind, name } = request;
         validate_resource_name(*kind, name, false)?;
-        let (user_name, auth_method) = (user.clone(), AuthMethod::Certificate);
-        let login = AuthenticatedUser { name: user_name, auth_method, expires_ms: None, roles: Vec::new() };
-        let user_context = RequestContext { principal: Principal::User(login.into()), ..context.clone() };
         let security = self.security();
+        let tls = self.deps().tls.as_ref().filter(|_| !security.users.contains_key(user));
+        let (user, roles) = match tls.and_then(|tls| tls.user_for_subject(user)) {
+            Some(short_name) => (short_name, subject_principals(user)),
+            None => (user.clone(), Vec::new()),
+        };
+        let login = AuthenticatedUser {
+            name: user.clone(),
+            auth_method: AuthMethod::Certificate,
+            expires_ms: None,
+            roles,
+        };
+        let user_context = RequestContext { principal: Principal::User(login.into()), ..context.clone() };
         Ok((
-            evaluate_acls(&security, &user_context, (*permission, *kind), name),
-            security.users.contains_key(user),
+            self.evaluate_acls(&security, &user_context, (*permission, *kind), name),
+            security.users.contains_key(&user),
         ))
     }
 
@@ -431,9 +439,9 @@ impl AccessLayer {
         let is_granted = |permission: &AclOperation| {
             !self.is_security_enabled()
                 || if name.is_empty() {
-                    is_allowed_on_any(&security, context, (*permission, kind))
+                    self.is_allowed_on_any(&security, context, (*permission, kind))
                 } else {
-                    evaluate_acls(&security, context, (*permission, kind), name).allowed
+                    self.evaluate_acls(&security, context, (*permission, kind), name).allowed
                 }
         };
         Ok(AclOperation::NATIVE
@@ -484,10 +492,10 @@ impl AccessLayer {
     }
 
     /// Like [`Self::commit_security_changes`], but also rejects changes that would lock out `caller`.
-    async fn commit_security_changes_as(
+    pub(super) async fn commit_security_changes_as(
         &self,
         caller: Option<&RequestContext>,
-        changes: Vec<SecurityEntryWrite>,
+        mut changes: Vec<SecurityEntryWrite>,
         deadline: Instant,
     ) -> Result<(), ApiError> {
         self.require_security_support(deadline).await?;
@@ -504,12 +512,22 @@ impl AccessLayer {
             }
         }
         let guard = self.security_update_lock.lock().await;
+        // The preconditions are read first, so that they also cover a change during the checks.
+        let preconditions =
+            caller.map(|caller| self.caller_preconditions(caller, &changes)).unwrap_or_default();
         self.check_admin_remains(&changes)?;
         if let Some(caller) = caller {
             self.check_caller_remains_admin(caller, &changes)?;
         }
-        self.propose_metadata(Command::UpdateSecurity(changes), deadline).await?;
+        changes.extend_from_slice(&preconditions);
+        let result = self.propose_metadata(Command::UpdateSecurity(changes), deadline).await;
         drop(guard);
+        if let Err(error) = result {
+            if matches!(error.code, ErrorCode::UserExists | ErrorCode::UnknownUser) {
+                self.check_caller_unchanged(&preconditions, deadline).await?;
+            }
+            return Err(error);
+        }
         self.deps().metadata.wait_for_propagation().await;
         Ok(())
     }
@@ -517,48 +535,6 @@ impl AccessLayer {
     /// The security state that would result from these changes.
     pub(crate) fn security_after(&self, changes: &[SecurityEntryWrite]) -> SecurityState {
         self.security().with_changes(changes.iter().map(|change| (change.key.as_str(), change.text.as_ref())))
-    }
-
-    /// Fails if the caller could not undo these changes from its current address. That another administrator
-    /// exists is not enough, because the broker does not know from which address that user can connect.
-    fn check_caller_remains_admin(
-        &self,
-        caller: &RequestContext,
-        changes: &[SecurityEntryWrite],
-    ) -> Result<(), ApiError> {
-        if !self.is_security_enabled() || caller.principal == Principal::Broker {
-            return Ok(());
-        }
-        let evaluate = |security: &SecurityState| {
-            evaluate_acls(security, caller, (AclOperation::Alter, ResourceKind::Cluster), CLUSTER_RESOURCE)
-        };
-        let after = evaluate(&self.security_after(changes));
-        if after.allowed || !evaluate(&self.security()).allowed {
-            return Ok(());
-        }
-        let address = caller.host.map(|host| format!(" at {}", host.to_canonical())).unwrap_or_default();
-        let message = format!(
-            "this change would take the alter permission on the cluster from its own caller, {:?}{address}",
-            caller.principal.name()
-        );
-        Err(ApiError::new(ErrorCode::Conflict, message)
-            .reason(after.rule.map(|rule| format!("the ACL \"{rule}\" would apply")).unwrap_or_default())
-            .hint("make the change as another administrator, or from an address that keeps the permission"))
-    }
-
-    /// Fails if these changes would remove the cluster's last administrator.
-    pub(crate) fn check_admin_remains(&self, changes: &[SecurityEntryWrite]) -> Result<(), ApiError> {
-        if !self.is_security_enabled() || !has_administrator(&self.security()) {
-            return Ok(());
-        }
-        if has_administrator(&self.security_after(changes)) {
-            return Ok(());
-        }
-        Err(ApiError::new(
-            ErrorCode::Conflict,
-            "this change would leave the cluster without an administrator",
-        )
-        .hint("first give another user the admin role and a password"))
     }
 
     pub(crate) async fn require_security_support(&self, deadline: Instant) -> Result<(), ApiError> {

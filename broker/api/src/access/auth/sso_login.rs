@@ -10,7 +10,7 @@ use aws_lc_rs::{constant_time, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use engine::metadata::feature_level;
-use engine::security::{SessionSigningKey, TokenIdentity};
+use engine::security::{SecurityState, SessionSigningKey, TokenIdentity};
 use futures::future::{BoxFuture, FutureExt as _};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -102,16 +102,18 @@ impl AccessLayer {
         }
     }
 
-    /// Rejects the name of a stored user. Every use of a session is checked, because that user can be newer.
-    pub(super) fn check_sso_user_name(&self, name: &str) -> Result<(), ApiError> {
+    /// Rejects the name of a stored user or of a certificate. Every use of a session is checked, because a stored user
+    /// can be newer.
+    pub(super) fn check_sso_user_name(&self, security: &SecurityState, name: &str) -> Result<(), ApiError> {
         let is_allowed = self.auth_state.sso.get().is_some_and(|provider| provider.allows_local_users());
-        if is_allowed || !self.security().users.contains_key(name) {
+        let is_subject = self.deps().tls.as_ref().is_some_and(|tls| tls.user_for_subject(name).is_some());
+        if is_allowed || !(is_subject || security.users.contains_key(name)) {
             return Ok(());
         }
         Err(login_failed(&format!(
-            "single sign-on cannot use the name {name:?}, which belongs to a local user"
+            "single sign-on cannot use the name {name:?}, which belongs to a local user or a certificate"
         ))
-        .hint("log in with that user's password, or set security.sso.allow_local_users"))
+        .hint("log in with that user's password or certificate, or set security.sso.allow_local_users"))
     }
 
     fn require_sso(&self) -> Result<(Arc<dyn SsoProvider>, SessionSigningKey), ApiError> {

@@ -17,7 +17,7 @@ use engine::metadata::feature_level;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
     AclOperation, HostPattern, QuotaKind, ResourceKind, SecurityEntry, USER_CLIENT_SEPARATOR, WILDCARD,
-    acl_path, quota_path, user_path,
+    acl_path, quota_path, subject_principals, user_path,
 };
 
 use crate::access::auth::acl_validation::validate_principal_name;
@@ -48,7 +48,10 @@ impl ProtectedAdmins {
         !rule.allow
             && rule.kind == ResourceKind::Cluster
             && matches!(rule.permission, AclOperation::All | AclOperation::Alter)
-            && (rule.principal == WILDCARD || self.principals.contains(&rule.principal))
+            && (rule.principal == WILDCARD
+                || subject_principals(&rule.principal)
+                    .iter()
+                    .any(|principal| self.principals.contains(principal)))
             && (self.host.is_none()
                 || HostPattern::parse(&rule.host).unwrap_or(HostPattern::Any).matches(self.host))
     }

@@ -6,13 +6,11 @@ use wire::ids::{GroupId, TopicIdPartition};
 
 use crate::group::{NO_OFFSET, is_negative};
 use crate::metadata::feature_level;
-use crate::metadata::image::{CLEARED_PARTITIONS_TAG, MetadataImage};
+use crate::metadata::image::{CLEARED_PARTITIONS_TAG, MetadataImage, NEGATIVE_OFFSETS_TAG};
 use crate::metadata::state::MetadataState;
 
 /// Maximum number of cleared partitions that one group remembers.
 const MAX_CLEARED_PARTITIONS: usize = 2_048;
-/// Tag of the field in [`MetadataImage::group_fields`] that [`MetadataImage::negative_offsets`] reads.
-const NEGATIVE_OFFSETS_TAG: u32 = 6;
 /// Maximum number of negative offsets that one group remembers, which is enough for the largest topic.
 const MAX_NEGATIVE_OFFSETS: usize = 10_000;
 

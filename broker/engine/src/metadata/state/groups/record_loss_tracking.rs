@@ -6,18 +6,16 @@ use wire::ids::{GroupId, Offset, TopicIdPartition};
 
 use crate::group::{RecordLossByPartition, UnconsumedRecordLoss};
 use crate::metadata::feature_level;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::image::{GROUP_LOSSES_TAG, MetadataImage};
 use crate::metadata::state::MetadataState;
 
-/// Tag of the field in [`MetadataImage::group_fields`].
-const GROUP_LOSSES: u32 = 2;
 /// Maximum number of partitions for which one group keeps a total. It bounds the field at about 200 KB.
 const LOSSES_MAX: usize = 4_096;
 
 impl MetadataImage {
     /// The recorded losses of a group. The call decodes them all.
     pub fn losses(&self, group: &GroupId) -> RecordLossByPartition {
-        self.group_fields.get(group).and_then(|fields| fields.get(GROUP_LOSSES)).unwrap_or_default()
+        self.group_fields.get(group).and_then(|fields| fields.get(GROUP_LOSSES_TAG)).unwrap_or_default()
     }
 }
 
@@ -47,13 +45,13 @@ impl MetadataState {
                 time_ms,
             },
         );
-        self.set_group_field(id, GROUP_LOSSES, &losses);
+        self.set_group_field(id, GROUP_LOSSES_TAG, &losses);
     }
 
     /// Drops the totals of partitions whose offsets were deleted.
     pub(super) fn prune_losses(&mut self, id: &GroupId) {
         if !self.image.losses(id).is_empty() {
-            self.set_group_field(id, GROUP_LOSSES, &self.current_losses(id));
+            self.set_group_field(id, GROUP_LOSSES_TAG, &self.current_losses(id));
         }
     }
 

@@ -13,11 +13,9 @@ use crate::config::GroupsConfig;
 use crate::group::classic::member_topics;
 use crate::group::{GroupCommand, GroupWithOffsets, Subscription};
 use crate::metadata::feature_level;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::image::{MetadataImage, SUBSCRIPTION_HISTORY_TAG};
 use crate::metadata::state::MetadataState;
 
-/// Tag of the field in [`MetadataImage::group_fields`]. Groups from before its feature level never get it.
-const SUBSCRIPTION_HISTORY_TAG: u32 = 5;
 /// Further topics and patterns count as subscribed since the group's creation, which skips no records.
 const MAX_TOPICS: usize = 1_000;
 const MAX_PATTERNS: usize = 16;

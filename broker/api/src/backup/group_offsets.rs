@@ -1,0 +1,100 @@
+//! The positions of consumer groups, as backups and mirrors copy them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine::group::{GroupWithOffsets, OffsetAndMetadata, RESET_TO_EARLIEST};
+use engine::metadata::image::MetadataImage;
+use tokio::time::Instant;
+use wire::ids::{GroupId, Offset, TopicId, TopicIdPartition, TopicPartition};
+
+use crate::backup::BackupLayer;
+use crate::groups::committed_offsets::{OFFSET_RANGE_TIMEOUT, bare_offset};
+use crate::groups::leader_offset_ranges::OffsetRangeQuery;
+use crate::{Operation, RequestContext};
+
+/// A consumer group in a [`BackupTxnAndOffsetSnapshot`](crate::BackupTxnAndOffsetSnapshot).
+#[derive(Debug, Clone)]
+pub struct BackupGroupOffsets {
+    /// The group's id.
+    pub group_id: String,
+    /// True if the group is paused.
+    pub paused: bool,
+    /// Its committed offsets, and the log start offsets of the partitions that it will read from their first record.
+    pub offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
+}
+
+impl BackupLayer {
+    /// Returns the groups that have a position in `topics`, except those that the caller may not describe.
+    pub(super) async fn group_offsets(
+        &self,
+        context: &RequestContext,
+        image: &MetadataImage,
+        topics: &BTreeMap<TopicId, String>,
+    ) -> Vec<BackupGroupOffsets> {
+        let named = |topic, partition| Some(TopicPartition { topic: topics.get(&topic)?.clone(), partition });
+        let mut groups = Vec::new();
+        for (id, entry) in image.consumer_groups.all().iter() {
+            if !self.access.is_allowed(context, Operation::FetchOffsets, &id.0) {
+                continue;
+            }
+            let committed = entry.offsets.iter().flat_map(|(topic, offsets)| {
+                offsets.iter().map_while(|(index, offset)| Some((named(*topic, *index)?, offset.clone())))
+            });
+            let (group_id, paused) = (id.0.clone(), entry.group.paused);
+            let unread = self.unread_partitions(image, id, entry);
+            let unread = Vec::from_iter(unread.iter().filter_map(|id| named(id.topic, id.partition)));
+            groups.push((BackupGroupOffsets { group_id, paused, offsets: committed.collect() }, unread));
+        }
+        let distinct = groups.iter().flat_map(|(_, unread)| unread).cloned().collect();
+        let starts = self.log_starts(image, distinct, context.deadline).await;
+        let complete = groups.into_iter().map(|(mut group, unread)| {
+            let start = |partition| starts.get(&partition).map(|start| (partition, bare_offset(*start)));
+            group.offsets.extend(unread.into_iter().filter_map(start));
+            group
+        });
+        complete.filter(|group| !group.offsets.is_empty()).collect()
+    }
+
+    /// A partition without a leader gets its topic's initial offset, so that its outage does not keep a mirror from copying
+    /// the other offsets. Backups and switchovers need every leader anyway.
+    async fn log_starts(
+        &self,
+        image: &MetadataImage,
+        partitions: BTreeSet<TopicPartition>,
+        deadline: Instant,
+    ) -> BTreeMap<TopicPartition, Offset> {
+        let query =
+            |topic_partition| OffsetRangeQuery { topic_partition, age_at_offset: None, timestamp_ms: None };
+        let queries = Vec::from_iter(partitions.iter().cloned().map(query));
+        let deadline = deadline.min(Instant::now() + OFFSET_RANGE_TIMEOUT);
+        let ranges = self.groups.offset_ranges(image, &queries, false, deadline).await;
+        let starts = partitions.into_iter().zip(ranges).filter_map(|(partition, range)| {
+            let initial = image.topic(&partition.topic)?.attributes.initial_offset;
+            Some((partition, range.map_or(initial, |range| range.log_start)))
+        });
+        starts.collect()
+    }
+
+    /// Returns the partitions without an offset that a group reads from their first record, whatever its reset policy
+    /// is. In a copy, which lacks the group's history, a consumer with the policy `latest` would skip them.
+    fn unread_partitions(
+        &self,
+        image: &MetadataImage,
+        group: &GroupId,
+        entry: &GroupWithOffsets,
+    ) -> BTreeSet<TopicIdPartition> {
+        let topics = entry.offsets.keys().filter_map(|topic| image.topic_by_id(*topic));
+        let partitions = topics.flat_map(|topic| {
+            topic
+                .partitions
+                .iter()
+                .map(|partition| TopicIdPartition { topic: topic.id, partition: partition.index })
+        });
+        let config = &self.access.deps().config.groups;
+        let new = partitions
+            .filter(|id| entry.committed(*id).is_none() && image.is_new_partition(group, *id, config));
+        let mut reset = image.negative_offsets(group);
+        reset.retain(|_, offset| *offset == RESET_TO_EARLIEST.0.cast_signed());
+        new.chain(reset.into_keys()).collect()
+    }
+}
