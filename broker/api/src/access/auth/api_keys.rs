@@ -56,10 +56,10 @@ impl AccessLayer {
     pub(super) fn admit_credential_change(
         &self,
         context: &RequestContext,
-        operation: Operation,
         user: &str,
+        admit: impl Fn(&[&str]) -> Result<AdmittedRequestAudit, ApiError>,
     ) -> Result<AdmittedRequestAudit, ApiError> {
-        let as_administrator = || self.admit(context, operation, &[CLUSTER_RESOURCE]);
+        let as_administrator = || admit(&[CLUSTER_RESOURCE]);
         let Principal::User(login) = &context.principal else { return as_administrator() };
         if login.name != user || matches!(login.auth_method, AuthMethod::ApiKey(_)) {
             return as_administrator();
@@ -67,7 +67,7 @@ impl AccessLayer {
         let security = self.security();
         let Some(restricted) = login.roles.iter().find(|principal| security.acl_index.has_deny(principal))
         else {
-            return self.admit(context, operation, &[]);
+            return admit(&[]);
         };
         let restricted = login.certificate_subject().unwrap_or(restricted);
         as_administrator().map_err(|error| match error.code {
@@ -91,7 +91,9 @@ impl AccessLayer {
         request: CreateApiKeyRequest,
     ) -> BoxFuture<'_, Result<(ApiKeyDescription, SecretText), ApiError>> {
         let deadline = context.deadline;
-        let admitted = self.admit_credential_change(context, Operation::CreateKey, &request.user);
+        let admitted = self.admit_credential_change(context, &request.user, |names| {
+            self.admit(context, Operation::CreateKey, names)
+        });
         let id = self.deps().env.random.uuid().simple().to_string().chars().take(12).collect::<String>();
         let audited = [api_key_path(&id)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {

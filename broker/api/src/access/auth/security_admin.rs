@@ -134,7 +134,9 @@ impl AccessLayer {
         password: SecretText,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let caller = context.clone();
-        let admitted = self.admit_credential_change(context, Operation::ChangePassword, &name);
+        let admitted = self.admit_credential_change(context, &name, |names| {
+            self.admit(context, Operation::ChangePassword, names)
+        });
         let audited = [user_path(&name)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             let change = UserChange { name, roles: None, password: Some(password), exists: true };
