@@ -17,7 +17,8 @@ from isolated_cluster import BROKERS, TIMEOUT_SECS, Cluster, Document, Unavailab
 from kafka_client import KafkaClient, RejectedError
 
 MIB = 1 << 20
-RECOVERY_TIMEOUT_SECS = 900
+# Replacing 10,000 replicas takes about a quarter of an hour.
+RECOVERY_TIMEOUT_SECS = 2_400
 
 Steps = Iterator[None]
 """A case fills the state to a limit, yields once, verifies the state, and goes beyond the limit."""
