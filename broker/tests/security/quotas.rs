@@ -64,7 +64,8 @@ async fn request_over_quota_is_rejected_with_retry_after() {
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let limits = Quota { produced: Some(10), ..generous_quota(QuotaKind::Topic, "*") };
     api.access.set_quota(&broker_context(), limits.into()).await.unwrap();
-    let json = "content-type: application/json\r\n";
+    create_user(api, "alice", "secret").await;
+    let json = "content-type: application/json\r\nauthorization: Basic YWxpY2U6c2VjcmV0\r\n";
     let body = r#"{"topic":"orders","value":"a text of more than ten bytes"}"#;
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
     let (status, head, problem) = call(http(&broker), "POST /api/v1/messages", json, body).await;
