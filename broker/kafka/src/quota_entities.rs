@@ -56,7 +56,6 @@ pub(crate) fn parse_quota_entity(entity: &[QuotaEntity]) -> Result<(QuotaKind, S
         .map(|part| (part.entity_type.as_str(), part.entity_name.as_deref().unwrap_or(WILDCARD)))
         .collect();
     components.sort_unstable();
-    components.dedup();
     match components[..] {
         [(USER, user)] => Ok((QuotaKind::User, user.to_owned())),
         [(CLIENT_ID, client_id)] => Ok((QuotaKind::Client, client_id.to_owned())),

@@ -48,9 +48,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let call = &call;
     // Concurrent changes to one entity would be applied in an arbitrary order.
     let (mut positions, mut changes) = (BTreeMap::new(), Vec::new());
-    for QuotaAlteration { entity, ops } in entries {
-        let key: std::collections::BTreeSet<_> =
-            entity.iter().map(|part| (part.entity_type.clone(), part.entity_name.clone())).collect();
+    for QuotaAlteration { mut entity, ops } in entries {
+        let mut key = std::collections::BTreeSet::new();
+        entity.retain(|part| key.insert((part.entity_type.clone(), part.entity_name.clone())));
         let position: usize = *positions.entry(key).or_insert(changes.len());
         if position == changes.len() {
             changes.push((entity, parse_rates(ops)));

@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(notes[1], "to allow it: altair-cli acl add --principal bob --allow read --topic orders");
         (response.unknown_user, response.rule) =
             (false, Some(pb::Rule { deny: true, who: "role:ops".into(), ..Default::default() }));
-        assert!(check_notes(&request, &response)[0].ends_with("altair-cli acl list --principal role:ops"));
+        assert!(check_notes(&request, &response)[0].ends_with("altair-cli acl list --principal 'role:ops'"));
         response.allowed = true;
         assert!(check_notes(&request, &response).is_empty());
     }
