@@ -13,19 +13,19 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 /// Posts a JSON request that must succeed and returns the response.
-async fn post(address: SocketAddr, path: &str, body: Value) -> Value {
+pub(super) async fn post(address: SocketAddr, path: &str, body: Value) -> Value {
     let (status, response) = send(address, &format!("POST /api/v1/{path}"), body).await;
     assert!(status == 200 || status == 201, "{path}: {status} {response}");
     response
 }
 
-async fn produce(address: SocketAddr, topic: &str, values: &[&str]) {
+pub(super) async fn produce(address: SocketAddr, topic: &str, values: &[&str]) {
     let messages: Vec<Value> = values.iter().map(|value| json!({"value": value, "key": value})).collect();
     post(address, "messages/batch", json!({"topic": topic, "messages": messages})).await;
 }
 
 /// Receives until `count` messages have arrived.
-async fn receive(address: SocketAddr, queue: &str, count: usize) -> Vec<Value> {
+pub(super) async fn receive(address: SocketAddr, queue: &str, count: usize) -> Vec<Value> {
     let receiving = async {
         let mut received = Vec::new();
         while received.len() < count {

@@ -79,7 +79,7 @@ impl QueueLayer {
                 with_unfinished: true,
                 ..QueueReportOptions::default()
             };
-            let mut reports = self.leader_reports(&image, &queue, &query, deadline).await;
+            let mut reports = self.leader_reports(&queue, &query, deadline).await;
             let (mut all_unfinished, mut remaining) = (BTreeMap::new(), MAX_RETRIES);
             for report in &mut reports {
                 all_unfinished.append(&mut report.unfinished);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::group::Subscription;
@@ -14,7 +15,7 @@ use engine::queue::{DispatcherInputRecord, OffsetRanges, PendingDeadLetter};
 use engine::queue::{QueueDefinition, QueueId, QueueSettings};
 use futures::future::{BoxFuture, join_all};
 use mutant::Mutant;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -49,6 +50,8 @@ const QUEUE_ID_MASK: u128 = 0x6c65_7474_6572_7300_0000_0000_0000_0001;
 /// Default number of dead letters per page.
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 10_000;
+/// Timeout for counting a queue's dead letters in a topic that other queues share.
+const COUNT_SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes per fetch.
 const MAX_FETCH_BYTES: usize = 1 << 20;
 /// Number of dead letters that are redriven concurrently.
@@ -387,7 +390,7 @@ impl QueueLayer {
         let image = self.access.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
         let report_query = QueueReportOptions { with_acked: true, ..QueueReportOptions::default() };
-        let reports = self.leader_reports(&image, &self::dlq_queue(topic), &report_query, deadline).await;
+        let reports = self.leader_reports(&self::dlq_queue(topic), &report_query, deadline).await;
         let origin = format!("{tp}@{offset}");
         let is_match = |letter: &DeadLetter| letter.queue == queue.name.0 && letter.origin == origin;
         for partition in &topic.partitions {
@@ -474,7 +477,9 @@ impl QueueLayer {
         }
         let query = DeadLetterQuery { topic: topic.name.clone(), ..DeadLetterQuery::default() };
         let from = (PartitionIndex(0), 0);
-        let (letters, next) = self.pending_letters(&query, (&[], from, MAX_LIMIT), deadline).await.ok()?;
+        let until = deadline.min(Instant::now() + COUNT_SCAN_TIMEOUT);
+        let scan = self.pending_letters(&query, (&[], from, MAX_LIMIT), until);
+        let (letters, next) = timeout_at(until, scan).await.ok()?.ok()?;
         let count = letters.iter().filter(|letter| letter.queue == queue.name.0).count();
         next.is_none().then_some(count as u64)
     }
@@ -657,11 +662,15 @@ impl QueueLayer {
         let topic = self.routing.topic(&image, &query.topic)?.clone();
         let queue = dlq_queue(&topic);
         let report_query = QueueReportOptions { with_acked: true, ..QueueReportOptions::default() };
-        let reports = self.leader_reports(&image, &queue, &report_query, deadline).await;
-        let statuses: BTreeMap<_, _> = reports.into_iter().flat_map(|report| report.partitions).collect();
         let uses_topic =
             |queue: &Arc<QueueDefinition>| queue.settings.dead_letters.as_ref() == Some(&topic.name);
         let is_in_use = image.queues.values().any(uses_topic);
+        // The leaders of an unused dead-letter topic report only the partitions that had dead letters.
+        let reports = match is_in_use {
+            true => self.leader_reports(&queue, &report_query, deadline).await,
+            false => self.request_leader_reports(&image, &queue, &report_query, deadline).await,
+        };
+        let statuses: BTreeMap<_, _> = reports.into_iter().flat_map(|report| report.partitions).collect();
         if statuses.is_empty() && !is_in_use {
             let message = format!("topic {:?} is not the dead-letter topic of any queue", topic.name);
             return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message));

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::metadata::image::MetadataImage;
+use engine::metadata::image::{MetadataImage, Partition};
 use engine::queue::OffsetRanges;
 use engine::queue::{PushSettings, QueueDefinition, QueueSettings};
+use engine::raft::PeerLiveness;
 use engine::security::ResourceKind;
-use futures::future::{BoxFuture, join, join_all};
+use futures::future::{BoxFuture, join_all, join3};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, TopicPartition};
 
@@ -25,8 +26,10 @@ use crate::queues::webhook_pusher_interface::WebhookHealthReport;
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
-/// Timeout for counting the dead letters of a queue.
-const DLQ_COUNT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum wait for the new leader of a partition to report on a queue.
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before the leaders are asked for their reports again.
+const REPORT_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of recent webhook attempts in a queue description.
 const MAX_REPORTED_ATTEMPTS: usize = 20;
 
@@ -91,13 +94,14 @@ impl QueueLayer {
             self.access.admit(&context, Operation::DescribeQueue, &[&name]),
             async move {
                 let queue = self.find_user_queue(&name, deadline).await?;
-                let image = self.access.deps().metadata.image();
                 let options = QueueReportOptions::default();
-                let (reports, members) = join(
-                    self.leader_reports(&image, &queue, &options, deadline),
+                let (reports, members, dead_letter_count) = join3(
+                    self.leader_reports(&queue, &options, deadline),
                     self.queue_members(&queue, deadline),
+                    self.count_dead_letters(&queue, deadline),
                 )
                 .await;
+                let image = self.access.deps().metadata.image();
                 let mut description = QueueDescription::from_queue(queue.clone(), false);
                 description.members = members.unwrap_or_default().members;
                 let mut statuses = BTreeMap::new();
@@ -120,8 +124,7 @@ impl QueueLayer {
                 }
                 // Each leader counts only the records that it dead-lettered itself, so prefer the count from the
                 // dead-letter topic.
-                let until = deadline.min(Instant::now() + DLQ_COUNT_TIMEOUT);
-                if let Ok(Some(count)) = timeout_at(until, self.count_dead_letters(&queue, until)).await {
+                if let Some(count) = dead_letter_count {
                     description.dead_letter_count = count;
                 }
                 self.add_ages(&image, &mut description.partitions, deadline).await;
@@ -185,8 +188,7 @@ impl QueueLayer {
         queue: &QueueDefinition,
         deadline: Instant,
     ) -> BTreeMap<TopicPartition, QueuePartitionStatus> {
-        let image = self.access.deps().metadata.image();
-        let reports = self.leader_reports(&image, queue, &QueueReportOptions::default(), deadline).await;
+        let reports = self.leader_reports(queue, &QueueReportOptions::default(), deadline).await;
         reports
             .into_iter()
             .flat_map(|report| report.partitions)
@@ -195,7 +197,46 @@ impl QueueLayer {
     }
 
     /// Collects reports on a queue from all of its partition leaders that respond.
+    ///
+    /// During a leader change, no broker reports the partition, and sums over the reports would be too low. This method
+    /// therefore waits for the new leader, for at most half of the caller's remaining time.
     pub(crate) async fn leader_reports(
+        &self,
+        queue: &QueueDefinition,
+        query: &QueueReportOptions,
+        deadline: Instant,
+    ) -> Vec<LeaderQueueReport> {
+        let now = Instant::now();
+        let retry_deadline = now + (deadline.saturating_duration_since(now) / 2).min(NEW_LEADER_TIMEOUT);
+        loop {
+            let image = self.access.deps().metadata.image();
+            let reports = self.request_leader_reports(&image, queue, query, deadline).await;
+            let awaits_leader = image.covered_topics(&queue.settings.topics).into_iter().any(|topic| {
+                topic.partitions.iter().any(|partition| {
+                    let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
+                    !reports.iter().any(|report| report.partitions.contains_key(&tp))
+                        && self.can_elect_leader(&image, partition)
+                })
+            });
+            if !awaits_leader || Instant::now() + REPORT_RETRY_BACKOFF >= retry_deadline {
+                return reports;
+            }
+            tokio::time::sleep(REPORT_RETRY_BACKOFF).await;
+        }
+    }
+
+    /// True if a majority of the partition's replicas appear to be running.
+    fn can_elect_leader(&self, image: &MetadataImage, partition: &Partition) -> bool {
+        let running = partition.replicas.iter().filter(|replica| {
+            !image.is_lost(**replica)
+                && image.broker(replica.broker).is_some_and(|broker| !broker.fenced)
+                && self.access.deps().groups.peers().liveness(replica.broker) != PeerLiveness::Dead
+        });
+        running.count() > partition.replicas.len() / 2
+    }
+
+    /// Asks each partition leader in `image` once for its report on a queue, and returns the responses.
+    pub(super) async fn request_leader_reports(
         &self,
         image: &MetadataImage,
         queue: &QueueDefinition,

@@ -112,6 +112,10 @@ impl QueueLayer {
         for ((tp, to), bounds) in targets.into_iter().zip(bounds) {
             let before = status.get(&tp).map(|status| Offset(status.floor));
             let result = match bounds.map(|bounds| compute_reset(tp.clone(), before, to, bounds)) {
+                Ok(_) if before.is_none() && matches!(to, ResetTarget::ShiftBy(_)) => {
+                    let message = format!("the leader of {tp} did not report the queue's position");
+                    Err(ApiError::new(ErrorCode::Unavailable, message).retry_after_ms(200))
+                }
                 Ok(reset) if !dry_run => {
                     let seek = AdminAckStateChange::Seek(reset.after.0, UnfinishedRecords::default());
                     self.update_acks(&queue.name.0, &tp, seek, deadline).await.map(|()| reset)

@@ -102,7 +102,7 @@ impl QueueLayer {
                     image.is_subscribed(&queue.settings.topics, &topic.name) && is_visible(&queue.name.0)
                 };
                 for queue in image.queues.values().filter(reads_topic) {
-                    let reports = self.leader_reports(&image, queue, &query, deadline).await;
+                    let reports = self.leader_reports(queue, &query, deadline).await;
                     let (time_ms, description) = describe_status(&reports, &tp, offset);
                     let lookup_deadline = deadline.min(Instant::now() + DLQ_LOOKUP_TIMEOUT);
                     let letter = if description == ACKNOWLEDGED {
