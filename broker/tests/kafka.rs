@@ -3,13 +3,14 @@
 
 pub mod fetch_sessions;
 mod follower_fetch;
+mod foreign_positions;
 mod leadership;
 mod moved_applications;
 mod negative_commits;
 mod record_errors;
 pub mod share_consumer;
 mod share_groups;
-mod topic_admin;
+pub mod topic_admin;
 
 use api::{DeleteTopicRequest, FetchRequest, Isolation, PartitionFetchRequest, RequestContext};
 use bytes::Buf as _;

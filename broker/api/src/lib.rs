@@ -137,6 +137,7 @@ pub use queues::{
     WebhookHealthReport, WebhookPusher,
 };
 pub use records::RecordsLayer;
+pub use records::epoch_end::{EpochEndOffsetQuery, PositionEpoch};
 pub use records::fetch_filter::parse_filter;
 pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::invalid_records::InvalidRecordBudget;
@@ -145,7 +146,6 @@ pub use records::key_types::{
     GetKeyRequest, KeyPage, KeyRecord, ListKeysRequest, PutKeyRequest, PutKeyResult,
 };
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
-pub use records::log_requests::EpochEndOffsetQuery;
 pub use records::metadata_request::ClusterMetadata;
 pub use records::polled_partition::PolledPartition;
 pub use records::produce_types::{

@@ -216,7 +216,10 @@ section! {
         pub min_insync_replicas: u32 as U32Setting [AllowedRange::Between(1, 7)] = 1;
         /// How old a record must be before automatic compaction can remove it, in all topics that do not set
         /// `min_compaction_lag_ms`. A consumer that lags by less than this receives every update of a key.
+        /// Topic descriptions do not show this default.
         pub min_compaction_lag_ms: u64 as MillisSetting [AllowedRange::Any] = 0;
+        /// Compact the newest records of a topic even if they are younger than its `segment.ms`.
+        pub ignore_segment_ms: bool as BoolSetting [AllowedRange::Any] = false;
         /// Use only the number of partitions and replicas from a Kafka client's manual replica assignment, for
         /// scripts that name the brokers of another cluster.
         pub ignore_replica_assignments: bool as BoolSetting [AllowedRange::Any] = false;

@@ -4,7 +4,7 @@
 //! deleted and recreated. Reported leader epochs therefore start at a base derived from the topic's creation
 //! time. The epochs of fetched records start there too, so that a consumer's position shows which topic it belongs to.
 
-use api::Api;
+use api::{Api, PositionEpoch};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use wire::ids::LeaderEpoch;
 
@@ -48,27 +48,24 @@ pub(crate) fn translate_batches(api: &Api, topic: &str, batches: Vec<Bytes>) -> 
     batches.into_iter().flat_map(translate).collect()
 }
 
-/// Converts the epoch of a consumer's position, and returns the base for the epoch in the response.
-///
-/// An epoch of an earlier topic with the same name becomes 0, which ends at the log start offset. A mirrored or restored
-/// copy has the offsets of its source, so a position from there is valid.
-pub(crate) fn from_record_epoch(api: &Api, topic: &str, epoch: i32) -> (LeaderEpoch, u32) {
-    let (epoch, base) = (u32::try_from(epoch).unwrap_or_default(), topic_epoch_base(api, topic));
-    // An untranslated epoch does not show its topic, but a running consumer validates it right after a recreation.
-    let is_foreign = || {
-        epoch >= MIN_TRANSLATED_EPOCH
-            || api.topics.has_topic_record_epochs() && api.topics.has_deleted_predecessor(topic)
-    };
-    let internal = match epoch.checked_sub(base) {
-        Some(internal) => internal,
-        None if !is_foreign() => return (LeaderEpoch(epoch), 0),
-        None if api.topics.shares_offsets(topic) => epoch,
-        None => 0,
-    };
-    (LeaderEpoch(internal), record_epoch_base(api, topic))
+/// Converts the epoch of a consumer's position. Returns `None` if it belongs to an earlier topic with the same name.
+pub(crate) fn from_position_epoch(api: &Api, topic: &str, epoch: i32) -> Option<PositionEpoch> {
+    let epoch = u32::try_from(epoch).unwrap_or_default();
+    match epoch.checked_sub(topic_epoch_base(api, topic)) {
+        Some(internal) => Some(PositionEpoch::Verified(LeaderEpoch(internal))),
+        None => (epoch < MIN_TRANSLATED_EPOCH).then_some(PositionEpoch::Unverified(LeaderEpoch(epoch))),
+    }
 }
 
-pub(crate) fn add_base(base: u32, epoch: LeaderEpoch) -> i32 {
+/// Converts an epoch with which a consumer's position is compared to the epoch reported to clients.
+pub(crate) fn to_position_epoch(api: &Api, topic: &str, epoch: PositionEpoch) -> i32 {
+    match epoch {
+        PositionEpoch::Verified(epoch) => to_record_epoch(api, topic, epoch),
+        PositionEpoch::Unverified(epoch) => add_base(0, epoch),
+    }
+}
+
+fn add_base(base: u32, epoch: LeaderEpoch) -> i32 {
     i32::try_from(base.saturating_add(epoch.0)).unwrap_or(i32::MAX)
 }
 

@@ -215,6 +215,9 @@ fn unknown_config_error(name: &str) -> ApiError {
         |definition: &ConfigDef| strsim::normalized_damerau_levenshtein(definition.name, unprefixed);
     let nearest = TOPIC_CONFIGS.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
     let hint = match nearest.filter(|definition| similarity(definition) >= MIN_SUGGESTION_SIMILARITY) {
+        _ if ["retention.hours", "retention.minutes"].contains(&unprefixed) => {
+            "retention.ms, with the value converted to milliseconds".to_owned()
+        }
         Some(definition) => format!("{}, the most similar config name", definition.name),
         None => TOPIC_CONFIGS.iter().map(|definition| definition.name).collect::<Vec<_>>().join(", "),
     };

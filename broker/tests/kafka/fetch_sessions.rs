@@ -11,6 +11,8 @@ pub struct SessionConsumer {
     client: RawKafkaClient,
     pub request: Request,
     pub leader_epoch: i32,
+    /// The throttle time of the last response.
+    pub throttle_time_ms: i32,
 }
 
 impl SessionConsumer {
@@ -19,6 +21,7 @@ impl SessionConsumer {
             client,
             request: Request { session_epoch: 0, isolation_level: 1, min_bytes: 1, ..Default::default() },
             leader_epoch: -1,
+            throttle_time_ms: 0,
         }
     }
 
@@ -41,6 +44,7 @@ impl SessionConsumer {
         assert!(response.error_code == 0 && response.session_id != 0, "{response:?}");
         self.request.session_id = response.session_id;
         self.request.session_epoch += 1;
+        self.throttle_time_ms = response.throttle_time_ms;
         response.responses.into_iter().flat_map(|topic| topic.partitions).collect()
     }
 }

@@ -2,13 +2,14 @@
 
 use api::{FetchOffsetsRequest, KafkaCommitRequest, PartitionCommit, QuotaKind, QuotaMetric};
 use bytes::Buf as _;
+use wire::api_error::ApiError;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::record::{BATCH_HEADER_LEN, Compression, decode_records, seal};
 
+use super::fetch_sessions::SessionConsumer;
 use crate::log_gaps::{cli, context, rest_values};
-use crate::support::kafka::{
-    OFFSET_FOR_LEADER_EPOCH, PRODUCE, RawKafkaClient, batch, epoch_end_body, produce_body, request,
-};
+use crate::support::kafka::{PRODUCE, RawKafkaClient, batch, produce_body, request};
+use crate::support::rest::cluster;
 use crate::support::{TEST_TIMEOUT, config, poll_until, start, start_with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,6 +83,32 @@ async fn automatic_compaction_waits_for_segment_ms_and_for_the_default_lag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_setting_compacts_despite_segment_ms() {
+    let mut settings = config();
+    settings.topics.ignore_segment_ms = true;
+    let broker = start_with(settings).await;
+    let create = "topic create t -p 1 --cleanup compact -c min.cleanable.dirty.ratio=0 -c segment.ms=1h";
+    for line in [create, "produce t --key k first", "produce t --key k second"] {
+        cli(&broker, line).await;
+    }
+    poll_until(async || rest_values(&broker, "from=earliest").await, |values| values == "second").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn throttled_consumer_is_told_its_delay() {
+    let broker = start().await;
+    broker.topic("orders", 1).await;
+    let (topic, rates) =
+        ((QuotaKind::Topic, "orders".to_owned()), [(QuotaMetric::Fetched, Some(100))].into());
+    broker.node.api().access.alter_quota_rates(&context(), topic, rates, false).await.unwrap();
+    let mut client = RawKafkaClient::connect(&broker).await;
+    assert_eq!(client.produce("orders", 0, -1, &batch(&["a"; 500], Compression::None)).await, (0, 0));
+    let mut consumer = SessionConsumer::new(client);
+    consumer.fetch(&[(0, 0)]).await;
+    assert!(consumer.throttle_time_ms > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn throttled_producer_cannot_pipeline_its_requests() {
     let broker = start().await;
     broker.topic("t", 1).await;
@@ -93,27 +120,6 @@ async fn throttled_producer_cannot_pipeline_its_requests() {
     client.receive().await.unwrap();
     let stored = rest_values(&broker, "from=earliest&limit=100").await.split(' ').count();
     assert!(stored < 50, "all {stored} records were written at once");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn position_from_a_deleted_topic_is_valid_only_in_its_restored_copy() {
-    let (broker, dir) = (start().await, tempfile::tempdir().unwrap());
-    let path = dir.path().join("backup").display().to_string();
-    let mut client = RawKafkaClient::connect(&broker).await;
-    let (create, produce, delete) = ("topic create t -p 1", "produce t a", "topic delete t --yes");
-    for (lines, expected_end) in [
-        (vec![create, produce, &format!("backup create b --to {path}"), delete, create, produce], 0),
-        (vec![delete, &format!("backup restore b --from {path}")], 1),
-    ] {
-        for line in lines {
-            cli(&broker, line).await;
-        }
-        // An epoch from before feature level 14, and one of an older topic.
-        for epoch in [9, 1 << 21] {
-            let response = client.call(OFFSET_FOR_LEADER_EPOCH, 2, &epoch_end_body("t", epoch)).await;
-            assert_eq!(response.slice(response.len() - 8..).get_i64(), expected_end, "epoch {epoch}");
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -158,6 +164,25 @@ async fn copies_keep_a_pending_reset_and_the_start_of_a_new_partition() {
         };
         poll_until(committed, |offsets| offsets == expected).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_do_not_guess_the_start_of_a_new_partition_without_a_leader() {
+    let mut brokers = cluster(3).await;
+    let lines = [
+        "topic create t -p 1 --rf 1",
+        "group seek g --topic t --to earliest --yes",
+        "topic update t -p 9 --yes",
+    ];
+    for line in lines {
+        cli(&brokers[0], line).await;
+    }
+    let api = brokers[0].node.api().clone();
+    let snapshot = async || api.backup.snapshot_transactions(&context(), vec!["t".to_owned()]).await;
+    assert_eq!(poll_until(snapshot, Result::is_ok).await.unwrap().groups[0].offsets.len(), 9);
+    brokers.pop().unwrap().stop().await;
+    let has_no_leader = |error: &ApiError| error.retriable() && error.message.contains("t/");
+    poll_until(snapshot, |snapshot| snapshot.as_ref().is_err_and(has_no_leader)).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

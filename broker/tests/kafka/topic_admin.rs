@@ -1,10 +1,11 @@
 //! Effects of `CreateTopics` that its response does not show, and the size limits of admin requests.
 
+use bytes::Buf as _;
 use futures::future::join;
 use wire::record::Compression;
 
 use crate::support::kafka::{RawKafkaClient, batch, encode_string};
-use crate::support::{poll_until, start};
+use crate::support::{config, poll_until, start, start_with};
 
 const CREATE_TOPICS: i16 = 19;
 const DESCRIBE_CONFIGS: i16 = 32;
@@ -56,5 +57,26 @@ async fn requests_with_oversized_responses_are_rejected() {
     ] {
         let request = [&i32::from(count).to_be_bytes()[..], &element.repeat(count.into()), &trailer].concat();
         assert!(String::from_utf8_lossy(&client.call(api, 2, &request).await).contains(expected));
+    }
+}
+
+/// Creates the topic `t` with one replica on `broker`, and returns the error code.
+pub async fn create_on_broker(client: &mut RawKafkaClient, broker: i32) -> i16 {
+    let (one, zero, defaults) = (1_i32.to_be_bytes(), [0; 4], [0xff; 6]);
+    let topic =
+        [&encode_string("t")[..], &defaults, &one, &zero, &one, &broker.to_be_bytes(), &zero].concat();
+    let request = [&one[..], &topic, &60_000_i32.to_be_bytes(), &[0]].concat();
+    client.call(CREATE_TOPICS, 2, &request).await.slice(4 + 4 + 3..).get_i16()
+}
+
+#[tokio::test]
+async fn assignment_to_an_unknown_broker_is_rejected_unless_assignments_are_ignored() {
+    const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
+    for (is_ignored, expected) in [(false, INVALID_REPLICA_ASSIGNMENT), (true, 0)] {
+        let mut settings = config();
+        settings.topics.ignore_replica_assignments = is_ignored;
+        let broker = start_with(settings).await;
+        broker.topic("first", 1).await;
+        assert_eq!(create_on_broker(&mut RawKafkaClient::connect(&broker).await, 7).await, expected);
     }
 }

@@ -197,3 +197,28 @@ async fn json_timestamp_in_wrong_unit_warns_once() {
     }
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quota_for_a_client_of_a_user_with_a_slash_is_rejected() {
+    let broker = start().await;
+    let file = "quotas: [{user: acme/bob, client: web, requests: 5}]";
+    for (args, input) in
+        [("quota set --principal acme/bob --client web --requests 5", ""), ("apply -f -", file)]
+    {
+        let errors = String::from_utf8(run(&broker, args, input).await.stderr).unwrap();
+        assert!(errors.contains("cannot have a quota per client ID"), "{args}: {errors}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rest_accepts_the_option_that_its_hint_names() {
+    let broker = start().await;
+    let create = async |config| {
+        send(http(&broker), "POST /api/v1/topics", json!({"name": "t", "partitions": 1, "config": config}))
+            .await
+    };
+    let (_, error) = create(json!({"retention_ms": "0"})).await;
+    assert!(error["hint"].as_str().unwrap().contains("allow_kafka_values=true"), "{error}");
+    let (status, topic) = create(json!({"retention_ms": "0", "allow_kafka_values": "true"})).await;
+    assert_eq!(status, 201, "{topic}");
+}

@@ -17,6 +17,7 @@ use wire::scram;
 use super::sample_requests::{TOPIC, generous_quota};
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 use crate::kafka::fetch_sessions::SessionConsumer;
+use crate::kafka::topic_admin::create_on_broker;
 use crate::support::kafka::{
     METADATA, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body,
     request,
@@ -469,4 +470,28 @@ async fn acl_changes_apply_to_the_idle_partitions_of_a_fetch_session() {
         assert_eq!(anna.fetch(&[]).await[0].error_code, error);
         assert_eq!(anna.fetch(&[]).await.is_empty(), error == 0, "only errors are repeated");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn denial_precedes_errors_about_replica_assignments_and_topic_ids() {
+    const OFFSET_COMMIT: i16 = 8;
+    const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+    let broker = start().await;
+    let (api, wait) = (broker.node.api(), Some(crate::support::TEST_TIMEOUT));
+    let topic = CreateTopicRequest { name: TOPIC.into(), partitions: 1, wait, ..Default::default() };
+    let id = api.topics.create_topic(&broker_context(), topic).await.unwrap().topic.id.unwrap();
+    create_user(api, "anna", "pencil").await;
+    // This ACL lets anna read the group `g`.
+    let acl =
+        [&[3][..], &encode_string("g"), &[3], &encode_string("User:anna"), &encode_string("*"), &[3, 3]];
+    log_in(&broker, PASSWORD).await.0.call(30, 1, &array(&[&acl.concat()])).await;
+    let (mut anna, _) = log_in_with_scram(&broker, "anna", "pencil").await;
+    assert_eq!(create_on_broker(&mut anna, 7).await, TOPIC_AUTHORIZATION_FAILED);
+
+    // In a flexible version, lengths are one higher, and the header and every struct end with a tag buffer.
+    let (group, no_member) = ([0, 2, b'g'], [0xff, 0xff, 0xff, 0xff, 1, 0]);
+    let partition = [&[0; 4 + 8 + 4][..], &[1, 0]].concat();
+    let commit = [&group[..], &no_member, &[2], id.0.as_bytes(), &[2], &partition, &[0, 0]].concat();
+    let response = anna.call(OFFSET_COMMIT, 10, &commit).await;
+    assert_eq!(response.slice(response.len() - 5..).get_i16(), TOPIC_AUTHORIZATION_FAILED);
 }

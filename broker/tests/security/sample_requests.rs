@@ -352,7 +352,7 @@ async fn call_record_operation(
             items.into_iter().try_for_each(|item| item.result.map(drop))
         }
         Operation::FindEpochEnd => {
-            let query = EpochEndOffsetQuery { topic, partition, epoch: 0.into(), current_leader_epoch: None };
+            let query = EpochEndOffsetQuery { topic, partition, epoch: None, current_leader_epoch: None };
             api.records.epoch_end(context, query).await.map(drop)
         }
         Operation::FindNewestRecord => api

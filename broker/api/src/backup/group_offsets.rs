@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::group::{GroupWithOffsets, OffsetAndMetadata, RESET_TO_EARLIEST};
 use engine::metadata::image::MetadataImage;
 use tokio::time::Instant;
+use wire::api_error::ApiError;
 use wire::ids::{GroupId, Offset, TopicId, TopicIdPartition, TopicPartition};
 
 use crate::backup::BackupLayer;
@@ -30,7 +31,7 @@ impl BackupLayer {
         context: &RequestContext,
         image: &MetadataImage,
         topics: &BTreeMap<TopicId, String>,
-    ) -> Vec<BackupGroupOffsets> {
+    ) -> Result<Vec<BackupGroupOffsets>, ApiError> {
         let named = |topic, partition| Some(TopicPartition { topic: topics.get(&topic)?.clone(), partition });
         let mut groups = Vec::new();
         for (id, entry) in image.consumer_groups.all().iter() {
@@ -46,33 +47,33 @@ impl BackupLayer {
             groups.push((BackupGroupOffsets { group_id, paused, offsets: committed.collect() }, unread));
         }
         let distinct = groups.iter().flat_map(|(_, unread)| unread).cloned().collect();
-        let starts = self.log_starts(image, distinct, context.deadline).await;
+        let starts = self.log_starts(image, distinct, context.deadline).await?;
         let complete = groups.into_iter().map(|(mut group, unread)| {
             let start = |partition| starts.get(&partition).map(|start| (partition, bare_offset(*start)));
             group.offsets.extend(unread.into_iter().filter_map(start));
             group
         });
-        complete.filter(|group| !group.offsets.is_empty()).collect()
+        Ok(complete.filter(|group| !group.offsets.is_empty()).collect())
     }
 
-    /// A partition without a leader gets its topic's initial offset, so that its outage does not keep a mirror from copying
-    /// the other offsets. Backups and switchovers need every leader anyway.
+    /// Fails if a leader does not report its log start offset. A guess could be out of range in the copy, where a consumer
+    /// with the policy `latest` would then skip the partition's records.
     async fn log_starts(
         &self,
         image: &MetadataImage,
         partitions: BTreeSet<TopicPartition>,
         deadline: Instant,
-    ) -> BTreeMap<TopicPartition, Offset> {
+    ) -> Result<BTreeMap<TopicPartition, Offset>, ApiError> {
         let query =
             |topic_partition| OffsetRangeQuery { topic_partition, age_at_offset: None, timestamp_ms: None };
         let queries = Vec::from_iter(partitions.iter().cloned().map(query));
         let deadline = deadline.min(Instant::now() + OFFSET_RANGE_TIMEOUT);
         let ranges = self.groups.offset_ranges(image, &queries, false, deadline).await;
-        let starts = partitions.into_iter().zip(ranges).filter_map(|(partition, range)| {
-            let initial = image.topic(&partition.topic)?.attributes.initial_offset;
-            Some((partition, range.map_or(initial, |range| range.log_start)))
-        });
-        starts.collect()
+        partitions
+            .into_iter()
+            .zip(ranges)
+            .map(|(partition, range)| Ok((partition, range?.log_start)))
+            .collect()
     }
 
     /// Returns the partitions without an offset that a group reads from their first record, whatever its reset policy

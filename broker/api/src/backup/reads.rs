@@ -106,7 +106,7 @@ impl BackupLayer {
                     ApiError::new(ErrorCode::NotReady, "a transaction is still being committed or aborted");
                 return Err(error.reason("some partitions of the transaction have no leader"));
             }
-            let groups = self.group_offsets(&context, &image, &by_id).await;
+            let groups = self.group_offsets(&context, &image, &by_id).await?;
             Ok(BackupTxnAndOffsetSnapshot {
                 next_number: image.next_producer.0,
                 open: image

@@ -49,11 +49,15 @@ impl Api {
 
     async fn drive_compaction(&self, topic: &Topic, announced: &mut AnnouncedCompactionRounds) {
         let led = self.locally_led_partitions(topic);
-        let timing = AutomaticCompactionTiming::new(
+        let config = &self.access.deps().config.topics;
+        let mut timing = AutomaticCompactionTiming::new(
             &topic.overridden,
             &topic.attributes.labels,
-            self.access.deps().config.topics.min_compaction_lag_ms,
+            config.min_compaction_lag_ms,
         );
+        if config.ignore_segment_ms {
+            timing.active_segment_lag_ms = 0;
+        }
         let mut completed = Vec::new();
         for (partition, replica) in &led {
             let result = replica.request_compaction(false, timing).await;

@@ -1,5 +1,5 @@
-//! Queries about a partition's log (the end offset of a leader epoch, the record with the highest timestamp,
-//! the active producers), and the requests to adopt a producer and to delete old records.
+//! Queries about a partition's log (the record with the highest timestamp, the active producers), and the
+//! requests to adopt a producer and to delete old records.
 
 use engine::metadata::command_error::MetadataCommandError;
 use engine::metadata::feature_level;
@@ -7,62 +7,15 @@ use engine::partition::{Isolation, ProducerDescription};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::ProducerStamp;
 
 use crate::records::RecordsLayer;
-use crate::records::polled_partition::check_leader_epoch;
 use crate::topics::read_only_checks::reject_if_read_only;
 use crate::topics::reject_internal_topic;
 use crate::{Operation, RequestContext};
 
-/// A query for the end offset of a leader epoch.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EpochEndOffsetQuery {
-    /// The topic name.
-    pub topic: String,
-    /// The partition.
-    pub partition: PartitionIndex,
-    /// The leader epoch to look up.
-    pub epoch: LeaderEpoch,
-    /// The current leader epoch as known to the consumer. The query is fenced if the replica has a newer one.
-    pub current_leader_epoch: Option<LeaderEpoch>,
-}
-
 impl RecordsLayer {
-    /// Returns the latest epoch at or before the requested one that wrote records, and the offset after its
-    /// last record. A consumer whose position is beyond that offset has read records that were truncated.
-    ///
-    /// # Errors
-    /// `NotLeader` if this broker does not lead the partition; `FencedLeaderEpoch`, `UnknownLeaderEpoch`.
-    ///
-    /// # Cancel safety
-    /// Cancel safe: this only reads.
-    pub fn epoch_end(
-        &self,
-        context: &RequestContext,
-        query: EpochEndOffsetQuery,
-    ) -> BoxFuture<'_, Result<(LeaderEpoch, Offset), ApiError>> {
-        let deadline = context.deadline;
-        self.access.run_admitted(
-            self.access.admit(context, Operation::FindEpochEnd, &[&query.topic]),
-            async move {
-                let image = self.access.deps().metadata.image();
-                let replica = self.routing.replica(
-                    &image,
-                    self.routing.topic(&image, &query.topic)?,
-                    query.partition,
-                )?;
-                if !replica.is_leader() {
-                    return Err(replica.not_leader_error());
-                }
-                let name = || format!("{}/{}", query.topic, query.partition);
-                check_leader_epoch(name, query.current_leader_epoch, replica.leader_epoch())?;
-                replica.end_offset_for_epoch(query.epoch, deadline).await
-            },
-        )
-    }
-
     /// Returns the offset and timestamp of the record with the highest timestamp, or `None` if the partition
     /// is empty.
     ///

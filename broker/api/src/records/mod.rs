@@ -6,6 +6,7 @@ mod audit_spool;
 pub(crate) mod audit_writer;
 mod coalesce;
 mod coalesce_queue;
+pub(crate) mod epoch_end;
 mod fetch;
 pub(crate) mod fetch_filter;
 pub(crate) mod fetch_types;

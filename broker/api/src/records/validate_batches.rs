@@ -95,6 +95,7 @@ fn admit(
         }),
     };
     let admitted = match (check(batch, decompress_budget), compressed) {
+        // A high compression ratio fails as `InflatedTooLarge` or `Count`, and a large zstd window as `Inflate`.
         (
             Err(
                 RecordError::InflatedTooLarge { .. }

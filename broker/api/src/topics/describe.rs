@@ -154,27 +154,6 @@ impl TopicLayer {
             >= engine::metadata::feature_level::TOPIC_RECORD_EPOCHS
     }
 
-    /// Returns true if the topic is restored or has ever taken part in a mirror. No permission is checked.
-    #[must_use]
-    pub fn shares_offsets(&self, name: &str) -> bool {
-        let image = self.access.deps().metadata.image();
-        image
-            .topic(name)
-            .is_some_and(|topic| topic.attributes.is_restored || image.mirrors.topic(topic.id).is_some())
-    }
-
-    /// Returns true if a deleted topic with this name has not been purged yet. No permission is checked.
-    #[must_use]
-    pub fn has_deleted_predecessor(&self, name: &str) -> bool {
-        self.access
-            .deps()
-            .metadata
-            .image()
-            .topics
-            .values()
-            .any(|topic| topic.deleted_ms.is_some() && topic.name == name)
-    }
-
     /// Returns true if the topic exists and uses tiered storage. No permission is checked.
     #[must_use]
     pub fn is_tiered(&self, name: &str) -> bool {

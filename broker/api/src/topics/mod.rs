@@ -111,7 +111,9 @@ impl TopicLayer {
                     let until = deadline.min(started + BOOTSTRAP_WAIT_TIMEOUT);
                     self.routing.wait_for_image(until, |image| has_enough_brokers(image).then_some(())).await;
                 }
+                let assignment = self.resolve_assignment(&request.assignment)?;
                 let image = self.access.deps().metadata.image();
+                request.accepts_kafka_values |= value_checks::take_kafka_values_option(&mut request.config);
                 let mut warnings =
                     settings_stored_in_labels::convert_create(&mut request.config, &mut request.labels)?;
                 // A restore checks its saved settings, which a Kafka client may have set, with a dry run.
@@ -146,8 +148,7 @@ impl TopicLayer {
                 let (partitions, rf, min_isr) =
                     (create.partitions, create.replication_factor, create.config.min_insync_replicas);
                 let offline_warning = offline_brokers_warning(&image, rf);
-                let command =
-                    with_assignment(attributes::create_command(create, &attrs)?, request.assignment);
+                let command = with_assignment(attributes::create_command(create, &attrs)?, assignment);
                 self.access.propose_metadata(command, deadline).await?;
                 warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
                 warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
@@ -489,7 +490,8 @@ impl TopicLayer {
                     reject_internal_topic(&request.name)?;
                 }
                 let before = self.routing.topic(&self.access.deps().metadata.image(), &request.name)?.clone();
-                let id = before.id;
+                let (id, assignment) = (before.id, self.resolve_assignment(&request.assignment)?);
+                request.accepts_kafka_values |= value_checks::take_kafka_values_option(&mut request.set);
                 let mut warnings = settings_stored_in_labels::convert_update(
                     &mut request.set,
                     &mut request.reset,
@@ -547,9 +549,8 @@ impl TopicLayer {
                         self.access.propose_metadata(command, deadline).await?;
                     }
                     if request.partitions > count {
-                        warnings.extend(
-                            self.add_partitions(id, request.partitions, request.assignment, deadline).await?,
-                        );
+                        warnings
+                            .extend(self.add_partitions(id, request.partitions, assignment, deadline).await?);
                     }
                 }
                 let image = self.access.deps().metadata.image();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use wire::ids::{BrokerId, TopicId};
+use wire::ids::TopicId;
 
 use super::describe::TopicDescription;
 
@@ -26,8 +26,8 @@ pub struct CreateTopicRequest {
     pub protected: bool,
     /// Accept the values that Kafka accepts, but that are otherwise rejected as likely mistakes, such as a retention of 0.
     pub accepts_kafka_values: bool,
-    /// The brokers of each new partition. If it is empty, the cluster places the replicas.
-    pub assignment: Vec<Vec<BrokerId>>,
+    /// The IDs of the brokers of each new partition. If it is empty, the cluster places the replicas.
+    pub assignment: Vec<Vec<i32>>,
     /// Validate the request without creating the topic.
     pub dry_run: bool,
     /// If set, wait up to this long for every partition to have a leader.
@@ -80,8 +80,8 @@ pub struct UpdateTopicRequest {
     pub protected: Option<bool>,
     /// Accept the values that Kafka accepts, but that are otherwise rejected as likely mistakes, such as a retention of 0.
     pub accepts_kafka_values: bool,
-    /// The brokers of each new partition. If it is empty, the cluster places the replicas.
-    pub assignment: Vec<Vec<BrokerId>>,
+    /// The IDs of the brokers of each new partition. If it is empty, the cluster places the replicas.
+    pub assignment: Vec<Vec<i32>>,
     /// Validate the request without changing the topic.
     pub dry_run: bool,
 }

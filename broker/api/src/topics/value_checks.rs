@@ -41,6 +41,11 @@ impl TopicLayer {
     }
 }
 
+/// Removes the entry `allow_kafka_values=true`, which is an option of the request instead of a setting.
+pub(super) fn take_kafka_values_option(settings: &mut BTreeMap<String, String>) -> bool {
+    settings.remove("allow_kafka_values").is_some_and(|value| value == "true")
+}
+
 /// Rejects a `min_insync_replicas` above the replication factor, unless Kafka's rules apply.
 pub(super) fn check_min_insync(
     image: &MetadataImage,

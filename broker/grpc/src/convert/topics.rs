@@ -15,15 +15,9 @@ use wire::pb;
 
 use super::broker_ids;
 
-/// Removes the entry `allow_kafka_values=true`, which is an option of the request instead of a setting.
-fn take_kafka_values_option(settings: &mut std::collections::BTreeMap<String, String>) -> bool {
-    settings.remove("allow_kafka_values").is_some_and(|value| value == "true")
-}
-
 /// Converts a request to create a topic. `wait` is how long to wait for its partition leaders.
 pub(crate) fn create_request(request: pb::CreateTopicRequest, wait: Duration) -> CreateTopicRequest {
-    let pb::CreateTopicRequest { name, partitions, replication_factor, mut config, labels, .. } = request;
-    let accepts_kafka_values = take_kafka_values_option(&mut config);
+    let pb::CreateTopicRequest { name, partitions, replication_factor, config, labels, .. } = request;
     let (protected, dry_run, wait) = (request.protected, request.dry_run, (!wait.is_zero()).then_some(wait));
     CreateTopicRequest {
         name,
@@ -34,7 +28,7 @@ pub(crate) fn create_request(request: pb::CreateTopicRequest, wait: Duration) ->
         protected,
         dry_run,
         wait,
-        accepts_kafka_values,
+        accepts_kafka_values: false,
         assignment: Vec::new(),
     }
 }
@@ -49,8 +43,7 @@ pub(crate) fn created_topic(created_topic: CreateOrUpdateTopicResult) -> pb::Cre
 }
 
 pub(crate) fn update_request(request: pb::UpdateTopicRequest) -> UpdateTopicRequest {
-    let pb::UpdateTopicRequest { name, partitions, mut set, reset, protected, dry_run, .. } = request;
-    let accepts_kafka_values = take_kafka_values_option(&mut set);
+    let pb::UpdateTopicRequest { name, partitions, set, reset, protected, dry_run, .. } = request;
     let removed = request.remove_labels.into_iter().map(|key| (key, None));
     let added = request.labels.into_iter().map(|(key, value)| (key, Some(value)));
     let labels = removed.chain(added).collect();
@@ -62,7 +55,7 @@ pub(crate) fn update_request(request: pb::UpdateTopicRequest) -> UpdateTopicRequ
         labels,
         protected,
         dry_run,
-        accepts_kafka_values,
+        accepts_kafka_values: false,
         assignment: Vec::new(),
     }
 }

@@ -6,7 +6,7 @@ use wire::error_code::ErrorCode;
 
 use crate::admin_batch::{describe_topic, reject_repeated, to_kafka_error};
 use crate::error_code_mapping::CodeAndMessage;
-use crate::replica_assignment::{check_replicas, invalid_assignment};
+use crate::replica_assignment::{check_replicas, invalid_assignment, to_placement_error};
 use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently};
 
 messages! {
@@ -79,8 +79,7 @@ async fn add_partitions(
             check_replicas(&assignment.broker_ids, described.replication_factor as usize)?;
         }
     }
-    let brokers = Vec::from_iter(topic.assignments.iter().flatten().map(|assigned| &assigned.broker_ids[..]));
-    let assignment = call.api.topics.resolve_assignment(&brokers).map_err(invalid_assignment)?;
+    let assignment = topic.assignments.iter().flatten().map(|assigned| assigned.broker_ids.clone()).collect();
     let update = UpdateTopicRequest {
         name: topic.name.clone(),
         partitions: requested,
@@ -88,5 +87,5 @@ async fn add_partitions(
         dry_run,
         ..Default::default()
     };
-    call.api.topics.update_topic(&call.context, update).await.map(drop).map_err(to_kafka_error)
+    call.api.topics.update_topic(&call.context, update).await.map(drop).map_err(to_placement_error)
 }

@@ -13,7 +13,7 @@ use super::alter_configs::AlterableConfig;
 use super::metadata::topic_uuid;
 use crate::admin_batch::{describe_topic, invalid_request, reject_repeated, to_kafka_error};
 use crate::error_code_mapping::CodeAndMessage;
-use crate::replica_assignment::{check_replicas, invalid_assignment};
+use crate::replica_assignment::{check_replicas, invalid_assignment, to_placement_error};
 use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently};
 use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{ConfigEntry, describe_topic_configs, translate_config_error};
@@ -180,13 +180,8 @@ async fn create_topic(
     let brokers: BTreeMap<_, _> = topic
         .assignments
         .iter()
-        .map(|assigned| (assigned.partition_index, &assigned.broker_ids[..]))
+        .map(|assigned| (assigned.partition_index, assigned.broker_ids.clone()))
         .collect();
-    let assignment = call
-        .api
-        .topics
-        .resolve_assignment(&Vec::from_iter(brokers.into_values()))
-        .map_err(invalid_assignment)?;
     let request = CreateTopicRequest {
         name: topic.name.clone(),
         partitions,
@@ -194,7 +189,7 @@ async fn create_topic(
         config,
         labels: labels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect(),
         accepts_kafka_values: true,
-        assignment,
+        assignment: brokers.into_values().collect(),
         dry_run,
         ..Default::default()
     };
@@ -206,5 +201,5 @@ async fn create_topic(
         }
         created => created,
     };
-    created.map(|created| created.topic).map_err(|error| to_kafka_error(translate_config_error(error)))
+    created.map(|created| created.topic).map_err(|error| to_placement_error(translate_config_error(error)))
 }

@@ -44,16 +44,14 @@ async fn epoch_end_offset(
     requested: OffsetForLeaderPartition,
 ) -> EpochEndOffset {
     let partition = to_topic_partition(topic, requested.partition);
-    let (epoch, base) =
-        leader_epoch_mapping::from_record_epoch(&call.api, &partition.topic, requested.leader_epoch);
     let query = EpochEndOffsetQuery {
-        epoch,
+        epoch: leader_epoch_mapping::from_position_epoch(&call.api, &partition.topic, requested.leader_epoch),
         current_leader_epoch: leader_epoch_mapping::from_client(
             &call.api,
             &partition.topic,
             requested.current_leader_epoch,
         ),
-        topic: partition.topic,
+        topic: partition.topic.clone(),
         partition: partition.partition,
     };
     let mut result = EpochEndOffset { partition: requested.partition, ..Default::default() };
@@ -61,7 +59,7 @@ async fn epoch_end_offset(
         // An undefined epoch has an undefined end.
         Ok(_) if requested.leader_epoch < 0 => {}
         Ok((epoch, end)) => {
-            result.leader_epoch = leader_epoch_mapping::add_base(base, epoch);
+            result.leader_epoch = leader_epoch_mapping::to_position_epoch(&call.api, &partition.topic, epoch);
             result.end_offset = i64::try_from(end.0).unwrap_or(i64::MAX);
         }
         Err(error) => result.error_code = error_code_mapping::fetch_error_code(&error),

@@ -275,6 +275,9 @@ impl DocumentResolver<'_> {
     fn add_quota(&mut self, quota: QuotaSection) -> Result<(), String> {
         let QuotaSection { user, client, topic, produce_bytes, fetch_bytes, requests, connections } = quota;
         let (kind, name) = match (user, client, topic) {
+            (Some(user), Some(_), None) if user.contains('/') => {
+                return Err("a user whose name contains / cannot have a quota per client ID".to_owned());
+            }
             (Some(user), Some(client), None) => ("user-client", format!("{user}/{client}")),
             (user, client, topic) => exactly_one([("user", user), ("client", client), ("topic", topic)])?,
         };

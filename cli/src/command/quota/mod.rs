@@ -43,7 +43,7 @@ pub(crate) async fn run(context: &CommandContext, command: QuotaCommand) -> Resu
             if flags.iter().all(|(_, flag)| flag.is_none()) {
                 return Err(CommandFailure::usage("no limit specified", "for example --produce 10MiB"));
             }
-            let (kind, name) = entity.kind_and_name();
+            let (kind, name) = entity.kind_and_name()?;
             let limit = |flag: Option<QuotaFlagValue>, old: Option<u64>| flag.map_or(old, |flag| flag.0);
             let with_flags = |old: pb::Quota| pb::Quota {
                 kind: kind.clone(),
@@ -83,7 +83,7 @@ pub(crate) async fn run(context: &CommandContext, command: QuotaCommand) -> Resu
             context.out.show(CommandOutput::list(&QUOTAS, rows).note(note))
         }
         QuotaCommand::Delete { whose: entity } => {
-            let (kind, name) = entity.kind_and_name();
+            let (kind, name) = entity.kind_and_name()?;
             let request = pb::DeleteQuotaRequest { kind: kind.clone(), name: name.clone() };
             security.delete_quota(context.log_request("Security/DeleteQuota", request)).await?;
             let mut row = row(&pb::Quota { kind, name, ..pb::Quota::default() });
@@ -94,14 +94,18 @@ pub(crate) async fn run(context: &CommandContext, command: QuotaCommand) -> Resu
 }
 
 impl QuotaEntity {
-    fn kind_and_name(&self) -> (String, String) {
+    fn kind_and_name(&self) -> Result<(String, String), CommandFailure> {
         let Self { user, client, topic } = self;
         if let (Some(user), Some(client)) = (user, client) {
-            return ("user-client".to_owned(), format!("{user}/{client}"));
+            if user.contains('/') {
+                let message = "a user whose name contains / cannot have a quota per client ID";
+                return Err(CommandFailure::usage(message, "set a quota for the user"));
+            }
+            return Ok(("user-client".to_owned(), format!("{user}/{client}")));
         }
         let candidates = [("user", user), ("client", client), ("topic", topic)];
         let found = candidates.into_iter().find_map(|(kind, name)| Some((kind.to_owned(), name.clone()?)));
-        found.unwrap_or_default()
+        Ok(found.unwrap_or_default())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rejects changes of users, API keys and ACLs after which nobody could administer the cluster.
+//! Rejects changes of users, API keys and ACLs after which no user could administer the cluster.
 
 use engine::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
 use engine::metadata::feature_level;

@@ -42,9 +42,7 @@ impl MetadataState {
         mut attributes: TopicAttributes,
         assignment: &[Vec<BrokerId>],
     ) -> Result<CommandReply, MetadataCommandError> {
-        if topic.overridden.contains(RESTORING) {
-            attributes.is_restored = self.image.feature_level >= feature_level::TOPIC_RECORD_EPOCHS;
-        } else {
+        if !topic.overridden.contains(RESTORING) {
             attributes.initial_offset = self.image.indexed_names.initial_offset(&topic.name, topic.time_ms);
         }
         self.create_topic(topic, attributes, assignment)

@@ -18,8 +18,6 @@ const TIERING_EPOCH_TAG: u32 = 3;
 const INITIAL_OFFSET_TAG: u32 = 4;
 /// Tag of the topic field with the flag for manual placement, a `bool`. If it is absent, the flag is not set.
 const MANUAL_PLACEMENT_TAG: u32 = 5;
-/// Tag of the topic field with the flag of a restored topic, a `bool`. If it is absent, the flag is not set.
-const RESTORED_TAG: u32 = 6;
 
 /// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
 /// topic format was released.
@@ -35,8 +33,6 @@ pub struct TopicAttributes {
     pub initial_offset: Offset,
     /// True if a client has chosen the brokers of some partitions. The state machine sets it.
     pub(crate) is_placed_manually: bool,
-    /// True if a restore has created the topic, at feature level 14 or later. The state machine sets it.
-    pub is_restored: bool,
     /// Fields written by a later version, preserved unchanged.
     unknown_fields: TaggedFields,
 }
@@ -75,16 +71,7 @@ impl TopicAttributes {
         let tiering_epoch = fields.take(TIERING_EPOCH_TAG).unwrap_or_default();
         let initial_offset = Offset(fields.take(INITIAL_OFFSET_TAG).unwrap_or_default());
         let is_placed_manually = fields.take(MANUAL_PLACEMENT_TAG).unwrap_or_default();
-        let is_restored = fields.take(RESTORED_TAG).unwrap_or_default();
-        Self {
-            labels,
-            protected,
-            tiering_epoch,
-            initial_offset,
-            is_restored,
-            is_placed_manually,
-            unknown_fields: fields,
-        }
+        Self { labels, protected, tiering_epoch, initial_offset, is_placed_manually, unknown_fields: fields }
     }
 
     /// Encodes the attributes as tagged fields. Attributes with default values are omitted.
@@ -104,9 +91,6 @@ impl TopicAttributes {
         }
         if self.is_placed_manually {
             fields = fields.with(MANUAL_PLACEMENT_TAG, &true)?;
-        }
-        if self.is_restored {
-            fields = fields.with(RESTORED_TAG, &true)?;
         }
         if self.tiering_epoch > 0 {
             fields = fields.with(TIERING_EPOCH_TAG, &self.tiering_epoch)?;

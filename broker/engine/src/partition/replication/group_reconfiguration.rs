@@ -110,7 +110,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
                 Some(changed) => changed.iter().for_each(|group| _ = limiter.waiting.remove(group)),
                 None => limiter.waiting.clear(),
             }
-            limiter.wake_waiting().into_iter().for_each(|group| active.activate(group));
+            limiter.dequeue_ready().into_iter().for_each(|group| active.activate(group));
             let open = shared
                 .take_active(&mut active)
                 .into_iter()

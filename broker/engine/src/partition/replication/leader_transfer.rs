@@ -50,16 +50,16 @@ impl LeaderTransferLimiter {
 
     /// Dequeues one waiting group per available slot. Dequeuing all of them would recheck thousands of groups for
     /// each slot.
-    pub(super) fn wake_waiting(&mut self) -> Vec<RaftGroupId> {
+    pub(super) fn dequeue_ready(&mut self) -> Vec<RaftGroupId> {
         let now = Instant::now();
-        let (mut next, mut woken) = (self.next_slot(now), Vec::new());
+        let (mut next, mut ready) = (self.next_slot(now), Vec::new());
         while next <= now
             && let Some(group) = self.waiting.pop_first()
         {
-            woken.push(group);
+            ready.push(group);
             next += TRANSFER_INTERVAL;
         }
-        woken
+        ready
     }
 
     fn next_slot(&self, now: Instant) -> Instant {
@@ -226,9 +226,9 @@ mod tests {
         let mut limiter = LeaderTransferLimiter::default();
         let started = (0..100).filter(|id| limiter.try_acquire(RaftGroupId(*id))).count();
         assert_eq!((started, limiter.waiting.len()), (1, 99));
-        assert_eq!(limiter.wake_waiting(), []);
+        assert_eq!(limiter.dequeue_ready(), []);
         tokio::time::advance(2 * TRANSFER_INTERVAL).await;
-        assert_eq!(limiter.wake_waiting(), [1, 2].map(RaftGroupId));
+        assert_eq!(limiter.dequeue_ready(), [1, 2].map(RaftGroupId));
         assert_eq!(limiter.waiting.len(), 97);
         assert!([1, 2].into_iter().all(|id| limiter.try_acquire(RaftGroupId(id))));
         assert!(!limiter.try_acquire(RaftGroupId(3)));

@@ -66,7 +66,7 @@ pub(super) fn balance_leaders(planner: &mut MovePlanner<'_>, tolerance: Imbalanc
 }
 
 /// Only a rebalance that an operator has requested undoes a manual replica assignment.
-fn balanced_partitions<'a>(planner: &MovePlanner<'a>) -> impl Iterator<Item = (&'a Topic, &'a Partition)> {
+fn partitions_to_balance<'a>(planner: &MovePlanner<'a>) -> impl Iterator<Item = (&'a Topic, &'a Partition)> {
     let image = planner.input.image;
     let is_requested = image.running_jobs().any(|job| job.start.spec == JobSpec::Rebalance);
     live_partitions(image).filter(move |(topic, _)| is_requested || !topic.attributes.is_placed_manually)
@@ -131,7 +131,7 @@ fn select_replica_to_move(
             && target_load.saturating_add(weights.replica_weight(partition.group, to)).saturating_add(margin)
                 < source_load
     };
-    let movable = balanced_partitions(planner).filter_map(|(topic, partition)| {
+    let movable = partitions_to_balance(planner).filter_map(|(topic, partition)| {
         let old = partition.replicas.iter().find(|replica| replica.broker == from)?;
         can_move(partition).then_some((topic, partition, *old))
     });
@@ -153,7 +153,7 @@ fn select_leader_to_move(
 ) -> Option<(RaftGroupId, Replica)> {
     let weights = &planner.weights;
     let (source_load, target_load) = (weights.leader_load(from), weights.leader_load(to));
-    balanced_partitions(planner).find_map(|(_, partition)| {
+    partitions_to_balance(planner).find_map(|(_, partition)| {
         let new_leader = partition.replicas.iter().find(|replica| replica.broker == to)?;
         let weight = weights.leader_weight(partition.group);
         let can_move = preferred_leader_broker(partition) == Some(from)

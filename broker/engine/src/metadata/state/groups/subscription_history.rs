@@ -62,10 +62,11 @@ impl MetadataImage {
 
     /// Returns the broker's settings as they apply to the members of a group that use Kafka's consumer protocol.
     pub fn kafka_group_defaults(&self, group: &GroupId, config: &GroupsConfig) -> GroupsConfig {
-        let is_new = self.feature_level >= feature_level::KAFKA_GROUP_RULES
+        // Only groups that were created at this feature level or later have a subscription history.
+        let has_kafka_rules = self.feature_level >= feature_level::KAFKA_GROUP_RULES
             && self.group_fields.get(group).is_none_or(|fields| fields.contains(SUBSCRIPTION_HISTORY_TAG));
         let mut config = config.clone();
-        if is_new && config.session_timeout_ms == GroupsConfig::default().session_timeout_ms {
+        if has_kafka_rules && config.session_timeout_ms == GroupsConfig::default().session_timeout_ms {
             config.session_timeout_ms = config.kafka_session_timeout_ms;
         }
         config
