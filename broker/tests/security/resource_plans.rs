@@ -48,6 +48,9 @@ async fn plan_is_rejected_only_if_it_denies_a_permission_that_the_caller_needs()
         let error = apply(&client, &file(acl), Delete).await.err().expect(acl);
         assert!(error.message.contains("your own permission"), "{acl}: {error}");
     }
+    let error =
+        apply(&client, &file("'role:new', deny: [describe], cluster: true"), Delete).await.err().unwrap();
+    assert!(error.message.contains("acl role:new"), "{error}");
     for acl in [
         "'*', deny: [delete, read], topic: pay",
         "'*', deny: [all], cluster: true, host: 192.0.2.0/24",
@@ -94,6 +97,23 @@ async fn resource_that_is_recreated_after_the_plan_is_not_pruned() {
     reconciler.apply(&plan).await.unwrap();
     let rest = export(client).await;
     assert!(rest.contains("kept") && !rest.contains("pruned"), "{rest}");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topic_that_is_recreated_before_the_confirmation_is_reported_as_skipped() {
+    let broker = start().await;
+    let client = &connect(&broker).await;
+    apply(client, "{owner: p, topics: [{name: kept, partitions: 1}, {name: pruned, partitions: 1}]}", Keep)
+        .await
+        .unwrap();
+    let declared = &parse("{owner: p, topics: []}");
+    let reconciler = Reconciler { client, declared, undeclared: Delete, retry_timeout: TEST_TIMEOUT };
+    let plan = reconciler.plan().await.unwrap();
+    client.admin().delete_topic("kept").await.unwrap();
+    apply(client, "topics: [{name: kept, partitions: 1}]", Keep).await.unwrap();
+    let skipped = reconciler.apply(&plan).await.unwrap();
+    assert_eq!(Vec::from_iter(skipped.iter().map(|id| id.name.as_str())), ["kept"]);
     broker.stop().await;
 }
 

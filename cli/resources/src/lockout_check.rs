@@ -6,16 +6,17 @@ use wire::pb::resource_check::Check;
 
 use crate::execute::PlanExecutor;
 use crate::model::ResourceId;
-use crate::model::ResourceKind::{self, Acl, Queue, Subject, Topic};
+use crate::model::ResourceKind::{self, Queue, Subject, Topic};
 use crate::requests::BATCH_SIZE;
 use crate::resolve::validate;
 
 /// A broker checks each permission as if the deny ACLs earlier in the same request existed.
 pub(crate) async fn check(executor: &PlanExecutor<'_>) -> Result<(), ApiError> {
     for denials in executor.plan.caller_denials.chunks(BATCH_SIZE / 2) {
-        let on_cluster = denials.iter().find(|acl| acl.resource == "cluster").unwrap_or(&denials[0]);
-        for permissions in needed_permissions(executor, &Acl.id(on_cluster)).chunks(BATCH_SIZE / 2) {
-            let acls = denials.iter().map(|acl| (Acl.id(acl), Check::Acl(acl.to_rule())));
+        let (on_cluster, _) =
+            denials.iter().find(|(_, acl)| acl.resource == "cluster").unwrap_or(&denials[0]);
+        for permissions in needed_permissions(executor, on_cluster).chunks(BATCH_SIZE / 2) {
+            let acls = denials.iter().map(|(id, acl)| (id.clone(), Check::Acl(acl.to_rule())));
             let checks = acls.chain(permissions.iter().cloned()).collect();
             validate(executor.client, executor.declared, checks).await?;
         }
@@ -30,7 +31,7 @@ fn needed_permissions(executor: &PlanExecutor<'_>, acl: &ResourceId) -> Vec<(Res
     let mut needed = vec![(acl.clone(), "alter", "cluster"), (acl.clone(), "describe", "cluster")];
     needed.extend(declared.topics.keys().map(|name| (Topic.id(name), "describe", "topic")));
     for name in declared.subjects.keys() {
-        needed.extend(["describe", "read"].map(|right| (Subject.id(name), right, "subject")));
+        needed.extend(["describe", "read"].map(|permission| (Subject.id(name), permission, "subject")));
     }
     for (name, queue) in &declared.queues {
         needed.push((Queue.id(name), "describe", "group"));
@@ -49,7 +50,7 @@ fn needed_permissions(executor: &PlanExecutor<'_>, acl: &ResourceId) -> Vec<(Res
             Queue => "group",
             _ => continue,
         };
-        needed.extend(["describe", "delete"].map(|right| (id.clone(), right, resource)));
+        needed.extend(["describe", "delete"].map(|permission| (id.clone(), permission, resource)));
     }
     let to_check = |(id, right, resource): (ResourceId, &str, &str)| {
         let (right, resource, name) = (right.to_owned(), resource.to_owned(), id.name.clone());

@@ -30,7 +30,8 @@ pub struct Plan {
     /// The ID of each topic and the creation time of each queue. A confirmation does not extend to a recreated one.
     pub(crate) incarnations: BTreeMap<ResourceId, String>,
     /// The deny ACLs that start to apply to the caller's name or roles.
-    pub(crate) caller_denials: Vec<AclEntry>,
+    /// An ACL for a role that the caller gains has its own ID, but names the caller.
+    pub(crate) caller_denials: Vec<(ResourceId, AclEntry)>,
     /// The version numbers of the declared schemas that the registry already has.
     pub(crate) registered: BTreeMap<SchemaPosition, u32>,
 }

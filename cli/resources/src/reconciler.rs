@@ -1,6 +1,6 @@
 //! Plans and applies changes, and continues after a broker fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::{Client, ClientError};
@@ -13,7 +13,7 @@ use crate::cluster_state::ClusterState;
 use crate::compare::compare;
 use crate::dry_run;
 use crate::execute::PlanExecutor;
-use crate::model::ResourceSet;
+use crate::model::{ResourceId, ResourceSet};
 use crate::plan::{Plan, UndeclaredPolicy};
 use crate::problem_list::locate;
 use crate::requests::is_transient;
@@ -85,12 +85,15 @@ impl<'a> Reconciler<'a> {
     /// Executes a plan whose destructive changes the user has confirmed. After a transient failure, compares again
     /// and continues, so that no request with an unknown outcome is repeated blindly.
     ///
+    /// Returns the resources that were left alone, because their changes became obsolete before the execution began.
+    ///
     /// # Errors
     /// The error of a request, or `Conflict` if the cluster needs a destructive change that `confirmed` lacks.
     /// The changes before an error or a cancellation remain.
-    pub fn apply(self, confirmed: &'a Plan) -> BoxFuture<'a, Result<(), ApiError>> {
+    pub fn apply(self, confirmed: &'a Plan) -> BoxFuture<'a, Result<BTreeSet<ResourceId>, ApiError>> {
         Box::pin(async move {
             let (mut remaining, mut first_failure) = (usize::MAX, None);
+            let mut skipped = BTreeSet::from_iter(confirmed.changes.iter().map(|change| change.id.clone()));
             // The cluster may have changed while the user considered the confirmation.
             let mut is_current = confirmed.destructive_changes().next().is_none();
             loop {
@@ -101,9 +104,12 @@ impl<'a> Reconciler<'a> {
                     if count < remaining {
                         (remaining, first_failure) = (count, None);
                     }
+                    for change in &plan.changes {
+                        skipped.remove(&change.id);
+                    }
                     self.executor(&plan).run().await
                 };
-                let Err(error) = attempt.await else { return Ok(()) };
+                let Err(error) = attempt.await else { return Ok(skipped) };
                 if !((is_transient(&error) || is_outdated(&error)) && self.back_off(&mut first_failure).await)
                 {
                     return Err(error);

@@ -70,9 +70,10 @@ pub(super) fn check_caller_access(comparison: &mut Comparison<'_>) {
     let applies_now = |acl: &AclEntry| names_caller(acl, &caller.name, &caller.roles);
     let through_new_role = (current.acls.iter().chain(&plan.added_acls))
         .filter(|acl| !applies_now(acl) && names_caller(acl, &caller.name, &new_roles))
-        .map(|acl| AclEntry { principal: "*".to_owned(), ..acl.clone() });
-    let added = plan.added_acls.iter().filter(|acl| applies_now(acl)).cloned();
-    let denials = added.chain(through_new_role).filter(|acl| acl.deny).collect();
+        .map(|acl| (acl, AclEntry { principal: caller.name.clone(), ..acl.clone() }));
+    let added = plan.added_acls.iter().filter(|acl| applies_now(acl)).map(|acl| (acl, acl.clone()));
+    let denials = added.chain(through_new_role).filter(|(acl, _)| acl.deny);
+    let denials = denials.map(|(acl, effect)| (ResourceKind::Acl.id(acl), effect)).collect();
     if may_alter_cluster(&caller.name, &caller.roles, current.acls.iter())
         && !may_alter_cluster(&caller.name, &new_roles, new_acls)
     {

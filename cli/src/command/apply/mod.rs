@@ -46,10 +46,12 @@ pub(crate) async fn run(context: &CommandContext, args: &ApplyArgs) -> Result<()
             plan.destructive_changes().map(|change| plan.describe(&change.id)).collect();
         let question = format!("apply the plan, with data loss in {}", join_truncated(&destructive, 5, ", "));
         stderr_messages::confirm(&question, args.yes || destructive.is_empty(), "nothing was changed")?;
-        reconciler.apply(&plan).await.inspect_err(|_| {
+        let skipped = reconciler.apply(&plan).await.inspect_err(|_| {
             stderr_messages::note("the plan may be partly applied; run the command again to continue");
         })?;
-        format!("applied {}", pluralize(plan.changes.len() as u64, "change"))
+        let warning = |id| format!("{id} has changed since the plan was shown, and was left alone");
+        stderr_messages::warn(&Vec::from_iter(skipped.iter().map(warning)));
+        format!("applied {}", pluralize((plan.changes.len() - skipped.len()) as u64, "change"))
     };
     if context.out.is_human_readable() && !plan.changes.is_empty() {
         stderr_messages::note(&outcome);
