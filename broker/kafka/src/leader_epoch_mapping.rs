@@ -52,16 +52,16 @@ pub(crate) fn translate_batches(api: &Api, topic: &str, batches: Vec<Bytes>) -> 
 pub(crate) fn from_position_epoch(api: &Api, topic: &str, epoch: i32) -> Option<PositionEpoch> {
     let epoch = u32::try_from(epoch).unwrap_or_default();
     match epoch.checked_sub(topic_epoch_base(api, topic)) {
-        Some(internal) => Some(PositionEpoch::Verified(LeaderEpoch(internal))),
-        None => (epoch < MIN_TRANSLATED_EPOCH).then_some(PositionEpoch::Unverified(LeaderEpoch(epoch))),
+        Some(internal) => Some(PositionEpoch::Translated(LeaderEpoch(internal))),
+        None => (epoch < MIN_TRANSLATED_EPOCH).then_some(PositionEpoch::Untranslated(LeaderEpoch(epoch))),
     }
 }
 
 /// Converts an epoch with which a consumer's position is compared to the epoch reported to clients.
 pub(crate) fn to_position_epoch(api: &Api, topic: &str, epoch: PositionEpoch) -> i32 {
     match epoch {
-        PositionEpoch::Verified(epoch) => to_record_epoch(api, topic, epoch),
-        PositionEpoch::Unverified(epoch) => add_base(0, epoch),
+        PositionEpoch::Translated(epoch) => to_record_epoch(api, topic, epoch),
+        PositionEpoch::Untranslated(epoch) => add_base(0, epoch),
     }
 }
 

@@ -49,6 +49,7 @@ mod throttling;
 mod topic_config_changes;
 #[doc(hidden)]
 pub mod topic_configs;
+mod topic_id_mapping;
 mod transaction_conversions;
 mod unknown_producer_retry;
 mod warning_dedup;

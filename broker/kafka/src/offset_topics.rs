@@ -2,10 +2,10 @@
 
 use uuid::Uuid;
 use wire::api_error::ApiError;
-use wire::ids::TopicId;
 
 use crate::admin_batch::describe_topic;
 use crate::request_context::KafkaRequestContext;
+use crate::topic_id_mapping;
 
 messages! {
     struct OffsetTopic<P> {
@@ -30,11 +30,18 @@ impl<P> OffsetTopic<P> {
 /// names later, and its response does not contain them.
 pub(crate) fn resolve_names<P>(call: &KafkaRequestContext, topics: &mut [OffsetTopic<P>]) {
     for topic in topics {
-        topic.name = call.api.topics.live_topic_name(TopicId(topic.topic_id)).unwrap_or_default();
+        topic.name = call
+            .api
+            .topics
+            .live_topic_name(topic_id_mapping::from_client(&call.api, topic.topic_id))
+            .unwrap_or_default();
     }
 }
 
 /// Looks up the ID of a topic that the caller may describe.
 pub(crate) fn topic_id(call: &KafkaRequestContext, name: &str) -> Result<Uuid, ApiError> {
-    Ok(describe_topic(call, name)?.id.map(|id| id.0).unwrap_or_default())
+    Ok(describe_topic(call, name)?
+        .id
+        .map(|id| topic_id_mapping::to_client(&call.api, id))
+        .unwrap_or_default())
 }

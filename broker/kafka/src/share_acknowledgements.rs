@@ -8,7 +8,7 @@ use engine::group::NAME_BYTES_MAX;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{PartitionIndex, TopicId, TopicIdPartition};
+use wire::ids::{PartitionIndex, TopicIdPartition};
 
 use crate::advertised_brokers::{LeaderIdAndEpoch, LeaderRedirects};
 use crate::error_code_mapping::{
@@ -17,6 +17,7 @@ use crate::error_code_mapping::{
 };
 use crate::request_context::KafkaRequestContext;
 use crate::share_sessions::ShareSessionKey;
+use crate::topic_id_mapping;
 
 messages! {
     struct TopicIdWithPartitions<P> {
@@ -42,18 +43,22 @@ const INVALID_RECORD_STATE: i16 = 121;
 pub(crate) type AcknowledgementsByPartition = BTreeMap<TopicIdPartition, Vec<AcknowledgementBatch>>;
 
 /// Converts a topic id and a Kafka partition index. A negative index maps to one that no partition has.
-pub(crate) fn to_partition_id(topic: Uuid, index: i32) -> TopicIdPartition {
-    TopicIdPartition { topic: TopicId(topic), partition: PartitionIndex(index.cast_unsigned()) }
+pub(crate) fn to_partition_id(call: &KafkaRequestContext, topic: Uuid, index: i32) -> TopicIdPartition {
+    TopicIdPartition {
+        topic: topic_id_mapping::from_client(&call.api, topic),
+        partition: PartitionIndex(index.cast_unsigned()),
+    }
 }
 
 /// Collects the acknowledgements of every partition that a request lists, including those that have none.
 pub(crate) fn by_partition(
+    call: &KafkaRequestContext,
     topics: Vec<TopicIdWithPartitions<PartitionAcknowledgements>>,
 ) -> AcknowledgementsByPartition {
     let mut batches = AcknowledgementsByPartition::new();
     for topic in topics {
         for partition in topic.partitions {
-            let id = to_partition_id(topic.topic_id, partition.partition_index);
+            let id = to_partition_id(call, topic.topic_id, partition.partition_index);
             batches.entry(id).or_default().extend(partition.acknowledgement_batches);
         }
     }
@@ -62,13 +67,15 @@ pub(crate) fn by_partition(
 
 /// Groups the partitions of a response, which must be ordered by topic.
 pub(crate) fn by_topic<P>(
+    call: &KafkaRequestContext,
     partitions: impl IntoIterator<Item = (TopicIdPartition, P)>,
 ) -> Vec<TopicIdWithPartitions<P>> {
     let mut topics: Vec<TopicIdWithPartitions<P>> = Vec::new();
     for (id, partition) in partitions {
-        match topics.last_mut().filter(|topic| topic.topic_id == id.topic.0) {
+        let topic_id = topic_id_mapping::to_client(&call.api, id.topic);
+        match topics.last_mut().filter(|topic| topic.topic_id == topic_id) {
             Some(topic) => topic.partitions.push(partition),
-            None => topics.push(TopicIdWithPartitions { topic_id: id.topic.0, partitions: vec![partition] }),
+            None => topics.push(TopicIdWithPartitions { topic_id, partitions: vec![partition] }),
         }
     }
     topics

@@ -1,14 +1,18 @@
 //! Where a consumer continues whose position is from another topic with the same name.
 
 use bytes::Buf as _;
+use kafka_server::apis::{fetch, metadata};
+use wire::ids::TopicId;
 
 use crate::log_gaps::cli;
-use crate::support::kafka::{OFFSET_FOR_LEADER_EPOCH, RawKafkaClient, epoch_end_body};
+use crate::support::kafka::{FETCH, METADATA, OFFSET_FOR_LEADER_EPOCH, RawKafkaClient, epoch_end_body};
 use crate::support::{TestBroker, poll_until, start};
 
 /// An epoch from before feature level 14, which does not show its topic.
 const UNTRANSLATED_EPOCH: i32 = 9;
 const OLDER_TOPIC_EPOCH: i32 = 1 << 21;
+const NEWER_TOPIC_EPOCH: i32 = i32::MAX;
+const UNKNOWN_TOPIC_ID: i16 = 100;
 const CREATE: &str = "topic create t -p 1";
 const PRODUCE: &str = "produce t a";
 const DELETE: &str = "topic delete t --yes";
@@ -35,7 +39,7 @@ async fn recreated_or_restored_topic_is_read_from_its_first_record() {
         &[DELETE, &format!("backup restore b --from {path}"), PRODUCE],
     ] {
         run_all(&broker, lines).await;
-        for epoch in [UNTRANSLATED_EPOCH, OLDER_TOPIC_EPOCH] {
+        for epoch in [UNTRANSLATED_EPOCH, OLDER_TOPIC_EPOCH, NEWER_TOPIC_EPOCH] {
             assert_eq!(epoch_end(&broker, epoch).await, 0, "epoch {epoch} after {lines:?}");
         }
     }
@@ -54,8 +58,9 @@ async fn start_mirror() -> (TestBroker, TestBroker) {
 async fn position_from_the_source_is_valid_only_up_to_the_copied_records() {
     let (_source, target) = start_mirror().await;
     run_all(&target, &["mirror failover m --yes", PRODUCE]).await;
-    assert_eq!(epoch_end(&target, i32::MAX).await, 2);
-    assert_eq!(epoch_end(&target, OLDER_TOPIC_EPOCH).await, 1);
+    for epoch in [OLDER_TOPIC_EPOCH, NEWER_TOPIC_EPOCH] {
+        assert_eq!(epoch_end(&target, epoch).await, 1, "epoch {epoch}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,6 +70,46 @@ async fn resynchronized_copy_is_read_from_its_first_record() {
     poll_until(async || cli(&target, "mirror list -o json").await.0, |list| list.contains(r#""stopped""#))
         .await;
     cli(&target, "mirror resync m --topic t --yes").await;
-    poll_until(async || epoch_end(&target, i32::MAX).await, |end| *end == 2).await;
+    let fetch_last = async || RawKafkaClient::connect(&target).await.fetch("t", 1).await;
+    poll_until(fetch_last, |(error, records)| *error == 0 && !records.is_empty()).await;
     assert_eq!(epoch_end(&target, OLDER_TOPIC_EPOCH).await, 0);
+}
+
+/// The ID of the broker's only topic.
+async fn only_topic_id(client: &mut RawKafkaClient) -> TopicId {
+    let described: metadata::Response =
+        client.call_flexible(METADATA, 12, &metadata::Request::default()).await;
+    TopicId(described.topics[0].topic_id)
+}
+
+async fn fetch_error(client: &mut RawKafkaClient, TopicId(topic_id): TopicId) -> i16 {
+    let partitions = vec![fetch::FetchRequestPartition::default()];
+    let topics = vec![fetch::FetchRequestTopic { topic_id, partitions, ..Default::default() }];
+    let response: fetch::Response =
+        client.call_flexible(FETCH, 13, &fetch::Request { topics, ..Default::default() }).await;
+    response.responses[0].partitions[0].error_code
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_cannot_follow_a_renamed_topic_by_its_id() {
+    let broker = start().await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    cli(&broker, CREATE).await;
+    let first = only_topic_id(&mut client).await;
+    run_all(&broker, &[DELETE, "topic undelete t"]).await;
+    assert_eq!(only_topic_id(&mut client).await, first, "the name is unchanged");
+    let mut earlier = vec![first];
+    for (from, to) in [("t", "u"), ("u", "t")] {
+        run_all(
+            &broker,
+            &[&format!("topic delete {from} --yes"), &format!("topic undelete {from} --as {to}")],
+        )
+        .await;
+        let current = only_topic_id(&mut client).await;
+        poll_until(async || fetch_error(&mut client, current).await, |error| *error == 0).await;
+        for id in &earlier {
+            assert_eq!(fetch_error(&mut client, *id).await, UNKNOWN_TOPIC_ID);
+        }
+        earlier.push(current);
+    }
 }

@@ -35,6 +35,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "topic_created_ms",
     "is_tiered",
     "has_topic_record_epochs",
+    "convert_kafka_topic_id",
     "check_request_time",
     "charge_request_time",
     "wait_for_partition_leaders",

@@ -15,10 +15,10 @@ use crate::{Operation, RequestContext};
 /// The leader epoch of a consumer's position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PositionEpoch {
-    /// An epoch that is known to belong to the topic.
-    Verified(LeaderEpoch),
+    /// An epoch that is relative to the topic's creation time.
+    Translated(LeaderEpoch),
     /// An epoch from before [`feature_level::TOPIC_RECORD_EPOCHS`], which does not show its topic.
-    Unverified(LeaderEpoch),
+    Untranslated(LeaderEpoch),
 }
 
 /// A query for the end offset of a leader epoch.
@@ -28,7 +28,7 @@ pub struct EpochEndOffsetQuery {
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The leader epoch to look up, or `None` if it belongs to another topic with the same name.
+    /// The leader epoch to look up, or `None` if it belongs to an earlier topic with the same name.
     pub epoch: Option<PositionEpoch>,
     /// The current leader epoch as known to the consumer. The query is fenced if the replica has a newer one.
     pub current_leader_epoch: Option<LeaderEpoch>,
@@ -61,16 +61,20 @@ impl RecordsLayer {
                 return Err(replica.not_leader_error());
             }
             let name = || format!("{}/{}", query.topic, query.partition);
-            check_leader_epoch(name, query.current_leader_epoch, replica.leader_epoch())?;
+            let leader_epoch = replica.leader_epoch();
+            check_leader_epoch(name, query.current_leader_epoch, leader_epoch)?;
             let end_of = |epoch| replica.end_offset_for_epoch(epoch, deadline);
-            let (epoch, end) = match query.epoch {
-                Some(PositionEpoch::Verified(epoch)) => end_of(epoch).await?,
-                Some(PositionEpoch::Unverified(epoch)) if !was_recently_recreated(&image, topic) => {
+            // A topic that was created later has higher epochs, for example the other side of a failback.
+            let is_future =
+                |epoch: &_| matches!(epoch, PositionEpoch::Translated(epoch) if *epoch > leader_epoch);
+            let (epoch, end) = match query.epoch.filter(|epoch| !is_future(epoch)) {
+                Some(PositionEpoch::Translated(epoch)) => end_of(epoch).await?,
+                Some(PositionEpoch::Untranslated(epoch)) if !was_recently_recreated(&image, topic) => {
                     let (epoch, end) = end_of(epoch).await?;
-                    return Ok((PositionEpoch::Unverified(epoch), end));
+                    return Ok((PositionEpoch::Untranslated(epoch), end));
                 }
                 None if is_first_copy(&image, topic) => {
-                    let (epoch, end) = end_of(replica.leader_epoch()).await?;
+                    let (epoch, end) = end_of(leader_epoch).await?;
                     let status = replica.write_mode_status();
                     match status.state.mode {
                         WriteMode::Mirroring => (epoch, end),
@@ -78,14 +82,14 @@ impl RecordsLayer {
                     }
                 }
                 // No leader has epoch 0.
-                Some(PositionEpoch::Unverified(_)) | None => end_of(LeaderEpoch(0)).await?,
+                Some(PositionEpoch::Untranslated(_)) | None => end_of(LeaderEpoch(0)).await?,
             };
-            Ok((PositionEpoch::Verified(epoch), end))
+            Ok((PositionEpoch::Translated(epoch), end))
         })
     }
 }
 
-/// True if an unverified epoch probably belongs to a deleted topic: a running consumer validates its position right
+/// True if an untranslated epoch probably belongs to a deleted topic: a running consumer validates its position right
 /// after a recreation, before the deleted topic is purged.
 fn was_recently_recreated(image: &MetadataImage, topic: &Topic) -> bool {
     image.feature_level >= feature_level::TOPIC_RECORD_EPOCHS

@@ -8,6 +8,7 @@ use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::config::override_key;
 use engine::security::ResourceKind;
 use tokio::sync::watch;
+use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 use wire::topic_name;
@@ -152,6 +153,18 @@ impl TopicLayer {
     pub fn has_topic_record_epochs(&self) -> bool {
         self.access.deps().metadata.image().feature_level
             >= engine::metadata::feature_level::TOPIC_RECORD_EPOCHS
+    }
+
+    /// Converts a topic's ID to the ID that Kafka clients know, or back.
+    ///
+    /// Kafka clients assume that an ID always has the same name, and would follow a renamed topic. Its ID therefore differs
+    /// in the lowest 32 bits, which are XORed with the number of renames. An earlier ID converts to one that no topic has.
+    #[must_use]
+    pub fn convert_kafka_topic_id(&self, id: Uuid) -> Uuid {
+        let (image, prefix) = (self.access.deps().metadata.image(), |id: Uuid| id.as_u128() >> u32::BITS);
+        let candidate = image.topics.values_from(&TopicId(Uuid::from_u128(prefix(id) << u32::BITS))).next();
+        let topic = candidate.filter(|topic| prefix(topic.id.0) == prefix(id));
+        Uuid::from_u128(id.as_u128() ^ topic.map_or(0, |topic| u128::from(topic.attributes.renames)))
     }
 
     /// Returns true if the topic exists and uses tiered storage. No permission is checked.

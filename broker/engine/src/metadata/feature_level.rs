@@ -155,6 +155,8 @@ features! {
     REMOTE_DESCRIPTIONS = 14, "tiered topics can be restored from remote storage without their cluster";
     /// librdkafka stops committing if the epochs of its records decrease, as they would on an older broker.
     TOPIC_RECORD_EPOCHS = 14, "a running Kafka consumer reads a recreated topic from its first record";
+    /// Adds the number of renames to a topic's attributes.
+    RENAMED_TOPIC_IDS = 14, "a renamed topic has a new ID for Kafka clients";
     /// Adds [`crate::group::CommitterIdentity::KafkaMember`], and group fields for subscriptions and negative offsets.
     KAFKA_GROUP_RULES = 14, "commits, offset resets and the session timeout of consumer groups follow Kafka's rules";
     /// Adds [`Command::WithReplicaAssignment`].

@@ -13,6 +13,7 @@ use wire::ids::MemberId;
 use crate::authorized_operations;
 use crate::error_code_mapping::{self, GROUP_ID_NOT_FOUND};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -125,7 +126,11 @@ fn topic_ids(call: &KafkaRequestContext, names: &[String]) -> Result<BTreeMap<St
         return Ok(BTreeMap::new());
     }
     let topics = call.api.records.metadata(&call.context, names)?.topics.into_iter();
-    Ok(topics.filter_map(|topic| Some((topic.name, topic.result.ok()?.id?.0))).collect())
+    Ok(topics
+        .filter_map(|topic| {
+            Some((topic.name, topic_id_mapping::to_client(&call.api, topic.result.ok()?.id?)))
+        })
+        .collect())
 }
 
 fn describe_member(

@@ -3,10 +3,11 @@
 
 use api::{ConsumerHeartbeatRequest, Operation, TopicPartitions as Partitions};
 use uuid::Uuid;
-use wire::ids::{PartitionIndex, TopicId};
+use wire::ids::PartitionIndex;
 
 use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -61,7 +62,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         topics: request.subscribed_topic_names,
         regex: request.subscribed_topic_regex,
         assignor: request.server_assignor,
-        owned: request.topic_partitions.map(|topics| topics.into_iter().map(from_kafka_partitions).collect()),
+        owned: request
+            .topic_partitions
+            .map(|topics| topics.into_iter().map(|topic| from_kafka_partitions(&call, topic)).collect()),
     };
     match call.api.groups.consumer_group_heartbeat(&call.context, heartbeat).await {
         Ok(member) => Response {
@@ -69,7 +72,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             member_epoch: member.epoch,
             heartbeat_interval_ms: i32::try_from(member.heartbeat_interval_ms).unwrap_or(i32::MAX),
             assignment: member.assignment.map(|topics| Assignment {
-                topic_partitions: topics.into_iter().map(to_kafka_partitions).collect(),
+                topic_partitions: topics
+                    .into_iter()
+                    .map(|topic| to_kafka_partitions(&call, &topic))
+                    .collect(),
             }),
             ..Default::default()
         },
@@ -107,12 +113,15 @@ fn find_invalid_field(request: &Request, version: i16) -> Option<&'static str> {
     checks.into_iter().find_map(|(is_invalid, problem)| is_invalid.then_some(problem))
 }
 
-fn from_kafka_partitions(topic: TopicPartitions) -> Partitions {
+fn from_kafka_partitions(call: &KafkaRequestContext, topic: TopicPartitions) -> Partitions {
     let valid = topic.partitions.into_iter().filter_map(|index| u32::try_from(index).ok());
-    Partitions { topic: TopicId(topic.topic_id), partitions: valid.map(PartitionIndex).collect() }
+    Partitions {
+        topic: topic_id_mapping::from_client(&call.api, topic.topic_id),
+        partitions: valid.map(PartitionIndex).collect(),
+    }
 }
 
-fn to_kafka_partitions(topic: Partitions) -> TopicPartitions {
+fn to_kafka_partitions(call: &KafkaRequestContext, topic: &Partitions) -> TopicPartitions {
     let partitions = topic.partitions.iter().map(|partition| partition.0.cast_signed()).collect();
-    TopicPartitions { topic_id: topic.topic.0, partitions }
+    TopicPartitions { topic_id: topic_id_mapping::to_client(&call.api, topic.topic), partitions }
 }

@@ -6,7 +6,6 @@ use api::{CreateTopicRequest, TopicDescription};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::TopicId;
 use wire::topic_name;
 
 use super::alter_configs::AlterableConfig;
@@ -17,6 +16,7 @@ use crate::replica_assignment::{check_replicas, invalid_assignment, to_placement
 use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently};
 use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{ConfigEntry, describe_topic_configs, translate_config_error};
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -72,7 +72,7 @@ const MAX_TOPICS: usize = 10_000;
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     if request.topics.len() > MAX_TOPICS {
         let error = invalid_request(&format!("a request can create at most {MAX_TOPICS} topics"));
-        let topics = request.topics.into_iter().map(|topic| to_result(topic.name, Err(error.clone())));
+        let topics = request.topics.into_iter().map(|topic| to_result(&call, topic.name, Err(error.clone())));
         return Response { topics: topics.collect(), ..Default::default() };
     }
     let timeout = duration_from_ms(request.timeout_ms);
@@ -86,7 +86,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 .map_err(|error| prefer_name_error(call, &topic.name, error)),
             Err(error) => Err(error),
         };
-        to_result(topic.name, created)
+        to_result(call, topic.name, created)
     });
     let topics = run_concurrently(creations).await;
     // Wait only after all topics exist, so that slow elections cannot use up the time for creating the others.
@@ -94,18 +94,26 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         if !timeout.is_zero() && !topic.topic_id.is_nil() {
             call.api
                 .topics
-                .wait_for_partition_leaders(TopicId(topic.topic_id), 1, call.context.deadline)
+                .wait_for_partition_leaders(
+                    topic_id_mapping::from_client(&call.api, topic.topic_id),
+                    1,
+                    call.context.deadline,
+                )
                 .await;
         }
     }
     Response { topics, ..Default::default() }
 }
 
-fn to_result(name: String, created: Result<TopicDescription, CodeAndMessage>) -> TopicResult {
+fn to_result(
+    call: &KafkaRequestContext,
+    name: String,
+    created: Result<TopicDescription, CodeAndMessage>,
+) -> TopicResult {
     match created {
         Ok(topic) => TopicResult {
             name,
-            topic_id: topic_uuid(&topic),
+            topic_id: topic_uuid(call, &topic),
             num_partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
             replication_factor: i16::try_from(topic.replication_factor).unwrap_or(i16::MAX),
             configs: Some(describe_topic_configs(&topic).into_iter().map(to_topic_config).collect()),

@@ -2,11 +2,11 @@
 
 use api::DeleteTopicRequest;
 use uuid::Uuid;
-use wire::ids::TopicId;
 
 use crate::admin_batch::{invalid_request, reject_repeated, to_kafka_error};
 use crate::error_code_mapping::{CodeAndMessage, UNKNOWN_TOPIC_ID};
 use crate::request_context::{KafkaRequestContext, duration_from_ms, run_concurrently};
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -54,7 +54,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             Err(error) => (topic.name, Err(error)),
         };
         match deleted {
-            Ok(deleted) => TopicResult { name, topic_id: deleted.id.0, ..Default::default() },
+            Ok(deleted) => TopicResult {
+                name,
+                topic_id: topic_id_mapping::to_client(&call.api, deleted.id),
+                ..Default::default()
+            },
             Err((error_code, error_message)) => {
                 TopicResult { name, topic_id: topic.topic_id, error_code, error_message }
             }
@@ -68,7 +72,10 @@ fn resolve_name(call: &KafkaRequestContext, topic: &TopicToDelete) -> Result<Str
     match (&topic.name, topic.topic_id.is_nil()) {
         (Some(name), true) => Ok(name.clone()),
         (None, false) => {
-            let names = call.api.records.resolve_topic_names(&call.context, &[TopicId(topic.topic_id)]);
+            let names = call.api.records.resolve_topic_names(
+                &call.context,
+                &[topic_id_mapping::from_client(&call.api, topic.topic_id)],
+            );
             names.map_err(to_kafka_error)?.pop().flatten().ok_or((UNKNOWN_TOPIC_ID, None))
         }
         _ => Err(invalid_request("specify either the name or the ID of a topic")),

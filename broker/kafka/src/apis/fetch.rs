@@ -22,6 +22,7 @@ use crate::fetch_session_cache::{FETCH_SESSION_ID_NOT_FOUND, FetchSessionOwner, 
 use crate::leader_epoch_mapping;
 use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaRequestContext, duration_from_ms};
 use crate::throttling::throttle_time_ms;
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -263,7 +264,8 @@ fn plan_partition(
             PartitionPlan::Fail(error_code_mapping::fetch_error_code(&error))
         }
         ReadReplicaSelection::Local => {
-            let requested_id = (call.version >= TOPIC_ID_MIN_VERSION).then_some(TopicId(partition.key.1.id));
+            let requested_id = (call.version >= TOPIC_ID_MIN_VERSION)
+                .then(|| topic_id_mapping::from_client(&call.api, partition.key.1.id));
             let plan = PartitionPlan::Read(requested_id.or(read.topic_id()));
             polled.push(read);
             plan
@@ -278,7 +280,10 @@ fn to_fetch_item(
 ) -> Result<PartitionFetchRequest, i16> {
     let (index, key) = &partition.key;
     let topic = if call.version >= TOPIC_ID_MIN_VERSION {
-        call.api.topics.live_topic_name(TopicId(key.id)).ok_or(UNKNOWN_TOPIC_ID)?
+        call.api
+            .topics
+            .live_topic_name(topic_id_mapping::from_client(&call.api, key.id))
+            .ok_or(UNKNOWN_TOPIC_ID)?
     } else if key.name.len() > TOPIC_NAME_LEN_MAX {
         return Err(UNKNOWN_TOPIC_OR_PARTITION);
     } else {

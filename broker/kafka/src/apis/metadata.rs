@@ -16,6 +16,7 @@ use crate::authorized_operations;
 use crate::error_code_mapping::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
 use crate::leader_epoch_mapping;
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -71,7 +72,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         requested => requested,
     };
     let no_topics_requested = requested.as_ref().is_some_and(Vec::is_empty);
-    let ids: Vec<TopicId> = deduplicate(requested.iter().flatten().filter_map(requested_id).collect());
+    let ids: Vec<TopicId> =
+        deduplicate(requested.iter().flatten().filter_map(|topic| requested_id(&call, topic)).collect());
     let error_response =
         |error| Response { error_code: error_code_mapping::kafka_code(&error), ..Default::default() };
     let resolved_names = call.api.records.resolve_topic_names(&call.context, &ids).map_err(error_response)?;
@@ -82,7 +84,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
             Some(name) => names.push(name),
             None => unknown.push(MetadataResponseTopic {
                 error_code: UNKNOWN_TOPIC_ID,
-                topic_id: id.0,
+                topic_id: topic_id_mapping::to_client(&call.api, *id),
                 ..Default::default()
             }),
         }
@@ -91,7 +93,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         requested
             .into_iter()
             .flatten()
-            .filter(|topic| requested_id(topic).is_none())
+            .filter(|topic| requested_id(&call, topic).is_none())
             .filter_map(|topic| topic.name),
     );
     names.sort_unstable();
@@ -128,9 +130,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
 }
 
 /// Returns the topic's id if the request has no name for it. The Java client then sends an empty name.
-fn requested_id(topic: &RequestTopic) -> Option<TopicId> {
+fn requested_id(call: &KafkaRequestContext, topic: &RequestTopic) -> Option<TopicId> {
     let is_unnamed = topic.name.as_ref().is_none_or(|name| name.is_empty() && !topic.topic_id.is_nil());
-    is_unnamed.then_some(TopicId(topic.topic_id))
+    is_unnamed.then(|| topic_id_mapping::from_client(&call.api, topic.topic_id))
 }
 
 /// Creates the requested topics that do not exist. Returns true if at least one of them exists afterwards.
@@ -177,7 +179,7 @@ pub(super) fn topic_metadata(
     match &named_topic.result {
         Ok(topic) => MetadataResponseTopic {
             name,
-            topic_id: topic_uuid(topic),
+            topic_id: topic_uuid(call, topic),
             is_internal: topic_name::is_internal(&topic.name),
             partitions: topic
                 .partitions
@@ -201,9 +203,9 @@ pub(super) fn topic_metadata(
     }
 }
 
-/// Returns the topic's id, which is stable until the topic is deleted, or the nil UUID if it has none.
-pub(super) fn topic_uuid(topic: &TopicDescription) -> Uuid {
-    topic.id.map_or(Uuid::nil(), |id| id.0)
+/// Returns the topic's id, which is stable until the topic is deleted or renamed, or the nil UUID if it has none.
+pub(super) fn topic_uuid(call: &KafkaRequestContext, topic: &TopicDescription) -> Uuid {
+    topic.id.map_or(Uuid::nil(), |id| topic_id_mapping::to_client(&call.api, id))
 }
 
 fn partition_metadata(

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit, RejectedCommit};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{LeaderEpoch, Offset, TopicId};
+use wire::ids::{LeaderEpoch, Offset};
 
 use crate::admin_batch::describe_topic;
 use crate::error_code_mapping::{
@@ -13,6 +13,7 @@ use crate::error_code_mapping::{
 };
 use crate::offset_topics::{OffsetTopic, TOPIC_ID_MIN_VERSION, resolve_names};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -71,9 +72,11 @@ impl RequestedCommit {
         let mut commit = KafkaCommitRequest { group: request.group_id.clone(), ..Default::default() };
         if self.has_topic_ids {
             resolve_names(call, &mut request.topics);
-            commit
-                .topic_ids
-                .extend(request.topics.iter().map(|topic| (topic.name.clone(), TopicId(topic.topic_id))));
+            commit.topic_ids.extend(
+                request.topics.iter().map(|topic| {
+                    (topic.name.clone(), topic_id_mapping::from_client(&call.api, topic.topic_id))
+                }),
+            );
         }
         for topic in request.topics.iter_mut().filter(|topic| !(self.has_topic_ids && topic.name.is_empty()))
         {

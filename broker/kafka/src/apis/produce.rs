@@ -10,7 +10,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{PartitionIndex, TopicId};
+use wire::ids::PartitionIndex;
 use wire::record::{BatchHeader, RecordError, clear_stray_producer_fields, split_batches, validate_batch};
 
 use super::ResponseAction;
@@ -20,6 +20,7 @@ use crate::error_code_mapping::{
 };
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
 use crate::throttling::throttle_time_ms;
+use crate::topic_id_mapping;
 use crate::transaction_conversions::{
     INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
 };
@@ -158,7 +159,7 @@ impl ResponseBuilder {
             let name = if call.version < TOPIC_ID_MIN_VERSION {
                 Some(topic.name)
             } else {
-                call.api.topics.live_topic_name(TopicId(topic.topic_id))
+                call.api.topics.live_topic_name(topic_id_mapping::from_client(&call.api, topic.topic_id))
             };
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for (partition_pos, PartitionProduceData { index, records }) in

@@ -47,25 +47,28 @@ async fn apply(call: &KafkaRequestContext, request: Request) -> Result<Response,
         return Err(invalid_epoch_error(INITIAL_EPOCH));
     }
     let (leases, _) = call.settings.share_sessions.advance(&key, request.share_session_epoch, &[], &[])?;
-    let mut acknowledgements = by_partition(request.topics);
+    let mut acknowledgements = by_partition(call, request.topics);
     acknowledgements.retain(|_, batches| !batches.is_empty());
     let acknowledged = acknowledge(call, leases, acknowledgements, request.is_renew_ack).await;
     let acknowledged = acknowledged.map_err(|error| share_error(&error, false))?;
     let mut redirects = LeaderRedirects::default();
-    let responses = by_topic(acknowledged.partitions.iter().map(|(id, result)| {
-        let mut current_leader = LeaderIdAndEpoch::default();
-        let (error_code, error_message) =
-            partition_error(call, (*id, result), &mut current_leader, &mut redirects);
-        (
-            *id,
-            PartitionData {
-                partition_index: id.partition.0.cast_signed(),
-                error_code,
-                error_message,
-                current_leader,
-            },
-        )
-    }));
+    let responses = by_topic(
+        call,
+        acknowledged.partitions.iter().map(|(id, result)| {
+            let mut current_leader = LeaderIdAndEpoch::default();
+            let (error_code, error_message) =
+                partition_error(call, (*id, result), &mut current_leader, &mut redirects);
+            (
+                *id,
+                PartitionData {
+                    partition_index: id.partition.0.cast_signed(),
+                    error_code,
+                    error_message,
+                    current_leader,
+                },
+            )
+        }),
+    );
     Ok(Response {
         acquisition_lock_timeout_ms: i32::try_from(acknowledged.lease_ms).unwrap_or(i32::MAX),
         responses,

@@ -70,7 +70,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 async fn fetch(call: &KafkaRequestContext, request: Request) -> Result<Response, CodeAndMessage> {
     let key = session_key(call, request.group_id, request.member_id)?;
     let epoch = request.share_session_epoch;
-    let mut acknowledgements = by_partition(request.topics);
+    let mut acknowledgements = by_partition(call, request.topics);
     let listed: Vec<TopicIdPartition> = acknowledgements.keys().copied().collect();
     acknowledgements.retain(|_, batches| !batches.is_empty());
     let cache = &call.settings.share_sessions;
@@ -87,7 +87,7 @@ async fn fetch(call: &KafkaRequestContext, request: Request) -> Result<Response,
     }
     let mut forgotten = Vec::new();
     for topic in &request.forgotten_topics_data {
-        forgotten.extend(topic.partitions.iter().map(|index| to_partition_id(topic.topic_id, *index)));
+        forgotten.extend(topic.partitions.iter().map(|index| to_partition_id(call, topic.topic_id, *index)));
     }
     let (leases, partitions) = cache.advance(&key, epoch, &listed, &forgotten)?;
     let only_acknowledges = request.is_renew_ack || epoch == FINAL_EPOCH;
@@ -157,7 +157,7 @@ fn build_response(
     }
     Response {
         acquisition_lock_timeout_ms: i32::try_from(fetched.lease_ms).unwrap_or(i32::MAX),
-        responses: by_topic(partitions),
+        responses: by_topic(call, partitions),
         node_endpoints: redirects.endpoints(call),
         ..Default::default()
     }

@@ -6,6 +6,7 @@ use uuid::Uuid;
 use crate::authorized_operations;
 use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -60,7 +61,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 group_epoch: epoch,
                 assignment_epoch: epoch,
                 assignor_name: "simple".to_owned(),
-                members: members.into_iter().map(describe_member).collect(),
+                members: members.into_iter().map(|member| describe_member(&call, member)).collect(),
                 ..Default::default()
             },
             Err(error) => {
@@ -82,9 +83,12 @@ pub(super) fn group_state(is_empty: bool) -> &'static str {
     if is_empty { "Empty" } else { "Stable" }
 }
 
-fn describe_member(ShareGroupMember { member, assignment, .. }: ShareGroupMember) -> Member {
+fn describe_member(
+    call: &KafkaRequestContext,
+    ShareGroupMember { member, assignment, .. }: ShareGroupMember,
+) -> Member {
     let to_partitions = |topic: AssignedTopic| TopicPartitions {
-        topic_id: topic.id.0,
+        topic_id: topic_id_mapping::to_client(&call.api, topic.id),
         topic_name: topic.name,
         partitions: (0..).take(topic.partitions).collect(),
     };

@@ -5,6 +5,7 @@ use api::{AssignedTopic, Operation, ShareGroupMember, ShareHeartbeatRequest};
 use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 use crate::share_acknowledgements::TopicIdWithPartitions;
+use crate::topic_id_mapping;
 
 messages! {
     struct Request {
@@ -44,7 +45,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     match call.api.queues.share_group_heartbeat(&call.context, heartbeat).await {
         Ok(ShareGroupMember { member, assignment, heartbeat_interval }) => {
             let to_partitions = |topic: AssignedTopic| TopicIdWithPartitions {
-                topic_id: topic.id.0,
+                topic_id: topic_id_mapping::to_client(&call.api, topic.id),
                 partitions: (0..).take(topic.partitions).collect(),
             };
             let sends_assignment = member.epoch > 0 && (member.epoch != epoch || lists_topics);

@@ -183,7 +183,12 @@ impl MetadataState {
         if self.image.names.contains_key(&name) {
             return Err(MetadataCommandError::TopicExists { name });
         }
+        let counts_rename =
+            topic.name != name && self.image.feature_level >= feature_level::RENAMED_TOPIC_IDS;
         let topic = self.topic_mut(id)?;
+        if counts_rename {
+            Arc::make_mut(&mut topic.attributes).renames = topic.attributes.renames.wrapping_add(1);
+        }
         topic.deleted_ms = None;
         topic.name.clone_from(&name);
         self.register_topic_name(name, id);

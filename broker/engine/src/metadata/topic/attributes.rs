@@ -18,6 +18,8 @@ const TIERING_EPOCH_TAG: u32 = 3;
 const INITIAL_OFFSET_TAG: u32 = 4;
 /// Tag of the topic field with the flag for manual placement, a `bool`. If it is absent, the flag is not set.
 const MANUAL_PLACEMENT_TAG: u32 = 5;
+/// Tag of the topic field with the number of renames, a `u32`. If it is absent, the number is 0.
+const RENAMES_TAG: u32 = 6;
 
 /// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
 /// topic format was released.
@@ -33,6 +35,8 @@ pub struct TopicAttributes {
     pub initial_offset: Offset,
     /// True if a client has chosen the brokers of some partitions. The state machine sets it.
     pub(crate) is_placed_manually: bool,
+    /// How often the topic was renamed at feature level 14 or later. The state machine maintains it.
+    pub renames: u32,
     /// Fields written by a later version, preserved unchanged.
     unknown_fields: TaggedFields,
 }
@@ -71,7 +75,16 @@ impl TopicAttributes {
         let tiering_epoch = fields.take(TIERING_EPOCH_TAG).unwrap_or_default();
         let initial_offset = Offset(fields.take(INITIAL_OFFSET_TAG).unwrap_or_default());
         let is_placed_manually = fields.take(MANUAL_PLACEMENT_TAG).unwrap_or_default();
-        Self { labels, protected, tiering_epoch, initial_offset, is_placed_manually, unknown_fields: fields }
+        let renames = fields.take(RENAMES_TAG).unwrap_or_default();
+        Self {
+            labels,
+            protected,
+            tiering_epoch,
+            initial_offset,
+            is_placed_manually,
+            renames,
+            unknown_fields: fields,
+        }
     }
 
     /// Encodes the attributes as tagged fields. Attributes with default values are omitted.
@@ -91,6 +104,9 @@ impl TopicAttributes {
         }
         if self.is_placed_manually {
             fields = fields.with(MANUAL_PLACEMENT_TAG, &true)?;
+        }
+        if self.renames > 0 {
+            fields = fields.with(RENAMES_TAG, &self.renames)?;
         }
         if self.tiering_epoch > 0 {
             fields = fields.with(TIERING_EPOCH_TAG, &self.tiering_epoch)?;
