@@ -168,7 +168,12 @@ impl OffsetRestorer<'_> {
                 to: Some(pb::reset_offsets_request::To::Offset(offset)),
                 dry_run: false,
             };
-            self.client.groups().reset_offsets(request).await.map_err(ClientError::into_api)?;
+            self.client.groups().reset_offsets(request).await.map_err(|error| {
+                let error = error.into_api();
+                let message =
+                    format!("cannot restore the offsets of group {:?}: {}", group.name, error.message);
+                ApiError { message, ..error }
+            })?;
         }
         Ok(())
     }
