@@ -1,6 +1,7 @@
 //! Tests the budget of file descriptors, and the accounting of memory.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
 
 use futures::future::join_all;
@@ -11,27 +12,35 @@ use wire::pb;
 use wire::pb::admin_client::AdminClient;
 use wire::pb::broker_client::BrokerClient;
 
+use crate::queues::webhooks::MockWebhookEndpoint;
 use crate::serve::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::{self, poll_until, rest};
 
-/// Clients take all the connections that they can get, both before and after the replicas are created.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_leave_file_descriptors_for_replicas_and_health_checks() {
-    const PARTITIONS: u32 = 50;
-    let dir = tempfile::tempdir().unwrap();
-    let (serve, mut limited) = (serve_command(dir.path()), Command::new("sh"));
+/// Returns the broker, and its gRPC, HTTP and Kafka addresses.
+async fn start_with_128_descriptors(dir: &Path) -> (BrokerProcess, [SocketAddr; 3]) {
+    let (serve, mut limited) = (serve_command(dir), Command::new("sh"));
     limited
         .args(["-c", r#"ulimit -n 128 && exec "$@""#, "sh"])
         .arg(serve.get_program())
         .args(serve.get_args());
-    let (child, mut log, started) = spawn_broker(limited.arg("--set=limits.connections_per_address=0"));
-    let _broker = BrokerProcess(child);
+    let (child, mut log, started) =
+        spawn_broker(limited.args(["--set=limits.connections_per_address=0", "--set=push.allow=127.0.0.1"]));
+    let broker = BrokerProcess(child);
     std::thread::spawn(move || std::io::copy(&mut log, &mut std::io::sink()));
     let started: Value = serde_json::from_str(&started).unwrap();
     let fields = started.get("fields").unwrap_or(&started);
     let [grpc, http, kafka] =
         ["grpc", "http", "kafka"].map(|name| fields[name].as_str().unwrap().parse::<SocketAddr>().unwrap());
     poll_until(async || rest::get(http, "/health/ready").await.0, |status| *status == 200).await;
+    (broker, [grpc, http, kafka])
+}
+
+/// Clients take all the connections that they can get, both before and after the replicas are created.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_leave_file_descriptors_for_replicas_and_health_checks() {
+    const PARTITIONS: u32 = 50;
+    let dir = tempfile::tempdir().unwrap();
+    let (_broker, [grpc, http, kafka]) = start_with_128_descriptors(dir.path()).await;
     // The oldest connection is never closed.
     let channel = Endpoint::from_shared(format!("http://{grpc}")).unwrap().connect().await.unwrap();
     let mut admin = AdminClient::new(channel.clone());
@@ -74,6 +83,29 @@ async fn clients_leave_file_descriptors_for_replicas_and_health_checks() {
         poll_until(produce, |response| response.results[0].error.is_none()).await;
     }
     assert_eq!(rest::get(http, "/health/live").await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhooks_leave_file_descriptors_for_replicas() {
+    const SUBSCRIPTIONS: usize = 80;
+    let dir = tempfile::tempdir().unwrap();
+    let (broker, [_, http, _]) = start_with_128_descriptors(dir.path()).await;
+    let mut endpoint = MockWebhookEndpoint::start(|_| "200 OK").await;
+    let create = async |path: &str, body: Value| {
+        let (status, response) = rest::send(http, &format!("POST /api/v1/{path}"), body).await;
+        assert!(status < 300, "{response}");
+    };
+    create("topics", json!({ "name": "orders", "partitions": 1 })).await;
+    for number in 0..SUBSCRIPTIONS {
+        let name = format!("hook-{number}");
+        create("subscriptions", json!({ "name": name, "topics": ["orders"], "url": endpoint.url })).await;
+    }
+    create("messages", json!({ "topic": "orders", "value": "tea" })).await;
+    for _ in 0..SUBSCRIPTIONS {
+        endpoint.next().await;
+        let open = std::fs::read_dir(format!("/proc/{}/fd", broker.0.id())).unwrap().count();
+        assert!(open < 96, "with {open} of 128 descriptors in use, the broker opens no segment");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

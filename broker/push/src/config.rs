@@ -14,7 +14,7 @@ section! {
         /// reach hosts that its users must not (SSRF protection). Use the same value on all brokers.
         pub allow: Vec<String> as StringListSetting [AllowedRange::Any] = Vec::new();
         /// Maximum number of concurrent webhook requests from this broker, across all subscriptions; 0 means
-        /// unlimited. Set it if a small machine or a proxy can only handle a limited number.
+        /// a tenth of the open file limit. Set it if a small machine or a proxy can only handle a limited number.
         pub max_in_flight: u32 as U32Setting [AllowedRange::Any] = 0;
     }
 }

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::early_response_stream::EarlyResponseStream;
@@ -51,6 +51,8 @@ struct PooledConnection {
     last_used: Instant,
     /// Set while the endpoint has not read everything that was sent.
     has_unsent_data: Arc<AtomicBool>,
+    /// Only a connection with a permit stays open after its request.
+    keep_alive_permit: Option<OwnedSemaphorePermit>,
     /// Dropping this closes the connection, regardless of what the endpoint does.
     _close_guard: oneshot::Sender<()>,
 }
@@ -206,7 +208,13 @@ impl ConnectionPool {
                 _ = closed => {}
             }
         });
-        Ok(PooledConnection { sender, last_used: Instant::now(), has_unsent_data, _close_guard: close_guard })
+        Ok(PooledConnection {
+            sender,
+            last_used: Instant::now(),
+            has_unsent_data,
+            keep_alive_permit: None,
+            _close_guard: close_guard,
+        })
     }
 
     async fn addresses(&self) -> Result<Arc<[SocketAddr]>, ConnectError> {
@@ -245,7 +253,10 @@ impl ConnectionPool {
         // would block forever.
         if is_complete && !pooled.has_unsent_data.load(Ordering::Relaxed) {
             pooled.last_used = Instant::now();
-            self.idle().push_back(pooled);
+            pooled.keep_alive_permit = pooled.keep_alive_permit.or_else(|| self.egress.try_keep_alive());
+            if pooled.keep_alive_permit.is_some() {
+                self.idle().push_back(pooled);
+            }
         }
         Ok(EndpointResponse {
             status: head.status,

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::runtime::{BoxStream, Net};
+use engine::runtime::{BoxStream, FileDescriptorBudget, Net};
 use outbound_http::HttpProxy;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::allow_list::{AllowList, ForbiddenAddress};
@@ -31,6 +31,8 @@ pub(crate) struct EgressConnector {
     allow: AllowList,
     net: Arc<dyn Net>,
     lookups: Semaphore,
+    /// Limits the connections that stay open after a request, across all endpoints.
+    keep_alive_permits: Arc<Semaphore>,
     tls: TlsClient,
     proxy: Option<HttpProxy>,
 }
@@ -49,7 +51,14 @@ pub(crate) enum ConnectError {
 impl EgressConnector {
     /// Creates an `EgressConnector` that permits public addresses and those matched by `allow`.
     pub(crate) fn new(allow: AllowList, net: Arc<dyn Net>, tls: TlsClient) -> Self {
-        Self { allow, net, lookups: Semaphore::new(LOOKUPS_MAX), tls, proxy: None }
+        let keep_alive_permits =
+            Arc::new(Semaphore::new(FileDescriptorBudget::current().webhook_connections()));
+        Self { allow, net, lookups: Semaphore::new(LOOKUPS_MAX), keep_alive_permits, tls, proxy: None }
+    }
+
+    /// Returns the permit to keep a connection open, unless the broker already keeps its maximum.
+    pub(crate) fn try_keep_alive(&self) -> Option<OwnedSemaphorePermit> {
+        self.keep_alive_permits.clone().try_acquire_owned().ok()
     }
 
     /// Sets the proxy for endpoints on the public internet.

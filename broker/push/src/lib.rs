@@ -46,7 +46,7 @@ use std::time::Duration;
 
 use api::Api;
 use engine::raft::ClusterTime;
-use engine::runtime::{Env, TaskScope};
+use engine::runtime::{Env, FileDescriptorBudget, TaskScope};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
@@ -113,7 +113,7 @@ impl PushService {
             metrics,
             in_flight_bytes: InFlightBytes::default(),
             request_permits: Arc::new(Semaphore::new(match config.max_in_flight {
-                0 => Semaphore::MAX_PERMITS,
+                0 => FileDescriptorBudget::current().webhook_connections(),
                 limit => usize::try_from(limit).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS),
             })),
             probe_limiter: Mutex::new(RateLimiter::with_interval(

@@ -21,4 +21,4 @@ mod schema_registry;
 mod schema_validation;
 mod topic_routes;
 mod trace_propagation;
-mod webhooks;
+pub(crate) mod webhooks;

@@ -52,6 +52,13 @@ impl FileDescriptorBudget {
         (self.limit / 32).clamp(1, 64)
     }
 
+    /// Maximum number of concurrent webhook requests, and of the connections that stay open for later ones. Together,
+    /// they fit into the last quarter.
+    #[must_use]
+    pub fn webhook_connections(self) -> usize {
+        (self.limit / 10).clamp(1, u32::MAX as usize)
+    }
+
     /// Maximum number of replicas, which leaves clients their minimum in a cluster of three brokers.
     #[must_use]
     pub fn replicas(self) -> usize {
