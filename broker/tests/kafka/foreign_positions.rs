@@ -64,6 +64,17 @@ async fn position_from_the_source_is_valid_only_up_to_the_copied_records() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn detached_topic_with_a_similar_name_does_not_invalidate_positions() {
+    let (source, target) = start_mirror().await;
+    cli(&source, "topic create t.eu -p 1").await;
+    cli(&target, "mirror update m --topic t --topic t.eu").await;
+    poll_until(async || cli(&target, "topic list -o name").await.0, |names| names.contains("t.eu")).await;
+    cli(&target, "mirror update m --topic t").await;
+    poll_until(async || cli(&target, "topic list -o json").await.0, |list| list.contains("detached")).await;
+    assert_eq!(epoch_end(&target, OLDER_TOPIC_EPOCH).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resynchronized_copy_is_read_from_its_first_record() {
     let (source, target) = start_mirror().await;
     run_all(&source, &[DELETE, CREATE, PRODUCE, PRODUCE]).await;

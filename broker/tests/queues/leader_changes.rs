@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::rest::{post, produce, receive};
-use crate::support::rest::{cluster, get, http};
+use crate::support::rest::{cluster_with, get, http};
 use crate::support::{TEST_TIMEOUT, TestBroker, poll_until};
 
 /// Moves the leadership of the first partition of each topic around the cluster.
@@ -33,7 +33,7 @@ async fn progress(broker: &TestBroker) -> [Value; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_change_hides_neither_progress_nor_dead_letters() {
-    let brokers = cluster(3).await;
+    let brokers = cluster_with(3, |config| config.peer.dead_ms = 30_000).await;
     let address = http(&brokers[0]);
     for name in ["parcels", "dead"] {
         post(address, "topics", json!({"name": name, "partitions": 1, "replication_factor": 3})).await;

@@ -50,6 +50,8 @@ const QUEUE_ID_MASK: u128 = 0x6c65_7474_6572_7300_0000_0000_0000_0001;
 /// Default number of dead letters per page.
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 10_000;
+/// Maximum number of dead-letter topics whose leaders are asked for their counts at a time.
+const MAX_CONCURRENT_SUMMARIES: usize = 32;
 /// Timeout for counting a queue's dead letters in a topic that other queues share.
 const COUNT_SCAN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes per fetch.
@@ -460,12 +462,15 @@ impl QueueLayer {
     }
 
     /// Counts the dead letters of a queue that have been neither redriven nor dropped. `None` if the count is
-    /// unavailable: the queue has no dead-letter topic, or shares one that holds too many dead letters to
-    /// scan.
+    /// unavailable: the queue has no dead-letter topic, a leader of that topic does not respond, or other queues
+    /// share it and it holds too many dead letters to scan.
     pub(crate) async fn count_dead_letters(&self, queue: &QueueDefinition, deadline: Instant) -> Option<u64> {
         let image = self.access.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
         let status = self.partition_statuses(&self::dlq_queue(topic), deadline).await;
+        if status.len() < topic.partitions.len() {
+            return None;
+        }
         let total: u64 = status.values().map(|status| status.backlog).sum();
         let uses_topic =
             |other: &&Arc<QueueDefinition>| other.settings.dead_letters.as_ref() == Some(&topic.name);
@@ -486,17 +491,20 @@ impl QueueLayer {
 
     async fn dead_letter_topics(&self, deadline: Instant) -> Vec<DeadLetterTopicSummary> {
         let image = self.access.deps().metadata.image();
-        let mut topics = Vec::new();
-        for queue in dlq_queues(&image) {
-            let Some(topic) = queue.settings.topics.topics.first().cloned() else { continue };
+        let summarize = async |queue: Arc<QueueDefinition>| {
+            let topic = queue.settings.topics.topics.first().cloned()?;
             let status = self.partition_statuses(&queue, deadline).await;
             let uses_topic =
                 |other: &&Arc<QueueDefinition>| other.settings.dead_letters.as_ref() == Some(&topic);
-            topics.push(DeadLetterTopicSummary {
+            Some(DeadLetterTopicSummary {
                 letters: status.values().map(|status| status.backlog).sum(),
                 queues: image.queues.values().filter(uses_topic).map(|queue| queue.name.0.clone()).collect(),
                 topic,
-            });
+            })
+        };
+        let mut topics = Vec::new();
+        for queues in Vec::from_iter(dlq_queues(&image)).chunks(MAX_CONCURRENT_SUMMARIES) {
+            topics.extend(join_all(queues.iter().cloned().map(&summarize)).await.into_iter().flatten());
         }
         topics
     }

@@ -28,6 +28,8 @@ use crate::{Operation, RequestContext};
 
 /// Maximum wait for the new leader of a partition to report on a queue.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Peers that appear dead are awaited for this long, because they also appear so after this broker has stalled.
+const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the leaders are asked for their reports again.
 const REPORT_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of recent webhook attempts in a queue description.
@@ -206,19 +208,22 @@ impl QueueLayer {
         query: &QueueReportOptions,
         deadline: Instant,
     ) -> Vec<LeaderQueueReport> {
-        let now = Instant::now();
-        let retry_deadline = now + (deadline.saturating_duration_since(now) / 2).min(NEW_LEADER_TIMEOUT);
+        let started = Instant::now();
+        let retry_deadline =
+            started + (deadline.saturating_duration_since(started) / 2).min(NEW_LEADER_TIMEOUT);
         loop {
             let image = self.access.deps().metadata.image();
             let reports = self.request_leader_reports(&image, queue, query, deadline).await;
             let awaits_leader = image.covered_topics(&queue.settings.topics).into_iter().any(|topic| {
                 topic.partitions.iter().any(|partition| {
                     let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
-                    !reports.iter().any(|report| report.partitions.contains_key(&tp))
-                        && self.can_elect_leader(&image, partition)
+                    query.record.as_ref().is_none_or(|(requested, _)| *requested == tp)
+                        && !reports.iter().any(|report| report.partitions.contains_key(&tp))
+                        && self.can_elect_leader(&image, partition, started.elapsed())
                 })
             });
-            if !awaits_leader || Instant::now() + REPORT_RETRY_BACKOFF >= retry_deadline {
+            let is_deleted = || self.find_queue(&image, &queue.name.0).is_none();
+            if !awaits_leader || is_deleted() || Instant::now() + REPORT_RETRY_BACKOFF >= retry_deadline {
                 return reports;
             }
             tokio::time::sleep(REPORT_RETRY_BACKOFF).await;
@@ -226,11 +231,12 @@ impl QueueLayer {
     }
 
     /// True if a majority of the partition's replicas appear to be running.
-    fn can_elect_leader(&self, image: &MetadataImage, partition: &Partition) -> bool {
+    fn can_elect_leader(&self, image: &MetadataImage, partition: &Partition, waited: Duration) -> bool {
         let running = partition.replicas.iter().filter(|replica| {
             !image.is_lost(**replica)
                 && image.broker(replica.broker).is_some_and(|broker| !broker.fenced)
-                && self.access.deps().groups.peers().liveness(replica.broker) != PeerLiveness::Dead
+                && (waited < DEAD_PEER_TIMEOUT
+                    || self.access.deps().groups.peers().liveness(replica.broker) != PeerLiveness::Dead)
         });
         running.count() > partition.replicas.len() / 2
     }

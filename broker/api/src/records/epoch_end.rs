@@ -2,11 +2,11 @@
 
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
-use engine::metadata::mirror::TopicRole;
 use engine::partition::WriteMode;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
+use wire::limits::TOPIC_NAME_LEN_MAX;
 
 use crate::records::RecordsLayer;
 use crate::records::polled_partition::check_leader_epoch;
@@ -97,12 +97,13 @@ fn was_recently_recreated(image: &MetadataImage, topic: &Topic) -> bool {
 }
 
 /// True if the topic is or was a mirror's copy, and has replaced no local topic from which a consumer could have its
-/// position. A mirror detaches the topic that it replaces, and appends a suffix to its name.
+/// position.
 fn is_first_copy(image: &MetadataImage, topic: &Topic) -> bool {
-    let is_predecessor = |other: &Topic| match other.name.strip_prefix(&topic.name) {
-        Some("") => other.id != topic.id,
-        Some(suffix) => suffix.starts_with('.') && image.mirrors.role(other.id) == TopicRole::Detached,
-        None => false,
+    let is_predecessor = |other: &Topic| match other.name.rsplit_once(".diverged-") {
+        // A mirror shortens the name of the topic that it replaces if the suffix does not fit.
+        Some((stem, _)) if other.name.len() == TOPIC_NAME_LEN_MAX => topic.name.starts_with(stem),
+        Some((stem, _)) => stem == topic.name,
+        None => other.name == topic.name && other.id != topic.id,
     };
     image.mirrors.topic(topic.id).is_some_and(|state| state.origin.is_some())
         && !image.topics.values().any(|other| is_predecessor(other))
