@@ -17,7 +17,7 @@ from isolated_cluster import BROKERS, TIMEOUT_SECS, Cluster, Document, Unavailab
 from kafka_client import KafkaClient, RejectedError
 
 MIB = 1 << 20
-# Replacing 10,000 replicas takes about a quarter of an hour.
+# Replacing 10,000 replicas takes minutes, and three times as long on a busy machine.
 RECOVERY_TIMEOUT_SECS = 2_400
 
 Steps = Iterator[None]

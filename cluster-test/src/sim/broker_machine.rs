@@ -11,6 +11,7 @@ use broker::config::BrokerConfig;
 use broker::node::Node;
 use disk::Disk as _;
 use disk::faulty::FaultyDisk;
+use engine::metadata::image::Partition;
 use engine::partition::ScrubOptions;
 use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, WalDriver};
 use object_storage::ObjectStore;
@@ -90,8 +91,8 @@ pub(super) struct MachineState {
     pub(super) health_problems: Option<Vec<String>>,
     /// The scrub that the next `health_request` runs first. Its unresolved findings count as problems.
     pub(super) requested_scrub: Option<ScrubOptions>,
-    /// The Raft group of the first partition of the workload, as of the latest `health_request`.
-    pub(super) first_partition: Option<u64>,
+    /// The first partition of the workload, as of the latest `health_request`.
+    pub(super) first_partition: Option<Arc<Partition>>,
     /// The mirror layer of the most recently started broker.
     mirrors: Weak<MirrorLayer>,
 }
@@ -312,7 +313,7 @@ impl SimBrokerMachine {
             problems.extend(health_surfaces::reported_problems(api).await);
             let image = node.metadata().image();
             self.state().first_partition =
-                image.topic(TOPIC).and_then(|topic| Some(topic.partitions.first()?.group.0));
+                image.topic(TOPIC).and_then(|topic| topic.partitions.first().cloned());
             self.state().health_problems = Some(problems);
         }
     }

@@ -22,15 +22,21 @@ const HEALTH_ATTEMPTS: usize = 40;
 pub(in super::super) fn run_damage_scenario(world: &mut World) -> Result<()> {
     world.monitor.stop_checking();
     let machines = world.machines.clone();
-    let group = machines[0].state().first_partition.context("the workload's topic does not exist")?;
+    request_health(world, &machines[0], None)?;
+    let partition =
+        machines[0].state().first_partition.clone().context("the workload's topic does not exist")?;
+    // The files of a replica that is being moved away can outlast it, and no repair reads them.
+    let staying = partition.replicas.iter().find(|replica| partition.removing != Some(replica.id));
+    let intact_broker = staying.context("the partition has no remaining replica")?.broker.0;
     // A graceful shutdown flushes all records, so that the WAL does not bring them back.
     machines.iter().for_each(|machine| machine.state().stop.cancel());
     run_until(world, || machines.iter().all(|machine| matches!(machine.phase(), BrokerPhase::Exited(_))))?;
     let keeps_one_copy = !world.plan.seed.is_multiple_of(4);
-    let hosts = machines
-        .iter()
-        .map(|machine| (machine, segment_files(machine, &groups_dir(Path::new(DATA_DIR)), group)));
-    let hosts: Vec<_> = hosts.filter(|(_, files)| !files.is_empty()).skip(keeps_one_copy.into()).collect();
+    let hosts =
+        machines.iter().filter(|machine| !(keeps_one_copy && machine.id == intact_broker)).map(|machine| {
+            (machine, segment_files(machine, &groups_dir(Path::new(DATA_DIR)), partition.group.0))
+        });
+    let hosts: Vec<_> = hosts.filter(|(_, files)| !files.is_empty()).collect();
     for (machine, files) in &hosts {
         files.iter().try_for_each(|file| machine.disk.remove(file))?;
     }
@@ -68,6 +74,13 @@ fn segment_files(machine: &SimBrokerMachine, dir: &Path, group: u64) -> Vec<std:
     files
 }
 
+fn request_health(world: &mut World, machine: &SimBrokerMachine, scrub: Option<ScrubOptions>) -> Result<()> {
+    machine.state().health_problems = None;
+    machine.state().requested_scrub = scrub;
+    machine.health_request.notify_one();
+    run_until(world, || machine.state().health_problems.is_some())
+}
+
 fn await_problems(
     world: &mut World,
     machine: &SimBrokerMachine,
@@ -76,10 +89,7 @@ fn await_problems(
 ) -> Result<()> {
     for _ in 0..HEALTH_ATTEMPTS {
         run_for(world, Duration::from_secs(1))?;
-        machine.state().health_problems = None;
-        machine.state().requested_scrub.clone_from(&scrub);
-        machine.health_request.notify_one();
-        run_until(world, || machine.state().health_problems.is_some())?;
+        request_health(world, machine, scrub.clone())?;
         if machine.state().health_problems.as_deref().is_some_and(&is_expected) {
             return Ok(());
         }
