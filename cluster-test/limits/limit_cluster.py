@@ -4,8 +4,8 @@ import http.client
 import json
 import math
 import re
-import shutil
 import signal
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -108,7 +108,8 @@ class LimitCluster(Cluster):
 
     def wait_until_recovered(self) -> None:
         """Waits until all brokers are ready, all replicas are in sync, and the metadata has three voters."""
-        deadline = time.monotonic() + RECOVERY_TIMEOUT_SECS
+        first_poll = time.monotonic()
+        deadline = first_poll + RECOVERY_TIMEOUT_SECS
         while True:
             assert_equal(self.running(), list(self.processes))
             started = time.monotonic()
@@ -117,8 +118,10 @@ class LimitCluster(Cluster):
             except UnavailableError:
                 if started > deadline:
                     raise
-            # The status of a large cluster is expensive, so polling gets a fixed share of the time.
-            time.sleep(min(2, 0.1 + 5 * (time.monotonic() - started)))
+            # The status of a large cluster is expensive, so polling gets a small share of the time. The pause is
+            # limited, because it can add to the measured time.
+            max_pause = max(1, 0.05 * (started - first_poll))
+            time.sleep(min(max_pause, 0.1 + 20 * (time.monotonic() - started)))
 
     def require_recovery(self) -> None:
         for broker in self.processes:
@@ -162,7 +165,8 @@ class LimitCluster(Cluster):
 
     def replace(self, broker: int) -> str:
         self.stop(signal.SIGTERM, broker)
-        shutil.rmtree(self.directory / str(broker))
+        # A new disk has no recently deleted inodes, which ext4 without a journal scans for every new file.
+        (self.directory / str(broker)).rename(tempfile.mkdtemp(prefix="lost-", dir=self.directory))
         return self.measure_start(broker)
 
     def measure_start(self, *brokers: int) -> str:

@@ -18,6 +18,7 @@ use super::claim::{Claim, ClaimedResource};
 use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
 use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
+use super::partition_list::PartitionList;
 use super::remote_storage::{RemoteLocation, RemoteStorageState};
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
@@ -276,7 +277,7 @@ pub struct Topic {
     pub overridden: BTreeSet<String>,
     /// The partitions, indexed by partition number. Stored separately.
     #[serde(skip)]
-    pub partitions: Vec<Arc<Partition>>,
+    pub partitions: PartitionList,
     /// Creation time, as Unix time in milliseconds.
     pub created_ms: i64,
     /// Deletion time, as Unix time in milliseconds. The data is kept until the topic is purged.
@@ -351,11 +352,10 @@ impl Topic {
             && self.config == old.config
             && self.name == old.name
             && self.tiering() == old.tiering();
-        for (index, partition) in self.partitions.iter().enumerate() {
-            let same = old.partitions.get(index).is_some_and(|old| Arc::ptr_eq(old, partition));
-            if !is_unchanged || !same {
-                changed.insert(partition.group);
-            }
+        if is_unchanged {
+            changed.extend(self.partitions.changed_since(&old.partitions).map(|partition| partition.group));
+        } else {
+            changed.extend(self.partitions.iter().map(|partition| partition.group));
         }
     }
 }

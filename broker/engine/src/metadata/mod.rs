@@ -22,6 +22,7 @@ pub mod image;
 pub mod job;
 pub mod limits;
 pub mod mirror;
+pub mod partition_list;
 pub mod placement;
 mod quorum_reachability;
 pub mod remote_storage;

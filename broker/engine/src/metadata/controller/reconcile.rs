@@ -156,21 +156,27 @@ fn replace_initializers(view: &ObservedClusterState<'_>, commands: &mut Vec<Comm
 /// Rebuilds replicas that were lost with a disk, on brokers that have returned and accept writes. On other
 /// brokers, the rebuild would stall and block the rebuilds of other brokers.
 fn rebuild_lost_replicas(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
-    if view.image.brokers.values().all(|broker| broker.lost_below.0 == 0) {
+    let targets = view.image.brokers.values().filter(|broker| {
+        broker.lost_below.0 > 0 && broker.is_eligible() && !view.rejecting_writes.contains(&broker.id)
+    });
+    let mut in_flight: BTreeMap<BrokerId, usize> = targets.map(|broker| (broker.id, 0)).collect();
+    if in_flight.is_empty() {
         return;
     }
-    let mut in_flight: BTreeMap<BrokerId, usize> = BTreeMap::new();
     for adding in partitions(view.image).filter_map(|partition| partition.adding) {
-        *in_flight.entry(adding.broker).or_default() += usize::from(!view.image.is_lost(adding));
+        in_flight.entry(adding.broker).and_modify(|count| *count += usize::from(!view.image.is_lost(adding)));
+    }
+    if in_flight.values().all(|count| *count >= MAX_REBUILDS_PER_BROKER) {
+        return;
     }
     for partition in partitions(view.image) {
         if partition.adding.is_some_and(|adding| !view.image.is_lost(adding)) {
             continue;
         }
-        let lost = partition.replicas.iter().find(|replica| {
-            let is_eligible = view.image.broker(replica.broker).is_some_and(|broker| broker.is_eligible());
-            is_eligible && !view.rejecting_writes.contains(&replica.broker) && view.image.is_lost(**replica)
-        });
+        let lost = partition
+            .replicas
+            .iter()
+            .find(|replica| in_flight.contains_key(&replica.broker) && view.image.is_lost(**replica));
         let Some(lost) = lost else { continue };
         let rebuilds = in_flight.entry(lost.broker).or_default();
         if *rebuilds < MAX_REBUILDS_PER_BROKER {
@@ -649,7 +655,7 @@ mod tests {
         cluster.apply_ok(with_id(TransactionCommand::AddPartitions {
             producer,
             last_ended: 0,
-            partitions: Vec::new(),
+            partitions: std::iter::empty().collect(),
             time_ms: 0,
         }));
         let number = cluster.state.image().transactions.get("pay").unwrap().state.number().unwrap();

@@ -250,7 +250,7 @@ fn topics_grow_and_never_shrink() {
     cluster.apply_ok(Command::AddPartitions { id, total: 3 });
     cluster.apply_ok(Command::AddPartitions { id, total: 7 });
     let after = cluster.state.image().topic("t").unwrap().partitions.clone();
-    assert_eq!((after.len(), &after[..3]), (7, &before[..]));
+    assert!(after.len() == 7 && after.iter().take(3).eq(&before));
     for total in [0, 6, 10_001] {
         let error = cluster.apply_err(Command::AddPartitions { id, total });
         assert!(matches!(error, MetadataCommandError::InvalidPartitionCount { .. }));

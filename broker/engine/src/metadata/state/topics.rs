@@ -14,6 +14,7 @@ use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{Partition, Replica, Topic};
 use crate::metadata::mirror::TopicRole;
+use crate::metadata::partition_list::PartitionList;
 use crate::metadata::placement::eligible_brokers::candidate_brokers;
 use crate::metadata::placement::even;
 use crate::metadata::placement::even::PlacementCounts;
@@ -94,7 +95,7 @@ impl MetadataState {
             replication_factor: topic.replication_factor,
             config: topic.config.clone(),
             overridden: topic.overridden.clone(),
-            partitions: Vec::new(),
+            partitions: PartitionList::default(),
             created_ms: topic.time_ms,
             deleted_ms: None,
             attributes: Arc::new(attributes),

@@ -16,6 +16,11 @@ use crate::metadata::job::{JobEndRecord, JobOutcome, JobSpec};
 /// for each other.
 pub(super) const MAX_CONCURRENT_MOVES: usize = 64;
 const MAX_INCOMING_PER_BROKER: usize = 16;
+/// A partition up to this size is copied in less time than its membership change takes.
+pub(super) const SMALL_PARTITION_BYTES: u64 = 1 << 20;
+/// Maximum number of small replicas that one broker rebuilds concurrently. They are exempt from the limits above.
+/// Each round of rebuilds costs a pass over all partitions, so a large cluster needs large rounds.
+pub(super) const MAX_SMALL_REBUILDS_PER_BROKER: usize = 128;
 
 /// The cluster state and options from which a plan is computed.
 #[derive(Debug, Clone)]
@@ -42,6 +47,11 @@ pub(super) fn replica_brokers(partition: &Partition) -> BTreeSet<BrokerId> {
     partition.replicas.iter().map(|replica| replica.broker).collect()
 }
 
+/// Returns true if the partition is small. Without a load report, its size is unknown.
+fn is_small(loads: &ClusterLoad, group: RaftGroupId) -> bool {
+    loads.partitions.get(&group).is_some_and(|load| load.bytes <= SMALL_PARTITION_BYTES)
+}
+
 /// Accumulates the planned commands and the broker loads that result from them.
 pub(super) struct MovePlanner<'a> {
     pub(super) input: &'a PlannerInput<'a>,
@@ -50,19 +60,30 @@ pub(super) struct MovePlanner<'a> {
     pub(super) reassignments: BTreeMap<RaftGroupId, &'a [BrokerId]>,
     /// Number of moves in flight, including those that this planner has added.
     pub(super) moves_in_flight: usize,
+    /// How many of those moves rebuild a small replica, by broker.
+    small_rebuilds: BTreeMap<BrokerId, usize>,
     pub(super) commands: Vec<Command>,
 }
 
 impl<'a> MovePlanner<'a> {
     pub(super) fn new(input: &'a PlannerInput<'a>) -> Self {
-        let moves_in_flight =
-            live_partitions(input.image).filter(|(_, partition)| partition.is_moving()).count();
+        let (mut moves_in_flight, mut small_rebuilds) = (0, BTreeMap::new());
+        for (_, partition) in live_partitions(input.image).filter(|(_, partition)| partition.is_moving()) {
+            moves_in_flight += 1;
+            if let Some(adding) = partition.adding
+                && partition.replicas.iter().any(|replica| replica.broker == adding.broker)
+                && is_small(input.loads, partition.group)
+            {
+                *small_rebuilds.entry(adding.broker).or_default() += 1;
+            }
+        }
         let reassignments = input.image.running_jobs().filter_map(|job| match &job.start.spec {
             JobSpec::Reassign { group, to } => Some((*group, to.as_slice())),
             _ => None,
         });
         let weights = LoadModel::new(input.image, input.loads);
-        Self { input, weights, reassignments: reassignments.collect(), moves_in_flight, commands: Vec::new() }
+        let reassignments = reassignments.collect();
+        Self { input, weights, reassignments, moves_in_flight, small_rebuilds, commands: Vec::new() }
     }
 
     /// Plans the most urgent move for a partition, if it needs one.
@@ -80,15 +101,7 @@ impl<'a> MovePlanner<'a> {
             is_eligible && self.input.image.is_lost(*replica)
         };
         if let Some(lost) = partition.replicas.iter().find(|replica| needs_rebuild(replica)) {
-            // The controller starts the first few rebuilds regardless of size. While those wait for disk
-            // space, smaller replicas that fit are started here.
-            let (group, to) = (partition.group, lost.broker);
-            if self.input.limit_concurrency
-                && self.can_receive_now(to)
-                && self.weights.has_disk_space(group, to)
-            {
-                self.add_move(group, Command::ReplaceReplica { group, old: lost.id, to }, Some(to));
-            }
+            self.plan_rebuild(partition.group, *lost);
             return;
         }
         let target_replicas = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
@@ -138,6 +151,25 @@ impl<'a> MovePlanner<'a> {
         }
     }
 
+    /// Plans the rebuild of a replica on the broker that lost it. The controller starts the first few rebuilds
+    /// regardless of size. This adds the small ones, and others that fit while the first wait for disk space.
+    fn plan_rebuild(&mut self, group: RaftGroupId, lost: Replica) {
+        let to = lost.broker;
+        if !self.input.limit_concurrency || !self.can_receive(to) || !self.weights.has_disk_space(group, to) {
+            return;
+        }
+        let command = Command::ReplaceReplica { group, old: lost.id, to };
+        if is_small(self.input.loads, group) {
+            let rebuilds = self.small_rebuilds.entry(to).or_default();
+            if *rebuilds < MAX_SMALL_REBUILDS_PER_BROKER {
+                *rebuilds += 1;
+                self.record_move(group, command, Some(to));
+            }
+        } else if self.can_receive_now(to) {
+            self.add_move(group, command, Some(to));
+        }
+    }
+
     /// Plans the next step of a reassignment to the brokers in `to`.
     fn plan_reassignment_step(&mut self, partition: &Partition, to: &[BrokerId]) {
         let group = partition.group;
@@ -170,9 +202,13 @@ impl<'a> MovePlanner<'a> {
 
     /// Adds a move to the plan, unless the limit on concurrent moves has been reached.
     pub(super) fn add_move(&mut self, group: RaftGroupId, command: Command, to: Option<BrokerId>) {
-        if self.input.limit_concurrency && self.moves_in_flight >= MAX_CONCURRENT_MOVES {
-            return;
+        let limited_moves = self.moves_in_flight - self.small_rebuilds.values().sum::<usize>();
+        if !self.input.limit_concurrency || limited_moves < MAX_CONCURRENT_MOVES {
+            self.record_move(group, command, to);
         }
+    }
+
+    fn record_move(&mut self, group: RaftGroupId, command: Command, to: Option<BrokerId>) {
         if let (Some(to), Some((topic, _))) = (to, self.input.image.group(group)) {
             self.weights.record_incoming(topic.id, group, to);
         }

@@ -294,7 +294,8 @@ fn small_rebuilds_overtake_large_ones_waiting_for_disk_space() {
         old: partition.replica_on(broker).unwrap().id,
         to: broker,
     };
-    let (large, small) = image.topic("t1").unwrap().partitions.split_at(16);
+    let partitions = Vec::from_iter(image.topic("t1").unwrap().partitions.iter().cloned());
+    let (large, small) = partitions.split_at(16);
     large.iter().for_each(|partition| drop(sim.cluster.apply_ok(replace(partition))));
     let sizes = large
         .iter()
@@ -314,6 +315,40 @@ fn small_rebuilds_overtake_large_ones_waiting_for_disk_space() {
         now_ms: 7,
     };
     assert_eq!(plan_moves(&input), small[..3].iter().map(replace).collect::<Vec<_>>());
+}
+
+#[test]
+fn only_replicas_known_to_be_small_are_rebuilt_in_large_rounds() {
+    use super::plan_builder::{MAX_SMALL_REBUILDS_PER_BROKER, SMALL_PARTITION_BYTES};
+    let cases = [
+        (Some(SMALL_PARTITION_BYTES), MAX_SMALL_REBUILDS_PER_BROKER),
+        (Some(SMALL_PARTITION_BYTES + 1), 16),
+        (None, 16),
+    ];
+    for (bytes, expected) in cases {
+        let mut sim = BalancerSim::new(3);
+        sim.create_topic(1, 200, 3);
+        let fresh = BrokerRegistration { metadata_replica: ReplicaId(2222), ..registration(2, 222) };
+        sim.cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 7 });
+        let image = sim.image().clone();
+        let groups = image.topic("t1").unwrap().partitions.iter().map(|partition| partition.group);
+        sim.loads.partitions =
+            groups.filter_map(|group| Some((group, PartitionLoad { bytes: bytes?, rate: 0 }))).collect();
+        // The second round finds the rebuilds of the first in flight.
+        for expected in [expected, 0] {
+            let commands = plan_moves(&PlannerInput {
+                image: sim.image(),
+                loads: &sim.loads,
+                full_brokers: &BTreeSet::new(),
+                failed_brokers: &BTreeSet::new(),
+                auto_rebalance: false,
+                limit_concurrency: true,
+                now_ms: 7,
+            });
+            assert_eq!(commands.len(), expected, "{bytes:?}");
+            commands.into_iter().for_each(|command| drop(sim.cluster.apply_ok(command)));
+        }
+    }
 }
 
 #[test]
