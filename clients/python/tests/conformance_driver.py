@@ -2,18 +2,29 @@
 
 import asyncio
 import os
+import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
 
 from altair_client import AltairError, AsyncClient, Client, QueueMessage, Reject, Retry
+
+IS_ASYNC = os.getenv("DRIVER_ASYNC") == "1"
+USER, PASSWORD = os.getenv("ALTAIR_USER"), os.getenv("ALTAIR_PASSWORD")
 
 
 def report(line: str) -> None:
     os.write(1, f"{line}\n".encode())
 
 
-def perform(message: QueueMessage) -> Iterator[float]:
+def report_error(error: BaseException) -> None:
+    report(f"error {getattr(error, 'code', '') or error}")
+
+
+def perform(message: QueueMessage) -> Generator[float, None, None]:
     """Perform the message's action, and yield the seconds to sleep."""
     job = message.json()
     delivery, seconds = f"{job['id']} {message.attempt}", job.get("ms", 0) / 1000
@@ -27,9 +38,20 @@ def perform(message: QueueMessage) -> Iterator[float]:
             case "retry":
                 if message.attempt <= job.get("times", 0):
                     raise Retry(seconds)
-            case "hold":
+            case "crash":
+                if seconds:
+                    yield seconds
+                signal.raise_signal(signal.SIGKILL)
+            case "exit":
+                sys.exit(0)
+            case "hang" if IS_ASYNC:
+                try:
+                    yield 86400
+                finally:
+                    report(f"lost {delivery}")
+            case "hold" | "hang" as action:
                 was_lost = False
-                while not os.path.exists(job["path"]):
+                while action == "hang" or not os.path.exists(job["path"]):
                     if message.lease_lost and not was_lost:
                         was_lost = True
                         report(f"lost {delivery}")
@@ -46,25 +68,71 @@ def handle(message: QueueMessage) -> None:
 
 
 async def handle_async(message: QueueMessage) -> None:
-    for seconds in perform(message):
-        await asyncio.sleep(seconds)
+    with closing(perform(message)) as delays:
+        for seconds in delays:
+            await asyncio.sleep(seconds)
 
 
-def work(urls: str, queue: str, concurrency: int, prefetch: int) -> None:
-    user, password = os.getenv("ALTAIR_USER"), os.getenv("ALTAIR_PASSWORD")
-    if os.getenv("DRIVER_ASYNC") == "1":
-        client = AsyncClient(urls, user=user, password=password)
-        asyncio.run(client.work(queue, handle_async, concurrency=concurrency, prefetch=prefetch))
+def work(urls: str, queues: list[str], concurrency: int, prefetch: int) -> None:
+    options: dict[str, Any] = {"concurrency": concurrency, "prefetch": prefetch}
+    if time_limit := os.getenv("DRIVER_TIME_LIMIT"):
+        options["time_limit"] = time_limit
+    if IS_ASYNC:
+        asyncio.run(AsyncClient(urls, user=USER, password=PASSWORD).work(queues, handle_async, **options))
     else:
-        Client(urls, user=user, password=password).work(
-            queue, handle, concurrency=concurrency, prefetch=prefetch
-        )
+        Client(urls, user=USER, password=PASSWORD).work(queues, handle, **options)
+
+
+def report_produced(results: Sequence[object]) -> None:
+    if errors := [result for result in results if isinstance(result, BaseException)]:
+        report_error(errors[0])
+    else:
+        report(f"produced {len(results)}")
+
+
+def produce(urls: str, topic: str) -> None:
+    client = Client(urls, user=USER, password=PASSWORD)
+    for count in map(int, sys.stdin):
+        with ThreadPoolExecutor(count) as executor:
+            calls = [executor.submit(client.produce, topic, {"id": 0}) for _ in range(count)]
+        report_produced([call.exception() for call in calls])
+
+
+async def produce_async(urls: str, topic: str) -> None:
+    client = AsyncClient(urls, user=USER, password=PASSWORD)
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        calls = [client.produce(topic, {"id": 0}) for _ in range(int(line))]
+        report_produced(await asyncio.gather(*calls, return_exceptions=True))
+
+
+def create_topic(urls: str, topic: str) -> None:
+    try:
+        if IS_ASYNC:
+            asyncio.run(AsyncClient(urls, user=USER, password=PASSWORD).create_topic(topic))
+        else:
+            Client(urls, user=USER, password=PASSWORD).create_topic(topic)
+    except AltairError as error:
+        report_error(error)
+    else:
+        report("created")
+
+
+def main(urls: str, name: str, concurrency: str, prefetch: str) -> None:
+    match os.getenv("DRIVER_MODE"):
+        case "produce" if IS_ASYNC:
+            asyncio.run(produce_async(urls, name))
+        case "produce":
+            produce(urls, name)
+        case "create-topic":
+            create_topic(urls, name)
+        case _:
+            work(urls, name.split(","), int(concurrency), int(prefetch))
+            report("stopped")
 
 
 if __name__ == "__main__":
     try:
-        work(sys.argv[1], sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))
-    except AltairError as error:
-        report(f"error {error.code}")
+        main(*sys.argv[1:])
+    except Exception as error:
+        report_error(error)
         sys.exit(str(error))
-    report("stopped")
