@@ -80,6 +80,21 @@ func (p *brokerPool) add(hostPort string) {
 	}
 }
 
+// unusableAddresses holds the addresses at which one call has met a permanent error that no broker sent, such as an
+// untrusted certificate or a proxy's 404.
+type unusableAddresses []string
+
+// record makes such an error retriable while another address may work.
+func (u *unusableAddresses) record(pool *brokerPool, address string, failure *Error) {
+	if !failure.isForeign || failure.Retriable {
+		return
+	}
+	if !slices.Contains(*u, address) {
+		*u = append(*u, address)
+	}
+	failure.Retriable = len(*u) < pool.count()
+}
+
 // isLocal reports whether a URL names the client's own machine by a loopback or unspecified address.
 func isLocal(broker string) bool {
 	parsed, err := url.Parse(broker)

@@ -110,7 +110,7 @@ func (c *Client) Discover(ctx context.Context) error {
 			HTTPAddress string `json:"http_address"`
 		}
 	}
-	if err := c.Request(ctx, http.MethodGet, "/brokers", nil, &list); err != nil {
+	if err := c.getJSON(ctx, "/brokers", &list, func() bool { return list.Brokers != nil }); err != nil {
 		return err
 	}
 	for _, broker := range list.Brokers {

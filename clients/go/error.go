@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -76,6 +77,8 @@ type Error struct {
 	cause      error
 	retryAfter time.Duration
 	printsHint bool
+	// isForeign is set if no broker sent the error, but for example a proxy or the network.
+	isForeign bool
 }
 
 func (e *Error) Error() string {
@@ -100,6 +103,9 @@ func (e *Error) Is(target error) bool {
 // Unwrap returns the network or context error that ended the call, if any.
 func (e *Error) Unwrap() error { return e.cause }
 
+// hasBrokerCode tells a broker's error document from that of a proxy, which may also have a field named code.
+func (e *Error) hasBrokerCode() bool { return strings.HasPrefix(string(e.Code), "ALT-") }
+
 // tokenSourceError is a failure of [Config.TokenSource].
 type tokenSourceError struct{ cause error }
 
@@ -120,17 +126,35 @@ func withModeHint(err error, hint string) error {
 // newResponseError converts a failed HTTP response.
 func newResponseError(broker string, response *http.Response, body []byte) *Error {
 	failure, status := &Error{}, response.StatusCode
-	if json.Unmarshal(body, failure) != nil || failure.Code == "" {
+	if json.Unmarshal(body, failure) != nil || !failure.hasBrokerCode() {
 		failure = &Error{
 			Detail:    fmt.Sprintf("%s responded with %s", broker, response.Status),
 			Hint:      "check that this is the HTTP address of a broker",
 			Retriable: status >= 500 || status == http.StatusTooManyRequests || status == http.StatusRequestTimeout,
 			Definite:  status >= 300 && status < 500,
+			isForeign: true,
 		}
 	}
 	failure.Status = status
 	seconds, _ := strconv.Atoi(response.Header.Get("Retry-After"))
 	failure.retryAfter = time.Duration(seconds) * time.Second
+	return failure
+}
+
+// newUnexpectedResponseError describes a successful status with a body that no broker sends. The request may still
+// have reached a broker. The cause is nil if the body is valid JSON.
+func newUnexpectedResponseError(broker string, status int, cause error) *Error {
+	failure := &Error{
+		Status:    status,
+		Detail:    "cannot decode the response from " + broker,
+		Reason:    "it lacks the fields of a broker's response",
+		Hint:      "check that this is the HTTP address of a broker",
+		cause:     cause,
+		isForeign: true,
+	}
+	if cause != nil {
+		failure.Reason = cause.Error()
+	}
 	return failure
 }
 
@@ -144,6 +168,7 @@ func newNetworkError(broker string, cause error) *Error {
 		Retriable:  true,
 		cause:      cause,
 		printsHint: true,
+		isForeign:  true,
 	}
 	var operation *net.OpError
 	var untrusted *tls.CertificateVerificationError

@@ -50,7 +50,7 @@ func (c *Client) Get(ctx context.Context, topic string, key []byte, options ...G
 		return Message{}, err
 	}
 	var document messageDocument
-	if err := c.Request(ctx, http.MethodGet, path, nil, &document); err != nil {
+	if err := c.getJSON(ctx, path, &document, document.isComplete); err != nil {
 		return Message{}, err
 	}
 	return document.toMessage(), nil
@@ -72,7 +72,7 @@ func (c *Client) ListKeys(ctx context.Context, topic string, prefix []byte, opti
 				Next string
 			}
 			path := "/topics/" + url.PathEscape(topic) + "/keys?" + query.Encode()
-			if err := c.Request(ctx, http.MethodGet, path, nil, &page); err != nil {
+			if err := c.getJSON(ctx, path, &page, func() bool { return page.Keys != nil }); err != nil {
 				yield(Message{}, err)
 				return
 			}
@@ -122,7 +122,7 @@ func (c *Client) put(ctx context.Context, m Message, ttl time.Duration, conditio
 	var written receiptDocument
 	request := &call{
 		method: http.MethodPut, path: path, header: header, body: m.Value, result: &written,
-		isIdempotent: true, sendsRetryAge: true,
+		isComplete: written.isComplete, isIdempotent: true, sendsRetryAge: true,
 	}
 	if m.Value == nil {
 		request.method = http.MethodDelete

@@ -17,6 +17,10 @@ type lease struct {
 	expires time.Time
 	// isRevoked is set once the broker has rejected the lease or has delivered its key again.
 	isRevoked bool
+	// isOverdue is set once the handler has reached its time limit, which fails the message.
+	isOverdue bool
+	// isSettled is set once the outcome is confirmed, or the worker has stopped sending it.
+	isSettled bool
 
 	// cancelHandler and expiryTimer are set while the handler runs.
 	cancelHandler context.CancelCauseFunc
@@ -25,7 +29,7 @@ type lease struct {
 
 func (l *lease) String() string { return fmt.Sprintf("%s/%d@%d", l.Topic, l.Partition, l.offset) }
 
-func (l *lease) isLost() bool { return l.isRevoked || time.Now().After(l.expires) }
+func (l *lease) isLost(now time.Time) bool { return l.isRevoked || now.After(l.expires) }
 
 // openContext returns the handler's context, which is canceled when the lease is lost.
 func (l *lease) openContext(parent context.Context) context.Context {

@@ -95,6 +95,8 @@ type valueFields struct {
 	ValueBase64 []byte `json:"value_base64"`
 }
 
+func (d *messageDocument) isComplete() bool { return d.Topic != "" }
+
 func (d *messageDocument) toMessage() Message {
 	message := Message{
 		Topic:     d.Topic,

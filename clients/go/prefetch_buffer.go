@@ -1,10 +1,19 @@
 package altair
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
-// maxPrefetchWait is how long a message may wait for a handler before the prefetch window is halved, so that other
-// workers get their share.
-const maxPrefetchWait = 100 * time.Millisecond
+const (
+	// maxPrefetchWait is how long a message may wait for a handler before the prefetch window is halved, so that other
+	// workers get their share.
+	maxPrefetchWait = 100 * time.Millisecond
+	// stalePrefetchAge is how long a message may wait for a handler before it is released.
+	stalePrefetchAge = time.Second
+	// followerBackoff is how long stale messages limit the requests for several messages of one key.
+	followerBackoff = 30 * time.Second
+)
 
 // prefetchBuffer holds a worker's messages until a handler can start them. It keeps the order of each key, and
 // decides how many messages to receive. Only the worker's event loop uses it.
@@ -13,16 +22,24 @@ type prefetchBuffer struct {
 	release func(*lease)
 
 	// resumed holds runs whose key was just handled, and ready those that have not begun. Both can hold ended runs.
+	// The worker starts a last attempt itself, so its run is in neither.
 	resumed, ready []*keyRun
 	// newest holds the latest unfinished run of each key, and running the lease of the key's running handler.
 	newest  map[orderingKey]*keyRun
 	running map[orderingKey]*lease
 	// waiting counts the messages in all runs.
 	waiting int
+	// oldest is no later than the receipt of any waiting message that can go stale. It is zero if there is none.
+	oldest time.Time
+	// lastStale is when stale messages were last released.
+	lastStale time.Time
 
 	// window is the current prefetch size, up to maxWindow. It shrinks at most once per response.
 	window, maxWindow int
 	hasShrunk         bool
+	concurrency       int
+	// meanDuration is the moving average of the handlers' run time, or zero before the first has returned.
+	meanDuration time.Duration
 }
 
 // orderingKey identifies messages that are handled one at a time. A message that has no order is identified by its
@@ -34,9 +51,10 @@ type orderingKey struct {
 
 // keyRun holds the messages of one response that have the same orderingKey and have not been started.
 type keyRun struct {
-	key      orderingKey
-	jobs     []job
-	received time.Time
+	key           orderingKey
+	jobs          []job
+	received      time.Time
+	isLastAttempt bool
 }
 
 type job struct {
@@ -44,26 +62,48 @@ type job struct {
 	message QueueMessage
 }
 
-func newPrefetchBuffer(maxWindow int, release func(*lease)) *prefetchBuffer {
+func newPrefetchBuffer(o WorkOptions, release func(*lease)) *prefetchBuffer {
 	return &prefetchBuffer{
-		release: release, maxWindow: maxWindow, newest: map[orderingKey]*keyRun{}, running: map[orderingKey]*lease{},
+		release: release, maxWindow: o.Prefetch, concurrency: o.Concurrency,
+		newest: map[orderingKey]*keyRun{}, running: map[orderingKey]*lease{},
 	}
 }
 
 // demand returns the number of messages to receive. The idle handlers have nothing that they can start.
 func (b *prefetchBuffer) demand(idle int) int {
-	if b.waiting <= b.window/2 {
-		return idle + b.window - b.waiting
+	if window := min(b.window, b.windowLimit()); b.waiting <= window/2 {
+		return idle + window - b.waiting
 	}
 	// Messages that wait behind a slow key must not keep the idle handlers from other keys.
 	return idle
 }
 
-func (b *prefetchBuffer) grow() { b.window = min(max(1, 2*b.window), b.maxWindow) }
+// windowLimit returns the number of messages that the handlers can start within maxPrefetchWait, at their recent speed.
+func (b *prefetchBuffer) windowLimit() int {
+	if b.meanDuration == 0 {
+		return 0
+	}
+	return min(b.concurrency*min(int(maxPrefetchWait/b.meanDuration), b.maxWindow), b.maxWindow)
+}
+
+func (b *prefetchBuffer) grow() { b.window = min(max(1, 2*b.window), b.windowLimit()) }
+
+// acceptsFollowers reports whether a response of count messages may have several of one key. They run one at a time,
+// so with slow handlers they would go stale, and return with the key's next message, again and again.
+func (b *prefetchBuffer) acceptsFollowers(count int, now time.Time) bool {
+	if b.meanDuration == 0 || b.meanDuration > maxPrefetchWait {
+		return false
+	}
+	return now.Sub(b.lastStale) > followerBackoff || time.Duration(count)*b.meanDuration < stalePrefetchAge/2
+}
 
 // add buffers the messages of one response.
 func (b *prefetchBuffer) add(jobs []job, isKeyed bool) {
 	b.hasShrunk = false
+	now := time.Now()
+	if b.waiting == 0 || b.oldest.IsZero() {
+		b.oldest = now
+	}
 	b.waiting += len(jobs)
 	runs := map[orderingKey]*keyRun{}
 	for _, next := range jobs {
@@ -73,7 +113,8 @@ func (b *prefetchBuffer) add(jobs []job, isKeyed bool) {
 		}
 		run := runs[key]
 		if run == nil {
-			run = b.beginRun(key)
+			run = &keyRun{key: key, received: now, isLastAttempt: next.message.LastAttempt}
+			b.beginRun(run)
 			runs[key] = run
 		}
 		next.lease.run = run
@@ -82,51 +123,58 @@ func (b *prefetchBuffer) add(jobs []job, isKeyed bool) {
 }
 
 // beginRun supersedes the key's earlier run, because a broker delivers a key again only after its leases have ended.
-func (b *prefetchBuffer) beginRun(key orderingKey) *keyRun {
-	if earlier := b.newest[key]; earlier != nil {
+func (b *prefetchBuffer) beginRun(run *keyRun) {
+	if earlier := b.newest[run.key]; earlier != nil {
 		b.endRun(earlier)
 	}
-	run := &keyRun{key: key, received: time.Now()}
-	b.newest[key] = run
-	if running := b.running[key]; running != nil {
+	b.newest[run.key] = run
+	if running := b.running[run.key]; running != nil {
 		running.revoke()
-	} else {
+	} else if !run.isLastAttempt {
 		b.ready = append(b.ready, run)
 	}
-	return run
 }
 
 // take returns the next message that can be started. The caller must call finish when its handler has returned.
-func (b *prefetchBuffer) take() (job, bool) {
+func (b *prefetchBuffer) take(now time.Time) (job, bool) {
 	for len(b.resumed)+len(b.ready) > 0 {
 		runs := &b.resumed
 		if len(b.resumed) == 0 {
 			runs = &b.ready
 		}
 		run := popFront(runs)
-		if len(run.jobs) == 0 || run.jobs[0].lease.isLost() {
+		if len(run.jobs) == 0 || run.jobs[0].lease.isLost(now) {
 			b.endRun(run)
 			continue
 		}
-		if !b.hasShrunk && time.Since(run.received) > maxPrefetchWait {
+		if !b.hasShrunk && now.Sub(run.received) > maxPrefetchWait {
 			b.window, b.hasShrunk = b.window/2, true
 		}
-		next := popFront(&run.jobs)
-		b.waiting--
-		b.running[run.key] = next.lease
-		return next, true
+		return b.takeFrom(run), true
 	}
 	return job{}, false
 }
 
+// takeFrom returns the first message of a run whose key has no running handler.
+func (b *prefetchBuffer) takeFrom(run *keyRun) job {
+	next := popFront(&run.jobs)
+	b.waiting--
+	b.running[run.key] = next.lease
+	return next
+}
+
 // finish unblocks the key of a handled message. Its run continues only after an acknowledgement.
-func (b *prefetchBuffer) finish(handled *lease, isAcknowledged bool) {
+func (b *prefetchBuffer) finish(handled *lease, isAcknowledged bool, duration time.Duration) {
+	if b.meanDuration > 0 {
+		duration = b.meanDuration + (duration-b.meanDuration)/8
+	}
+	b.meanDuration = max(duration, 1)
 	run := handled.run
 	delete(b.running, run.key)
-	if !isAcknowledged || handled.isLost() || len(run.jobs) == 0 {
+	if !isAcknowledged || len(run.jobs) == 0 || handled.isLost(time.Now()) {
 		b.endRun(run)
 	}
-	if next := b.newest[run.key]; next != nil {
+	if next := b.newest[run.key]; next != nil && !next.isLastAttempt {
 		b.resumed = append(b.resumed, next)
 	}
 }
@@ -136,11 +184,35 @@ func (b *prefetchBuffer) endRun(run *keyRun) {
 	for _, remaining := range run.jobs {
 		b.release(remaining.lease)
 	}
+	b.remove(run)
+}
+
+// remove drops a run. The caller settles its remaining messages.
+func (b *prefetchBuffer) remove(run *keyRun) {
 	b.waiting -= len(run.jobs)
 	run.jobs = nil
 	if b.newest[run.key] == run {
 		delete(b.newest, run.key)
 	}
+}
+
+// releaseStale releases the runs that have waited for stalePrefetchAge, and reports whether there were any.
+func (b *prefetchBuffer) releaseStale(now time.Time) bool {
+	before := b.waiting
+	b.oldest = time.Time{}
+	for _, run := range b.newest {
+		switch {
+		case len(run.jobs) == 0 || run.isLastAttempt:
+		case now.Sub(run.received) >= stalePrefetchAge:
+			b.endRun(run)
+			b.window, b.lastStale = 0, now
+		case b.oldest.IsZero() || run.received.Before(b.oldest):
+			b.oldest = run.received
+		}
+	}
+	// A queue that higher ones keep from the handlers would otherwise accumulate ended runs.
+	b.ready = slices.DeleteFunc(b.ready, func(run *keyRun) bool { return len(run.jobs) == 0 })
+	return b.waiting < before
 }
 
 func (b *prefetchBuffer) releaseAll() {

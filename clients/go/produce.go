@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 )
 
 // Receipt confirms that a message is on disk on a majority of its replicas.
@@ -45,6 +46,7 @@ func (c *Client) Produce(ctx context.Context, m Message, options ...ProduceOptio
 	body["topic"] = m.Topic
 	var written receiptDocument
 	request := &call{method: http.MethodPost, path: "/messages", header: header, result: &written, isIdempotent: true}
+	request.isComplete = written.isComplete
 	err = c.sendJSON(ctx, request, body)
 	c.counters.countWrite(err)
 	if err != nil {
@@ -101,13 +103,14 @@ func (c *Client) sendBatch(ctx context.Context, topic string, messages []Message
 	var response struct{ Results []receiptDocument }
 	var outcomes []receiptDocument
 	request := &call{method: http.MethodPost, path: "/messages/batch", header: header, result: &response, isIdempotent: true}
+	request.isComplete = func() bool {
+		return len(response.Results) == len(messages) && !slices.ContainsFunc(response.Results, func(d receiptDocument) bool {
+			return !d.isComplete() && (d.Error == nil || !d.Error.hasBrokerCode())
+		})
+	}
 	// When a partially written batch is retried, the broker writes only the messages that are still missing.
 	request.checkResult = func() (transient *Error) {
 		attempt := response.Results
-		response.Results = nil
-		if len(attempt) != len(messages) {
-			return &Error{Status: http.StatusOK, Detail: "the response does not have a result for each message"}
-		}
 		for i := range attempt {
 			failure := attempt[i].Error
 			if outcomes != nil && outcomes[i].Error == nil {
@@ -150,15 +153,21 @@ func newIdempotencyKey() string {
 type receiptDocument struct {
 	Partition  *int32
 	Offset     *int64
-	Duplicate  bool
+	Duplicate  *bool
 	ScheduleID string `json:"schedule_id"`
 	InMemory   bool   `json:"in_memory"`
 	Error      *Error
 }
 
+// isComplete reports whether the document confirms a write. A delayed message has no partition yet.
+func (d *receiptDocument) isComplete() bool {
+	return d.Duplicate != nil && (d.Partition != nil || d.ScheduleID != "" || *d.Duplicate)
+}
+
+// toReceipt converts a complete document.
 func (d receiptDocument) toReceipt(topic string) Receipt {
 	receipt := Receipt{
-		Topic: topic, Partition: -1, Offset: -1, Duplicate: d.Duplicate, ScheduleID: d.ScheduleID, InMemory: d.InMemory,
+		Topic: topic, Partition: -1, Offset: -1, Duplicate: *d.Duplicate, ScheduleID: d.ScheduleID, InMemory: d.InMemory,
 	}
 	if d.Partition != nil {
 		receipt.Partition = *d.Partition

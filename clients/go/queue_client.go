@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 )
 
@@ -24,6 +25,7 @@ const (
 // queueClient sends the requests of one worker. It is immutable.
 type queueClient struct {
 	client  *Client
+	name    string
 	path    string
 	lease   time.Duration
 	isKeyed bool
@@ -33,25 +35,31 @@ type queueClient struct {
 // leasedDocument is a received message in the broker's JSON format.
 type leasedDocument struct {
 	messageDocument
-	Lease   string
-	Attempt int
+	Lease       string
+	Attempt     int
+	LastAttempt bool `json:"last_attempt"`
 }
 
 // openQueue reads the queue's settings. It retries transient errors until ctx is done.
-func (c *Client) openQueue(ctx context.Context, o WorkOptions) (*queueClient, error) {
-	path := "/queues/" + url.PathEscape(o.Queue)
+func (c *Client) openQueue(ctx context.Context, name string, o WorkOptions) (*queueClient, error) {
+	path := "/queues/" + url.PathEscape(name)
 	var queue struct {
 		Mode     string
 		Settings struct {
 			LeaseMs int64 `json:"lease_ms"`
 		}
 	}
+	request := &call{method: http.MethodGet, path: path, result: &queue, isSingleAttempt: true}
+	request.isComplete = func() bool { return queue.Mode != "" && queue.Settings.LeaseMs > 0 }
 	for attempt := 1; ; attempt++ {
-		err := c.send(ctx, &call{method: http.MethodGet, path: path, result: &queue, isSingleAttempt: true})
+		err := c.send(ctx, request)
 		if err == nil {
 			break
 		}
-		if ctx.Err() != nil || !isTransient(err) {
+		// If no address leads to a broker at the start, the configuration is probably wrong.
+		var failure *Error
+		var noToken *tokenSourceError
+		if ctx.Err() != nil || !errors.As(err, &noToken) && !(errors.As(err, &failure) && failure.Retriable) {
 			return nil, err
 		}
 		if attempt == 1 {
@@ -62,15 +70,22 @@ func (c *Client) openQueue(ctx context.Context, o WorkOptions) (*queueClient, er
 		}
 	}
 	lease := cmp.Or(o.Lease, max(time.Duration(queue.Settings.LeaseMs)*time.Millisecond, time.Second))
-	return &queueClient{client: c, path: path, lease: lease, isKeyed: queue.Mode == "keyed-queue", decode: o.Decode}, nil
+	return &queueClient{
+		client: c, name: name, path: path, lease: lease, isKeyed: queue.Mode == "keyed-queue", decode: o.Decode,
+	}, nil
 }
 
-// receive makes one attempt to lease up to count messages.
-func (q *queueClient) receive(ctx context.Context, count int) ([]leasedDocument, error) {
+// receive makes one attempt to lease up to count messages. With inOrder, several can have the same key.
+func (q *queueClient) receive(ctx context.Context, count int, inOrder bool) ([]leasedDocument, error) {
 	var response struct{ Messages []leasedDocument }
 	path := fmt.Sprintf("%s/receive?decode=%t", q.path, q.decode)
 	request := &call{method: http.MethodPost, path: path, result: &response, isSingleAttempt: true, wait: receiveWait}
-	body := object{"max": count, "wait": formatDuration(receiveWait), "lease": formatDuration(q.lease), "in_order": q.isKeyed}
+	request.isComplete = func() bool {
+		return response.Messages != nil && !slices.ContainsFunc(response.Messages, func(d leasedDocument) bool {
+			return d.Lease == "" || !d.isComplete()
+		})
+	}
+	body := object{"max": count, "wait": formatDuration(receiveWait), "lease": formatDuration(q.lease), "in_order": inOrder}
 	broker, started := q.client.brokers.current(), time.Now()
 	if err := q.client.sendJSON(ctx, request, body); err != nil {
 		return nil, err
@@ -89,25 +104,34 @@ func (q *queueClient) settle(ctx context.Context, body object) (map[string]error
 	ctx, cancel := context.WithTimeout(ctx, max(q.lease/3, 2*time.Second))
 	defer cancel()
 	var response struct {
+		Settled *int
 		Refused []struct {
 			Lease string
 			Error Error
 		}
 	}
 	request := &call{method: http.MethodPost, path: q.path + "/settle", result: &response, isSingleAttempt: true}
-	err := q.client.sendJSON(ctx, request, body)
+	request.isComplete = func() bool { return response.Settled != nil && response.Refused != nil }
+	broker := q.client.brokers.current()
+	if err := q.client.sendJSON(ctx, request, body); err != nil {
+		return nil, err
+	}
 	rejections := map[string]error{}
 	for _, rejected := range response.Refused {
 		rejections[rejected.Lease] = &rejected.Error
+		// This broker may be stopping or cut off from the partition's leader, and a renewal cannot wait for it.
+		if body["extend"] != nil && isTransient(&rejected.Error) {
+			q.client.brokers.failOver(broker)
+		}
 	}
-	return rejections, err
+	return rejections, nil
 }
 
-// isTransient reports whether a worker retries a request. All of its requests are safe to repeat.
+// isTransient reports whether a running worker retries a request. All of its requests are safe to repeat, and only a
+// broker can tell that an error is permanent.
 func isTransient(err error) bool {
 	var failure *Error
-	var noToken *tokenSourceError
-	return errors.As(err, &noToken) || errors.As(err, &failure) && (failure.Retriable || !failure.Definite)
+	return !errors.As(err, &failure) || failure.isForeign || failure.Retriable || !failure.Definite
 }
 
 func isAccessDenied(err error) bool {

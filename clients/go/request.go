@@ -10,6 +10,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"reflect"
 	"strconv"
 	"strings"
 	"time"
@@ -27,6 +28,8 @@ type call struct {
 	body         []byte
 	// result receives the JSON response, unless it is nil.
 	result any
+	// isComplete reports whether result has the fields that the caller relies on. If not, no broker sent the response.
+	isComplete func() bool
 	// isIdempotent allows a retry after an attempt with an unknown outcome.
 	isIdempotent bool
 	// isSingleAttempt leaves retries to the caller.
@@ -39,6 +42,7 @@ type call struct {
 	checkResult func() *Error
 	// hadUnknownOutcome is set once an attempt has failed that may have taken effect.
 	hadUnknownOutcome bool
+	unusable          unusableAddresses
 }
 
 // Request calls any operation of the REST API. The path is relative to /api/v1, for example "/groups/billing/lag".
@@ -49,6 +53,11 @@ func (c *Client) Request(ctx context.Context, method, path string, body, result 
 		return fmt.Errorf("altair: the path %q must start with a slash", path)
 	}
 	return c.sendJSON(ctx, &call{method: method, path: path, result: result, isIdempotent: method == http.MethodGet}, body)
+}
+
+// getJSON sends a GET request whose response must satisfy isComplete.
+func (c *Client) getJSON(ctx context.Context, path string, result any, isComplete func() bool) error {
+	return c.send(ctx, &call{method: http.MethodGet, path: path, result: result, isComplete: isComplete, isIdempotent: true})
 }
 
 func (c *Client) sendJSON(ctx context.Context, request *call, body any) error {
@@ -90,6 +99,7 @@ func (c *Client) send(ctx context.Context, request *call) error {
 			}
 			return err
 		}
+		request.unusable.record(c.brokers, broker, failure)
 		canRetry := failure.Retriable && !request.isSingleAttempt && (request.isIdempotent || failure.Definite)
 		request.hadUnknownOutcome = request.hadUnknownOutcome || !failure.Definite
 		failure.Definite = !request.hadUnknownOutcome || request.method == http.MethodGet
@@ -136,11 +146,15 @@ func (c *Client) sendOnce(ctx context.Context, broker string, request *call) err
 	if response.StatusCode >= 300 {
 		return newResponseError(broker, response, body)
 	}
+	if request.isComplete != nil {
+		// The fields of an earlier attempt's response must not complete this one.
+		reflect.ValueOf(request.result).Elem().SetZero()
+	}
 	if request.result != nil && response.StatusCode != http.StatusNoContent {
-		if err := json.Unmarshal(body, request.result); err != nil {
-			detail := "cannot decode the response from " + broker
-			return &Error{Status: response.StatusCode, Detail: detail, Reason: err.Error(), cause: err}
-		}
+		err = json.Unmarshal(body, request.result)
+	}
+	if err != nil || request.isComplete != nil && !request.isComplete() {
+		return newUnexpectedResponseError(broker, response.StatusCode, err)
 	}
 	if request.checkResult != nil {
 		if failure := request.checkResult(); failure != nil {
@@ -155,7 +169,12 @@ func (c *Client) prepareRetry(broker string, failure *Error, attempt int) time.D
 	if errors.Is(failure, context.Canceled) {
 		return 0
 	}
-	if failure.Status == 0 || failure.Retriable && failure.Status >= 500 {
+	if failure.isForeign && failure.Code == ErrConnectionLost {
+		// A proxy or firewall that silently dropped this connection has probably dropped the idle ones too.
+		c.http.CloseIdleConnections()
+	}
+	isThrottled := failure.Status == http.StatusTooManyRequests
+	if failure.Status == 0 || failure.isForeign && !isThrottled || failure.Retriable && failure.Status >= 500 {
 		c.brokers.failOver(broker)
 		// Try every broker once before backing off.
 		if attempt%c.brokers.count() != 0 {

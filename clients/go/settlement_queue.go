@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"altair/clients/go/internal/outcome"
 )
 
 // minSettleRetryTime is the least time for which an outcome is retried. After a failover, brokers accept the outcome
@@ -28,7 +30,7 @@ type settlementQueue struct {
 
 // settlement is an outcome or a renewal that the broker has not confirmed.
 type settlement struct {
-	outcome
+	outcome.Outcome
 	lease *lease
 	// deadline ends the retries of an outcome.
 	deadline time.Time
@@ -50,9 +52,9 @@ func (q *settlementQueue) hold(l *lease) { q.held[l] = struct{}{} }
 
 func (q *settlementQueue) scheduleRenewals() { maps.Copy(q.due, q.held) }
 
-func (q *settlementQueue) add(l *lease, result outcome) {
+func (q *settlementQueue) add(l *lease, result outcome.Outcome) {
 	deadline := time.Now().Add(max(q.leaseDuration, minSettleRetryTime))
-	q.outcomes = append(q.outcomes, settlement{outcome: result, lease: l, deadline: deadline})
+	q.outcomes = append(q.outcomes, settlement{Outcome: result, lease: l, deadline: deadline})
 }
 
 // nextBatch returns the next request, or nil if there is nothing to send.
@@ -66,7 +68,7 @@ func (q *settlementQueue) nextBatch() *settleBatch {
 		delete(q.due, popFront(&q.outcomes).lease)
 	}
 	for l := range q.due {
-		if !batch.tryAdd(settlement{outcome: outcome{action: actionExtend}, lease: l}) {
+		if !batch.tryAdd(settlement{Outcome: outcome.Outcome{Action: outcome.Extend}, lease: l}) {
 			break
 		}
 		batch.body["by"] = formatDuration(q.leaseDuration)
@@ -79,14 +81,14 @@ func (q *settlementQueue) nextBatch() *settleBatch {
 func (b *settleBatch) tryAdd(s settlement) bool {
 	var field string
 	var value any
-	switch s.action {
-	case actionRelease:
+	switch s.Action {
+	case outcome.Release:
 		field = "after"
-		if s.delay > 0 {
-			value = formatDuration(s.delay)
+		if s.Delay > 0 {
+			value = formatDuration(s.Delay)
 		}
-	case actionFail, actionReject:
-		field, value = "reason", s.reason
+	case outcome.Fail, outcome.Reject:
+		field, value = "reason", s.Reason
 	}
 	if current, isSet := b.body[field]; isSet && current != value || len(b.settlements) == maxLeasesPerRequest {
 		return false
@@ -94,8 +96,8 @@ func (b *settleBatch) tryAdd(s settlement) bool {
 	if field != "" {
 		b.body[field] = value
 	}
-	tokens, _ := b.body[string(s.action)].([]string)
-	b.body[string(s.action)] = append(tokens, s.lease.token)
+	tokens, _ := b.body[string(s.Action)].([]string)
+	b.body[string(s.Action)] = append(tokens, s.lease.token)
 	b.settlements = append(b.settlements, s)
 	return true
 }
@@ -110,14 +112,16 @@ func (q *settlementQueue) complete(batch *settleBatch) (confirmed int, transient
 			transient = err
 		}
 		switch {
-		case s.action == actionExtend:
+		case s.Action == outcome.Extend:
 			q.completeRenewal(s.lease, batch.created, err)
 		case err == nil:
 			confirmed++
+			s.lease.isSettled = true
 			q.forget(s.lease)
 		case q.prepareRetry(&s, err):
 			retries = append(retries, s)
 		default:
+			s.lease.isSettled = true
 			q.forget(s.lease)
 			q.abandon(s.lease)
 		}
@@ -147,16 +151,16 @@ func (q *settlementQueue) prepareRetry(s *settlement, err error) bool {
 		return true
 	}
 	// Both cases have the intended effect. A broker confirms a repeated acknowledgement, but no other repeated outcome.
-	isPlainRelease := s.action == actionRelease && s.delay == 0
-	if isPlainRelease || isLeaseLost(err) && s.isRetry && s.action != actionAcknowledge {
+	isPlainRelease := s.Action == outcome.Release && s.Delay == 0
+	if isPlainRelease || isLeaseLost(err) && s.isRetry && s.Action != outcome.Acknowledge {
 		return false
 	}
 	q.report(fmt.Errorf("altair: cannot settle %s, so it may be redelivered: %w", s.lease, err))
-	if isLeaseLost(err) || isTransient(err) || isAccessDenied(err) || s.action != actionReject && s.action != actionRelease {
+	if isLeaseLost(err) || isTransient(err) || isAccessDenied(err) || s.Action != outcome.Reject && s.Action != outcome.Release {
 		return false
 	}
 	// The queue has no dead-letter topic, or the delay is too long.
-	s.action = actionFail
+	s.Action = outcome.Fail
 	return true
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"altair/clients/go/internal/outcome"
 	"altair/clients/go/internal/testcluster"
 )
 
@@ -49,7 +50,7 @@ func TestConfirmedRenewalCountsFromWhenItWasSent(t *testing.T) {
 func TestOutcomeBacklogStaysInOrderAndLeavesSpaceForRenewals(t *testing.T) {
 	queue, leases := holdLeases(2*maxLeasesPerRequest + 1)
 	for _, l := range leases {
-		queue.add(l, outcome{action: actionAcknowledge})
+		queue.add(l, outcome.Outcome{Action: outcome.Acknowledge})
 	}
 	failed := queue.nextBatch()
 	if len(failed.settlements) != maxLeasesPerRequest || failed.body["extend"] == nil {
@@ -59,7 +60,7 @@ func TestOutcomeBacklogStaysInOrderAndLeavesSpaceForRenewals(t *testing.T) {
 	queue.complete(failed)
 	for batch := queue.nextBatch(); batch != nil; batch = queue.nextBatch() {
 		for _, s := range batch.settlements {
-			if s.action == actionAcknowledge && s.lease != popFront(&leases) {
+			if s.Action == outcome.Acknowledge && s.lease != popFront(&leases) {
 				t.Fatalf("lease %s is out of order", s.lease.token)
 			}
 		}

@@ -38,6 +38,7 @@ func (s *subscription) commitStartOffsets(ctx context.Context) error {
 			}
 		}
 		request := &call{method: http.MethodPost, path: path + "/reset", result: &plan, isIdempotent: true}
+		request.isComplete = func() bool { return plan.Offsets != nil }
 		err := s.client.sendJSON(ctx, request, object{"to": s.From, "topic": topic, "dry_run": true})
 		// A topic that only the pattern matched may have been deleted. The WebSocket reports other missing topics.
 		if err != nil && !errors.Is(err, ErrUnknownTopic) {
@@ -63,6 +64,7 @@ func (s *subscription) commitStartOffsets(ctx context.Context) error {
 		// After a failure, the caller starts over, because a member may have committed offsets in the meantime.
 		var result struct{ Refused []struct{ Error *Error } }
 		request := &call{method: http.MethodPost, path: path, result: &result, isSingleAttempt: true}
+		request.isComplete = func() bool { return result.Refused != nil }
 		switch err := s.client.sendJSON(ctx, request, object{"offsets": offsets}); {
 		case errors.Is(err, errGroupNotEmpty):
 			return nil
@@ -79,7 +81,8 @@ func (s *subscription) commitStartOffsets(ctx context.Context) error {
 
 func (s *subscription) listCommitted(ctx context.Context, path string) ([]topicPartition, error) {
 	var committed struct{ Offsets []topicPartition }
-	if err := s.client.Request(ctx, http.MethodGet, path, nil, &committed); err != nil && !errors.Is(err, ErrUnknownGroup) {
+	err := s.client.getJSON(ctx, path, &committed, func() bool { return committed.Offsets != nil })
+	if err != nil && !errors.Is(err, ErrUnknownGroup) {
 		return nil, err
 	}
 	return committed.Offsets, nil
@@ -96,7 +99,7 @@ func (s *subscription) listTopics(ctx context.Context) ([]string, error) {
 			Topics []struct{ Name string }
 			Next   string
 		}
-		if err := s.client.Request(ctx, http.MethodGet, "/topics?"+query.Encode(), nil, &page); err != nil {
+		if err := s.client.getJSON(ctx, "/topics?"+query.Encode(), &page, func() bool { return page.Topics != nil }); err != nil {
 			return nil, err
 		}
 		for _, topic := range page.Topics {

@@ -73,12 +73,14 @@ func (c *Client) Subscribe(ctx context.Context, o Options, handle func(Message) 
 	s := &subscription{Options: o, client: c, handle: handle, query: query}
 	commitInterval := cmp.Or(o.CommitInterval, defaultCommitInterval)
 	needsStartOffsets := o.Group != "" && o.From != "" && o.From != "earliest"
+	var unusable unusableAddresses
 	for failures := 1; ; failures++ {
 		if needsStartOffsets {
 			err = s.commitStartOffsets(ctx)
 			needsStartOffsets = err != nil
 		}
 		broker := c.brokers.current()
+		var failure *Error
 		if !needsStartOffsets {
 			var socket *socket
 			if socket, err = c.openSocket(ctx, broker, s.query, commitInterval); err == nil {
@@ -89,12 +91,14 @@ func (c *Client) Subscribe(ctx context.Context, o Options, handle func(Message) 
 				if time.Since(socket.opened) > maxBackoff {
 					failures = 1
 				}
+				unusable = nil
+			} else if errors.As(err, &failure) {
+				unusable.record(c.brokers, broker, failure)
 			}
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		var failure *Error
 		if !errors.As(err, &failure) || !failure.Retriable {
 			return withModeHint(err, "to process a queue, call Client.Work instead of Client.Subscribe")
 		}

@@ -17,16 +17,26 @@ type Topic struct {
 	Labels map[string]string `json:"labels,omitempty"`
 }
 
+// topicDocument is the broker's description of a topic.
+type topicDocument struct {
+	ID string `json:"topic_id"`
+}
+
+func (d *topicDocument) isComplete() bool { return d.ID != "" }
+
 // CreateTopic creates a topic, or fails with [ErrTopicExists]. That error is also possible if the response to an
 // earlier attempt of the same call was lost; it then matches [ErrOutcomeUnknown] too.
 func (c *Client) CreateTopic(ctx context.Context, topic Topic) error {
-	return c.sendJSON(ctx, &call{method: http.MethodPost, path: "/topics", isIdempotent: true}, topic)
+	var created topicDocument
+	request := &call{method: http.MethodPost, path: "/topics", result: &created, isComplete: created.isComplete, isIdempotent: true}
+	return c.sendJSON(ctx, request, topic)
 }
 
 // EnsureTopic creates a topic unless it exists, in which case it changes nothing and needs no create permission.
 func (c *Client) EnsureTopic(ctx context.Context, topic Topic) error {
 	if topic.Name != "" {
-		err := c.Request(ctx, http.MethodGet, "/topics/"+url.PathEscape(topic.Name), nil, nil)
+		var existing topicDocument
+		err := c.getJSON(ctx, "/topics/"+url.PathEscape(topic.Name), &existing, existing.isComplete)
 		if !errors.Is(err, ErrUnknownTopic) {
 			return err
 		}

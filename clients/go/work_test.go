@@ -32,6 +32,12 @@ func TestWork(t *testing.T) {
 		"outcomes are batched and retried":                   testSettlementRetry,
 		"only permanent errors end a worker":                 testWorkerErrors,
 		"the wrong kind of group names the right method":     testModeHints,
+		"a result after the time limit is ignored":           testLateResult,
+		"a message names its queue":                          testQueueList,
+		"slow handlers cause no releases":                    testSlowHandlersGetNoSurplus,
+		"a worker holds one last attempt":                    testOneLastAttempt,
+		"a last attempt waits for earlier outcomes":          testLastAttemptAwaitsOutcomes,
+		"a last attempt that cannot start is released":       testBlockedLastAttempt,
 	} {
 		cases.Add(1)
 		go func() {
@@ -141,7 +147,6 @@ func testGracefulStop(t *testing.T, client *altair.Client, _ string) {
 	// The messages behind the slow key do not block another key.
 	queue.produce("b")
 	next(t, worker.calls).result <- nil
-	queue.waitForStatus(queueStatus{Backlog: 3, InFlight: 3})
 	worker.cancel()
 	queue.waitForStatus(queueStatus{Backlog: 3, InFlight: 1})
 	must(t, slow.ctx.Err())

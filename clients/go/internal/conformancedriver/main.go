@@ -2,9 +2,13 @@
 // handler does, and the suite reads the handlers' progress from the standard output.
 //
 // Usage: conformancedriver URL[,URL...] QUEUE CONCURRENCY PREFETCH
+//
+// QUEUE can be a comma-separated list. DRIVER_TIME_LIMIT sets the time limit. With DRIVER_MODE=produce or
+// DRIVER_MODE=create-topic, QUEUE is a topic, and the driver writes to it or creates it instead of working.
 package main
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -21,17 +25,26 @@ import (
 )
 
 func main() {
-	if err := work(os.Args[1:]); err != nil {
-		var failure *altair.Error
-		if errors.As(err, &failure) {
-			fmt.Println("error", failure.Code)
-		}
+	if err := run(os.Args[1:]); err != nil {
+		printError(err)
 		log.Fatal(err)
 	}
-	fmt.Println("stopped")
 }
 
-func work(arguments []string) error {
+// printError prints the error's code, or its text if it has none.
+func printError(err error) {
+	var failure *altair.Error
+	switch {
+	case errors.As(err, &failure) && failure.Code != "":
+		fmt.Println("error", failure.Code)
+	case errors.Is(err, altair.ErrOutcomeUnknown):
+		fmt.Println("error", altair.ErrOutcomeUnknown)
+	default:
+		fmt.Println("error", err)
+	}
+}
+
+func run(arguments []string) error {
 	if len(arguments) != 4 {
 		return errors.New("usage: conformancedriver URL[,URL...] QUEUE CONCURRENCY PREFETCH")
 	}
@@ -40,13 +53,64 @@ func work(arguments []string) error {
 	})
 	concurrency, concurrencyErr := strconv.Atoi(arguments[2])
 	prefetch, prefetchErr := strconv.Atoi(arguments[3])
-	if err := errors.Join(clientErr, concurrencyErr, prefetchErr); err != nil {
+	timeLimit, timeLimitErr := time.ParseDuration(cmp.Or(os.Getenv("DRIVER_TIME_LIMIT"), "0"))
+	if err := errors.Join(clientErr, concurrencyErr, prefetchErr, timeLimitErr); err != nil {
 		return err
 	}
+	switch os.Getenv("DRIVER_MODE") {
+	case "produce":
+		return produce(client, arguments[1])
+	case "create-topic":
+		if err := client.CreateTopic(context.Background(), altair.Topic{Name: arguments[1]}); err != nil {
+			printError(err)
+		} else {
+			fmt.Println("created")
+		}
+		return nil
+	}
+	return work(client, altair.WorkOptions{
+		Queues: strings.Split(arguments[1], ","), Concurrency: concurrency, Prefetch: cmp.Or(prefetch, altair.NoPrefetch),
+		TimeLimit: timeLimit,
+	})
+}
+
+// produce makes as many concurrent calls as each line of the standard input says.
+func produce(client *altair.Client, topic string) error {
+	lines := bufio.NewScanner(os.Stdin)
+	for lines.Scan() {
+		count, err := strconv.Atoi(lines.Text())
+		if err != nil {
+			return err
+		}
+		results := make(chan error)
+		for range count {
+			go func() {
+				_, err := client.Produce(context.Background(), altair.Message{Topic: topic, Value: []byte(`{"id": 0}`)})
+				results <- err
+			}()
+		}
+		for range count {
+			err = cmp.Or(err, <-results)
+		}
+		if err != nil {
+			printError(err)
+		} else {
+			fmt.Println("produced", count)
+		}
+	}
+	return lines.Err()
+}
+
+func work(client *altair.Client, options altair.WorkOptions) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	options := altair.WorkOptions{Queue: arguments[1], Concurrency: concurrency, Prefetch: cmp.Or(prefetch, altair.NoPrefetch)}
-	return client.Work(ctx, options, handle)
+	// A second signal ends the process.
+	context.AfterFunc(ctx, stop)
+	if err := client.Work(ctx, options, handle); err != nil {
+		return err
+	}
+	fmt.Println("stopped")
+	return nil
 }
 
 func handle(ctx context.Context, m altair.QueueMessage) error {
@@ -69,6 +133,16 @@ func handle(ctx context.Context, m altair.QueueMessage) error {
 		if m.Attempt <= job.Times {
 			return altair.RetryAfter(duration)
 		}
+	case "crash":
+		time.Sleep(duration)
+		if err := syscall.Kill(os.Getpid(), syscall.SIGKILL); err != nil {
+			return err
+		}
+		select {}
+	case "hang":
+		<-ctx.Done()
+		fmt.Println("lost", job.ID, m.Attempt)
+		select {}
 	case "hold":
 		for lost := ctx.Done(); !fileExists(job.Path); {
 			select {

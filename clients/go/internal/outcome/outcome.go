@@ -1,0 +1,73 @@
+// Package outcome classifies the result of a queue handler. The worker and package altairtest share it.
+package outcome
+
+import (
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"time"
+)
+
+// maxSentDelay is too long for a retry, but still a valid duration. An invalid one would fail the whole settle request.
+const maxSentDelay = 365 * 24 * time.Hour
+
+// Action names a list of leases in a settle request.
+type Action string
+
+// The lists of a settle request.
+const (
+	Acknowledge Action = "done"
+	Release     Action = "release"
+	Fail        Action = "failed"
+	Reject      Action = "rejected"
+	Extend      Action = "extend"
+)
+
+// Outcome says how to settle a message. Only Release has a Delay.
+type Outcome struct {
+	Action Action
+	Delay  time.Duration
+	Reason string
+}
+
+// Error is an error with which a handler requests another action than Fail.
+type Error struct {
+	Cause  error
+	Action Action
+	Delay  time.Duration
+}
+
+func (e *Error) Error() string { return e.Cause.Error() }
+func (e *Error) Unwrap() error { return e.Cause }
+
+// Run calls handle, and then calls report exactly once, even if handle panics or calls runtime.Goexit.
+func Run(handle func() error, report func(Outcome, error)) {
+	var result Outcome
+	var err error
+	defer func() {
+		if value := recover(); value != nil {
+			// The stack is for the application's log, not for the dead letter.
+			err = fmt.Errorf("panic: %v", value)
+			result, err = classify(err), fmt.Errorf("%w\n%s", err, debug.Stack())
+		} else if result.Action == "" {
+			err = errors.New("the goroutine exited without returning")
+			result = classify(err)
+		}
+		report(result, err)
+	}()
+	err = handle()
+	result = classify(err)
+}
+
+func classify(err error) Outcome {
+	if err == nil {
+		return Outcome{Action: Acknowledge}
+	}
+	// Brokers store 1,000 characters of a reason.
+	result := Outcome{Action: Fail, Reason: fmt.Sprintf("%.1000s", err.Error())}
+	var requested *Error
+	if errors.As(err, &requested) {
+		result.Action, result.Delay = requested.Action, min(requested.Delay, maxSentDelay)
+	}
+	return result
+}

@@ -1,0 +1,159 @@
+package altair_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	altair "altair/clients/go"
+	"altair/clients/go/internal/testcluster"
+)
+
+func TestInvalidWorkOptions(t *testing.T) {
+	client := altair.New("http://" + testcluster.FreeAddresses(t, 1)[0])
+	for _, invalid := range []struct {
+		options altair.WorkOptions
+		want    string
+	}{
+		{altair.WorkOptions{Queues: []string{}}, "needs the name of a queue"},
+		{altair.WorkOptions{Queues: []string{"a", ""}}, "not empty"},
+		{altair.WorkOptions{Queues: []string{"a", "b", "a"}}, `"a" twice`},
+		{altair.WorkOptions{Queue: "a", Queues: []string{"b"}}, "only one of"},
+		{altair.WorkOptions{Queue: "a", TimeLimit: -time.Second}, "TimeLimit"},
+		{altair.WorkOptions{Queue: "a", TimeLimit: 30}, "30ns"},
+	} {
+		if err := startWorker(t, client, invalid.options, nil).wait(); !strings.Contains(fmt.Sprint(err), invalid.want) {
+			t.Errorf("%+v: got %v", invalid.options, err)
+		}
+	}
+}
+
+func TestWorkerEndsOnlyWhenEveryHandlerIsHung(t *testing.T) {
+	const timeout = 300 * time.Millisecond
+	altair.SetHungTimeout(t, timeout)
+	client := altair.New(testcluster.Start(t, 1).URLs[0])
+	queue := createQueue(t, client, "hung", fields{"max_attempts": 1, "discard": true})
+	worker := startWorker(t, client, altair.WorkOptions{Queue: queue.name, Concurrency: 2, TimeLimit: 2 * timeout}, nil)
+	var lastLimit time.Time
+	for range 2 {
+		queue.produce("a")
+		call := next(t, worker.calls)
+		next(t, call.ctx.Done())
+		wantError(t, context.Cause(call.ctx), altair.ErrTimeLimit)
+		wantError(t, next(t, worker.reported), altair.ErrTimeLimit)
+		lastLimit, _ = call.ctx.Deadline()
+	}
+	wantError(t, worker.wait(), altair.ErrTimeLimit)
+	if waited := time.Since(lastLimit); waited < timeout {
+		t.Fatalf("the worker ended %s after the last limit", waited)
+	}
+	queue.waitForStatus(queueStatus{})
+}
+
+func testLateResult(t *testing.T, client *altair.Client, _ string) {
+	queue := createQueue(t, client, "late", nil)
+	queue.produce("a")
+	worker := startWorker(t, client, altair.WorkOptions{Queue: queue.name, TimeLimit: 50 * time.Millisecond}, nil)
+	late := next(t, worker.calls)
+	wantError(t, next(t, worker.reported), altair.ErrTimeLimit)
+	late.result <- nil
+	wantEqual(t, next(t, worker.calls).Attempt, 2)
+	wantError(t, next(t, worker.reported), altair.ErrTimeLimit)
+}
+
+func testQueueList(t *testing.T, client *altair.Client, _ string) {
+	createQueue(t, client, "urgent", nil).produce("a")
+	createQueue(t, client, "bulk", nil).produce("a")
+	missing := altair.WorkOptions{Queues: []string{"urgent", "missing"}}
+	wantError(t, startWorker(t, client, missing, nil).wait(), altair.ErrUnknownGroup)
+	worker := startWorker(t, client, altair.WorkOptions{Queues: []string{"urgent", "bulk"}, Concurrency: 2}, nil)
+	first, second := next(t, worker.calls), next(t, worker.calls)
+	wantEqual(t, first.Queue+" "+second.Queue, first.Topic+" "+second.Topic)
+}
+
+func testSlowHandlersGetNoSurplus(t *testing.T, client *altair.Client, _ string) {
+	queue := createQueue(t, client, "slow", fields{"mode": "keyed-queue"})
+	queue.produce("aaaa")
+	attempts := make(chan int, 4)
+	startWorker(t, client, altair.WorkOptions{Queue: queue.name, Concurrency: 4}, func(_ context.Context, m altair.QueueMessage) error {
+		attempts <- m.Attempt
+		time.Sleep(600 * time.Millisecond)
+		return nil
+	})
+	for range cap(attempts) {
+		wantEqual(t, next(t, attempts), 1)
+	}
+}
+
+// produceLastAttempts writes messages and fails each once. The queue must allow two attempts.
+func (q testQueue) produceLastAttempts(keys string) {
+	q.produce(keys)
+	var leases []string
+	for len(leases) < len(keys) {
+		var response struct{ Messages []struct{ Lease string } }
+		must(q.t, q.client.Request(testContext(q.t), "POST", "/queues/"+q.name+"/receive", fields{"max": 1, "wait": "20s"}, &response))
+		leases = append(leases, response.Messages[0].Lease)
+	}
+	must(q.t, q.client.Request(testContext(q.t), "POST", "/queues/"+q.name+"/settle", fields{"failed": leases}, nil))
+}
+
+// countReleases returns a client that counts its settle requests with a release that contain text.
+func countReleases(t *testing.T, broker, text string) (*altair.Client, *atomic.Int32) {
+	var releases atomic.Int32
+	return altair.New(startRewritingProxy(t, broker, func(_, body string) string {
+		if strings.Contains(body, `"release"`) && strings.Contains(body, text) {
+			releases.Add(1)
+		}
+		return body
+	})), &releases
+}
+
+func testOneLastAttempt(t *testing.T, client *altair.Client, broker string) {
+	settings := fields{"max_attempts": 2, "discard": true}
+	high, low := createQueue(t, client, "last-high", settings), createQueue(t, client, "last-low", settings)
+	high.produceLastAttempts("a")
+	low.produceLastAttempts("a")
+	proxied, releases := countReleases(t, broker, `"after":"1000ms"`)
+	worker := startWorker(t, proxied, altair.WorkOptions{Queues: []string{high.name, low.name}, Concurrency: 3}, nil)
+	first := next(t, worker.calls)
+	waitFor(t, "the release of the other last attempt", func() bool { return releases.Load() > 0 })
+	// A long last attempt does not keep the other handlers idle.
+	high.produce("b")
+	ordinary := next(t, worker.calls)
+	first.result <- nil
+	second := next(t, worker.calls)
+	wantEqual(t, [3]bool{first.LastAttempt, ordinary.LastAttempt, second.LastAttempt}, [3]bool{true, false, true})
+}
+
+func testLastAttemptAwaitsOutcomes(t *testing.T, client *altair.Client, broker string) {
+	// The wait is bounded, so the last attempt also starts if every settle request is dropped.
+	for _, dropped := range []int32{2, 1000} {
+		queue := createQueue(t, client, fmt.Sprint("flush-", dropped), fields{"max_attempts": 2, "discard": true})
+		queue.produce("a")
+		var requests atomic.Int32
+		proxy := startSettleProxy(t, broker, func() bool { return requests.Add(1) > dropped })
+		worker := startWorker(t, altair.New(proxy), altair.WorkOptions{Queue: queue.name, Prefetch: altair.NoPrefetch}, nil)
+		earlier := next(t, worker.calls)
+		queue.produceLastAttempts("b")
+		earlier.result <- nil
+		wantEqual(t, next(t, worker.calls).LastAttempt, true)
+		if sent := requests.Swap(dropped); sent < 3 {
+			t.Fatalf("the last attempt started after %d settle requests", sent)
+		}
+	}
+}
+
+func testBlockedLastAttempt(t *testing.T, client *altair.Client, broker string) {
+	queue := createQueue(t, client, "blocked", fields{"mode": "keyed-queue", "max_attempts": 2, "discard": true})
+	queue.produce("a")
+	proxied, releases := countReleases(t, broker, "blocked/0@0")
+	worker := startWorker(t, proxied, altair.WorkOptions{Queue: queue.name, Concurrency: 2, TimeLimit: 50 * time.Millisecond}, nil)
+	overdue := next(t, worker.calls)
+	waitFor(t, "the release of the last attempt", func() bool { return releases.Load() > 0 })
+	wantEqual(t, len(worker.calls), 0)
+	overdue.result <- nil
+	wantEqual(t, next(t, worker.calls).LastAttempt, true)
+}

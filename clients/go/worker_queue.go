@@ -1,0 +1,173 @@
+package altair
+
+import (
+	"time"
+
+	"altair/clients/go/internal/outcome"
+)
+
+// maxQueuedOutcomes stops a worker from receiving while the brokers do not confirm its outcomes.
+const maxQueuedOutcomes = 20_000
+
+// workerQueue is a worker's state for one of its queues: the messages, the leases and the requests. Only the
+// worker's event loop uses it.
+type workerQueue struct {
+	*queueClient
+	buffer      *prefetchBuffer
+	settlements *settlementQueue
+
+	receiving, settling      requestState
+	receiveSent, nextRenewal time.Time
+	// hasBacklog is set if the next receive request will probably return messages at once.
+	hasBacklog bool
+}
+
+type receiveResult struct {
+	queue     *workerQueue
+	requested int
+	messages  []leasedDocument
+	arrived   time.Time
+	err       error
+}
+
+type settleResult struct {
+	queue *workerQueue
+	batch *settleBatch
+}
+
+// requestState allows one request of a kind at a time, with a backoff after a failure.
+type requestState struct {
+	isInFlight bool
+	failures   int
+	backoffEnd time.Time
+}
+
+func (r *requestState) canSend(a *alarm) bool { return !r.isInFlight && a.isDue(r.backoffEnd) }
+
+// finish starts a backoff after an error. The limit also applies to a delay that the response asked for.
+func (r *requestState) finish(err error, limit time.Duration) {
+	r.isInFlight = false
+	if err == nil {
+		r.failures = 0
+		return
+	}
+	r.failures++
+	r.backoffEnd = time.Now().Add(min(retryDelay(err, r.failures, maxWorkerBackoff), limit))
+}
+
+func newWorkerQueue(client *queueClient, o WorkOptions) *workerQueue {
+	q := &workerQueue{queueClient: client, hasBacklog: true}
+	q.buffer = newPrefetchBuffer(o, func(l *lease) { q.settlements.add(l, outcome.Outcome{Action: outcome.Release}) })
+	q.settlements = &settlementQueue{
+		leaseDuration: client.lease, report: o.OnError, abandon: q.abandon,
+		held: map[*lease]struct{}{}, due: map[*lease]struct{}{},
+	}
+	return q
+}
+
+// abandon notifies the handler of a message that will be redelivered, and releases the later messages of its key.
+func (q *workerQueue) abandon(l *lease) {
+	l.revoke()
+	q.buffer.endRun(l.run)
+}
+
+func (w *worker) startReceive(q *workerQueue) {
+	if !q.receiving.canSend(&w.alarm) || !w.alarm.isDue(w.receivesResume) {
+		return
+	}
+	count := min(q.buffer.demand(w.handlers.idle), maxLeasesPerRequest)
+	if count <= 0 || len(q.settlements.outcomes) >= maxQueuedOutcomes || w.handlers.isStalled(w.alarm.now) {
+		return
+	}
+	inOrder := q.isKeyed && q.buffer.acceptsFollowers(count, w.alarm.now)
+	q.receiving.isInFlight, q.receiveSent = true, w.alarm.now
+	go func() {
+		messages, err := q.receive(w.lifetime, count, inOrder)
+		w.received <- receiveResult{queue: q, requested: count, messages: messages, arrived: time.Now(), err: err}
+	}()
+}
+
+func (w *worker) finishReceive(result receiveResult) {
+	q := result.queue
+	q.receiving.finish(result.err, time.Minute)
+	if result.err != nil && !isTransient(result.err) {
+		w.fail(result.err)
+	} else if q.receiving.failures == 1 {
+		w.OnError(result.err)
+	}
+	q.hasBacklog = len(result.messages) >= result.requested
+	if 2*len(result.messages) >= result.requested && w.handlers.idle > 0 {
+		q.buffer.grow()
+	}
+	jobs := make([]job, 0, len(result.messages))
+	for _, document := range result.messages {
+		l := &lease{
+			token: document.Lease, topicPartition: topicPartition{document.Topic, document.Partition},
+			offset: document.Offset, expires: result.arrived.Add(q.lease),
+		}
+		q.settlements.hold(l)
+		next := job{l, QueueMessage{
+			Message: document.toMessage(), Attempt: document.Attempt, LastAttempt: document.LastAttempt, Queue: q.name,
+		}}
+		if document.LastAttempt {
+			// The broker delivers such a message alone, however many others are ready.
+			q.hasBacklog = true
+			w.admitLastAttempt(q, next)
+		} else {
+			jobs = append(jobs, next)
+		}
+	}
+	q.buffer.add(jobs, q.isKeyed)
+}
+
+// releaseStale gives other workers the messages that no handler has started in time.
+func (w *worker) releaseStale(q *workerQueue) {
+	for q.buffer.waiting > 0 && !q.buffer.oldest.IsZero() {
+		deadline := q.buffer.oldest.Add(stalePrefetchAge)
+		if q.receiving.isInFlight && w.handlers.idle == 0 {
+			// That request would get the released messages back, and it ends soon.
+			deadline = deadline.Add(receiveWait)
+		}
+		if !w.alarm.isDue(deadline) {
+			return
+		}
+		// The broker blocks released messages whose key is busy, and only those wait beside an idle handler.
+		if q.buffer.releaseStale(w.alarm.now) && w.handlers.idle == 0 {
+			q.hasBacklog = true
+		}
+	}
+}
+
+func (w *worker) startSettle(q *workerQueue) {
+	for w.alarm.isDue(q.nextRenewal) {
+		q.settlements.scheduleRenewals()
+		q.nextRenewal = w.alarm.now.Add(q.lease / 3)
+	}
+	if !q.settling.canSend(&w.alarm) {
+		return
+	}
+	if batch := q.settlements.nextBatch(); batch != nil {
+		q.settling.isInFlight = true
+		go func() {
+			batch.rejections, batch.err = q.settle(w.lifetime, batch.body)
+			w.settled <- settleResult{q, batch}
+		}()
+	}
+}
+
+func (w *worker) finishSettle(result settleResult) {
+	q, batch := result.queue, result.batch
+	if isAccessDenied(batch.err) && !isTransient(batch.err) {
+		w.fail(batch.err)
+	}
+	confirmed, transient := q.settlements.complete(batch)
+	if confirmed > 0 {
+		w.flushDeadline = time.Time{}
+	}
+	if batch.err == nil {
+		// One unavailable partition must not delay the renewals of the others by a growing backoff.
+		q.settling.failures = 0
+	}
+	// A failed renewal gets several more attempts before its lease expires.
+	q.settling.finish(transient, q.lease/10)
+}
