@@ -7,13 +7,14 @@ import threading
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
 from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import islice
 
 import pytest
 
 from altair_client import AltairError, AsyncClient, BatchError, Client, Record, Retry
 
-from harness import TIMEOUT, wait_for
+from harness import TIMEOUT, serve, wait_for
 
 
 def read(client, topic, count, **options):
@@ -150,7 +151,14 @@ def test_invalid_arguments_fail_before_any_request(client, url):
         "must be a Record": lambda: client.produce_batch("t", [{"value": 1}]),
         "if_offset must be": lambda: client.put("t", "k", 1, if_offset=None),
         "valid name": lambda: client.get("..", "k"),
-        "name must be a str, got list": lambda: client.work(["a", "b"], print),
+        "name must be a str, got list": lambda: client.work([["a", "b"]], print),
+        "at least one queue": lambda: client.work([], print),
+        "'a' is listed twice": lambda: client.work(["a", "b", "a"], print),
+        "priority order": lambda: client.work({"a", "b"}, print),
+        "time_limit must be greater than 0": lambda: client.work("q", print, time_limit="0s"),
+        "time_limit.*not negative": lambda: client.work("q", print, time_limit=-1),
+        "time_limit.*not a duration": lambda: client.work("q", print, time_limit="5"),
+        "time_limit must be seconds": lambda: client.work("q", print, time_limit=True),
         "name must be a str, got NoneType": lambda: client.get(None, "k"),
         "concurrency": lambda: client.work("q", print, concurrency=0),
         "only argument": lambda: client.work("q", lambda: None),
@@ -188,3 +196,45 @@ def test_an_oversized_request_fails_definitely_even_after_a_lost_attempt(client,
                 sender.produce(topic, "x" * (16 << 20))
             assert (raised.value.status, raised.value.definite, raised.value.retriable) == (413, True, False)
     assert client.produce(topic, "small").offset == 0
+
+
+def test_discovery_skips_the_loopback_addresses_of_a_remote_cluster(proxy):
+    client = Client("http://broker.invalid:8080", proxy=proxy.url, timeout=TIMEOUT)
+    client.discover()
+    pool = client._client._pool
+    for host in ("LocalHost.", "a.localhost", "127.1", "0.0.0.0", "[::1]", "[::]", "[::ffff:127.0.0.1]", ""):
+        pool.add_advertised(f"{host}:8080")
+    pool.add_advertised("other.invalid:8080")
+    assert pool.urls == ["http://broker.invalid:8080", "http://other.invalid:8080"]
+
+
+@pytest.mark.parametrize("body", [b"", b"[]", b"{}", b"<html>", b'{"results":[],"keys":[{}],"next":null}'])
+def test_a_success_that_no_broker_sent_is_an_unknown_outcome(url, topic, body):
+    class Gateway(BaseHTTPRequestHandler):
+        def respond(self):
+            self.rfile.read(int(self.headers["content-length"] or 0))
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(body)
+
+        do_GET = do_POST = do_PUT = do_DELETE = respond  # noqa: N815
+
+    with serve(HTTPServer(("127.0.0.1", 0), Gateway)) as gateway:
+        gateway_url = f"http://127.0.0.1:{gateway.server_port}"
+        client = Client(gateway_url, timeout=TIMEOUT)
+        for call in (
+            lambda: client.produce("t", 1),
+            lambda: client.produce_batch("t", [Record(1)]),
+            lambda: client.put("t", "k", 1),
+            lambda: client.delete("t", "k"),
+            lambda: client.get("t", "k"),
+            lambda: list(client.keys("t")),
+            lambda: client.create_topic("t"),
+            lambda: client.create_topic("t", exist_ok=True),
+            lambda: client.work("q", print),
+            lambda: list(client.subscribe("t", group="g", start="latest")),
+            client.discover,
+        ):
+            with pytest.raises(AltairError, match="unexpected response", check=lambda e: not e.definite):
+                call()
+        assert Client([gateway_url, url], timeout=TIMEOUT).produce(topic, 1).offset == 0

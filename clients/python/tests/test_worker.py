@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from altair_client import AltairError, AsyncClient, Client, Record, Reject, Retry
-from altair_client._worker.scheduler import DONE, RELEASE, JobScheduler
+from altair_client._worker import queue_worker
 
 from harness import TIMEOUT, wait_for
 
@@ -60,14 +60,6 @@ def test_a_lost_acknowledgement_is_retried_before_later_ones(client, proxy, queu
     proxy.drops = drop_first_acknowledgement
     Client(proxy.url).work(queue, handle, stop=stop)
     assert f'"done":["{queue}/0@0:'.encode() in requests[1]
-
-
-def test_a_job_whose_lease_expired_is_released_instead_of_started():
-    runs = []
-    scheduler = JobScheduler(1, 0, runs.append, lambda: None)
-    scheduler.add([{}], 1, lease=0, is_keyed=False)
-    assert scheduler.start_next(runs[0]) is None
-    assert [job.outcome for job in scheduler.finished] == [RELEASE]
 
 
 def test_a_handler_learns_that_its_lease_cannot_be_renewed(client, proxy, queue):
@@ -122,16 +114,60 @@ def test_only_a_second_cancellation_interrupts_a_handler(client, url, queue, can
         assert remaining(client, queue) == [1, 2]
 
 
-def test_a_redelivered_key_waits_for_the_handler_that_it_supersedes():
-    runs = []
-    scheduler = JobScheduler(4, 0, runs.append, lambda: None)
-    documents = [{"topic": "t", "partition": 0, "key": ""}] * 4
-    old = scheduler.add(documents, 4, 3600, is_keyed=True)
-    assert scheduler.start_next(runs[0]) is old[0]
-    assert scheduler.capacity() == 3
-    new = scheduler.add(documents, 4, 3600, is_keyed=True)
-    assert old[0].is_lost() and len(runs) == 1
-    assert [(job, job.outcome) for job in scheduler.finished] == [(job, RELEASE) for job in old[1:]]
-    scheduler.finish(old[0], DONE)
-    assert scheduler.start_next(runs[0]) is None
-    assert scheduler.start_next(runs[1]) is new[0]
+def test_a_worker_whose_handlers_all_hang_ends_with_an_error(client, queue, caplog, monkeypatch):
+    monkeypatch.setattr(queue_worker, "_HUNG_HANDLERS_TIMEOUT", 0.3)
+    client.produce_batch(queue, map(Record, range(2)))
+    messages, proceed = [], threading.Event()
+    with pytest.raises(RuntimeError, match="every handler is still running"):
+        client.work(queue, lambda m: (messages.append(m), proceed.wait()), concurrency=2, time_limit=0.05)
+    assert [message.lease_lost for message in messages] == [True, True]
+    assert f"{queue}/0@1>: time limit of 50ms exceeded" in caplog.text
+    proceed.set()
+    assert sorted(remaining(client, queue)) == [0, 1]
+
+
+def test_the_time_limit_cancels_only_its_handler_and_a_stop_does_not_wait_for_one(client, url, queue):
+    client.produce(queue, 0)
+    stop, proceed, events = asyncio.Event(), asyncio.Event(), []
+
+    async def handle(message):
+        events.append(getattr(asyncio.current_task(), "cancelling", int)())
+        try:
+            await proceed.wait()
+        except asyncio.CancelledError:
+            events.append(message.lease_lost)
+        if len(events) == 4:
+            stop.set()
+            await proceed.wait()
+
+    async def work():
+        await AsyncClient(url).work(queue, handle, time_limit="50ms", stop=stop)
+        proceed.set()
+
+    asyncio.run(work())
+    assert events == [0, True, 0, True]
+    assert remaining(client, queue) == [0], "a result after the time limit must be ignored"
+
+
+def test_a_message_names_its_queue_and_every_queue_must_exist(client, queue):
+    client.request("POST", "/queues", {"name": f"{queue}-low", "topics": [queue]})
+    client.produce(queue, 0)
+    names, stop = [], threading.Event()
+
+    def handle(message):
+        names.append(pickle.loads(pickle.dumps(message)).queue)
+        if len(names) == 2:
+            stop.set()
+
+    client.work((queue, f"{queue}-low"), handle, stop=stop)
+    assert sorted(names) == [queue, f"{queue}-low"]
+    with pytest.raises(AltairError, match="missing"):
+        client.work([queue, "missing"], handle)
+
+
+@pytest.mark.parametrize(("code", "status"), [(None, 1), (0, 1), (3, 3)])
+def test_an_exit_in_a_handler_is_logged_and_is_not_a_success(client, queue, caplog, code, status):
+    client.produce(queue, 0)
+    with pytest.raises(SystemExit, check=lambda error: error.code == status):
+        client.work(queue, lambda message: sys.exit(code))
+    assert f"{queue}/0@0" in caplog.text and "Traceback" in caplog.text

@@ -7,6 +7,7 @@ from typing import TypedDict
 
 from typing_extensions import Self, Unpack
 
+from . import _responses
 from ._broker_pool import BrokerPool, ClientOptions, Metrics, Request
 from ._encoding import Json, encode_json, path_segment, to_bytes
 from ._errors import AltairError, BatchError
@@ -18,7 +19,7 @@ from ._retries import RetryingCall
 from ._stream import MessageStream, SubscribeOptions
 from ._subscription import AsyncSubscription
 from ._worker.handler_pools import work_in_tasks
-from ._worker.queue_worker import WorkOptions
+from ._worker.options import WorkerConfig, WorkOptions
 
 _KEY_NOT_FOUND = "ALT-4003"
 _UNKNOWN_TOPIC = "ALT-2001"
@@ -69,6 +70,7 @@ class AsyncClient:
             raise TypeError("each item of a batch must be a Record, such as Record(value, key=key)")
         fields = b'"atomic":%b,"messages":[%b]' % (encode_json(atomic), b",".join(r._json for r in batch))
         request = _build_produce("/messages/batch", topic, acks, fields, idempotency_key)
+        request.shape = _responses.batch_results(len(batch))
         keys = (key for record in batch for key in record._ordering_keys)
         response = await self._writer.write(request, topic, keys, len(batch))
         results: list[Receipt | AltairError] = [
@@ -81,13 +83,17 @@ class AsyncClient:
         return receipts
 
     async def work(
-        self, queue: str, handler: Callable[[QueueMessage], Awaitable[object]], **options: Unpack[WorkOptions]
+        self,
+        queue: str | Iterable[str],
+        handler: Callable[[QueueMessage], Awaitable[object]],
+        **options: Unpack[WorkOptions],
     ) -> None:
         """Await `handler` for each message of a queue, like `Client.work`.
 
         Cancellation stops the worker gracefully. A second cancellation also cancels the running handlers.
+        A handler that exceeds `time_limit` is cancelled.
         """
-        await work_in_tasks(self._pool, queue, handler, options)
+        await work_in_tasks(self._pool, WorkerConfig(queue, options), handler)
 
     def subscribe(
         self, topics: str | Iterable[str], **options: Unpack[SubscribeOptions]
@@ -129,23 +135,25 @@ class AsyncClient:
         if exist_ok:
             # Checking first needs no create permission.
             with _suppress_code(_UNKNOWN_TOPIC):
-                await self.request("GET", f"/topics/{path_segment(name)}")
+                await self._call("GET", f"/topics/{path_segment(name)}", None, _responses.TOPIC)
                 return
         with _suppress_code(_TOPIC_EXISTS if exist_ok else None):
-            await self.request("POST", "/topics", {"name": name, **options})
+            await self._call("POST", "/topics", {"name": name, **options}, _responses.TOPIC)
 
     async def discover(self) -> None:
         """Add the addresses that the brokers advertise, so that a client with one address can fail over."""
-        scheme = self._pool.urls[0].partition(":")[0]
-        for broker in (await self.request("GET", "/brokers"))["brokers"]:
-            if (address := broker.get("http_address")) and f"{scheme}://{address}" not in self._pool.urls:
-                self._pool.urls.append(f"{scheme}://{address}")
+        for broker in (await self._call("GET", "/brokers", None, _responses.BROKERS))["brokers"]:
+            if address := broker.get("http_address"):
+                self._pool.add_advertised(address)
 
     async def request(self, method: str, path: str, body: object = None) -> Json:
         """Call an endpoint of the REST API. `path` is relative to /api/v1."""
         if not path.startswith("/"):
             raise ValueError('the path must start with a slash, as in "/topics"')
-        request = Request(method.upper(), path, None if body is None else encode_json(body))
+        return await self._call(method.upper(), path, body, object)
+
+    async def _call(self, method: str, path: str, body: object, shape: _responses.Shape) -> Json:
+        request = Request(method, path, None if body is None else encode_json(body), shape=shape)
         return await RetryingCall(self._pool, request).run()
 
     def metrics(self) -> Metrics:
@@ -174,6 +182,5 @@ def _suppress_code(code: str | None) -> Iterator[None]:
 
 def _build_produce(path: str, topic: str, acks: Acks, fields: bytes, idempotency_key: str | None) -> Request:
     body = b'{"topic":%b,"acks":%b,%b}' % (encode_json(topic), encode_json(acks), fields)
-    return Request(
-        "POST", path, body, {} if idempotency_key is None else {"idempotency-key": idempotency_key}
-    )
+    headers = {} if idempotency_key is None else {"idempotency-key": idempotency_key}
+    return Request("POST", path, body, headers, shape=_responses.RECEIPT)

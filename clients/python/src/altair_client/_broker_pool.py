@@ -2,8 +2,10 @@
 
 import asyncio
 import io
+import ipaddress
 import json
 import re
+import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Callable, Iterable
@@ -16,6 +18,7 @@ import aiohttp
 
 from ._encoding import Duration, Json, reject_unknown_options, to_seconds
 from ._errors import AltairError
+from ._responses import PROBLEM, Shape, matches
 from ._sessions import SessionCache
 
 CONNECTION_ERRORS = (aiohttp.ClientError, asyncio.TimeoutError, OSError)
@@ -57,6 +60,8 @@ class Request:
     body: bytes | None = None
     headers: dict[str, str] = field(default_factory=dict)
     root: str = "/api/v1"
+    shape: Shape = object
+    """The fields that a successful response must have."""
 
 
 class BrokerPool:
@@ -82,6 +87,12 @@ class BrokerPool:
         self.metrics = Metrics()
         self.cursor = 0
         self._probes: dict[object, asyncio.Task[bool]] = {}
+
+    def add_advertised(self, host_port: str) -> None:
+        """Skip a remote cluster's loopback address, which would send credentials to an unrelated process."""
+        url = f"{self.urls[0].partition(':')[0]}://{host_port}"
+        if url not in self.urls and (_is_local(self.urls[0]) or not _is_local(url)):
+            self.urls.append(url)
 
     def url_at(self, cursor: int) -> str:
         return self.urls[cursor % len(self.urls)]
@@ -112,7 +123,7 @@ class BrokerPool:
             return await self._exchange(self.url_at(cursor), request, timeout)
         except AltairError as error:
             self.metrics.request_errors += 1
-            if error.status == 0 or error.status >= 500:
+            if not error.code or error.status >= 500:
                 self.fail_over(cursor)
             raise
 
@@ -137,21 +148,23 @@ class BrokerPool:
             return False
 
     async def _exchange(self, url: str, request: Request, timeout: float) -> Json:
-        session = await self.sessions.get()
         try:
-            async with session.request(
-                request.method,
-                url + request.root + request.path,
-                data=None if request.body is None else io.BytesIO(request.body),
-                headers={
-                    "content-type": "application/json",
-                    **await self.get_auth_headers(),
-                    **request.headers,
-                },
-                timeout=aiohttp.ClientTimeout(total=max(timeout, 0.001)),
-                allow_redirects=False,
-            ) as response:
-                return _parse_response(url, response, await response.read())
+            async with (
+                self.sessions.use() as session,
+                session.request(
+                    request.method,
+                    url + request.root + request.path,
+                    data=None if request.body is None else io.BytesIO(request.body),
+                    headers={
+                        "content-type": "application/json",
+                        **await self.get_auth_headers(),
+                        **request.headers,
+                    },
+                    timeout=aiohttp.ClientTimeout(total=max(timeout, 0.001)),
+                    allow_redirects=False,
+                ) as response,
+            ):
+                return _parse_response(url, response, await response.read(), request.shape)
         except CONNECTION_ERRORS as cause:
             raise connection_error(url, cause) from cause
 
@@ -171,25 +184,43 @@ def connection_error(url: str, cause: Exception) -> AltairError:
     return AltairError(problem)
 
 
-def _parse_response(url: str, response: aiohttp.ClientResponse, body: bytes) -> Json:
+def _parse_response(url: str, response: aiohttp.ClientResponse, body: bytes, shape: Shape) -> Json:
     status = response.status
+    document: Json
     try:
         document = json.loads(body) if body else None
-        if status < 300:
+        if status < 300 and matches(document, shape):
             return document
     except ValueError:
         document = None
-    if not isinstance(document, dict) or "retriable" not in document:
+    if status < 300 or not _is_problem(document):
         document = {
             "detail": f"unexpected response from {url} with status {status}",
             "hint": "check that this is a broker's HTTP address, and any proxy in front of it",
-            "retriable": status >= 500 or status == 429,
+            "retriable": status >= 500 or status in (408, 429),
             "definite": 300 <= status < 500,
         }
     error = AltairError({**document, "status": status})
     if (seconds := response.headers.get("retry-after", "")).isdecimal():
         error.retry_after = float(seconds)
     raise error
+
+
+def _is_problem(document: Json) -> bool:
+    return matches(document, PROBLEM) and document["code"].startswith("ALT-")
+
+
+def _is_local(url: str) -> bool:
+    """Return whether the URL names this machine by a loopback or unspecified address."""
+    host = (urlsplit(url).hostname or "localhost").rstrip(".")
+    with suppress(OSError):
+        host = socket.inet_ntoa(socket.inet_aton(host))  # Resolvers accept short forms such as 127.1.
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return host.rpartition(".")[2] == "localhost"
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_loopback or address.is_unspecified
 
 
 def _split(addresses: str) -> list[str]:

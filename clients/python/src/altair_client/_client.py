@@ -14,7 +14,7 @@ from ._record import Acks, Receipt, Record, RecordOptions
 from ._stream import MessageStream, SubscribeOptions
 from ._subscription import Subscription
 from ._worker.handler_pools import work_in_threads
-from ._worker.queue_worker import WorkOptions
+from ._worker.options import WorkerConfig, WorkOptions
 
 
 class Client:
@@ -59,14 +59,19 @@ class Client:
         )
 
     def work(
-        self, queue: str, handler: Callable[[QueueMessage], object], **options: Unpack[WorkOptions]
+        self,
+        queue: str | Iterable[str],
+        handler: Callable[[QueueMessage], object],
+        **options: Unpack[WorkOptions],
     ) -> None:
         """Call `handler` for each message of a queue on `concurrency` threads, until a signal or `stop`.
+
+        With a list of queues, a free handler takes from the first one that has a message.
 
         Returning acknowledges the message. `Retry` redelivers it after a delay, `Reject` dead-letters it, and
         any other exception retries it with the queue's backoff. Only permanent errors end the worker.
         """
-        work_in_threads(self._client._pool, queue, handler, options)
+        work_in_threads(self._client._pool, WorkerConfig(queue, options), handler)
 
     def subscribe(self, topics: str | Iterable[str], **options: Unpack[SubscribeOptions]) -> Subscription:
         """Consume topics as a stream, standalone or in a consumer group."""

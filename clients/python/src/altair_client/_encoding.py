@@ -33,6 +33,13 @@ def format_duration(duration: Duration) -> str:
     return f"{math.ceil(round(to_seconds(duration) * 1000, 4))}ms"
 
 
+def describe_duration(seconds: float) -> str:
+    """Use the largest unit that needs no fraction, as in "5m" or "90s"."""
+    milliseconds = max(1, round(seconds * 1000))
+    sizes = {unit: round(size * 1000) for unit, size in reversed(_UNIT_SECONDS.items())}
+    return next(f"{milliseconds // size}{unit}" for unit, size in sizes.items() if milliseconds % size == 0)
+
+
 def encode_json(document: object) -> bytes:
     return json.dumps(document, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
 

@@ -4,6 +4,7 @@ from base64 import urlsafe_b64encode
 from typing import TypeAlias, TypedDict
 from urllib.parse import urlencode
 
+from . import _responses
 from ._broker_pool import Request
 from ._encoding import (
     Binary,
@@ -39,12 +40,12 @@ class PutOptions(DeleteOptions, total=False):
 
 def build_get(topic: str, key: Key, options: GetOptions) -> Request:
     reject_unknown_options(options, GetOptions.__annotations__)
-    return Request("GET", _key_path(topic, key) + _query(**options))
+    return Request("GET", _key_path(topic, key) + _query(**options), shape=_responses.MESSAGE)
 
 
 def build_list(topic: str, prefix: Key, page_size: int, decode: bool, after: str | None) -> Request:
     query = _query(prefix=_encode_key(prefix) or None, limit=page_size, decode=decode, after=after)
-    return Request("GET", f"/topics/{path_segment(topic)}/keys{query}")
+    return Request("GET", f"/topics/{path_segment(topic)}/keys{query}", shape=_responses.KEYS)
 
 
 def build_write(topic: str, key: Key, value: object, options: PutOptions) -> Request:
@@ -62,9 +63,10 @@ def build_write(topic: str, key: Key, value: object, options: PutOptions) -> Req
     if (ttl := options.get("ttl")) is not None:
         headers["altair-ttl"] = format_duration(ttl)
     if value is None:
-        return Request("DELETE", path, None, headers)
+        return Request("DELETE", path, None, headers, shape=_responses.RECEIPT)
     is_raw = isinstance(value, str | bytes | bytearray | memoryview)
-    return Request("PUT", path, to_bytes(value, "the value") if is_raw else encode_json(value), headers)
+    body = to_bytes(value, "the value") if is_raw else encode_json(value)
+    return Request("PUT", path, body, headers, shape=_responses.RECEIPT)
 
 
 def _key_path(topic: str, key: Key) -> str:

@@ -80,20 +80,24 @@ class Message:
 class QueueMessage(Message):
     """A message that a worker has leased from a queue."""
 
-    def __init__(self, document: Json, is_lost: Callable[[], bool] | None = None) -> None:
+    def __init__(self, document: Json, is_lost: Callable[[], bool] | None = None, queue: str = "") -> None:
         super().__init__(document)
         self.attempt: int = document["attempt"]
         """The number of this delivery, starting at 1."""
+        self.last_attempt: bool = document.get("last_attempt", False)
+        """Whether one more failure uses up the queue's attempts."""
+        self.queue = queue
+        """The name of the queue that delivered the message."""
         self._is_lost = is_lost
 
     @property
     def lease_lost(self) -> bool:
-        """Whether the lease has ended, so that another worker may be handling the message."""
+        """Whether the lease or the time limit has ended, so that another worker may have the message."""
         return self._is_lost is not None and self._is_lost()
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle without the worker's state, so that a handler can pass the message to a process pool."""
-        return QueueMessage, (self._document,)
+        return QueueMessage, (self._document, None, self.queue)
 
 
 def _read_field(document: Json, name: str) -> str | bytes | None:

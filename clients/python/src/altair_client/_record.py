@@ -65,9 +65,9 @@ class Receipt:
 def parse_receipt(topic: str, document: Json) -> Receipt:
     return Receipt(
         topic,
-        document.get("partition"),
-        document.get("offset"),
-        document.get("duplicate", False),
+        document["partition"],
+        document["offset"],
+        document["duplicate"],
         document.get("schedule_id"),
         document.get("in_memory", False),
     )

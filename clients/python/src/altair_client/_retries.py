@@ -24,6 +24,27 @@ def is_transient(error: AltairError) -> bool:
     return error.retriable or (not error.definite and error.status >= 500)
 
 
+class FailoverPolicy:
+    """Decides on errors that no broker sent, such as an untrusted certificate or a proxy's 404."""
+
+    def __init__(self, pool: BrokerPool) -> None:
+        self._pool = pool
+        self._rejected_urls: set[str] = set()
+        self.has_connected = False
+        """Once the configuration is known to work, only a broker's own error is permanent."""
+
+    def has_alternative(self, error: AltairError, cursor: int) -> bool:
+        """Return whether an error that is not retriable may not occur at another address, or later."""
+        if error.code:
+            return False
+        self._rejected_urls.add(self._pool.url_at(cursor))
+        return self.has_connected or not self._rejected_urls.issuperset(self._pool.urls)
+
+    def should_retry(self, error: AltairError, cursor: int) -> bool:
+        """Return whether a worker or a subscription continues after the error."""
+        return is_transient(error) or self.has_alternative(error, cursor)
+
+
 class RetryingCall:
     """One request and the history of its attempts."""
 
@@ -36,6 +57,7 @@ class RetryingCall:
         self._is_idempotent = self._is_write or request.method == "GET"
         self._has_unknown_attempt = False
         self._failures = 0
+        self._policy = FailoverPolicy(pool)
 
     async def run(self) -> Json:
         if not self._is_idempotent:
@@ -48,7 +70,8 @@ class RetryingCall:
             try:
                 response = await self._attempt(cursor)
             except AltairError as error:
-                can_retry = error.retriable and (self._is_idempotent or error.definite)
+                may_succeed = error.retriable or self._policy.has_alternative(error, cursor)
+                can_retry = may_succeed and (self._is_idempotent or error.definite)
                 if not can_retry or not await self._back_off(cursor, error.retry_after):
                     self._correct_outcome(error)
                     raise

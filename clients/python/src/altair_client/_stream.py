@@ -18,7 +18,7 @@ from ._broker_pool import ATTEMPT_TIMEOUT, CONNECTION_ERRORS, BrokerPool, Reques
 from ._encoding import Json, reject_unknown_options
 from ._errors import AltairError, logger
 from ._message import Message
-from ._retries import backoff, is_transient
+from ._retries import FailoverPolicy, backoff
 from ._start_offsets import commit_start_offsets, is_pattern
 
 WebSocket: TypeAlias = "aiohttp.ClientWebSocketResponse[bool]"
@@ -69,7 +69,7 @@ class MessageStream:
         self._changed, self._drained = asyncio.Event(), asyncio.Event()
         self._socket: WebSocket | None = None
         self._task: asyncio.Task[None] | None = None
-        self._has_connected = False
+        self._policy = FailoverPolicy(pool)
         self.is_closed = False
 
     def poll(self) -> Message | None:
@@ -97,7 +97,7 @@ class MessageStream:
 
     async def open(self) -> None:
         try:
-            await self._wait_until(lambda: self._has_connected)
+            await self._wait_until(lambda: self._policy.has_connected)
         except BaseException:
             await self.close()
             raise
@@ -155,7 +155,8 @@ class MessageStream:
                     if error.code == _GROUP_IS_QUEUE:
                         call = f"work({self._options.get('group')!r}, handler)"
                         error.hint = f"to process a queue, call {call}; otherwise use a different group name"
-                    if not is_transient(error) or (not self._has_connected and monotonic() > deadline):
+                    has_timed_out = not self._policy.has_connected and monotonic() > deadline
+                    if has_timed_out or not self._policy.should_retry(error, cursor):
                         raise
                 if self._options.get("group"):
                     self._buffer.clear()  # The broker redelivers uncommitted messages.
@@ -191,7 +192,7 @@ class MessageStream:
         raise failure
 
     async def _read(self, socket: WebSocket) -> None:
-        self._socket, self._has_connected = socket, True
+        self._socket, self._policy.has_connected = socket, True
         self._changed.set()
         heartbeats = asyncio.create_task(self._send_heartbeats(socket))
         try:

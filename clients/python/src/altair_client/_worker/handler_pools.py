@@ -3,45 +3,43 @@
 import asyncio
 import concurrent.futures
 import inspect
+import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
 from queue import SimpleQueue
-from traceback import format_exception_only
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from .. import _io_thread
 from .._broker_pool import BrokerPool
-from .._encoding import format_duration
-from .._errors import Reject, Retry, logger
-from .._message import QueueMessage
-from .queue_worker import STOP_POLL_INTERVAL, QueueWorker, WorkOptions
-from .scheduler import DONE, RELEASE, Job, JobRun, Outcome
+from .._errors import logger
+from .jobs import Job
+from .options import WorkerConfig
+from .outcome import RELEASE, Handler, InvalidHandlerError, check_handler, classify_exception, classify_result
+from .queue_worker import QueueWorker
 from .signals import stop_on_signals, was_signalled
 
-Handler: TypeAlias = Callable[[QueueMessage], object]
+HandlerTasks: TypeAlias = dict[Job, asyncio.Task[Any]]
 
-_MAX_REASON_CHARS = 1000
-# Too long for a retry, but still a valid duration. An invalid one would fail the whole settle request.
-_MAX_SENT_DELAY = 365 * 86400
-_INVALID_HANDLER = "the handler must be a function that does not yield; an async handler needs AsyncClient"
+_STOP_POLL_INTERVAL = 0.1
 
 
-def work_in_threads(pool: BrokerPool, queue: str, handler: Handler, options: WorkOptions) -> None:
-    _check_handler(handler)
+def work_in_threads(pool: BrokerPool, config: WorkerConfig, handler: Handler) -> None:
+    check_handler(handler)
     if inspect.iscoroutinefunction(handler):
-        raise TypeError(_INVALID_HANDLER)
-    runs: SimpleQueue[JobRun | None] = SimpleQueue()
-    worker = QueueWorker(pool, queue, options, runs.put)
-    with _start(worker, options) as running:
+        raise InvalidHandlerError
+    wakeups: SimpleQueue[bool] = SimpleQueue()
+    worker = QueueWorker(pool, config, partial(wakeups.put, True))
+    with _start(worker) as running:
         try:
-            for index in range(worker.concurrency):
-                # Daemon threads let the process exit after a second Ctrl-C.
-                target = partial(copy_context().run, _run_thread, worker, runs, handler)
+            for index in range(config.concurrency):
+                # Daemon threads let the process exit after a second Ctrl-C, or with an overdue handler.
+                target = partial(copy_context().run, _run_thread, worker, wakeups, handler)
                 threading.Thread(target=target, name=f"altair-handler-{index}", daemon=True).start()
-            while not concurrent.futures.wait([running], STOP_POLL_INTERVAL).done:
+            while not concurrent.futures.wait([running], _STOP_POLL_INTERVAL).done:
                 worker.poll_stop_event()
         except BaseException as error:
             if isinstance(error, KeyboardInterrupt) and was_signalled():
@@ -49,47 +47,53 @@ def work_in_threads(pool: BrokerPool, queue: str, handler: Handler, options: Wor
             worker.stop(error)  # For example, the application's signal handler called sys.exit.
             running.result()
         finally:
-            for _ in range(worker.concurrency):
-                runs.put(None)
+            for _ in range(config.concurrency):
+                wakeups.put(False)
 
 
-async def work_in_tasks(pool: BrokerPool, queue: str, handler: Handler, options: WorkOptions) -> None:
-    _check_handler(handler)
+async def work_in_tasks(pool: BrokerPool, config: WorkerConfig, handler: Handler) -> None:
+    check_handler(handler)
     loop = asyncio.get_running_loop()
-    runs: asyncio.Queue[JobRun | None] = asyncio.Queue()
-    worker = QueueWorker(pool, queue, options, lambda run: loop.call_soon_threadsafe(runs.put_nowait, run))
-    with _start(worker, options) as future:
+    wakeups: asyncio.Queue[bool] = asyncio.Queue()
+    busy: HandlerTasks = {}
+
+    def cancel(job: Job) -> None:
+        if task := busy.get(job):
+            task.cancel()
+
+    worker = QueueWorker(
+        pool,
+        config,
+        partial(loop.call_soon_threadsafe, wakeups.put_nowait, True),
+        lambda job: loop.call_soon_threadsafe(cancel, job),
+    )
+    with _start(worker) as future:
         running = asyncio.wrap_future(future)
-        tasks = [asyncio.create_task(_run_task(worker, runs, handler)) for _ in range(worker.concurrency)]
+        tasks = {
+            asyncio.create_task(_run_task(worker, wakeups, busy, handler)) for _ in range(config.concurrency)
+        }
         try:
             while not running.done():
                 worker.poll_stop_event()
-                await asyncio.wait([running], timeout=STOP_POLL_INTERVAL)
+                await asyncio.wait([running], timeout=_STOP_POLL_INTERVAL)
         except asyncio.CancelledError:
             worker.stop()
             await running
             raise
         finally:
-            for task in tasks:
+            for _ in tasks:
+                wakeups.put_nowait(False)  # Ends a task if the cancellation only ends its handler.
+            awaited = tasks - {task for job, task in busy.items() if job.is_overdue}
+            for task in awaited:
                 task.cancel()
-                runs.put_nowait(None)  # Ends the task if the cancellation only ends its handler.
-            await asyncio.wait(tasks)
-
-
-def _check_handler(handler: Handler) -> None:
-    """Fail early, because a handler that cannot be called would use up the attempts of every message."""
-    try:
-        inspect.signature(handler, follow_wrapped=False).bind(None)
-    except TypeError as error:
-        raise TypeError(f"the handler must accept a message as its only argument: {error}") from None
-    except ValueError:
-        pass  # Some built-in functions have no signature.
+            if awaited:
+                await asyncio.wait(awaited)
 
 
 @contextmanager
-def _start(worker: QueueWorker, options: WorkOptions) -> Iterator[concurrent.futures.Future[None]]:
+def _start(worker: QueueWorker) -> Iterator[concurrent.futures.Future[None]]:
     worker.poll_stop_event()
-    with stop_on_signals(worker.stop) if options.get("handle_signals", True) else nullcontext():
+    with stop_on_signals(worker.stop) if worker.config.handle_signals else nullcontext():
         running = _io_thread.submit(worker.run())
         try:
             yield running
@@ -101,66 +105,62 @@ def _start(worker: QueueWorker, options: WorkOptions) -> Iterator[concurrent.fut
         raise worker.failure
 
 
-def _run_thread(worker: QueueWorker, runs: SimpleQueue[JobRun | None], handler: Handler) -> None:
-    while run := runs.get():
-        while job := _start_next(worker, run):
-            message = QueueMessage(job.document, job.is_lost)
+def _run_thread(worker: QueueWorker, wakeups: SimpleQueue[bool], handler: Handler) -> None:
+    while wakeups.get():
+        while job := _start_next(worker):
             try:
-                outcome = _classify_result(worker, handler(message))
+                outcome = classify_result(handler(job.to_message()))
             except BaseException as error:
-                outcome = _classify_exception(worker, message, error)
-            worker.scheduler.finish(job, outcome)
+                _finish_with_exception(worker, job, error)
+            else:
+                worker.scheduler.finish(job, outcome)
 
 
-async def _run_task(worker: QueueWorker, runs: asyncio.Queue[JobRun | None], handler: Handler) -> None:
-    while run := await runs.get():
-        while job := _start_next(worker, run):
-            message = QueueMessage(job.document, job.is_lost)
+async def _run_task(
+    worker: QueueWorker, wakeups: asyncio.Queue[bool], busy: HandlerTasks, handler: Handler
+) -> None:
+    task = asyncio.current_task()
+    assert task
+    while await wakeups.get():
+        while job := _start_next(worker):
+            busy[job] = task
             try:
-                result = handler(message)
-                outcome = _classify_result(worker, await result if inspect.isawaitable(result) else result)
+                result = handler(job.to_message())
+                outcome = classify_result(await result if inspect.isawaitable(result) else result)
             except (KeyboardInterrupt, GeneratorExit):
                 worker.scheduler.finish(job, RELEASE)
                 raise
             except BaseException as error:
-                outcome = _classify_exception(worker, message, error)
-            worker.scheduler.finish(job, outcome)
+                _finish_with_exception(worker, job, error)
+            else:
+                worker.scheduler.finish(job, outcome)
+            finally:
+                del busy[job]
+            if sys.version_info >= (3, 11) and job.is_overdue:
+                task.uncancel()  # Otherwise, the next handler would see the task as being cancelled.
             await asyncio.sleep(0)  # A handler that never suspends must not starve other tasks.
 
 
-def _start_next(worker: QueueWorker, run: JobRun) -> Job | None:
+def _start_next(worker: QueueWorker) -> Job | None:
     worker.poll_stop_event()
-    return worker.scheduler.start_next(run)
+    return worker.scheduler.start_next()
 
 
-def _classify_result(worker: QueueWorker, result: object) -> Outcome:
-    if result is None:
-        return DONE
-    if isinstance(result, Retry | Reject):
-        raise result
-    if inspect.iscoroutine(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
-        # The handler's body has not run, so an acknowledgement would lose the message.
-        if inspect.iscoroutine(result):
-            result.close()
-        worker.stop(TypeError(_INVALID_HANDLER))
-        return RELEASE
-    return DONE
-
-
-def _classify_exception(worker: QueueWorker, message: QueueMessage, error: BaseException) -> Outcome:
-    if isinstance(error, Retry):
-        return Outcome("release", format_duration(min(error.delay, _MAX_SENT_DELAY)))
-    if isinstance(error, Reject):
-        return Outcome("rejected", _format_reason(str(error)))
-    if isinstance(error, asyncio.CancelledError) and worker.scheduler.is_stopping:
-        return RELEASE
-    if isinstance(error, SystemExit | KeyboardInterrupt):
+def _finish_with_exception(worker: QueueWorker, job: Job, error: BaseException) -> None:
+    outcome = classify_exception(error)
+    if job.is_overdue:
+        pass
+    elif isinstance(error, InvalidHandlerError):
         worker.stop(error)
-    else:
+        outcome = RELEASE
+    elif isinstance(error, asyncio.CancelledError) and worker.scheduler.is_stopping:
+        outcome = RELEASE
+    elif outcome.error:
+        message = job.to_message()
         logger.error("the handler failed on attempt %d of %s", message.attempt, message, exc_info=error)
-    return Outcome("failed", _format_reason("".join(format_exception_only(error)).strip()))
-
-
-def _format_reason(text: str) -> str:
-    """Replace lone surrogates, as in undecodable file names, which a request cannot contain."""
-    return text[:_MAX_REASON_CHARS].encode(errors="replace").decode()
+        if isinstance(error, SystemExit) and not error.code:
+            worker.stop(SystemExit(1))  # A supervisor would take status 0 for a graceful stop.
+        elif isinstance(error, SystemExit | KeyboardInterrupt):
+            worker.stop(error)
+        outcome = replace(outcome, error=None)  # The traceback would keep the handler's variables alive.
+    worker.scheduler.finish(job, outcome)

@@ -1,74 +1,57 @@
-"""Receives messages from a queue, and coordinates the worker's shutdown."""
+"""Runs a receiver and a settler for each queue, enforces the time limit, and coordinates the shutdown."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from math import inf
 from time import monotonic
-from typing import Protocol, TypedDict
+from typing import Any
 
 from .. import _io_thread
-from .._broker_pool import ATTEMPT_TIMEOUT, BrokerPool, Request
-from .._encoding import (
-    Duration,
-    Json,
-    check_integer,
-    encode_json,
-    format_duration,
-    path_segment,
-    reject_unknown_options,
-    to_seconds,
-)
-from .._errors import AltairError, logger
-from .._retries import backoff, is_transient
-from .scheduler import JobRun, JobScheduler
+from .._broker_pool import BrokerPool
+from .._encoding import describe_duration
+from .._errors import logger
+from .._retries import FailoverPolicy
+from .jobs import Job, QueueBuffer
+from .options import WorkerConfig
+from .outcome import Outcome
+from .receiver import Receiver
+from .scheduler import JobScheduler
 from .settler import Settler
 
-STOP_POLL_INTERVAL = 0.1
-# Short, because a stop awaits the receive in flight. Aborting it would let the leases in transit expire.
-_RECEIVE_WAIT = 1.0
-_MAX_RECEIVE = 10_000
-_MAX_UNSENT_OUTCOMES = 15_000
+_TICK_INTERVAL = 0.1
 _FLUSH_TIMEOUT = 10.0
-
-
-class StopEvent(Protocol):
-    def is_set(self) -> bool: ...
-
-
-class WorkOptions(TypedDict, total=False):
-    concurrency: int
-    """The number of handlers that can run at once. Default: 1."""
-    prefetch: int
-    """The maximum number of messages that wait for a handler. Default: 1000."""
-    lease: Duration | None
-    """Default: the queue's lease."""
-    decode: bool
-    stop: StopEvent | None
-    """An event from `threading`, `asyncio` or `multiprocessing` that stops the worker gracefully."""
-    handle_signals: bool
-    """Whether SIGINT and SIGTERM stop the worker. Default: True."""
+_HUNG_HANDLERS_TIMEOUT = 30.0
+_FIRST_STOP_LOG_DELAY = 0.5
+_STOP_LOG_INTERVAL = 30.0
+_MAX_LOGGED_JOBS = 20
 
 
 class QueueWorker:
-    """Coroutines run on the I/O thread. Other methods are safe on any thread, and in a signal handler."""
+    """Coroutines run on the I/O thread. `stop` and `poll_stop_event` are safe anywhere, even on a signal."""
 
     def __init__(
-        self, pool: BrokerPool, queue: str, options: WorkOptions, dispatch: Callable[[JobRun], object]
+        self,
+        pool: BrokerPool,
+        config: WorkerConfig,
+        wake_handler: Callable[[], object],
+        cancel_handler: Callable[[Job], object] = lambda job: None,
     ) -> None:
-        reject_unknown_options(options, WorkOptions.__annotations__)
-        self.concurrency = check_integer("concurrency", options.get("concurrency", 1), 1, _MAX_RECEIVE)
-        prefetch = check_integer("prefetch", options.get("prefetch", 1000), 0, _MAX_RECEIVE)
-        self._lease = None if (lease := options.get("lease")) is None else to_seconds(lease)
-        if self._lease is not None and not 1 <= self._lease <= 12 * 3600:
-            raise ValueError(f"lease must be between 1 second and 12 hours, got {self._lease} seconds")
-        self.scheduler = JobScheduler(self.concurrency, prefetch, dispatch, self._notify)
+        self.config = config
+        self._queues = [QueueBuffer(name) for name in config.queues]
+        self.scheduler = JobScheduler(
+            self._queues, config.concurrency, config.prefetch, wake_handler, self._notify
+        )
         self.failure: BaseException | None = None
         self._pool = pool
-        self._path = f"/queues/{path_segment(queue)}"
-        self._receive_path = f"{self._path}/receive" + ("?decode=true" if options.get("decode") else "")
-        self._stop_event = options.get("stop")
+        self._policy = FailoverPolicy(pool)
+        self._cancel_handler = cancel_handler
         self._loop = _io_thread.get_loop()
-        self._progress, self._settler_wakeup = asyncio.Event(), asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._settlers: list[Settler] = []
+        self._wakeups: list[asyncio.Event] = []
+        self._progress = self._create_wakeup()
         self._is_notified = False
+        self._hung_since = inf
 
     def stop(self, failure: BaseException | None = None) -> None:
         self.failure = self.failure or failure
@@ -76,74 +59,90 @@ class QueueWorker:
         self._notify()
 
     def poll_stop_event(self) -> None:
-        if self._stop_event is not None and self._stop_event.is_set():
+        if self.config.stop_event is not None and self.config.stop_event.is_set():
             self.stop()
 
     async def run(self) -> None:
         """Return after a stop, once the handlers have finished and their outcomes are sent."""
-        queue = await self._send_until_stopped(Request("GET", self._path))
-        if queue is None:
-            return
-        lease = self._lease or queue["settings"]["lease_ms"] / 1000
-        settler = Settler(self._pool, self._path, lease, self.scheduler, self.stop)
-        settling = asyncio.create_task(settler.run(self._settler_wakeup, self._progress))
-        settling.add_done_callback(lambda task: self.stop(None if task.cancelled() else task.exception()))
         try:
-            await self._receive(settler, lease, queue["mode"] == "keyed-queue")
-            self.scheduler.release_all_waiting()
+            self._spawn(self._tick())
+            receiving = [self._spawn(self._receive(queue)) for queue in self._queues]
+            await asyncio.wait(receiving)
+            self.scheduler.tick()
             await self._wait_until(lambda: not self.scheduler.running)
-            await self._wait_until(lambda: not settler.unsettled, _FLUSH_TIMEOUT)
+            await self._wait_until(lambda: not self._list_unsettled(), _FLUSH_TIMEOUT)
         finally:
-            settling.cancel()
-            if settler.unsettled:
-                logger.warning("%d unsettled messages will be redelivered", len(settler.unsettled))
-            for job in settler.unsettled:
+            for task in self._tasks:
+                task.cancel()
+            if unsettled := self._list_unsettled():
+                logger.warning("%d unsettled messages will be redelivered", len(unsettled))
+            for job in unsettled:
                 self.scheduler.mark_lost(job)
 
-    async def _receive(self, settler: Settler, lease: float, is_keyed: bool) -> None:
-        body = {"wait": format_duration(_RECEIVE_WAIT), "lease": format_duration(lease), "in_order": is_keyed}
-        while not self.scheduler.is_stopping:
-            count = min(self.scheduler.capacity(), _MAX_RECEIVE)
-            if count <= 0 or len(self.scheduler.finished) >= _MAX_UNSENT_OUTCOMES:
-                await self._progress.wait()
-                self._progress.clear()
-                continue
-            sent_at, cursor = monotonic(), self._pool.cursor
-            request = Request("POST", self._receive_path, encode_json({**body, "max": count}))
-            if (response := await self._send_until_stopped(request)) is None:
-                return
-            if documents := response["messages"]:
-                self._pool.metrics.messages_consumed += len(documents)
-                settler.unsettled.update(self.scheduler.add(documents, count, lease, is_keyed))
-            elif monotonic() - sent_at < _RECEIVE_WAIT / 2:
-                self._pool.fail_over(cursor)  # A broker that is shutting down responds without waiting.
-                await asyncio.sleep(0.1)
+    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task whose end stops the worker."""
+        task = asyncio.create_task(coroutine)
+        task.add_done_callback(lambda _: self.stop(None if task.cancelled() else task.exception()))
+        self._tasks.append(task)
+        return task
 
-    async def _send_until_stopped(self, request: Request) -> Json:
-        failures = 0
-        while not self.scheduler.is_stopping:
-            cursor = self._pool.cursor
-            try:
-                return await self._pool.send(request, ATTEMPT_TIMEOUT, cursor)
-            except AltairError as error:
-                if not is_transient(error):
-                    self.stop(error)
-                    break
-                failures += 1
-                # Log once every address has failed, and then about once a minute.
-                if (failures - len(self._pool.urls)) % 80 == 0:
-                    logger.warning("cannot receive messages; retrying: %s", error)
-                self._pool.fail_over(cursor)
-                self._pool.metrics.retries += 1
-                await self._wait_until(
-                    lambda: self.scheduler.is_stopping, error.retry_after or backoff(failures)
-                )
-        return None
+    async def _receive(self, queue: QueueBuffer) -> None:
+        receiver = Receiver(self._pool, self._policy, self.scheduler, queue, self._create_wakeup())
+        if (description := await receiver.describe_queue()) is None:
+            return
+        lease = self.config.lease or description["settings"]["lease_ms"] / 1000
+        settler = Settler(self._pool, receiver.path, lease, self.scheduler, queue, self.stop)
+        self._settlers.append(settler)
+        self._spawn(settler.run(self._create_wakeup()))
+        is_keyed, has_lower_queues = description["mode"] == "keyed-queue", queue is not self._queues[-1]
+        await receiver.run(lease, is_keyed, self.config.decode, has_lower_queues, settler.unsettled.update)
 
-    async def _wait_until(self, condition: Callable[[], bool], timeout: float = float("inf")) -> None:
+    async def _tick(self) -> None:
+        next_stop_log = inf
+        while True:
+            if self.config.time_limit:
+                self._enforce_time_limit(self.config.time_limit)
+            self.scheduler.tick()
+            now = monotonic()
+            if self.scheduler.is_stopping and next_stop_log == inf:
+                next_stop_log = now + _FIRST_STOP_LOG_DELAY
+            if now >= next_stop_log:
+                next_stop_log = now + _STOP_LOG_INTERVAL
+                self._log_running_jobs()
+            deadlines = (queue.backlog_deadline - now for queue in self._queues)
+            await asyncio.sleep(min([_TICK_INTERVAL, *(delay for delay in deadlines if delay > 0)]))
+
+    def _enforce_time_limit(self, limit: float) -> None:
+        reason = f"time limit of {describe_duration(limit)} exceeded"
+        for job in self.scheduler.fail_overdue(limit, Outcome("failed", reason=reason)):
+            message = job.to_message()
+            logger.error("the handler failed on attempt %d of %s: %s", message.attempt, message, reason)
+            self._cancel_handler(job)
+        is_hung = self.scheduler.overdue == self.config.concurrency and not self.scheduler.is_stopping
+        self._hung_since = min(self._hung_since, monotonic()) if is_hung else inf
+        if monotonic() - self._hung_since >= _HUNG_HANDLERS_TIMEOUT:
+            problem = (
+                f"every handler is still running {describe_duration(_HUNG_HANDLERS_TIMEOUT)} after the time "
+                f"limit of {describe_duration(limit)}, so no job can start; restart the process"
+            )
+            self.stop(RuntimeError(problem))
+
+    def _log_running_jobs(self) -> None:
+        if jobs := list(self.scheduler.running):
+            messages = ", ".join(repr(job.to_message()) for job in jobs[:_MAX_LOGGED_JOBS])
+            logger.warning("stopping; waiting for running handlers (%d): %s", len(jobs), messages)
+
+    def _list_unsettled(self) -> list[Job]:
+        return [job for settler in self._settlers for job in settler.unsettled]
+
+    async def _wait_until(self, condition: Callable[[], bool], timeout: float = inf) -> None:
         deadline = monotonic() + timeout
         while not condition() and monotonic() < deadline:
             await _io_thread.wait_for_event(self._progress, deadline - monotonic())
+
+    def _create_wakeup(self) -> asyncio.Event:
+        self._wakeups.append(asyncio.Event())
+        return self._wakeups[-1]
 
     def _notify(self) -> None:
         """Wake the I/O thread. Wakeups are coalesced, because each costs more than an empty handler."""
@@ -153,5 +152,5 @@ class QueueWorker:
 
     def _wake_tasks(self) -> None:
         self._is_notified = False
-        self._settler_wakeup.set()
-        self._progress.set()
+        for wakeup in self._wakeups:
+            wakeup.set()

@@ -5,16 +5,20 @@ from collections.abc import Callable
 from itertools import islice
 from time import monotonic
 
+from .. import _responses
 from .._broker_pool import ATTEMPT_TIMEOUT, BrokerPool, Request
 from .._encoding import Json, encode_json, format_duration
 from .._errors import AltairError, logger
 from .._io_thread import wait_for_event
 from .._message import Message
 from .._retries import backoff, is_transient
-from .scheduler import RELEASE, Job, JobScheduler, Outcome
+from .jobs import Job, QueueBuffer
+from .outcome import RELEASE, Outcome
+from .scheduler import JobScheduler
 
 _MAX_BATCH = 5000  # Outcomes and renewals together must not exceed the broker's limit of 10,000.
 _MIN_RETRY_PERIOD = 60.0
+_MAX_RENEWAL_BACKOFF = 1.0
 _LEASE_LOST_CODES = ("ALT-8102", "ALT-8103")
 _ARGUMENT_FIELDS = {"release": "after", "failed": "reason", "rejected": "reason"}
 
@@ -26,34 +30,36 @@ class Settler:
         queue_path: str,
         lease: float,
         scheduler: JobScheduler,
+        queue: QueueBuffer,
         on_fatal: Callable[[AltairError], None],
     ) -> None:
         self._pool = pool
         self._path = f"{queue_path}/settle"
         self._lease = lease
         self._scheduler = scheduler
+        self._finished = queue.finished
         self._on_fatal = on_fatal
         self._due_renewals: set[Job] = set()
         self.unsettled: set[Job] = set()
 
-    async def run(self, wakeup: asyncio.Event, progress: asyncio.Event) -> None:
-        """Run until cancelled. `wakeup` signals finished jobs, and `progress` is set after each request."""
+    async def run(self, wakeup: asyncio.Event) -> None:
+        """Run until cancelled. `wakeup` signals finished jobs."""
         next_renewal, failures = 0.0, 0
         while True:
             if monotonic() >= next_renewal:
                 next_renewal = monotonic() + self._lease / 3
                 self._due_renewals = {job for job in self.unsettled if job.lease_deadline}
-            if not self._scheduler.finished and not self._due_renewals:
+            if not self._finished and not self._due_renewals:
                 await wait_for_event(wakeup, next_renewal - monotonic())
                 continue
             cursor = self._pool.cursor
             transient_error = await self._settle_batch(cursor)
-            progress.set()
             failures = failures + 1 if transient_error else 0
             if transient_error:
                 self._pool.fail_over(cursor)
                 self._pool.metrics.retries += 1
-                await asyncio.sleep(min(transient_error.retry_after or backoff(failures), self._lease / 3))
+                delay = min(transient_error.retry_after or backoff(failures), self._lease / 3)
+                await asyncio.sleep(min(delay, _MAX_RENEWAL_BACKOFF) if self._due_renewals else delay)
 
     async def _settle_batch(self, cursor: int) -> AltairError | None:
         body, finished = self._take_outcomes()
@@ -66,31 +72,34 @@ class Settler:
         for job in renewed:
             self._record_renewal(job, errors.get(job), sent_at)
         retries = [job for job in finished if job in errors and self._handle_refusal(job, errors[job])]
-        self.unsettled.difference_update(finished)
-        self.unsettled.update(retries)
-        self._scheduler.finished.extendleft(reversed(retries))
-        return next(filter(is_transient, errors.values()), None)
+        confirmed = set(finished).difference(retries)
+        self.unsettled -= confirmed
+        self._finished.extendleft(reversed(retries))
+        self._scheduler.confirm(confirmed)
+        return next(filter(_is_transient, errors.values()), None)
 
     def _take_outcomes(self) -> tuple[dict[str, Json], list[Job]]:
         """Take finished jobs until one needs a different `after` or `reason`."""
         body: dict[str, Json] = {}
         jobs: list[Job] = []
-        queue = self._scheduler.finished
+        queue = self._finished
         while queue and len(jobs) < _MAX_BATCH:
             outcome = queue[0].outcome
-            name = _ARGUMENT_FIELDS.get(outcome.action)
-            if name and body.setdefault(name, outcome.argument) != outcome.argument:
-                break
+            if name := _ARGUMENT_FIELDS.get(outcome.action):
+                argument = outcome.reason if outcome.delay is None else format_duration(outcome.delay)
+                if body.setdefault(name, argument) != argument:
+                    break
             jobs.append(queue.popleft())
             body.setdefault(outcome.action, []).append(jobs[-1].document["lease"])
         return {name: value for name, value in body.items() if value}, jobs
 
     async def _send(self, body: Json, jobs: list[Job], cursor: int) -> dict[Job, AltairError]:
         timeout = min(max(self._lease / 3, 2), ATTEMPT_TIMEOUT)
+        request = Request("POST", self._path, encode_json(body), shape=_responses.SETTLED)
         try:
-            response = await self._pool.send(Request("POST", self._path, encode_json(body)), timeout, cursor)
+            response = await self._pool.send(request, timeout, cursor)
         except AltairError as error:
-            if error.status in (401, 403):
+            if error.code and error.status in (401, 403):
                 self._on_fatal(error)
             return dict.fromkeys(jobs, error)
         errors = {refusal["lease"]: AltairError(refusal["error"]) for refusal in response["refused"]}
@@ -103,7 +112,7 @@ class Settler:
                 job.lease_deadline = sent_at + self._lease
         elif error.code in _LEASE_LOST_CODES:
             self._scheduler.mark_lost(job)
-        elif is_transient(error):
+        elif _is_transient(error):
             return
         else:
             logger.warning("cannot renew the lease of %s: %s", Message(job.document), error)
@@ -112,16 +121,22 @@ class Settler:
     def _handle_refusal(self, job: Job, error: AltairError) -> bool:
         """Return whether to send the job's outcome again."""
         outcome, is_lost = job.outcome, error.code in _LEASE_LOST_CODES
-        if is_transient(error) and not is_lost:
+        if _is_transient(error) and not is_lost:
             job.first_refusal_time = job.first_refusal_time or monotonic()
             if monotonic() - job.first_refusal_time < max(self._lease, _MIN_RETRY_PERIOD):
                 return True
         self._scheduler.mark_lost(job)
-        if outcome is RELEASE:
+        if not job.started_at or outcome is RELEASE:
             return False
         logger.warning("cannot settle %s as %s: %s", Message(job.document), outcome.action, error)
-        if is_lost or is_transient(error) or outcome.action in ("done", "failed"):
+        if is_lost or _is_transient(error) or outcome.action in ("done", "failed"):
             return False
         # The queue has no dead-letter topic, or the delay is too long.
-        job.outcome = Outcome("failed", outcome.argument if outcome.action == "rejected" else error.message)
+        reason = outcome.reason if outcome.action == "rejected" else error.message
+        job.outcome = Outcome("failed", reason=reason)
         return True
+
+
+def _is_transient(error: AltairError) -> bool:
+    """Only a broker can refuse an outcome or a renewal, so an error without a code is retried too."""
+    return not error.code or is_transient(error)

@@ -12,7 +12,7 @@ from typing import Any
 _workers: dict[Callable[[], None], bool] = {}
 """The stop function of each worker, and whether the worker runs on the main thread."""
 _previous_handlers: dict[int, Any] = {}
-_was_signalled = False
+_received_signals: set[int] = set()
 
 
 @contextmanager
@@ -37,16 +37,20 @@ def _install_handlers() -> None:
 
 
 def _handle_signal(number: int, frame: FrameType | None) -> None:
-    global _was_signalled
-    is_repeated, _was_signalled = _was_signalled, True
+    earlier_signals = _received_signals.copy()
+    _received_signals.add(number)
     for stop in _workers.copy():
         stop()
     previous = _previous_handlers.get(number)
     if _is_standard_interrupt_handler(previous):
-        if is_repeated:
+        if earlier_signals:
             raise KeyboardInterrupt
     elif callable(previous):
         previous(number, frame)
+    elif number in earlier_signals:
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+        os._exit(128 + number)  # The default action does not end a container's first process.
 
 
 def _is_standard_interrupt_handler(handler: object) -> bool:
@@ -56,16 +60,15 @@ def _is_standard_interrupt_handler(handler: object) -> bool:
 
 
 def was_signalled() -> bool:
-    return _was_signalled
+    return bool(_received_signals)
 
 
 def _restore_handlers() -> None:
-    global _was_signalled
     for number, previous in _previous_handlers.items():
         if signal.getsignal(number) is _handle_signal:
             signal.signal(number, previous)
     _previous_handlers.clear()
-    _was_signalled = False
+    _received_signals.clear()
 
 
 def _reset_after_fork() -> None:
