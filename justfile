@@ -199,9 +199,9 @@ serializer-test:
     cargo build --locked --bin altair
     bash .ci/kafka "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug/altair" serializers.coordinator serializers.leader
 
-# Test the queue workers of all SDKs with 10,000 keyed jobs, and run the examples in every language.
+# Test the queue workers of all SDKs with 10,000 jobs and a job of 60 s, and run the examples in every language.
 [group('full')]
-worker-test *ARGS="--jobs 10000 --examples python js go rust java":
+worker-test *ARGS="--jobs 10000 --long-job 60 --examples python js go rust java":
     cargo build --locked --workspace --bins
     bash .ci/workers "${CARGO_TARGET_DIR:-target}/debug" {{ARGS}}
 
@@ -296,10 +296,10 @@ perf-brokers *ARGS:
     cargo build --release --locked --workspace
     cargo run --release --locked -p cluster-test --bin perf -- --suite brokers {{ARGS}}
 
-# Compare one Python worker with one Celery worker. Needs `redis-server`, and release binaries in BINARY_DIR.
+# Compare Python workers with Celery workers. Needs `redis-server`, and release binaries in BINARY_DIR.
 [group('benchmark')]
-worker-speed BINARY_DIR="target/release" JOBS="20000":
-    cluster-test/workers/speed "${CARGO_TARGET_DIR:-target}/worker-speed" "{{BINARY_DIR}}" --jobs {{JOBS}}
+worker-speed BINARY_DIR="target/release" JOBS="20000" MIXED_JOBS="2400":
+    cluster-test/workers/speed "${CARGO_TARGET_DIR:-target}/worker-speed" "{{BINARY_DIR}}" --jobs {{JOBS}} --mixed-jobs {{MIXED_JOBS}}
 
 # Compare the throughput of share groups in Apache Kafka and in BINARY, which should be a release build.
 [group('benchmark')]

@@ -2,6 +2,8 @@
 
 import json
 import re
+import shlex
+import subprocess
 import urllib.error
 import urllib.request
 
@@ -52,8 +54,9 @@ def manual_examples(api: RestApi, installation: Installation, languages: list[st
 def application(api: RestApi, installation: Installation, _languages: list[str]) -> None:
     """Follow the README of the example application."""
     source, directory, (port,) = ROOT / "examples/signup", installation.directory, free_ports(1)
+    subprocess.run([installation.python, "-B", "-m", "unittest", "--quiet"], cwd=source, check=True)
     for arguments in re.findall(r"^altair-cli (\w+ create .*)", (source / "README.md").read_text(), re.M):
-        api.cluster.cli(*arguments.split())
+        api.cluster.cli(*shlex.split(arguments))
     variables = {"ALTAIR_URL": f"http://{api.address()}", "PORT": str(port)}
     with (
         running([installation.python, source / "web.py"], directory / "web", **variables),
@@ -61,13 +64,16 @@ def application(api: RestApi, installation: Installation, _languages: list[str])
     ):
         wait_until("the web server listens", lambda: "listening" in (directory / "web").read_text())
         assert [post_signup(port, form) for form in ("", "email=ada", "email=a%0Ab@example.com")] == [400] * 3
-        for domain in ("example.com", "busy.example", "down.example", "unknown.example"):
+        for domain in ("example.com", "busy.example", "slow.example", "down.example", "unknown.example"):
             assert post_signup(port, f"email=ada@{domain}") == 202
         api.wait_for_queue("welcome", lag_records=0)
+        wait_until("the schedule's job runs", lambda: "signups digest" in (directory / "mail").read_text())
         worker.terminate()
         assert worker.wait(TIMEOUT_SECS) == 0
         sent = set(re.findall(r"sent to (\S+)", (directory / "mail").read_text()))
-        assert sent == {"ada@example.com", "ada@busy.example"}, sent
+        assert sent == {"ada@example.com", "ada@busy.example", "ada@slow.example"}, sent
+        assert "time limit of 3s exceeded" in (directory / "mail").read_text()
+        assert api.read("digests")[0]["headers"]["altair-cron"] == "digest"
         letters = api.read("signups.dlq")
         reasons = {
             json.loads(letter["value"])["email"]: letter["headers"]["altair-dlq-reason"] for letter in letters

@@ -1,39 +1,55 @@
 """The resources of one scenario: a topic, and a queue on it with a worker for each language."""
 
+import re
 import subprocess
-from collections.abc import Sequence
-from contextlib import ExitStack
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from history import find_violation, parse
+from history import Event, find_violation, parse
 from support import TIMEOUT_SECS, Document, RestApi, running, wait_until
 
 ALL_JOBS = range(1 << 32)
+PYTHON_WORKERS = ("python", "asyncio")
+HTTP_WORKERS = (*PYTHON_WORKERS, "js", "go")
 
 
 @dataclass
 class Worker:
-    """A driver process. Its output includes that of the processes that it replaced."""
+    """A driver process. All processes of a language in one fixture share their output."""
 
+    language: str
     queue: str
     output: Path
     process: subprocess.Popen[bytes]
 
+    def events(self) -> list[Event]:
+        """Return the events that the handlers have reported."""
+        return parse(self.output.read_text())
+
     def attempts(self, kind: str, job: int | range = ALL_JOBS) -> list[int]:
         """Return the attempt numbers in the events of this kind, for one job or a range of jobs."""
         jobs = job if isinstance(job, range) else [job]
-        events = parse(self.output.read_text())
-        return [event.attempt for event in events if event.kind == kind and event.job in jobs]
+        return [event.attempt for event in self.events() if event.kind == kind and event.job in jobs]
 
     def wait_for(self, kind: str, job: int | range = ALL_JOBS, count: int = 1) -> None:
         """Wait until the driver has reported this many matching events."""
+        description = f"reports {kind} {count} times (job: {job})"
+        self.wait_until(description, lambda _: len(self.attempts(kind, job)) >= count)
 
-        def is_reported() -> bool:
-            assert self.process.poll() is None, f"the worker of {self.queue} exited"
-            return len(self.attempts(kind, job)) >= count
+    def wait_until(self, description: str, condition: Callable[["Worker"], object]) -> None:
+        """Wait until the condition holds for this worker, which must keep running."""
 
-        wait_until(f"{self.queue} reports {kind} {count} times (job: {job})", is_reported)
+        def holds() -> object:
+            assert self.process.poll() is None, f"the worker of {self.queue} exited before it {description}"
+            return condition(self)
+
+        wait_until(f"{self.queue} {description}", holds)
+
+    def lines(self, pattern: str) -> list[str]:
+        """Return the lines of the output that contain a match of the pattern."""
+        return [line for line in self.output.read_text().splitlines() if re.search(pattern, line)]
 
     def expect(self, description: str, actual: object, expected: object) -> None:
         """Fail unless the values are equal."""
@@ -62,9 +78,19 @@ class ScenarioFixture:
     drivers: dict[str, list[str]]
     directory: Path
     job_count: int
+    long_job_secs: int
     processes: ExitStack
     workers: list[Worker] = field(default_factory=list)
     keys: list[str | None] = field(default_factory=list)
+
+    def restrict(self, *languages: str) -> None:
+        """Leave out the other languages, because the scenario does not apply to them."""
+        self.drivers = {name: driver for name, driver in self.drivers.items() if name in languages}
+
+    def with_topic(self, suffix: str) -> "ScenarioFixture":
+        """Return a fixture for another topic, with its own queues, jobs and workers."""
+        (directory := self.directory / suffix).mkdir()
+        return replace(self, topic=f"{self.topic}.{suffix}", directory=directory, workers=[], keys=[])
 
     def create_queues(self, partitions: int = 1, replicas: int = 1, **settings: object) -> None:
         """Create the topic and the queues. By default they are keyed, and no lease expires."""
@@ -92,20 +118,54 @@ class ScenarioFixture:
         """Return the broker that leads the topic's first partition."""
         return int(self.api.call("GET", f"topics/{self.topic}")["partitions"][0]["leader"])
 
-    def start_workers(
-        self, concurrency: int = 4, prefetch: int = 1000, first_broker: int = 1, password: str = ""
-    ) -> list[Worker]:
-        """Start one worker per language. With a password, they log in as the user `worker`."""
+    def dead_letters(self, worker: Worker) -> list[Document]:
+        """Return the dead letters of a worker's queue, whose dead-letter topic must be `TOPIC.dlq`."""
+        letters = self.api.call("GET", f"dlq/{self.topic}.dlq/messages?limit=1000")["dead_letters"]
+        return [letter for letter in letters if letter["queue"] == worker.queue]
+
+    @contextmanager
+    def outlasting_lease(self, lease: str) -> Iterator[None]:
+        """Take a lease on one of the topic's records in another queue, and wait on exit until it expires."""
+        queue = f"{self.topic}-timer"
+        self.api.call("POST", "queues", name=queue, topics=[self.topic], lease=lease, backoff="1ms..1ms")
+
+        def receive() -> list[Document]:
+            return list(self.api.call("POST", f"queues/{queue}/receive", max=1000, wait="20s")["messages"])
+
+        wait_until("a lease starts", receive)
+        yield
+        wait_until("the lease expires", lambda: any(message["attempt"] > 1 for message in receive()))
+
+    def start_worker(
+        self,
+        language: str,
+        concurrency: int = 4,
+        prefetch: int = 1000,
+        *,
+        first_broker: int = 1,
+        urls: Sequence[str] = (),
+        queue: str = "",
+        environment: dict[str, str] | None = None,
+    ) -> Worker:
+        """Start a driver. By default it connects to all brokers, and works on its language's queue."""
         brokers = sorted(self.api.cluster.brokers, key=lambda broker: broker.number != first_broker)
-        urls = ",".join(f"http://127.0.0.1:{broker.ports['http']}" for broker in brokers)
-        variables = {"ALTAIR_ADDR": ",".join(f"127.0.0.1:{broker.ports['grpc']}" for broker in brokers)}
-        if password:
-            variables.update(ALTAIR_USER="worker", ALTAIR_PASSWORD=password)
-        self.workers = []
-        for language, driver in self.drivers.items():
-            queue, output = f"{self.topic}-{language}", self.directory / language
-            process = running([*driver, urls, queue, str(concurrency), str(prefetch)], output, **variables)
-            self.workers.append(Worker(queue, output, self.processes.enter_context(process)))
+        urls = urls or [f"http://127.0.0.1:{broker.ports['http']}" for broker in brokers]
+        addresses = ",".join(f"127.0.0.1:{broker.ports['grpc']}" for broker in brokers)
+        queue, output = queue or f"{self.topic}-{language}", self.directory / language
+        command = [*self.drivers[language], ",".join(urls), queue, str(concurrency), str(prefetch)]
+        process = running(command, output, **{"ALTAIR_ADDR": addresses, **(environment or {})})
+        return Worker(language, queue, output, self.processes.enter_context(process))
+
+    def start_workers(
+        self, concurrency: int = 4, prefetch: int = 1000, first_broker: int = 1, **environment: str
+    ) -> list[Worker]:
+        """Start one worker per language."""
+        self.workers = [
+            self.start_worker(
+                language, concurrency, prefetch, first_broker=first_broker, environment=environment
+            )
+            for language in self.drivers
+        ]
         return self.workers
 
     def finish(self) -> None:
@@ -116,4 +176,4 @@ class ScenarioFixture:
             worker.process.terminate()
         for worker in self.workers:
             worker.expect_exit(0, "stopped")
-            worker.expect("violation", find_violation(self.keys, parse(worker.output.read_text())), None)
+            worker.expect("violation", find_violation(self.keys, worker.events()), None)

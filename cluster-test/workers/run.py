@@ -4,11 +4,16 @@ import argparse
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import examples
+import job_scenarios
+import network_scenarios
+import prefetch_scenarios
 import scenarios
 from cluster import Broker, Cluster
 from fixture import ScenarioFixture
@@ -18,6 +23,17 @@ from support import RestApi, wait_until
 ADMIN_PASSWORD = "the-admin-password"
 MIN_JOBS = 200
 EXAMPLES = [examples.readme_examples, examples.manual_examples, examples.application]
+# These scenarios mostly wait, so they run in other threads beside the rest.
+BACKGROUND_SCENARIOS = [
+    prefetch_scenarios.slow_handler,
+    job_scenarios.hung_handlers,
+    network_scenarios.dropped_connections,
+    prefetch_scenarios.stale_prefetch,
+    prefetch_scenarios.crashing_job,
+    prefetch_scenarios.crashing_keyed_job,
+    scenarios.blocking_key,
+]
+BACKGROUND_THREADS = 2
 SCENARIOS = [
     scenarios.poison_record,
     scenarios.refused_rejection,
@@ -25,14 +41,23 @@ SCENARIOS = [
     scenarios.lost_lease,
     scenarios.killed_worker,
     scenarios.consumer_on_queue,
+    prefetch_scenarios.prefetch_limit,
+    job_scenarios.time_limit,
+    job_scenarios.overdue_handler,
+    job_scenarios.blocked_stop,
+    job_scenarios.exiting_handler,
+    job_scenarios.queue_priority,
+    network_scenarios.false_success,
+    network_scenarios.proxy_errors,
+    network_scenarios.untrusted_address,
 ]
-FAILOVER_SCENARIOS = [scenarios.killed_leader, scenarios.keyed_load]
+FAILOVER_SCENARIOS = [scenarios.rolling_restart, scenarios.killed_leader, scenarios.keyed_load]
 
 
 def parse_arguments() -> argparse.Namespace:
     """Parse and validate the command line."""
     checks: list[Callable[..., object]] = [
-        scenarios.slow_handler,
+        *BACKGROUND_SCENARIOS,
         *EXAMPLES,
         *SCENARIOS,
         *FAILOVER_SCENARIOS,
@@ -44,7 +69,10 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--only", nargs="+", choices=names, default=names)
     parser.add_argument("--workers", nargs="+", choices=workers, default=workers)
     parser.add_argument("--examples", nargs="+", choices=[*programs, "rust", "java"], default=programs)
-    parser.add_argument("--jobs", type=int, default=MIN_JOBS, help="the number of jobs in keyed_load")
+    parser.add_argument(
+        "--jobs", type=int, default=MIN_JOBS, help="the number of jobs under load and crashes"
+    )
+    parser.add_argument("--long-job", type=int, default=15, help="the job's least seconds in rolling_restart")
     arguments = parser.parse_args()
     if arguments.jobs < MIN_JOBS:
         parser.error(f"--jobs must be at least {MIN_JOBS}")
@@ -74,21 +102,23 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
     """Run the selected checks, and raise an error at the first that fails."""
     drivers = {language: installation.driver(language) for language in arguments.workers}
 
-    @contextmanager
-    def open_fixture(name: str, cluster: Cluster) -> Iterator[ScenarioFixture]:
-        restart_killed_brokers(cluster)
-        with tempfile.TemporaryDirectory() as directory, ExitStack() as processes:
-            yield ScenarioFixture(name, RestApi(cluster), drivers, Path(directory), arguments.jobs, processes)
-        print(f"passed: {name}", flush=True)
-
     def run_scenario(scenario: Callable[[ScenarioFixture], None], cluster: Cluster) -> None:
-        with open_fixture(scenario.__name__, cluster) as fixture:
+        restart_killed_brokers(cluster)
+        name, api, start = scenario.__name__, RestApi(cluster), time.monotonic()
+        with tempfile.TemporaryDirectory() as directory, ExitStack() as processes:
+            sizes = arguments.jobs, arguments.long_job
+            fixture = ScenarioFixture(name, api, drivers, Path(directory), *sizes, processes)
             scenario(fixture)
+        print(f"passed: {name} ({time.monotonic() - start:.0f} s; {' '.join(fixture.drivers)})", flush=True)
 
-    with Cluster(1) as cluster, ExitStack() as background:
-        if (name := scenarios.slow_handler.__name__) in arguments.only:
-            fixture = background.enter_context(open_fixture(name, cluster))
-            background.enter_context(scenarios.slow_handler(fixture))
+    with Cluster(1) as cluster, ExitStack() as cleanup:
+        threads = ThreadPoolExecutor(BACKGROUND_THREADS)
+        cleanup.callback(threads.shutdown, cancel_futures=True)
+        background = [
+            threads.submit(run_scenario, scenario, cluster)
+            for scenario in BACKGROUND_SCENARIOS
+            if scenario.__name__ in arguments.only
+        ]
         for example in EXAMPLES:
             if example.__name__ in arguments.only:
                 example(RestApi(cluster), installation, arguments.examples)
@@ -96,6 +126,8 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
         for scenario in SCENARIOS:
             if scenario.__name__ in arguments.only:
                 run_scenario(scenario, cluster)
+        for future in background:
+            future.result()
     if selected := [scenario for scenario in FAILOVER_SCENARIOS if scenario.__name__ in arguments.only]:
         with Cluster(3) as cluster:
             for scenario in selected:

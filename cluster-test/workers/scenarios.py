@@ -1,41 +1,10 @@
-"""The scenarios that every queue worker must pass."""
+"""Scenarios for outcomes, leases, key order and stopping."""
 
 import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
+import time
 
 from fixture import ScenarioFixture
-from support import Document, wait_until
-
-
-@contextmanager
-def slow_handler(fixture: ScenarioFixture) -> Iterator[None]:
-    """Check that running and prefetched records outlive their lease, and that other keys continue.
-
-    The lease is long, so that a busy machine cannot make it expire. The caller runs other checks meanwhile.
-    """
-    api = fixture.api
-    fixture.create_queues(lease="30s")
-    fixture.produce([*[{"key": "a"}] * 40, fixture.held_job("a"), *[{"key": "a"}] * 60])
-    for worker in fixture.start_workers():
-        worker.wait_for("start", 40)
-    # When this longer lease expires, the workers' leases would have expired too.
-    api.call("POST", "queues", name="timer", topics=[fixture.topic], mode="keyed-queue", lease="31s")
-
-    def receive_timer() -> object:
-        return api.call("POST", "queues/timer/receive", wait="20s")["messages"]
-
-    wait_until("a lease starts", receive_timer)
-    yield
-    wait_until("the lease expires", receive_timer)
-    fixture.produce([{"key": "b"}])
-    for worker in fixture.workers:
-        worker.wait_for("end", 101)
-    fixture.open_gate()
-    fixture.finish()
-    for worker in fixture.workers:
-        worker.expect("attempts", worker.attempts("start"), [1] * 102)
-        worker.expect("lost leases", worker.attempts("lost"), [])
+from support import TIMEOUT_SECS, Document, wait_until
 
 
 def poison_record(fixture: ScenarioFixture) -> None:
@@ -70,25 +39,24 @@ def refused_rejection(fixture: ScenarioFixture) -> None:
 
 
 def graceful_stop(fixture: ScenarioFixture) -> None:
-    """Check the prefetch limit, and that a stop finishes handlers and releases the rest without a failure."""
-    api = fixture.api
+    """Check that a stop finishes the running handlers, and releases the other records without a failure."""
+    api, count = fixture.api, 2000
     fixture.create_queues(mode="queue", max_attempts=1, discard=True)
-    fixture.produce([{} if number < 50 else fixture.held_job(None) for number in range(100)])
-    for worker in fixture.start_workers(concurrency=2, prefetch=10):
-        worker.wait_for("start", count=52)
-        api.wait_for_queue(worker.queue, lag_records=50)
-        leased = api.call("GET", f"queues/{worker.queue}")["leased_records"]
-        assert leased <= 12, f"{worker.queue} holds {leased} records"
+    # One handler keeps taking short jobs, so the worker has prefetched records when it is stopped.
+    fixture.produce([fixture.held_job(None), *[{"ms": 20}] * (count - 1)])
+    for worker in fixture.start_workers(concurrency=2):
+        worker.wait_for("start", 0)
+        worker.wait_for("end", count=20)
         worker.process.terminate()
     for worker in fixture.workers:
-        api.wait_for_queue(worker.queue, leased_records=2)
+        api.wait_for_queue(worker.queue, leased_records=1)
     fixture.open_gate()
     for worker in fixture.workers:
         worker.expect_exit(0, "stopped")
         finished = len(worker.attempts("end"))
         worker.expect("finished handlers", finished, len(worker.attempts("start")))
         worker.expect("lost leases", worker.attempts("lost"), [])
-        api.wait_for_queue(worker.queue, leased_records=0, lag_records=100 - finished)
+        api.wait_for_queue(worker.queue, leased_records=0, lag_records=count - finished)
 
 
 def lost_lease(fixture: ScenarioFixture) -> None:
@@ -138,6 +106,49 @@ def killed_leader(fixture: ScenarioFixture) -> None:
     fixture.finish()
 
 
+def rolling_restart(fixture: ScenarioFixture) -> None:
+    """Check that a long job runs once through leader transfers and a graceful restart of every broker."""
+    cluster = fixture.api.cluster
+    keyed, plain = fixtures = fixture.with_topic("keyed"), fixture.with_topic("plain")
+    keyed.create_queues(replicas=3, lease="10s")
+    keyed.produce([keyed.held_job("a"), *[{"key": "a"}] * 5])
+    plain.create_queues(replicas=3, lease="30s", mode="queue")
+    plain.produce([plain.held_job(None)])
+    workers = [*keyed.start_workers(), *plain.start_workers()]
+    for worker in workers:
+        worker.wait_for("start", 0)
+    earliest_end = time.monotonic() + fixture.long_job_secs
+
+    def check_new_leaders() -> None:
+        # A leader that had lost the lease would deliver the long job before this one.
+        for each in fixtures:
+            each.produce([{}])
+            for worker in each.workers:
+                worker.wait_for("end", len(each.keys) - 1)
+                worker.expect("starts of the long job", worker.attempts("start", 0), [1])
+
+    def transfer_leader(topic: str, number: int) -> bool:
+        return cluster.run("partition", "transfer-leader", f"{topic}/0", "--to", str(number)).returncode == 0
+
+    for broker in cluster.brokers:
+        for each in fixtures:
+            wait_until(f"broker {broker.number} leads", transfer_leader, each.topic, broker.number)
+        check_new_leaders()
+        assert broker.process
+        broker.process.terminate()
+        assert broker.process.wait(TIMEOUT_SECS) == 0, f"broker {broker.number} did not stop gracefully"
+        cluster.start(broker.number)
+        cluster.cli("cluster", "health", "--wait", "--brokers", str(len(cluster.brokers)))
+        check_new_leaders()
+    time.sleep(max(0, earliest_end - time.monotonic()))
+    for each in fixtures:
+        each.open_gate()
+        each.finish()
+    for worker in workers:
+        worker.expect("starts of the long job", worker.attempts("start", 0), [1])
+        worker.expect("lost leases", worker.attempts("lost"), [])
+
+
 def keyed_load(fixture: ScenarioFixture) -> None:
     """Kill a leader and then the workers while they process many keyed jobs."""
     count, key_count, concurrency = fixture.job_count, 20, 8
@@ -176,7 +187,7 @@ def revoked_credentials(fixture: ScenarioFixture) -> None:
     api.call("POST", "users", name="worker", password=password)
     api.call("POST", "acls", principal="worker", permission="read", resource="group", name="*")
     fixture.produce([{}])
-    for worker in fixture.start_workers(password=password):
+    for worker in fixture.start_workers(ALTAIR_USER="worker", ALTAIR_PASSWORD=password):
         worker.wait_for("end", 0)
         api.wait_for_queue(worker.queue, lag_records=0)
     api.call("DELETE", "users/worker")
@@ -194,3 +205,31 @@ def consumer_on_queue(fixture: ScenarioFixture) -> None:
     except RuntimeError as error:
         result = str(error)
     assert "queue worker" in result and "delete" not in result, result
+
+
+def blocking_key(fixture: ScenarioFixture) -> None:
+    """Check that `explain` names the key whose failing record fills a partition's pending records."""
+    api, queue, key = fixture.api, fixture.topic, "customer-42"
+    api.create_topic(fixture.topic)
+    api.call("POST", "queues", name=queue, topics=[fixture.topic], mode="keyed-queue", backoff="1h..1h")
+
+    def receive() -> list[str]:
+        messages = api.call("POST", f"queues/{queue}/receive", wait="1s")["messages"]
+        return [message["lease"] for message in messages]
+
+    fixture.produce([{"key": key}])
+    wait_until(
+        "the first record fails",
+        lambda: (leases := receive()) and api.call("POST", f"queues/{queue}/settle", failed=leases),
+    )
+    fixture.produce([*[{"key": key}] * 150_000, {"key": "other"}])
+    texts: list[str] = []
+
+    def names_key() -> bool:
+        assert not (leases := receive()), f"the partition is not blocked: {leases}"
+        texts[:] = [cause["text"] for cause in api.cluster.explain("group", queue)["causes"]]
+        return bool(texts) and key in texts[0]
+
+    wait_until("the top cause names the key", names_key)
+    assert f"{fixture.topic}/0" in texts[0] or "partition 0" in texts[0], texts
+    assert not any("no worker" in text.lower() for text in texts), texts

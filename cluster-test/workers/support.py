@@ -37,15 +37,17 @@ def running(
     """Run a process in the directory of `output`, to which it appends. The process is killed on exit."""
     with output.open("ab") as file:
         environment = {**os.environ, "PYTHONUNBUFFERED": "1", **variables}
-        process = subprocess.Popen(command, stdout=file, stderr=file, env=environment, cwd=output.parent)
-    try:
-        yield process
-    except Exception:
-        print(f"--- {output.name}", *output.read_text().splitlines()[-12:], sep="\n")
-        raise
-    finally:
-        process.kill()
-        process.wait()
+        process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=file, stderr=file, env=environment, cwd=output.parent
+        )
+    with process:
+        try:
+            yield process
+        except Exception:
+            print(f"--- {output.name}", *output.read_text().splitlines()[-12:], sep="\n")
+            raise
+        finally:
+            process.kill()
 
 
 class RestApi:
