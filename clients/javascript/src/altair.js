@@ -10,6 +10,7 @@ import {
 } from "./key-requests.js";
 import { Message } from "./message.js";
 import { OrderedWriter } from "./ordered-writer.js";
+import { isBrokerList, isKeyPage, isMessage, isReceipt, isTopic } from "./response-shapes.js";
 import { pathSegment, rejectUnknownFields, toJsonStrict, toRestMessage } from "./serialize.js";
 import { Subscription } from "./subscription.js";
 import { QueueWorker } from "./worker/queue-worker.js";
@@ -48,12 +49,16 @@ import { QueueWorker } from "./worker/queue-worker.js";
  */
 
 /** @import { Condition, Key } from "./key-requests.js" */
+/** @import { ResponseShape } from "./response-shapes.js" */
+/** @import { QueueMessage } from "./worker/queue-message.js" */
+/** @import { PriorityWorkOptions, WorkOptions } from "./worker/work-options.js" */
 /**
  * @typedef {object} RestRequest
  * @property {string} method
  * @property {string} path
  * @property {string | Uint8Array<ArrayBuffer> | undefined} [body]
  * @property {Record<string, string>} headers
+ * @property {ResponseShape} [shape]
  * @property {boolean} isIdempotent
  * @property {boolean} [isKeyWrite]
  */
@@ -72,11 +77,14 @@ export class Altair {
   #brokers;
   #timeout;
   /** Each write gets an idempotency key, so that retries do not create duplicates. */
-  #writer = new OrderedWriter((path, text, startTime, idempotencyKey = newIdempotencyKey()) => {
+  #writer = new OrderedWriter((path, text, shape, startTime, idempotencyKey = newIdempotencyKey()) => {
     if (typeof idempotencyKey !== "string" || !/^[\x21-\x7e]{1,255}$/.test(idempotencyKey))
       throw new TypeError("idempotencyKey must be a string of 1 to 255 visible ASCII characters");
     const headers = { "idempotency-key": idempotencyKey };
-    return this.#requestWithRetries({ method: "POST", path, body: text, headers, isIdempotent: true }, startTime);
+    return this.#requestWithRetries(
+      { method: "POST", path, body: text, headers, shape, isIdempotent: true },
+      startTime,
+    );
   });
 
   /**
@@ -127,7 +135,7 @@ export class Altair {
    * @returns {Promise<Message | null>}
    */
   async get(topic, key, options) {
-    const document = await this.request("GET", keyPath(topic, key, options)).catch(ignore("ALT-4003"));
+    const document = await this.#read(keyPath(topic, key, options), isMessage).catch(ignore("ALT-4003"));
     return document ? new Message(document) : null;
   }
 
@@ -148,7 +156,14 @@ export class Altair {
       ...keyWriteHeaders(options, isDelete),
     };
     const operation = isDelete ? { method: "DELETE" } : { method: "PUT", body: valueToBody(value) };
-    const request = { ...operation, path: keyPath(topic, key), headers, isIdempotent: true, isKeyWrite: true };
+    const request = {
+      ...operation,
+      path: keyPath(topic, key),
+      headers,
+      shape: isReceipt,
+      isIdempotent: true,
+      isKeyWrite: true,
+    };
     const send = (/** @type {number} */ startTime) => this.#requestWithRetries(request, startTime);
     return this.#countMessages(1, this.#writer.writeKey(topic, keyToBase64(key), send));
   }
@@ -173,7 +188,7 @@ export class Altair {
   async *keys(topic, options) {
     const path = keyListPath(topic, options);
     for (let after = ""; ; ) {
-      const page = await this.request("GET", path + after);
+      const page = await this.#read(path + after, isKeyPage);
       for (const document of page.keys) yield new Message(document);
       if (!page.next) return;
       after = `&after=${encodeURIComponent(page.next)}`;
@@ -197,14 +212,26 @@ export class Altair {
   }
 
   /**
+   * @overload
+   * @param {PriorityWorkOptions | WorkOptions} options
+   * @param {(message: QueueMessage) => unknown} handler
+   * @returns {Promise<void>}
+   */
+  /**
+   * @overload
+   * @param {WorkOptions} options
+   * @param {(message: QueueMessage) => unknown} handler
+   * @returns {Promise<void>}
+   */
+  /**
    * Calls the handler for each message of a queue, and renews the message's lease meanwhile. Returning acknowledges
    * the message. Throwing `Reject` dead-letters it, `Retry` delays it, and any other error counts as a failed attempt.
    *
    * Resolves after `options.signal` has stopped the worker. Rejects after a permanent error, such as an unknown queue
-   * or revoked credentials. In both cases, all handlers have finished. Unavailable brokers are retried indefinitely.
-   * @param {import("./worker/queue-worker.js").WorkOptions} options
-   * @param {(message: import("./worker/queue-message.js").QueueMessage) => unknown} handler
-   * @returns {Promise<void>}
+   * or revoked credentials. In both cases, all handlers have finished or exceeded `options.timeLimit`. Unavailable
+   * brokers are retried indefinitely.
+   * @param {PriorityWorkOptions | WorkOptions} options
+   * @param {(message: QueueMessage) => unknown} handler
    */
   async work(options, handler) {
     await new QueueWorker(this.#brokers, options, handler).run();
@@ -219,7 +246,7 @@ export class Altair {
     rejectUnknownFields(topic, ["name", "partitions", "replicationFactor", "config", "labels"], "the topic");
     const { replicationFactor, ...fields } = topic;
     const body = toJsonStrict({ ...fields, replication_factor: replicationFactor });
-    const request = { method: "POST", path: "/topics", body, headers: {}, isIdempotent: true };
+    const request = { method: "POST", path: "/topics", body, headers: {}, shape: isTopic, isIdempotent: true };
     await this.#requestWithRetries(request, Date.now());
   }
 
@@ -230,7 +257,7 @@ export class Altair {
    */
   async ensureTopic(topic) {
     if (typeof topic === "string") throw new TypeError("the topic must be an object with named fields");
-    const existing = await this.request("GET", `/topics/${pathSegment("topic", topic.name)}`).catch(ignore("ALT-2001"));
+    const existing = await this.#read(`/topics/${pathSegment("topic", topic.name)}`, isTopic).catch(ignore("ALT-2001"));
     if (!existing) await this.createTopic(topic).catch(ignore("ALT-2101"));
   }
 
@@ -240,7 +267,7 @@ export class Altair {
    * @returns {Promise<void>}
    */
   async discover() {
-    const { brokers } = await this.request("GET", "/brokers");
+    const { brokers } = await this.#read("/brokers", isBrokerList);
     for (const { http_address: address } of brokers) if (address) this.#brokers.add(address);
   }
 
@@ -257,6 +284,11 @@ export class Altair {
       { method, path, body: text, headers: {}, isIdempotent: method === "GET" },
       Date.now(),
     );
+  }
+
+  /** @param {string} path @param {ResponseShape} shape */
+  #read(path, shape) {
+    return this.#requestWithRetries({ method: "GET", path, headers: {}, shape, isIdempotent: true }, Date.now());
   }
 
   /**
@@ -280,11 +312,11 @@ export class Altair {
    * @param {RestRequest} request
    * @param {number} startTime The time from which the timeout is measured.
    */
-  async #requestWithRetries({ method, path, body: requestBody, headers, isIdempotent, isKeyWrite }, startTime) {
+  async #requestWithRetries({ method, path, body: requestBody, headers, shape, isIdempotent, isKeyWrite }, startTime) {
     const deadline = startTime + this.#timeout;
     const content = { headers: { "content-type": "application/json", ...headers }, body: requestBody };
-    /** @type {Pick<RestRequest, "method" | "headers" | "body">} */
-    const init = { method, ...(requestBody === undefined ? { headers } : content) };
+    /** @type {import("./broker-pool.js").BrokerRequest} */
+    const init = { method, shape, ...(requestBody === undefined ? { headers } : content) };
     const { metrics } = this.#brokers;
     const firstAttemptTime = Date.now();
     let hasUnknownAttempt = false;
@@ -310,9 +342,11 @@ export class Altair {
         ? 0
         : (retryAfterMs ??
           Math.min(INITIAL_BACKOFF_MS * 2 ** (attempt - 1), MAX_BACKOFF_MS) * (0.5 + Math.random() / 2));
+      // A response that no broker sent says nothing about the other addresses.
+      const hasUntriedAddress = !error?.code && attempt < this.#brokers.count;
       // When a partially written batch is retried, the broker writes only the messages that are still missing.
       const canRetry = error
-        ? error.retriable && (isIdempotent || error.definite)
+        ? (error.retriable || hasUntriedAddress) && (isIdempotent || error.definite)
         : isIdempotent && body?.results?.some((/** @type {any} */ result) => result.error?.retriable);
       if (!canRetry || !(await backOff(backoffMs, deadline))) {
         if (error === undefined) return body;

@@ -1,4 +1,4 @@
-import { AltairError, errorFromResponse } from "./error.js";
+import { AltairError, errorFromResponse, parseJson } from "./error.js";
 import { toBase64 } from "./message.js";
 import { Metrics } from "./metrics.js";
 
@@ -14,6 +14,13 @@ const LIVENESS_CHECK_MS = 1000;
  * @property {() => string} [tokenSource] Returns the current token. It is called for each request and connection.
  * @property {string} [user]
  * @property {string} [password]
+ */
+/**
+ * @typedef {object} BrokerRequest
+ * @property {string} method
+ * @property {Record<string, string>} headers
+ * @property {string | Uint8Array<ArrayBuffer> | undefined} [body]
+ * @property {import("./response-shapes.js").ResponseShape | undefined} [shape] Default: any JSON, or an empty body.
  */
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
 /**
@@ -117,12 +124,12 @@ export class Brokers {
   /**
    * Sends a request to the current broker, without retries.
    * @param {string} path
-   * @param {{ method: string, headers: Record<string, string>, body?: string | Uint8Array<ArrayBuffer> | undefined }} init
+   * @param {BrokerRequest} init
    * @param {number} timeoutMs
    * @param {RequestWatchdog} [watch]
    * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
    */
-  async send(path, { headers, ...init }, timeoutMs, watch = watchLiveness) {
+  async send(path, { headers, shape, ...init }, timeoutMs, watch = watchLiveness) {
     const cursor = this.#cursor;
     const { url, authorization } = this.addressAt(cursor);
     const controller = new AbortController();
@@ -131,6 +138,8 @@ export class Brokers {
     const request = new Request(`${url}${path}`, {
       ...init,
       headers: { ...headers, ...authHeaders },
+      // A redirect can turn a POST into a GET, whose success says nothing about the write.
+      redirect: "manual",
       signal: controller.signal,
     });
     const abort = (/** @type {number} */ ms) => controller.abort(new Error(`timed out after ${Math.ceil(ms)} ms`));
@@ -138,14 +147,14 @@ export class Brokers {
     try {
       const response = await fetch(request);
       const text = await response.text();
-      if (response.ok) return { body: parseBody(response, text) };
+      const body = response.ok ? parseJson(text) : undefined;
+      if (response.ok && (shape ? shape(body) : body !== undefined || text === "")) return { body };
       const error = errorFromResponse(response, text);
       const retryAfterMs = Number(response.headers.get("retry-after") || Number.NaN) * 1000;
-      const failedOver = error.retriable && response.status >= 500;
+      const failedOver = !error.code || (error.retriable && response.status >= 500);
       if (failedOver) this.failOver(cursor);
       return { error, failedOver, ...(retryAfterMs > 0 ? { retryAfterMs } : {}) };
     } catch (cause) {
-      if (cause instanceof AltairError) return { error: cause };
       this.failOver(cursor);
       const reason = String(/** @type {any} */ (cause)?.cause?.message || /** @type {any} */ (cause)?.message || cause);
       const problem = {
@@ -182,22 +191,14 @@ function isLocal(url) {
   return /^(localhost|127(\.\d+){3}|0\.0\.0\.0|\[::1?\]|\[::ffff:7f\w\w:\w+\])$/.test(new URL(url).hostname);
 }
 
-/** @param {Response} response @param {string} text */
-function parseBody(response, text) {
-  try {
-    return text === "" ? undefined : JSON.parse(text);
-  } catch {
-    throw errorFromResponse(response, text);
-  }
-}
-
 /**
  * Checks whether the broker responds at all. This distinguishes a slow request from a hung broker.
  * @param {string} url
  */
 async function isLive(url) {
   try {
-    await (await fetch(`${url}/health/live`, { signal: AbortSignal.timeout(LIVENESS_CHECK_MS) })).text();
+    const signal = AbortSignal.timeout(LIVENESS_CHECK_MS);
+    await (await fetch(`${url}/health/live`, { redirect: "manual", signal })).text();
     return true;
   } catch {
     return false;

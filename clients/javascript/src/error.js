@@ -1,3 +1,5 @@
+import { isProblem } from "./response-shapes.js";
+
 /**
  * The body of a broker's error response.
  *
@@ -11,6 +13,8 @@
  * @property {boolean} [retriable]
  * @property {boolean} [definite]
  */
+
+const MAX_QUOTED_CHARS = 200;
 
 /** A failed request, with its cause and a suggested fix. */
 export class AltairError extends Error {
@@ -37,16 +41,31 @@ export class AltairError extends Error {
 }
 
 /**
- * Converts a failed HTTP response and its body to an `AltairError`.
+ * Converts a failed or unexpected HTTP response and its body to an `AltairError`. If the response is not a broker's own
+ * error, the result has no code and the outcome of the request is unknown.
  * @param {Response} response
  * @param {string} body
  */
 export function errorFromResponse(response, body) {
+  const { url, status, statusText, ok } = response;
+  const problem = parseJson(body);
+  if (isProblem(problem)) return new AltairError({ ...problem, status });
+  // A browser hides the status of a redirect.
+  const isRedirect = response.type === "opaqueredirect" || (status >= 300 && status < 400);
+  return new AltairError({
+    detail: `${url} responded with ${status} ${statusText}${ok ? ", but not as a broker would" : ""}`,
+    reason: isRedirect ? "the SDK does not follow redirects" : body.trim().slice(0, MAX_QUOTED_CHARS),
+    hint: "check that the address leads to a broker's HTTP port, and check any proxy in between",
+    status,
+    retriable: status >= 500 || status === 408 || status === 429,
+  });
+}
+
+/** Returns undefined if the text is not JSON. @param {string} text @returns {any} */
+export function parseJson(text) {
   try {
-    return new AltairError({ ...JSON.parse(body), status: response.status });
+    return JSON.parse(text);
   } catch {
-    // The body is not JSON, so the response came from a proxy or from a server that is not a broker.
-    const detail = `${response.url} responded with ${response.status} ${response.statusText}`;
-    return new AltairError({ detail, status: response.status, retriable: response.status >= 500 });
+    return undefined;
   }
 }

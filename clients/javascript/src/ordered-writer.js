@@ -1,5 +1,6 @@
 import { AltairError } from "./error.js";
 import { fromBase64 } from "./message.js";
+import { isBatchReceipt, isReceipt } from "./response-shapes.js";
 import { toJsonStrict } from "./serialize.js";
 
 /**
@@ -9,10 +10,11 @@ import { toJsonStrict } from "./serialize.js";
 const MAX_BATCH_CHARS = 256 << 10;
 const MAX_BATCH_MESSAGES = 1000;
 
+/** @import { ResponseShape } from "./response-shapes.js" */
 /**
  * Sends a JSON request body, with retries. The timeout is measured from `startTime`.
  *
- * @typedef {(path: string, text: string, startTime: number, idempotencyKey?: string) => Promise<any>} SendRequest
+ * @typedef {(path: string, text: string, shape: ResponseShape, startTime: number, idempotencyKey?: string) => Promise<any>} SendRequest
  */
 /**
  * Messages that will be sent in one request. More can be added while the preceding write is in flight.
@@ -53,7 +55,7 @@ export class OrderedWriter {
     const json = toJsonStrict(idempotencyKey === undefined ? message : { topic, acks, ...message });
     const keys = orderingKeys(topic, message);
     if (idempotencyKey !== undefined)
-      return this.#enqueue(keys, (startTime) => this.#send("/messages", json, startTime, idempotencyKey));
+      return this.#enqueue(keys, (startTime) => this.#send("/messages", json, isReceipt, startTime, idempotencyKey));
     let batch = keys.length === 1 ? this.#lastWrites.get(String(keys[0]))?.batch : undefined;
     const canAppend =
       batch?.isOpen &&
@@ -82,7 +84,10 @@ export class OrderedWriter {
   writeBatch(topic, acks, messages, { atomic, idempotencyKey } = {}) {
     const json = toJsonStrict({ topic, acks, atomic, messages });
     const keys = new Set(messages.flatMap((message) => orderingKeys(topic, message)));
-    return this.#enqueue([...keys], (startTime) => this.#send("/messages/batch", json, startTime, idempotencyKey));
+    const shape = isBatchReceipt(messages.length);
+    return this.#enqueue([...keys], (startTime) =>
+      this.#send("/messages/batch", json, shape, startTime, idempotencyKey),
+    );
   }
 
   /**
@@ -138,11 +143,12 @@ export class OrderedWriter {
     const { acks, jsonMessages } = batch;
     const bodyPrefix = toJsonStrict({ topic, acks }).slice(0, -1);
     const sendSingle = (/** @type {string} */ json) =>
-      this.#send("/messages", `${bodyPrefix},${json.slice(1)}`, startTime).catch((error) => error);
+      this.#send("/messages", `${bodyPrefix},${json.slice(1)}`, isReceipt, startTime).catch((error) => error);
     if (jsonMessages.length === 1) return [await sendSingle(String(jsonMessages[0]))];
     const outcomes = await this.#send(
       "/messages/batch",
       `${bodyPrefix},"messages":[${jsonMessages.join(",")}]}`,
+      isBatchReceipt(jsonMessages.length),
       startTime,
     ).then(
       ({ results }) =>

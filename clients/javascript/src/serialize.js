@@ -149,6 +149,12 @@ export function toMilliseconds(name, duration) {
   return Math.ceil(ms);
 }
 
+/** Formats whole milliseconds in the largest unit that divides them, such as `5m`. @param {number} ms */
+export function describeDuration(ms) {
+  const [unit, unitMs] = Object.entries(UNIT_MS).findLast(([, size]) => ms % size === 0) ?? ["ms", 1];
+  return `${ms / unitMs}${unit}`;
+}
+
 /**
  * Escapes a name for a URL path. `.` and `..` are rejected, because URL parsers remove them.
  * @param {"topic" | "queue"} kind

@@ -4,6 +4,7 @@
 // reconnect, rebalance or restart would skip the messages that were written in the meantime.
 
 import { AltairError } from "./error.js";
+import { isOffsetList, isTopicPage } from "./response-shapes.js";
 
 /** @import { Brokers } from "./broker-pool.js" */
 
@@ -46,7 +47,7 @@ async function* listTopics(brokers, query) {
   const name = query.get("pattern");
   if (!name) return;
   for (const parameters = new URLSearchParams({ name }); ; ) {
-    const page = await send(brokers, `/topics?${parameters}`, {});
+    const page = await send(brokers, `/topics?${parameters}`, { shape: isTopicPage });
     for (const topic of page.topics) yield topic.name;
     if (!page.next) return;
     parameters.set("after", page.next);
@@ -57,14 +58,15 @@ async function* listTopics(brokers, query) {
  * Makes one attempt. After a failure the caller starts over, because a member may have committed.
  * @param {Brokers} brokers
  * @param {string} path
- * @param {{ body?: object, ignore?: string }} options The error with the code `ignore` resolves to undefined.
+ * @param {{ body?: object, ignore?: string, shape?: import("./response-shapes.js").ResponseShape }} options The error
+ *   with the code `ignore` resolves to undefined.
  */
-async function send(brokers, path, { body, ignore }) {
+async function send(brokers, path, { body, ignore, shape = isOffsetList }) {
   /** @type {Parameters<Brokers["send"]>[1]} */
   const init = body
     ? { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) }
     : { method: "GET", headers: {} };
-  const response = await brokers.send(`/api/v1${path}`, init, TIMEOUT_MS);
+  const response = await brokers.send(`/api/v1${path}`, { ...init, shape }, TIMEOUT_MS);
   if (response.error && (!ignore || response.error.code !== ignore)) throw response.error;
   return response.body;
 }

@@ -257,7 +257,7 @@ export class Subscription {
   async #reconnectLoop() {
     if (this.#group && (this.#query.get("from") ?? "earliest") !== "earliest")
       await this.#commitStartOffsets(this.#group);
-    for (let failures = 0; !this.#closed; ) {
+    for (let failures = 0, hasEverOpened = false; !this.#closed; ) {
       const query = new URLSearchParams(this.#query);
       if (this.#lastEventId) query.set("last_event_id", this.#lastEventId);
       const cursor = this.#brokers.cursor;
@@ -266,7 +266,9 @@ export class Subscription {
       const hasOpened = await this.#runConnection(url.replace(/^http/, "ws"), authorization);
       if (this.#closed || this.#failure) return;
       const permanentError = hasOpened ? undefined : await fetchPermanentError(url, authorization);
-      if (permanentError) {
+      hasEverOpened ||= hasOpened;
+      // Once the addresses have worked, only a broker's own error is permanent. A proxy's error has no code.
+      if (permanentError && (permanentError.code || !hasEverOpened)) {
         this.#fail(permanentError);
         return;
       }
@@ -364,7 +366,7 @@ async function fetchPermanentError(url, authorization) {
   const UPGRADE_REQUIRED = 426;
   try {
     const headers = new Headers(authorization ? { authorization } : {});
-    const response = await fetch(url, { headers, signal: AbortSignal.timeout(5000) });
+    const response = await fetch(url, { headers, redirect: "manual", signal: AbortSignal.timeout(5000) });
     const error = errorFromResponse(response, await response.text());
     return error.retriable || response.status === UPGRADE_REQUIRED || response.ok ? undefined : error;
   } catch {

@@ -1,15 +1,20 @@
 // The worker that the conformance suite runs. Each message's value selects what its handler does.
-// Usage: node conformance-driver.js URL[,URL...] QUEUE CONCURRENCY PREFETCH
+// Usage: node conformance-driver.js URL[,URL...] QUEUE[,QUEUE...] CONCURRENCY PREFETCH
 
+import { once } from "node:events";
 import { existsSync } from "node:fs";
+import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Altair, AltairError, Reject, Retry } from "../src/index.js";
+import { Altair, Reject, Retry } from "../src/index.js";
 
 /** @import { QueueMessage } from "../src/index.js" */
 
 /** Resolves when the line is written, because a kill loses buffered lines. @param {string} line */
 const print = (line) => new Promise((resolve) => process.stdout.write(`${line}\n`, resolve));
+
+/** @param {any} error */
+const printError = (error) => print(`error ${error.code || error.message}`);
 
 /** @param {QueueMessage} message */
 async function handle(message) {
@@ -25,23 +30,43 @@ async function handle(message) {
       if (message.signal.aborted) await print(`lost ${delivery}`);
       while (!existsSync(path)) await sleep(20);
     }
-    if (!action && ms > 0) await sleep(ms);
+    if (action === "hang") {
+      if (!message.signal.aborted) await once(message.signal, "abort");
+      await print(`lost ${delivery}`);
+      await new Promise(() => {});
+    }
+    if ((!action || action === "crash") && ms > 0) await sleep(ms);
+    if (action === "crash") process.kill(process.pid, "SIGKILL");
   } finally {
     await print(`end ${delivery}`);
   }
 }
 
-const [urls = "", queue = "", concurrency, prefetch] = process.argv.slice(2);
-const { ALTAIR_USER: user, ALTAIR_PASSWORD: password } = process.env;
-const altair = new Altair(urls.split(","), user ? { user, password } : {});
-const stop = new AbortController();
-process.on("SIGTERM", () => stop.abort());
-try {
-  const limits = { concurrency: Number(concurrency), prefetch: Number(prefetch) };
-  await altair.work({ queue, ...limits, signal: stop.signal }, handle);
+async function work() {
+  const stop = new AbortController();
+  process.once("SIGTERM", () => stop.abort());
+  const source = name.includes(",") ? { queues: name.split(",") } : { queue: name };
+  const limits = { concurrency: Number(concurrency), prefetch: Number(prefetch), timeLimit: timeLimit || undefined };
+  await altair.work({ ...source, ...limits, signal: stop.signal }, handle);
   await print("stopped");
+}
+
+async function produce() {
+  for await (const line of createInterface({ input: process.stdin })) {
+    const calls = Array.from({ length: Number(line) }, () => altair.produce({ topic: name, value: '{"id": 0}' }));
+    const failure = (await Promise.allSettled(calls)).find((result) => result.status === "rejected");
+    await (failure ? printError(failure.reason) : print(`produced ${calls.length}`));
+  }
+}
+
+const [urls = "", name = "", concurrency, prefetch] = process.argv.slice(2);
+const { ALTAIR_USER: user, ALTAIR_PASSWORD: password, DRIVER_MODE: mode, DRIVER_TIME_LIMIT: timeLimit } = process.env;
+const altair = new Altair(urls.split(","), user ? { user, password } : {});
+try {
+  if (mode === "produce") await produce();
+  else if (mode === "create-topic") await altair.createTopic({ name }).then(() => print("created"), printError);
+  else await work();
 } catch (error) {
-  if (!(error instanceof AltairError)) throw error;
-  await print(`error ${error.code}`);
+  await printError(error);
   process.exitCode = 1;
 }

@@ -11,6 +11,7 @@ import { fileURLToPath } from "node:url";
 
 import { freePorts, startBroker } from "../../real-broker.js";
 import { Altair, Reject, Retry } from "../src/index.js";
+import { runHandler } from "../src/testing.js";
 
 /** @import { TestContext } from "node:test" */
 /** @import { QueueMessage } from "../src/index.js" */
@@ -50,7 +51,7 @@ async function waitUntil({ signal }, condition) {
 
 /**
  * @param {TestContext} context
- * @param {Parameters<Altair["work"]>[0]} settings
+ * @param {Parameters<Altair["work"]>[0] | import("../src/worker/work-options.js").PriorityWorkOptions} settings
  * @param {(message: QueueMessage) => unknown} handler
  */
 function startWorker(context, settings, handler, client = altair) {
@@ -65,15 +66,18 @@ function startWorker(context, settings, handler, client = altair) {
     await finished;
     assert.deepEqual(getEventListeners(signal, "abort"), []);
   };
-  const drain = () =>
-    waitUntil(context, async () => (await describeQueue(settings.queue)).lag_records === 0).then(stop);
+  const drain = async () => {
+    for (const queue of "queues" in settings ? settings.queues : [settings.queue])
+      await waitUntil(context, async () => (await describeQueue(queue)).lag_records === 0);
+    await stop();
+  };
   return { errors, finished, stop, drain };
 }
 
 /**
  * Returns a client whose requests pass through a proxy, and the exchanges that the proxy forwarded.
  * @param {TestContext} context
- * @param {(request: any) => unknown} [shouldDrop]
+ * @param {(request: any, path: string) => unknown} [shouldDrop]
  */
 async function startProxy(context, shouldDrop) {
   /** @type {{ request: any, response: any }[]} */
@@ -82,7 +86,7 @@ async function startProxy(context, shouldDrop) {
     try {
       const body = (await text(incoming)) || undefined;
       const request = JSON.parse(body ?? "{}");
-      if (await shouldDrop?.(request)) return void outgoing.destroy();
+      if (await shouldDrop?.(request, incoming.url ?? "")) return void outgoing.destroy();
       const headers = { "content-type": "application/json" };
       const upstream = await fetch(broker.address + incoming.url, { method: incoming.method, headers, body });
       const response = await upstream.json();
@@ -296,6 +300,166 @@ describe("a worker", { concurrency: true }, () => {
   });
 });
 
+/** Creates a queue with one message on its last attempt, and pauses it. @param {string} name */
+async function createLastAttempt(name) {
+  await createQueue(name, [{ value: name }], { max_attempts: 2, discard: true });
+  const { messages } = await altair.request("POST", `/queues/${name}/receive`, { wait: "20s" });
+  await altair.request("POST", `/queues/${name}/settle`, { failed: [messages[0].lease] });
+  await altair.request("POST", `/queues/${name}/pause`);
+}
+
+/** @param {string} queue */
+const resume = (queue) => altair.request("POST", `/queues/${queue}/resume`);
+
+describe("a worker with a message on its last attempt", { concurrency: true }, () => {
+  test("releases a second one until the first one's outcome is confirmed", options, async (context) => {
+    const queues = ["last-a", "last-b"];
+    await Promise.all(queues.map(createLastAttempt));
+    const delays = () => proxy.exchanges.filter(({ request }) => request.release).map(({ request }) => request.after);
+    /** @type {[string, boolean][]} */
+    const started = [];
+    let startedBeforeConfirmation = 0;
+    /** @type {Awaited<ReturnType<typeof startProxy>>} */
+    const proxy = await startProxy(context, async (request, path) => {
+      if (!request.done || !path.includes("last-a")) return;
+      await resume("last-b");
+      await waitUntil(context, () => delays().length > 0 || started.length > 1);
+      startedBeforeConfirmation = started.length;
+    });
+    const handler = (/** @type {QueueMessage} */ { queue, lastAttempt }) => started.push([queue, lastAttempt]);
+    await resume("last-a");
+    await startWorker(context, { queues, concurrency: 4 }, handler, proxy.client).drain();
+    assert.deepEqual([startedBeforeConfirmation, delays()[0]], [1, "1000ms"]);
+    assert.deepEqual(started, [
+      ["last-a", true],
+      ["last-b", true],
+    ]);
+  });
+
+  test("sends earlier outcomes first, but does not wait for them indefinitely", options, async (context) => {
+    await Promise.all([createQueue("unflushed", numbered(1)), createLastAttempt("flushing")]);
+    let [receiptTime, startTime] = [0, 0];
+    const { client, received } = await startProxy(context, async (request, path) => {
+      if (!request.done || !path.includes("unflushed") || startTime > 0) return;
+      await resume("flushing");
+      await waitUntil(context, () => received().length === 2);
+      receiptTime ||= performance.now();
+      await waitUntil(context, () => startTime > 0);
+    });
+    const handler = (/** @type {QueueMessage} */ { lastAttempt }) => {
+      if (lastAttempt) startTime = performance.now();
+    };
+    await startWorker(context, { queues: ["unflushed", "flushing"] }, handler, client).drain();
+    assert.ok(receiptTime > 0 && startTime - receiptTime > 300, `started after ${startTime - receiptTime} ms`);
+    assert.equal(received().length, 2);
+  });
+
+  test("releases it without a failure if no handler becomes free", options, async (context) => {
+    await Promise.all([createQueue("occupying", numbered(1)), createLastAttempt("crowded")]);
+    let [isOccupied, isPolling] = [false, false];
+    // The first receive of each queue is forwarded late, so that the last attempt arrives while the handler is busy.
+    const { client, exchanges } = await startProxy(context, async (request, path) => {
+      isPolling ||= path.endsWith("crowded/receive");
+      if (request.max) await waitUntil(context, () => (path.includes("crowded") ? isOccupied : isPolling));
+    });
+    await resume("crowded");
+    /** @type {string[]} */
+    const started = [];
+    const handler = async (/** @type {QueueMessage} */ { queue }) => {
+      started.push(queue);
+      isOccupied = true;
+      await waitUntil(context, () => exchanges.some(({ request }) => request.release));
+    };
+    await startWorker(context, { queues: ["crowded", "occupying"] }, handler, client).drain();
+    assert.deepEqual(started, ["occupying", "crowded"]);
+  });
+
+  test("serves other messages while it runs for long", options, async (context) => {
+    await createLastAttempt("long-last");
+    await resume("long-last");
+    let hasServedOther = false;
+    await startWorker(context, { queue: "long-last", concurrency: 2 }, async ({ lastAttempt }) => {
+      hasServedOther ||= !lastAttempt;
+      if (lastAttempt) await altair.produce({ topic: "long-last", value: "other" });
+      await waitUntil(context, () => hasServedOther);
+    }).drain();
+  });
+});
+
+describe("a worker with slow handlers", { concurrency: true }, () => {
+  for (const [queue, settings] of Object.entries({ "slow-plain": {}, "slow-keyed": KEYED }))
+    test(`receives no message twice from ${queue}`, options, async (context) => {
+      const messages = numbered(4, () => "k");
+      await createQueue(queue, messages, settings);
+      const { client, received } = await startProxy(context);
+      const concurrency = settings === KEYED ? 4 : 1;
+      await startWorker(context, { queue, concurrency }, () => sleep(1300), client).drain();
+      assert.equal(received().length, messages.length);
+    });
+
+  test("fails a job at the time limit, and ignores its later result", options, async (context) => {
+    await createQueue("limited", numbered(1));
+    /** @type {any[]} */
+    const reasons = [];
+    const worker = startWorker(context, { queue: "limited", timeLimit: "0.5s" }, async ({ attempt, signal }) => {
+      if (attempt === 1) await once(signal, "abort");
+      reasons.push(signal.reason);
+    });
+    await worker.drain();
+    assert.deepEqual(reasons, [worker.errors[0], undefined]);
+    assert.equal(worker.errors.join(), "TimeoutError: time limit of 500ms exceeded");
+  });
+
+  test("applies the time limit during a stop", options, async (context) => {
+    await createQueue("limited-stop", numbered(1));
+    const worker = startWorker(context, { queue: "limited-stop", timeLimit: "2s" }, () => {
+      worker.stop();
+      return new Promise(() => {});
+    });
+    await worker.finished;
+    assert.match(worker.errors.join(), /time limit of 2s exceeded/);
+    assert.equal((await describeQueue("limited-stop")).leased_records, 0);
+  });
+
+  test("fails only if overdue handlers occupy every slot for 30 s", options, async (context) => {
+    const start = async (/** @type {string} */ queue, /** @type {(offset: number) => unknown} */ handler) => {
+      await createQueue(queue, numbered(2), { max_attempts: 1, discard: true });
+      const worker = startWorker(context, { queue, concurrency: 2, timeLimit: 50 }, ({ offset }) => handler(offset));
+      await waitUntil(context, () => worker.errors.length === 2);
+      return worker;
+    };
+    const hang = () => new Promise(() => {});
+    const recovering = await start("recovering", (offset) => (offset === 0 ? hang() : sleep(2000)));
+    const startTime = performance.now();
+    await assert.rejects((await start("hung", hang)).finished, /still running 30s after its time limit/);
+    assert.ok(performance.now() - startTime >= 30_000);
+    await recovering.stop();
+  });
+});
+
+test("runHandler builds the message that a broker delivers", options, async (context) => {
+  const bytes = Uint8Array.of(255, 0);
+  const values = ["é", { a: [1.5, null] }, 7, null, new Date(0), bytes, Uint8Array.of(0, 65), Buffer.from("\ufeffa")];
+  const timestamp = new Date();
+  /** @type {Pick<import("../src/testing.js").RunHandlerOptions, "key" | "headers">[]} */
+  const variants = [
+    {},
+    { key: "k", headers: { a: "b" } },
+    { key: bytes, headers: { a: bytes, b: null, c: Buffer.from("c") } },
+  ];
+  const messages = values.flatMap((value) => variants.map((variant) => ({ value, timestamp, ...variant })));
+  await createQueue("test", messages);
+  /** @type {[object[], object[]]} */
+  const [delivered, built] = [[], []];
+  const collect = (/** @type {object[]} */ list) => (/** @type {QueueMessage} */ message) => {
+    list[message.offset] = { ...message, queue: message.queue, lastAttempt: message.lastAttempt };
+  };
+  await startWorker(context, { queue: "test" }, collect(delivered)).drain();
+  for (const [offset, { value, ...fields }] of messages.entries())
+    await runHandler(collect(built), value, { ...fields, offset });
+  assert.deepEqual(built, delivered);
+});
+
 /** @param {number} ms */
 const blockEventLoop = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
@@ -324,6 +488,22 @@ test("a message whose lease expired while the event loop was blocked is not star
   assert.ok(handled.length > 0 && handled.every(({ attempt }) => attempt > 1), JSON.stringify(handled));
 });
 
+test("a handler that blocks the event loop beyond its time limit has failed", options, async (context) => {
+  await createQueue("blocking", numbered(1), { max_attempts: 1, discard: true });
+  const worker = startWorker(context, { queue: "blocking", timeLimit: 10 }, () => blockEventLoop(30));
+  await worker.drain();
+  assert.match(worker.errors.join(), /time limit of 10ms exceeded/);
+});
+
+test("a backlog in a higher queue goes first, also with prefetch 0", options, async (context) => {
+  await Promise.all([createQueue("high", numbered(20)), createQueue("low", numbered(20))]);
+  /** @type {string[]} */
+  const started = [];
+  await startWorker(context, { queues: ["high", "low"], prefetch: 0 }, ({ queue }) => started.push(queue)).drain();
+  // A response that takes longer than 100 ms lets one lower message through.
+  assert.ok(started.slice(0, 20).filter((queue) => queue === "high").length >= 15, String(started));
+});
+
 test("invalid options and an aborted signal cause no request", options, async () => {
   const client = new Altair(broker.address);
   const work = (/** @type {object} */ settings) => client.work({ queue: "q", ...settings }, () => {});
@@ -338,6 +518,11 @@ test("invalid options and an aborted signal cause no request", options, async ()
   };
   for (const [name, value] of Object.entries(invalid))
     await assert.rejects(work({ [name]: value }), { name: "TypeError", message: new RegExp(name) });
+  for (const timeLimit of [0, "0s", -1, "5", "soon", Number.NaN, null, "25d"])
+    await assert.rejects(work({ timeLimit }), { name: "TypeError", message: /timeLimit/ });
+  for (const queues of [undefined, [], ["a", "b", "a"], ["a", ""], ["a", undefined], "a"])
+    await assert.rejects(work({ queue: undefined, queues }), { name: "TypeError", message: /queue/ });
+  await assert.rejects(work({ queues: ["a"] }), /either queue or queues/);
   for (const delay of [-1, Number.NaN, "30", "soon", "1.2.3s", "1constructor"])
     assert.throws(() => new Retry(delay), TypeError);
   assert.deepEqual(

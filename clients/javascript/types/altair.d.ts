@@ -48,11 +48,15 @@ export type NewTopic = {
     labels?: Record<string, string>;
 };
 import type { Condition, Key } from "./key-requests.js";
+import type { ResponseShape } from "./response-shapes.js";
+import type { QueueMessage } from "./worker/queue-message.js";
+import type { PriorityWorkOptions, WorkOptions } from "./worker/work-options.js";
 export type RestRequest = {
     method: string;
     path: string;
     body?: string | Uint8Array<ArrayBuffer> | undefined;
     headers: Record<string, string>;
+    shape?: ResponseShape;
     isIdempotent: boolean;
     isKeyWrite?: boolean;
 };
@@ -141,17 +145,8 @@ export declare class Altair {
      * @param {import("./subscription.js").SubscribeOptions} options
      */
     subscribe(options: import("./subscription.js").SubscribeOptions): Subscription;
-    /**
-     * Calls the handler for each message of a queue, and renews the message's lease meanwhile. Returning acknowledges
-     * the message. Throwing `Reject` dead-letters it, `Retry` delays it, and any other error counts as a failed attempt.
-     *
-     * Resolves after `options.signal` has stopped the worker. Rejects after a permanent error, such as an unknown queue
-     * or revoked credentials. In both cases, all handlers have finished. Unavailable brokers are retried indefinitely.
-     * @param {import("./worker/queue-worker.js").WorkOptions} options
-     * @param {(message: import("./worker/queue-message.js").QueueMessage) => unknown} handler
-     * @returns {Promise<void>}
-     */
-    work(options: import("./worker/queue-worker.js").WorkOptions, handler: (message: import("./worker/queue-message.js").QueueMessage) => unknown): Promise<void>;
+    work(options: PriorityWorkOptions | WorkOptions, handler: (message: QueueMessage) => unknown): Promise<void>;
+    work(options: WorkOptions, handler: (message: QueueMessage) => unknown): Promise<void>;
     /**
      * Creates a topic, or fails with ALT-2101 if it exists. That error is also possible after a lost response.
      * @param {NewTopic} topic

@@ -13,6 +13,15 @@ export type Credentials = {
     user?: string;
     password?: string;
 };
+export type BrokerRequest = {
+    method: string;
+    headers: Record<string, string>;
+    body?: string | Uint8Array<ArrayBuffer> | undefined;
+    /**
+     * Default: any JSON, or an empty body.
+     */
+    shape?: import("./response-shapes.js").ResponseShape | undefined;
+};
 export type BrokerAddress = {
     url: string;
     authorization: string | undefined;
@@ -27,6 +36,13 @@ export type RequestWatchdog = (timeoutMs: number, abort: (elapsedMs: number) => 
  * @property {() => string} [tokenSource] Returns the current token. It is called for each request and connection.
  * @property {string} [user]
  * @property {string} [password]
+ */
+/**
+ * @typedef {object} BrokerRequest
+ * @property {string} method
+ * @property {Record<string, string>} headers
+ * @property {string | Uint8Array<ArrayBuffer> | undefined} [body]
+ * @property {import("./response-shapes.js").ResponseShape | undefined} [shape] Default: any JSON, or an empty body.
  */
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
 /**
@@ -65,16 +81,12 @@ export declare class Brokers {
     /**
      * Sends a request to the current broker, without retries.
      * @param {string} path
-     * @param {{ method: string, headers: Record<string, string>, body?: string | Uint8Array<ArrayBuffer> | undefined }} init
+     * @param {BrokerRequest} init
      * @param {number} timeoutMs
      * @param {RequestWatchdog} [watch]
      * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
      */
-    send(path: string, { headers, ...init }: {
-        method: string;
-        headers: Record<string, string>;
-        body?: string | Uint8Array<ArrayBuffer> | undefined;
-    }, timeoutMs: number, watch?: RequestWatchdog): Promise<{
+    send(path: string, { headers, shape, ...init }: BrokerRequest, timeoutMs: number, watch?: RequestWatchdog): Promise<{
         body?: any;
         error?: AltairError;
         retryAfterMs?: number;

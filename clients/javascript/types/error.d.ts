@@ -1,16 +1,3 @@
-/**
- * The body of a broker's error response.
- *
- * @typedef {object} Problem
- * @property {string} [title]
- * @property {string} [detail]
- * @property {number} [status]
- * @property {string} [code]
- * @property {string} [reason]
- * @property {string} [hint]
- * @property {boolean} [retriable]
- * @property {boolean} [definite]
- */
 export type Problem = {
     title?: string;
     detail?: string;
@@ -42,8 +29,11 @@ export declare class AltairError extends Error {
     constructor(problem: Problem, options?: ErrorOptions);
 }
 /**
- * Converts a failed HTTP response and its body to an `AltairError`.
+ * Converts a failed or unexpected HTTP response and its body to an `AltairError`. If the response is not a broker's own
+ * error, the result has no code and the outcome of the request is unknown.
  * @param {Response} response
  * @param {string} body
  */
 export declare function errorFromResponse(response: Response, body: string): AltairError;
+/** Returns undefined if the text is not JSON. @param {string} text @returns {any} */
+export declare function parseJson(text: string): any;

@@ -1,4 +1,5 @@
-export type SendRequest = (path: string, text: string, startTime: number, idempotencyKey?: string) => Promise<any>;
+import type { ResponseShape } from "./response-shapes.js";
+export type SendRequest = (path: string, text: string, shape: ResponseShape, startTime: number, idempotencyKey?: string) => Promise<any>;
 export type PendingBatch = {
     acks: string | undefined;
     jsonMessages: string[];
@@ -15,10 +16,11 @@ export type PendingBatch = {
      */
     outcomes: Promise<any[]>;
 };
+/** @import { ResponseShape } from "./response-shapes.js" */
 /**
  * Sends a JSON request body, with retries. The timeout is measured from `startTime`.
  *
- * @typedef {(path: string, text: string, startTime: number, idempotencyKey?: string) => Promise<any>} SendRequest
+ * @typedef {(path: string, text: string, shape: ResponseShape, startTime: number, idempotencyKey?: string) => Promise<any>} SendRequest
  */
 /**
  * Messages that will be sent in one request. More can be added while the preceding write is in flight.

@@ -74,6 +74,8 @@ export declare function formatDuration(duration: string | number | undefined): s
  * @param {string | number} duration Milliseconds, or a number with one unit.
  */
 export declare function toMilliseconds(name: string, duration: string | number): number;
+/** Formats whole milliseconds in the largest unit that divides them, such as `5m`. @param {number} ms */
+export declare function describeDuration(ms: number): string;
 /**
  * Escapes a name for a URL path. `.` and `..` are rejected, because URL parsers remove them.
  * @param {"topic" | "queue"} kind

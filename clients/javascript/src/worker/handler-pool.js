@@ -1,185 +1,225 @@
-import { outcomeFromThrown } from "./outcome.js";
-import { QueueMessage } from "./queue-message.js";
+import { AltairError } from "../error.js";
+import { describeDuration } from "../serialize.js";
+import { LastAttemptGate } from "./last-attempt-gate.js";
+import { callHandler, outcomeFromThrown } from "./outcome.js";
+import { PrefetchBuffer } from "./prefetch-buffer.js";
+import { PrefetchWindow } from "./prefetch-window.js";
 
-/** @import { Lease } from "./lease.js" */
-/** @import { LeasedDocument } from "./queue-message.js" */
-/**
- * The messages of one key in one response, which are handled in order. Without an ordering key, it has one message.
- *
- * @typedef {object} KeyRun
- * @property {string | undefined} key
- * @property {{ document: LeasedDocument, lease: Lease }[]} waiting The messages that have not started.
- * @property {{ time: number, isLate: boolean }} response Shared by the runs of one response.
- * @property {Lease} [current] The lease of the message whose handler is running.
- * @property {KeyRun} [successor] A later delivery of the same key, which starts when this run has ended.
- */
+/** @import { BufferedQueue, Job } from "./prefetch-buffer.js" */
+/** @import { LeasedDocument, QueueMessage } from "./queue-message.js" */
 /**
  * @typedef {object} HandlerPoolSettings
  * @property {number} concurrency
- * @property {number} prefetch
- * @property {boolean} isKeyed
+ * @property {number} prefetch The limit for each queue.
+ * @property {number | undefined} timeLimitMs
  * @property {(message: QueueMessage) => unknown} handler
  * @property {() => boolean} isStopping
  * @property {(error: unknown, message: QueueMessage) => void} onError
+ * @property {(error: unknown) => void} onFatalError
  * @property {() => void} onProgress Called when `demand` or `isIdle` may have changed.
  */
 
-/** The prefetch window shrinks if a message waits longer than this for a handler. */
-const MAX_PREFETCH_WAIT_MS = 100;
+const CHECK_INTERVAL_MS = 100;
+/** Nothing is received while all handlers are busy and none has started for this time. */
+const STALLED_AFTER_MS = 250;
+/** The worker fails if handlers that exceeded the time limit occupy every slot for this time. */
+const HUNG_TIMEOUT_MS = 30_000;
 /** Handlers that never wait for I/O would starve the renewals, so the pool yields to the event loop this often. */
 const TIME_SLICE_MS = 20;
 
-/** Runs handlers concurrently, at most one per key, and decides how many messages to prefetch for them. */
+/** Runs handlers concurrently on the messages of an ordered list of queues, and decides how many to receive. */
 export class HandlerPool {
-  #leases;
   #settings;
-  /** The runs that wait only for a free handler. @type {KeyRun[]} */
-  #startable = [];
-  /** All runs that have messages that have not started. @type {Set<KeyRun>} */
-  #unfinished = new Set();
-  /** The startable or running run of each key. @type {Map<string, KeyRun>} */
-  #runsByKey = new Map();
-  #runningCount = 0;
-  #waitingCount = 0;
-  #prefetchWindow = 0;
+  #gate = new LastAttemptGate();
+  /** In priority order. @type {PrefetchBuffer[]} */
+  #buffers = [];
+  /** The messages whose handlers are running and have no outcome yet. @type {Set<QueueMessage>} */
+  #running = new Set();
+  /** The number of handlers that are still running after their time limit. */
+  #overdueCount = 0;
+  /** The time since which overdue handlers have occupied every slot. */
+  #hungSince = Number.POSITIVE_INFINITY;
+  #lastStartTime = 0;
   #sliceEndTime = 0;
-  /** @type {Promise<void> | undefined} */
-  #nextSlice;
+  #isYielding = false;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #priorityTimer;
+  #checkTimer = setInterval(() => this.#check(), CHECK_INTERVAL_MS);
 
-  /** @param {import("./lease-keeper.js").LeaseKeeper} leases @param {HandlerPoolSettings} settings */
-  constructor(leases, settings) {
-    this.#leases = leases;
+  /** @param {HandlerPoolSettings} settings */
+  constructor(settings) {
     this.#settings = settings;
   }
 
+  /** True if no handler is running, other than those that exceeded the time limit. */
   get isIdle() {
-    return this.#runningCount === 0;
+    return this.#running.size === 0;
   }
 
-  /** The number of messages to receive next. Idle handlers always count, so that a slow key cannot starve them. */
-  get demand() {
-    const isLow = this.#waitingCount <= this.#prefetchWindow / 2;
-    return this.#settings.concurrency - this.#runningCount + (isLow ? this.#prefetchWindow - this.#waitingCount : 0);
+  get runningMessages() {
+    return [...this.#running];
+  }
+
+  get freeCount() {
+    return this.#settings.concurrency - this.#running.size - this.#overdueCount;
+  }
+
+  /** Adds a queue with a lower priority than the earlier ones. @param {BufferedQueue} queue */
+  addQueue(queue) {
+    const { prefetch, concurrency } = this.#settings;
+    const buffer = new PrefetchBuffer(queue, new PrefetchWindow(prefetch, concurrency), this.#gate);
+    this.#buffers.push(buffer);
+    return buffer;
+  }
+
+  /**
+   * Returns the number of messages to receive next. Idle handlers always count, so that a slow key cannot starve them.
+   * @param {PrefetchBuffer} buffer
+   */
+  demand(buffer) {
+    const now = performance.now();
+    const isStalled = this.freeCount === 0 && now - this.#lastStartTime > STALLED_AFTER_MS;
+    if (isStalled || this.#gate.isReceivingPaused(now)) return 0;
+    const demand = this.#idleCount(buffer, now) + buffer.window.demand(buffer.waitingCount);
+    // Handlers that are busy with a lower queue's prefetched messages never become idle.
+    const hasLowerWork =
+      this.#buffers.findLastIndex((other) => other.startableCount > 0) > this.#buffers.indexOf(buffer);
+    return hasLowerWork ? Math.max(demand, this.#settings.concurrency - buffer.waitingCount) : demand;
   }
 
   /**
    * Accepts the messages of one response.
+   * @param {PrefetchBuffer} buffer
    * @param {LeasedDocument[]} documents
    * @param {number} requestedCount
    * @param {number} leaseStartTime
    */
-  add(documents, requestedCount, leaseStartTime) {
-    const { concurrency, prefetch, isKeyed } = this.#settings;
-    if (documents.length >= requestedCount / 2 && this.#runningCount < concurrency)
-      this.#prefetchWindow = Math.min(Math.max(1, 2 * this.#prefetchWindow), prefetch);
-    const response = { time: performance.now(), isLate: false };
-    /** @type {Map<string | LeasedDocument, KeyRun>} */
-    const runs = new Map();
-    for (const document of documents) {
-      const key = isKeyed ? orderingKey(document) : undefined;
-      const run = runs.get(key ?? document) ?? { key, waiting: [], response };
-      runs.set(key ?? document, run);
-      const lease = this.#leases.hold(document.lease, leaseStartTime);
-      lease.onLost = () => this.#release(run);
-      run.waiting.push({ document, lease });
-    }
-    this.#waitingCount += documents.length;
-    for (const run of runs.values()) this.#schedule(run);
-    this.#startRuns();
+  add(buffer, documents, requestedCount, leaseStartTime) {
+    if (documents.length >= requestedCount / 2 && this.#idleCount(buffer, performance.now()) > 0) buffer.window.grow();
+    buffer.add(documents, documents.length >= requestedCount, leaseStartTime);
+    this.startJobs();
   }
 
-  /** Releases all messages that have not started. */
-  releaseWaiting() {
-    for (const run of this.#unfinished) this.#release(run);
-  }
-
-  /** @param {KeyRun} run */
-  #schedule(run) {
-    this.#unfinished.add(run);
-    const previous = run.key === undefined ? undefined : this.#runsByKey.get(run.key);
-    if (previous) {
-      // The broker delivers a key again only after the earlier leases of that key have ended.
-      previous.current?.markLost();
-      this.#release(previous);
-      if (previous.successor) this.#release(previous.successor);
-      previous.successor = run;
-    } else {
-      if (run.key !== undefined) this.#runsByKey.set(run.key, run);
-      this.#startable.push(run);
-    }
-  }
-
-  /** @param {KeyRun} run */
-  #release(run) {
-    this.#unfinished.delete(run);
-    this.#waitingCount -= run.waiting.length;
-    for (const { lease } of run.waiting.splice(0)) this.#leases.settle(lease, { list: "release", afterMs: 0 });
-    this.#settings.onProgress();
-  }
-
-  #startRuns() {
-    while (this.#runningCount < this.#settings.concurrency && !this.#settings.isStopping()) {
-      const run = this.#startable.shift();
-      if (!run) return;
-      if (!run.response.isLate && performance.now() - run.response.time > MAX_PREFETCH_WAIT_MS) {
-        run.response.isLate = true;
-        this.#prefetchWindow = Math.floor(this.#prefetchWindow / 2);
+  /** Gives a message to each free handler. */
+  startJobs = () => {
+    while (this.freeCount > 0 && !this.#settings.isStopping()) {
+      const now = performance.now();
+      const buffer = this.#selectBuffer(now);
+      if (!buffer) break;
+      if (now > this.#sliceEndTime) {
+        this.#yieldToEventLoop();
+        break;
       }
-      this.#runningCount += 1;
-      this.#process(run).then(() => this.#finish(run));
+      const next = buffer.take(now);
+      if (next) this.#start(buffer, next.job, next.message, now);
     }
-  }
-
-  /** Never rejects. @param {KeyRun} run */
-  async #process(run) {
-    while (run.waiting.length > 0) {
-      while (performance.now() > this.#sliceEndTime) await this.#yieldToEventLoop();
-      const [next] = run.waiting;
-      if (!next || next.lease.checkLost() || this.#settings.isStopping()) return;
-      run.waiting.shift();
-      this.#waitingCount -= 1;
-      this.#settings.onProgress();
-      run.current = next.lease;
-      const outcome = await this.#callHandler(new QueueMessage(next.document, next.lease));
-      run.current = undefined;
-      this.#leases.settle(next.lease, outcome);
-      if (outcome.list !== "done") this.#release(run);
-    }
-  }
-
-  /** @param {QueueMessage} message @returns {Promise<import("./outcome.js").Outcome>} */
-  async #callHandler(message) {
-    try {
-      await this.#settings.handler(message);
-      return { list: "done" };
-    } catch (thrown) {
-      const outcome = outcomeFromThrown(thrown);
-      if (outcome.list === "failed") this.#settings.onError(thrown, message);
-      return outcome;
-    }
-  }
-
-  /** @param {KeyRun} run */
-  #finish(run) {
-    this.#runningCount -= 1;
-    if (run.waiting.length === 0) this.#unfinished.delete(run);
-    if (run.key !== undefined) this.#runsByKey.delete(run.key);
-    if (run.successor) this.#schedule(run.successor);
-    this.#startRuns();
     this.#settings.onProgress();
+  };
+
+  /** Releases all messages that have not started. Running handlers continue, and keep their time limit. */
+  close() {
+    clearInterval(this.#checkTimer);
+    clearTimeout(this.#priorityTimer);
+    for (const buffer of this.#buffers) buffer.releaseWaiting();
+  }
+
+  /**
+   * Returns the number of free handlers that have no message in this queue, and are not claimed by a higher one.
+   * @param {PrefetchBuffer} buffer
+   * @param {number} now
+   */
+  #idleCount(buffer, now) {
+    let count = this.freeCount;
+    for (const other of this.#buffers) {
+      count -= other.startableCount;
+      if (count <= 0 || other === buffer) break;
+      if (other.claimPriority(now) > 0) return 0;
+    }
+    return Math.max(0, count);
+  }
+
+  /** Returns the buffer that a free handler takes from, or undefined if the handler must wait. @param {number} now */
+  #selectBuffer(now) {
+    const lastAttempt = this.#buffers.find((buffer) => buffer.hasStartableLastAttempt);
+    if (lastAttempt) {
+      const hasUnconfirmedOutcomes = this.#buffers.some((buffer) => buffer.hasUnconfirmedOutcomes);
+      return this.#gate.canStart(hasUnconfirmedOutcomes, now) ? lastAttempt : undefined;
+    }
+    for (const buffer of this.#buffers) {
+      if (buffer.startableCount > 0) return buffer;
+      const waitMs = buffer === this.#buffers.at(-1) ? 0 : buffer.claimPriority(now);
+      if (waitMs === 0) continue;
+      clearTimeout(this.#priorityTimer);
+      this.#priorityTimer = setTimeout(this.startJobs, waitMs);
+      break;
+    }
+    return undefined;
+  }
+
+  /** @param {PrefetchBuffer} buffer @param {Job} job @param {QueueMessage} message @param {number} startTime */
+  #start(buffer, job, message, startTime) {
+    const { handler, timeLimitMs, onError } = this.#settings;
+    this.#lastStartTime = startTime;
+    this.#running.add(message);
+    const timer = timeLimitMs && setTimeout(() => this.#expire(buffer, job, message, timeLimitMs), timeLimitMs);
+    callHandler(handler, message).then(({ outcome, error }) => {
+      const durationMs = performance.now() - startTime;
+      if (timeLimitMs) {
+        clearTimeout(timer);
+        // A handler that blocks the event loop returns before its timer can fire.
+        if (durationMs > timeLimitMs) this.#expire(buffer, job, message, timeLimitMs);
+      }
+      if (this.#running.delete(message)) {
+        if (outcome.list === "failed") onError(error, message);
+        buffer.settle(job, outcome);
+      } else {
+        this.#overdueCount -= 1;
+        this.#hungSince = Number.POSITIVE_INFINITY;
+      }
+      buffer.window.recordDuration(durationMs);
+      buffer.finish(job);
+      this.startJobs();
+    });
+  }
+
+  /**
+   * Fails a job at its time limit. Its handler keeps the slot and the key until it returns.
+   * @param {PrefetchBuffer} buffer @param {Job} job @param {QueueMessage} message @param {number} timeLimitMs
+   */
+  #expire(buffer, job, message, timeLimitMs) {
+    if (!this.#running.delete(message)) return;
+    this.#overdueCount += 1;
+    if (this.#overdueCount === this.#settings.concurrency) this.#hungSince = performance.now();
+    const error = new DOMException(`time limit of ${describeDuration(timeLimitMs)} exceeded`, "TimeoutError");
+    buffer.settle(job, outcomeFromThrown(error));
+    job.lease.abort(error);
+    this.#settings.onError(error, message);
+    this.#settings.onProgress();
+  }
+
+  /** Applies the deadlines that can pass while no handler starts or ends. */
+  #check() {
+    const now = performance.now();
+    let precedingCount = 0;
+    for (const buffer of this.#buffers) {
+      buffer.releaseStale(now, this.freeCount, precedingCount);
+      precedingCount += buffer.startableCount;
+    }
+    if (now - this.#hungSince >= HUNG_TIMEOUT_MS) {
+      const detail = `every handler is still running ${describeDuration(HUNG_TIMEOUT_MS)} after its time limit`;
+      const hint = "restart the process, and make the handler stop when message.signal is aborted";
+      this.#settings.onFatalError(new AltairError({ detail, hint }));
+    }
+    this.startJobs();
   }
 
   #yieldToEventLoop() {
-    this.#nextSlice ??= new Promise((resolve) => setTimeout(resolve)).then(() => {
-      this.#nextSlice = undefined;
+    if (this.#isYielding) return;
+    this.#isYielding = true;
+    setTimeout(() => {
+      this.#isYielding = false;
       this.#sliceEndTime = performance.now() + TIME_SLICE_MS;
+      this.startJobs();
     });
-    return this.#nextSlice;
   }
-}
-
-/** @param {LeasedDocument} document */
-function orderingKey({ topic, partition, key, key_base64: keyBase64 }) {
-  if (keyBase64 !== undefined) return `${topic}/${partition} bytes ${keyBase64}`;
-  return key == null ? undefined : `${topic}/${partition} text ${key}`;
 }

@@ -1,10 +1,11 @@
 import { AltairError } from "../error.js";
+import { isSettleResult } from "../response-shapes.js";
 import { Lease } from "./lease.js";
 import { Notifier } from "./notifier.js";
 import { backoffMs, isTransient } from "./queue-endpoint.js";
 
 /** @import { Outcome } from "./outcome.js" */
-/** @typedef {{ lease: Lease, outcome: Outcome, deadline: number }} Settlement */
+/** @typedef {{ lease: Lease, outcome: Outcome, deadline: number, onSettled: (() => void) | undefined }} Settlement */
 /**
  * @typedef {object} LeaseKeeperListener
  * @property {(error: unknown) => void} onError
@@ -71,10 +72,14 @@ export class LeaseKeeper {
     return lease;
   }
 
-  /** @param {Lease} lease @param {Outcome} outcome */
-  settle(lease, outcome) {
+  /**
+   * @param {Lease} lease
+   * @param {Outcome} outcome
+   * @param {() => void} [onSettled] Called when the outcome is confirmed, or is no longer retried.
+   */
+  settle(lease, outcome, onSettled) {
     const deadline = performance.now() + Math.max(this.#leaseMs, MIN_RETRY_PERIOD_MS);
-    this.#settlements.push({ lease, outcome, deadline });
+    this.#settlements.push({ lease, outcome, deadline, onSettled });
     this.#changes.notify();
   }
 
@@ -115,7 +120,8 @@ export class LeaseKeeper {
       failures = transientError ? failures + 1 : 0;
       if (failures === 0) continue;
       // A longer backoff would let leases expire, or delay a stop.
-      const delayMs = Math.min(retryAfterMs ?? backoffMs(failures), this.#leaseMs / 3, CLOSE_TIMEOUT_MS);
+      const maxDelayMs = Math.min(this.#leaseMs / (this.#dueRenewals.size > 0 ? 10 : 3), CLOSE_TIMEOUT_MS);
+      const delayMs = Math.min(retryAfterMs ?? backoffMs(failures), maxDelayMs);
       await new Promise((resolve) => setTimeout(resolve, delayMs));
     }
   }
@@ -125,7 +131,13 @@ export class LeaseKeeper {
     const { request, batch, renewals } = buildRequest(this.#settlements, this.#dueRenewals, this.#leaseMs);
     const sendTime = performance.now();
     const timeoutMs = Math.min(Math.max(this.#leaseMs / 3, 2000), 10_000);
-    const { body, error, retryAfterMs } = await this.#endpoint.send("/settle", request, timeoutMs, isRetry);
+    const { body, error, retryAfterMs } = await this.#endpoint.send(
+      "/settle",
+      request,
+      isSettleResult,
+      timeoutMs,
+      isRetry,
+    );
     /** @type {Map<string, AltairError>} */
     const refusals = new Map();
     for (const refusal of body?.refused ?? []) refusals.set(refusal.lease, new AltairError(refusal.error));
@@ -135,7 +147,7 @@ export class LeaseKeeper {
     for (const lease of renewals) this.#finishRenewal(lease, errorFor(lease), sendTime);
     // A message that was only released is redelivered whether or not the broker accepts the release.
     const handled = batch.filter(({ outcome }) => outcome.list !== "release" || outcome.afterMs);
-    if (error?.status === 401 || error?.status === 403) this.#listener.onFatalError(error);
+    if (error?.code && (error.status === 401 || error.status === 403)) this.#listener.onFatalError(error);
     else this.#reportRefusals([...handled.map(({ lease }) => lease), ...renewals].map(errorFor));
     return { transientError: (error ? [error] : [...refusals.values()]).find(isTransient), retryAfterMs };
   }
@@ -156,6 +168,7 @@ export class LeaseKeeper {
     this.#forget(lease);
     if (error) lease.markLost();
     else lease.markSettled();
+    settlement.onSettled?.();
     return undefined;
   }
 
@@ -181,9 +194,10 @@ export class LeaseKeeper {
     const now = performance.now();
     const count = this.#settlements.findLastIndex(({ deadline }) => Math.min(deadline, this.#closeDeadline) <= now) + 1;
     if (count === 0) return;
-    for (const { lease } of this.#settlements.splice(0, count)) {
+    for (const { lease, onSettled } of this.#settlements.splice(0, count)) {
       this.#forget(lease);
       lease.markLost();
+      onSettled?.();
     }
     const detail = `no broker confirmed the outcome of ${count} message(s), which may be redelivered`;
     this.#listener.onError(new AltairError({ detail, reason: cause.message }, { cause }));

@@ -20,7 +20,7 @@ export class Lease {
 
   get signal() {
     this.#controller ??= new AbortController();
-    if (this.checkLost()) this.#abort();
+    if (this.checkLost()) this.#abortAsLost();
     return this.#controller.signal;
   }
 
@@ -47,7 +47,7 @@ export class Lease {
     if (this.#isLost) return;
     this.#isLost = true;
     this.onLost();
-    this.#abort();
+    this.#abortAsLost();
   }
 
   /** A settled lease cannot expire. */
@@ -55,7 +55,13 @@ export class Lease {
     this.#expiresAt = Number.POSITIVE_INFINITY;
   }
 
-  #abort() {
+  /** Aborts the signal, although the lease is still held. @param {Error} reason */
+  abort(reason) {
+    this.#controller ??= new AbortController();
+    this.#controller.abort(reason);
+  }
+
+  #abortAsLost() {
     const detail = "the lease was lost, so another worker may be processing this message";
     this.#controller?.abort(new AltairError({ code: "ALT-8102", detail }));
   }

@@ -1,7 +1,7 @@
-/** Lets one task wait until another task changes their shared state. */
+/** Lets tasks wait until another task changes their shared state. */
 export class Notifier {
-  /** @type {(() => void) | undefined} */
-  #wake;
+  /** @type {Set<() => void>} */
+  #waiters = new Set();
 
   /**
    * Resolves on the next call of `notify`, or after the timeout.
@@ -10,16 +10,17 @@ export class Notifier {
    */
   wait(timeoutMs) {
     return new Promise((resolve) => {
-      const timer = timeoutMs === undefined ? undefined : setTimeout(resolve, timeoutMs);
-      this.#wake = () => {
+      const wake = () => {
+        this.#waiters.delete(wake);
         clearTimeout(timer);
         resolve();
       };
+      const timer = timeoutMs === undefined ? undefined : setTimeout(wake, timeoutMs);
+      this.#waiters.add(wake);
     });
   }
 
   notify() {
-    this.#wake?.();
-    this.#wake = undefined;
+    if (this.#waiters.size > 0) for (const wake of this.#waiters) wake();
   }
 }

@@ -1,4 +1,4 @@
-// The errors with which a handler chooses the outcome of its message.
+// The outcome of a handler call, and the errors with which a handler chooses it.
 
 import { toMilliseconds } from "../serialize.js";
 
@@ -27,6 +27,22 @@ export class Retry extends Error {
 /** Thrown by a handler to dead-letter its message without further attempts. The error's message is the reason. */
 export class Reject extends Error {
   name = "Reject";
+}
+
+/**
+ * Calls a handler and classifies its result. Never rejects.
+ * @template Message
+ * @param {(message: Message) => unknown} handler
+ * @param {Message} message
+ * @returns {Promise<{ outcome: Outcome, error?: unknown }>}
+ */
+export async function callHandler(handler, message) {
+  try {
+    await handler(message);
+    return { outcome: { list: "done" } };
+  } catch (error) {
+    return { outcome: outcomeFromThrown(error), error };
+  }
 }
 
 /**

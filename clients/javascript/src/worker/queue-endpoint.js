@@ -13,6 +13,7 @@ export class QueueEndpoint {
 
   /** @param {import("../broker-pool.js").Brokers} brokers @param {string} queue */
   constructor(brokers, queue) {
+    this.queue = queue;
     this.#brokers = brokers;
     this.#path = `/api/v1/queues/${pathSegment("queue", queue)}`;
   }
@@ -21,29 +22,34 @@ export class QueueEndpoint {
    * Sends a POST, or a GET if there is no body. Fails over after a transient error, and never throws.
    * @param {string} path Relative to the queue.
    * @param {object | undefined} body
+   * @param {import("../response-shapes.js").ResponseShape} shape
    * @param {number} timeoutMs
    * @param {boolean} isRetry
    * @returns {Promise<QueueResponse>}
    */
-  async send(path, body, timeoutMs, isRetry) {
+  async send(path, body, shape, timeoutMs, isRetry) {
     const { cursor, metrics } = this.#brokers;
     const headers = { "content-type": "application/json" };
-    const init = { method: body ? "POST" : "GET", headers, body: JSON.stringify(body) };
+    const init = { method: body ? "POST" : "GET", headers, body: JSON.stringify(body), shape };
     metrics.requests += 1;
     if (isRetry) metrics.retries += 1;
+    /** @type {QueueResponse} */
     const response = await this.#brokers.send(this.#path + path, init, timeoutMs, watchInSteps).catch((cause) => ({
       // For example, the application's token source has failed.
       error: new AltairError({ detail: "the request could not be sent", retriable: true }, { cause }),
     }));
     if (response.error) metrics.requestErrors += 1;
-    if (response.error && isTransient(response.error)) this.#brokers.failOver(cursor);
+    // A broker that is stopping, or is cut off from the leader, can also refuse the leases of a request one by one.
+    const error =
+      response.error ?? response.body.refused?.find((/** @type {any} */ { error }) => isTransient(error))?.error;
+    if (error && isTransient(error)) this.#brokers.failOver(cursor);
     return response;
   }
 }
 
-/** @param {AltairError} error */
-export function isTransient({ retriable, definite, code, status }) {
-  return retriable || (code ? !definite : status === 429 || status >= 500);
+/** Only a broker's own error, which has a code, can be permanent. @param {AltairError} error */
+export function isTransient({ retriable, definite, code }) {
+  return retriable || !code || !definite;
 }
 
 /** @param {number} failures The number of consecutive failures, starting at 1. */

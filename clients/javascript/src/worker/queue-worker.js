@@ -1,36 +1,30 @@
-import { rejectUnknownFields, toMilliseconds } from "../serialize.js";
+import { isDelivery, isQueue } from "../response-shapes.js";
 import { HandlerPool } from "./handler-pool.js";
 import { LeaseKeeper } from "./lease-keeper.js";
 import { Notifier } from "./notifier.js";
 import { backoffMs, isTransient, QueueEndpoint } from "./queue-endpoint.js";
+import { MAX_RECEIVE_MESSAGES, validateOptions } from "./work-options.js";
 
+/** @import { PrefetchBuffer } from "./prefetch-buffer.js" */
+/** @import { QueueResponse } from "./queue-endpoint.js" */
 /** @import { QueueMessage } from "./queue-message.js" */
-/**
- * @typedef {object} WorkOptions
- * @property {string} queue
- * @property {number} [concurrency] The maximum number of handlers that run at once. Default: 1.
- * @property {AbortSignal} [signal] Stops the worker: running handlers finish, and the other messages are released.
- * @property {number | string} [lease] The lease duration, in milliseconds or as text such as `30s`, from 1 second to
- *   12 hours. Default: the queue's.
- * @property {number} [prefetch] Limits how many messages are received ahead of the handlers, from 0 to 10000.
- *   Default: 1000.
- * @property {boolean} [decode] Decodes keys and values that were written with a registered schema.
- * @property {(error: unknown, message?: QueueMessage) => unknown} [onError] Called for errors that do not stop the
- *   worker. `message` is set if a handler threw the error. Default: logs with `console.error`.
- */
+/** @import { PriorityWorkOptions, WorkOptions } from "./work-options.js" */
+/** @typedef {{ endpoint: QueueEndpoint, leaseMs: number, isKeyed: boolean }} QueueDescription */
+/** @typedef {QueueDescription & { leases: LeaseKeeper, buffer: PrefetchBuffer }} ActiveQueue */
 
-const OPTION_NAMES = ["queue", "concurrency", "signal", "lease", "prefetch", "decode", "onError"];
-const MAX_RECEIVE_MESSAGES = 10_000;
 const MAX_UNCONFIRMED_OUTCOMES = 20_000;
 const ATTEMPT_TIMEOUT_MS = 10_000;
 /** Short, because a stop waits for the receive in flight. Aborting it would leave the messages in transit to expire. */
 const RECEIVE_WAIT_MS = 1000;
+/** While all handlers are busy, a receive must end before stale messages are released, or it would take them back. */
+const BUSY_RECEIVE_WAIT_MS = 250;
 const EARLY_RESPONSE_BACKOFF_MS = 100;
+const MAX_LOGGED_JOBS = 20;
 
-/** Receives the messages of a queue for a `HandlerPool`, until it is stopped or gets a permanent error. */
+/** Receives the messages of its queues for a `HandlerPool`, until it is stopped or gets a permanent error. */
 export class QueueWorker {
   #brokers;
-  #endpoint;
+  #endpoints;
   #options;
   #handler;
   #progress = new Notifier();
@@ -40,14 +34,14 @@ export class QueueWorker {
 
   /**
    * @param {import("../broker-pool.js").Brokers} brokers
-   * @param {WorkOptions} options
+   * @param {WorkOptions | PriorityWorkOptions} options
    * @param {(message: QueueMessage) => unknown} handler
    */
   constructor(brokers, options, handler) {
     this.#options = validateOptions(options);
     if (typeof handler !== "function") throw new TypeError("the handler must be a function");
     this.#brokers = brokers;
-    this.#endpoint = new QueueEndpoint(brokers, options.queue);
+    this.#endpoints = this.#options.queues.map((queue) => new QueueEndpoint(brokers, queue));
     this.#handler = (/** @type {QueueMessage} */ message) => {
       brokers.metrics.messagesConsumed += 1;
       return handler(message);
@@ -55,46 +49,101 @@ export class QueueWorker {
   }
 
   async run() {
-    const { signal, leaseMs } = this.#options;
+    const { signal } = this.#options;
     signal?.addEventListener("abort", this.#wake);
     try {
-      const queue = await this.#retry((isRetry) => this.#endpoint.send("", undefined, ATTEMPT_TIMEOUT_MS, isRetry));
-      if (!this.#isStopping()) await this.#work(leaseMs ?? queue.settings.lease_ms, queue.mode === "keyed-queue");
+      const queues = await Promise.all(this.#endpoints.map((endpoint) => this.#describe(endpoint).catch(this.#fail)));
+      if (!this.#isStopping()) await this.#work(queues.filter((queue) => queue !== undefined));
     } finally {
       signal?.removeEventListener("abort", this.#wake);
     }
     if (this.#fatalError) throw this.#fatalError;
   }
 
-  /** @param {number} leaseMs @param {boolean} isKeyed */
-  async #work(leaseMs, isKeyed) {
-    const { concurrency, prefetch } = this.#options;
-    const listener = { onError: this.#report, onFatalError: this.#fail, onProgress: () => this.#progress.notify() };
-    const leases = new LeaseKeeper(this.#endpoint, leaseMs, listener);
-    const settings = { concurrency, prefetch, isKeyed, handler: this.#handler, isStopping: this.#isStopping };
-    const pool = new HandlerPool(leases, { ...settings, ...listener });
-    const request = { wait: `${RECEIVE_WAIT_MS}ms`, lease: `${leaseMs}ms`, in_order: isKeyed };
-    while (!this.#isStopping()) {
-      const max = Math.min(pool.demand, MAX_RECEIVE_MESSAGES);
-      if (max === 0 || leases.unconfirmedCount >= MAX_UNCONFIRMED_OUTCOMES) await this.#progress.wait();
-      else await this.#retry((isRetry) => this.#receive({ ...request, max }, pool, leases, isRetry)).catch(this.#fail);
+  /** @param {QueueEndpoint} endpoint @returns {Promise<QueueDescription | undefined>} Undefined after a stop. */
+  async #describe(endpoint) {
+    for (let attempt = 1; !this.#isStopping(); attempt += 1) {
+      const response = await endpoint.send("", undefined, isQueue, ATTEMPT_TIMEOUT_MS, attempt > 1);
+      const { body, error } = response;
+      if (!error)
+        return {
+          endpoint,
+          leaseMs: this.#options.leaseMs ?? body.settings.lease_ms,
+          isKeyed: body.mode === "keyed-queue",
+        };
+      // No broker has responded yet, so the addresses are probably wrong.
+      if (!error.code && !error.retriable && attempt >= this.#brokers.count) throw error;
+      await this.#backOff(endpoint, response, attempt);
     }
-    pool.releaseWaiting();
-    while (!pool.isIdle) await this.#progress.wait();
-    await leases.close();
+    return undefined;
   }
 
-  /** @param {{ max: number }} request @param {HandlerPool} pool @param {LeaseKeeper} leases @param {boolean} isRetry */
-  async #receive(request, pool, leases, isRetry) {
+  /** @param {QueueDescription[]} descriptions */
+  async #work(descriptions) {
+    const { concurrency, prefetch, timeLimitMs } = this.#options;
+    const pool = new HandlerPool({
+      concurrency,
+      prefetch: Math.floor(prefetch / descriptions.length),
+      timeLimitMs,
+      handler: this.#handler,
+      isStopping: this.#isStopping,
+      onError: (error, message) => this.#report(message.queue, error, message),
+      onFatalError: this.#fail,
+      onProgress: () => this.#progress.notify(),
+    });
+    const queues = descriptions.map((description) => {
+      const { endpoint, leaseMs, isKeyed } = description;
+      const onError = (/** @type {unknown} */ error) => this.#report(endpoint.queue, error);
+      const leases = new LeaseKeeper(endpoint, leaseMs, {
+        onError,
+        onFatalError: this.#fail,
+        onProgress: pool.startJobs,
+      });
+      return { ...description, leases, buffer: pool.addQueue({ name: endpoint.queue, isKeyed, leases }) };
+    });
+    const receiving = queues.map((queue) => this.#receiveLoop(queue, pool).catch(this.#fail));
+    while (!this.#isStopping()) await this.#stopRequest.wait();
+    logRunningJobs(pool.runningMessages);
+    await Promise.all(receiving);
+    pool.close();
+    while (!pool.isIdle) await this.#progress.wait();
+    await Promise.all(queues.map(({ leases }) => leases.close()));
+  }
+
+  /** @param {ActiveQueue} queue @param {HandlerPool} pool */
+  async #receiveLoop(queue, pool) {
+    let failures = 0;
+    while (!this.#isStopping()) {
+      const max = Math.min(pool.demand(queue.buffer), MAX_RECEIVE_MESSAGES);
+      if (max === 0 || queue.leases.unconfirmedCount >= MAX_UNCONFIRMED_OUTCOMES) {
+        await this.#progress.wait();
+        continue;
+      }
+      const response = await this.#receive(queue, pool, max, failures > 0);
+      failures = response.error ? failures + 1 : 0;
+      if (response.error) await this.#backOff(queue.endpoint, response, failures);
+    }
+  }
+
+  /** @param {ActiveQueue} queue @param {HandlerPool} pool @param {number} max @param {boolean} isRetry */
+  async #receive({ endpoint, leaseMs, isKeyed, leases, buffer }, pool, max, isRetry) {
     const [sendTime, blockedMsBefore, cursor] = [performance.now(), leases.blockedMs, this.#brokers.cursor];
     const path = this.#options.decode ? "/receive?decode=true" : "/receive";
-    const response = await this.#endpoint.send(path, request, ATTEMPT_TIMEOUT_MS, isRetry);
+    const waitMs = pool.freeCount > buffer.startableCount ? RECEIVE_WAIT_MS : BUSY_RECEIVE_WAIT_MS;
+    const request = {
+      max,
+      wait: `${waitMs}ms`,
+      lease: `${leaseMs}ms`,
+      in_order: isKeyed && buffer.window.allowsKeyRuns,
+    };
+    buffer.claimPriority(sendTime);
+    const response = await endpoint.send(path, request, isDelivery, ATTEMPT_TIMEOUT_MS, isRetry);
     if (response.error) return response;
     const { messages } = response.body;
     // The response may have been unread for as long as the event loop was blocked, while its leases were running.
-    pool.add(messages, request.max, performance.now() - (leases.blockedMs - blockedMsBefore));
+    pool.add(buffer, messages, max, performance.now() - (leases.blockedMs - blockedMsBefore));
     // A broker that is shutting down responds without waiting.
-    if (messages.length === 0 && performance.now() - sendTime < RECEIVE_WAIT_MS / 2) {
+    if (messages.length === 0 && performance.now() - sendTime < waitMs / 2) {
       this.#brokers.failOver(cursor);
       await this.#stopRequest.wait(EARLY_RESPONSE_BACKOFF_MS);
     }
@@ -102,19 +151,16 @@ export class QueueWorker {
   }
 
   /**
-   * Returns the body of the first successful attempt, or undefined if the worker stops first.
-   * @param {(isRetry: boolean) => Promise<import("./queue-endpoint.js").QueueResponse>} send
+   * Waits before the retry of a failed request, or throws its error if that is permanent.
+   * @param {QueueEndpoint} endpoint
+   * @param {QueueResponse} response
+   * @param {number} failures
    */
-  async #retry(send) {
-    for (let attempt = 1; !this.#isStopping(); attempt += 1) {
-      const { body, error, retryAfterMs } = await send(attempt > 1);
-      if (!error) return body;
-      if (!isTransient(error)) throw error;
-      // Report an outage once, and only if a failover does not help. A wrong address would otherwise be silent.
-      if (attempt === this.#brokers.count + 1) this.#report(error);
-      if (!this.#isStopping()) await this.#stopRequest.wait(retryAfterMs ?? backoffMs(attempt));
-    }
-    return undefined;
+  async #backOff(endpoint, { error, retryAfterMs }, failures) {
+    if (error && !isTransient(error)) throw error;
+    // Report an outage once, and only if a failover does not help. A wrong address would otherwise be silent.
+    if (failures === this.#brokers.count + 1) this.#report(endpoint.queue, error);
+    if (!this.#isStopping()) await this.#stopRequest.wait(retryAfterMs ?? backoffMs(failures));
   }
 
   #isStopping = () => Boolean(this.#fatalError || this.#options.signal?.aborted);
@@ -130,34 +176,27 @@ export class QueueWorker {
     this.#wake();
   };
 
-  /** @param {unknown} error @param {QueueMessage} [message] */
-  #report = async (error, message) => {
-    const { queue, onError } = this.#options;
-    const position = message ? `, ${message.topic}/${message.partition}@${message.offset}` : "";
+  /** @param {string} queue @param {unknown} error @param {QueueMessage} [message] */
+  async #report(queue, error, message) {
+    const { onError } = this.#options;
     try {
       if (onError) await onError(error, message);
-      else console.error("altair: queue %s%s:", queue, position, error);
+      else console.error("altair: queue %s%s:", queue, message ? `, ${position(message)}` : "", error);
     } catch (thrown) {
       this.#fail(thrown);
     }
-  };
+  }
 }
 
-/** @param {WorkOptions} options */
-function validateOptions(options) {
-  if (typeof options !== "object" || options === null)
-    throw new TypeError('the worker options must be an object, such as { queue: "billing" }');
-  rejectUnknownFields(options, OPTION_NAMES, "the worker options");
-  const { concurrency = 1, prefetch = 1000, lease, signal, onError } = options;
-  const leaseMs = lease === undefined ? undefined : toMilliseconds("lease", lease);
-  if (!Number.isSafeInteger(concurrency) || concurrency < 1)
-    throw new TypeError("concurrency must be a positive integer");
-  if (!Number.isInteger(prefetch) || prefetch < 0 || prefetch > MAX_RECEIVE_MESSAGES)
-    throw new TypeError(`prefetch must be an integer from 0 to ${MAX_RECEIVE_MESSAGES}`);
-  if (leaseMs !== undefined && (leaseMs < 1000 || leaseMs > 12 * 3_600_000))
-    throw new TypeError(`lease must be from 1 second to 12 hours, got ${leaseMs} ms`);
-  if (signal !== undefined && typeof signal?.aborted !== "boolean")
-    throw new TypeError("signal must be an AbortSignal");
-  if (onError !== undefined && typeof onError !== "function") throw new TypeError("onError must be a function");
-  return { ...options, concurrency, prefetch, leaseMs };
+/** @param {QueueMessage} message */
+function position({ topic, partition, offset }) {
+  return `${topic}/${partition}@${offset}`;
+}
+
+/** @param {QueueMessage[]} messages */
+function logRunningJobs(messages) {
+  if (messages.length === 0) return;
+  const jobs = messages.slice(0, MAX_LOGGED_JOBS).map((message) => `${position(message)} (queue ${message.queue})`);
+  if (messages.length > jobs.length) jobs.push("...");
+  console.warn("altair: stopping; waiting for %d running job(s): %s", messages.length, jobs.join(", "));
 }

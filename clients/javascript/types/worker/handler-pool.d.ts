@@ -1,58 +1,48 @@
-import { QueueMessage } from "./queue-message.js";
-import type { Lease } from "./lease.js";
-import type { LeasedDocument } from "./queue-message.js";
-export type KeyRun = {
-    key: string | undefined;
-    /**
-     * The messages that have not started.
-     */
-    waiting: {
-        document: LeasedDocument;
-        lease: Lease;
-    }[];
-    /**
-     * Shared by the runs of one response.
-     */
-    response: {
-        time: number;
-        isLate: boolean;
-    };
-    /**
-     * The lease of the message whose handler is running.
-     */
-    current?: Lease;
-    /**
-     * A later delivery of the same key, which starts when this run has ended.
-     */
-    successor?: KeyRun;
-};
+import { PrefetchBuffer } from "./prefetch-buffer.js";
+import type { BufferedQueue } from "./prefetch-buffer.js";
+import type { LeasedDocument, QueueMessage } from "./queue-message.js";
 export type HandlerPoolSettings = {
     concurrency: number;
+    /**
+     * The limit for each queue.
+     */
     prefetch: number;
-    isKeyed: boolean;
+    timeLimitMs: number | undefined;
     handler: (message: QueueMessage) => unknown;
     isStopping: () => boolean;
     onError: (error: unknown, message: QueueMessage) => void;
+    onFatalError: (error: unknown) => void;
     /**
      * Called when `demand` or `isIdle` may have changed.
      */
     onProgress: () => void;
 };
-/** Runs handlers concurrently, at most one per key, and decides how many messages to prefetch for them. */
+/** Runs handlers concurrently on the messages of an ordered list of queues, and decides how many to receive. */
 export declare class HandlerPool {
     #private;
-    /** @param {import("./lease-keeper.js").LeaseKeeper} leases @param {HandlerPoolSettings} settings */
-    constructor(leases: import("./lease-keeper.js").LeaseKeeper, settings: HandlerPoolSettings);
+    /** @param {HandlerPoolSettings} settings */
+    constructor(settings: HandlerPoolSettings);
+    /** True if no handler is running, other than those that exceeded the time limit. */
     get isIdle(): boolean;
-    /** The number of messages to receive next. Idle handlers always count, so that a slow key cannot starve them. */
-    get demand(): number;
+    get runningMessages(): QueueMessage[];
+    get freeCount(): number;
+    /** Adds a queue with a lower priority than the earlier ones. @param {BufferedQueue} queue */
+    addQueue(queue: BufferedQueue): PrefetchBuffer;
+    /**
+     * Returns the number of messages to receive next. Idle handlers always count, so that a slow key cannot starve them.
+     * @param {PrefetchBuffer} buffer
+     */
+    demand(buffer: PrefetchBuffer): number;
     /**
      * Accepts the messages of one response.
+     * @param {PrefetchBuffer} buffer
      * @param {LeasedDocument[]} documents
      * @param {number} requestedCount
      * @param {number} leaseStartTime
      */
-    add(documents: LeasedDocument[], requestedCount: number, leaseStartTime: number): void;
-    /** Releases all messages that have not started. */
-    releaseWaiting(): void;
+    add(buffer: PrefetchBuffer, documents: LeasedDocument[], requestedCount: number, leaseStartTime: number): void;
+    /** Gives a message to each free handler. */
+    startJobs: () => void;
+    /** Releases all messages that have not started. Running handlers continue, and keep their time limit. */
+    close(): void;
 }

@@ -16,4 +16,6 @@ export declare class Lease {
     markLost(): void;
     /** A settled lease cannot expire. */
     markSettled(): void;
+    /** Aborts the signal, although the lease is still held. @param {Error} reason */
+    abort(reason: Error): void;
 }

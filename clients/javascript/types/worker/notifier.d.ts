@@ -1,4 +1,4 @@
-/** Lets one task wait until another task changes their shared state. */
+/** Lets tasks wait until another task changes their shared state. */
 export declare class Notifier {
     #private;
     /**

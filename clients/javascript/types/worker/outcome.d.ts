@@ -20,6 +20,17 @@ export declare class Reject extends Error {
     name: string;
 }
 /**
+ * Calls a handler and classifies its result. Never rejects.
+ * @template Message
+ * @param {(message: Message) => unknown} handler
+ * @param {Message} message
+ * @returns {Promise<{ outcome: Outcome, error?: unknown }>}
+ */
+export declare function callHandler<Message>(handler: (message: Message) => unknown, message: Message): Promise<{
+    outcome: Outcome;
+    error?: unknown;
+}>;
+/**
  * @param {unknown} thrown
  * @returns {Outcome}
  */

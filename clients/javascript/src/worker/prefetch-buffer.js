@@ -1,0 +1,209 @@
+import { QueueMessage } from "./queue-message.js";
+
+/** @import { Lease } from "./lease.js" */
+/** @import { Outcome } from "./outcome.js" */
+/** @import { LeasedDocument } from "./queue-message.js" */
+/**
+ * @typedef {object} Job
+ * @property {LeasedDocument} document
+ * @property {Lease} lease
+ * @property {KeyRun} run
+ * @property {(() => void) | undefined} onSettled Set if the job holds the `LastAttemptGate`.
+ */
+/**
+ * The messages of one key in one response, which are handled in order. Without an ordering key, it has one message.
+ *
+ * @typedef {object} KeyRun
+ * @property {string | undefined} key
+ * @property {Job[]} waiting The messages that have not started.
+ * @property {{ time: number, isLate: boolean }} response Shared by the runs of one response.
+ * @property {Lease} [current] The lease of the message whose handler is running.
+ * @property {KeyRun} [successor] A later delivery of the same key, which starts when the running handler returns.
+ */
+/** @typedef {{ name: string, isKeyed: boolean, leases: import("./lease-keeper.js").LeaseKeeper }} BufferedQueue */
+
+/** A message that has not started after this time is released, so that another worker can take it. */
+const STALE_AFTER_MS = 1000;
+/** Delays a released message that this worker could not start if it received it again. */
+const BLOCKED_RELEASE_DELAY_MS = 1000;
+/** After a full response, a free handler waits this long for the next one before it turns to a lower queue. */
+const PRIORITY_WAIT_MS = 100;
+
+/** Holds the messages of one queue until they start, and lets at most one message per key run. */
+export class PrefetchBuffer {
+  #queue;
+  #gate;
+  /** The runs that wait only for a free handler. @type {KeyRun[]} */
+  #startable = [];
+  /** Like `#startable`, for a message on its last attempt. @type {KeyRun | undefined} */
+  #lastAttempt;
+  /** All runs that have messages that have not started, oldest first. @type {Set<KeyRun>} */
+  #unfinished = new Set();
+  /** The startable or running run of each key. @type {Map<string, KeyRun>} */
+  #runsByKey = new Map();
+  /** Infinite from a full response until the wait for the next one begins. */
+  #priorityDeadline = Number.POSITIVE_INFINITY;
+  waitingCount = 0;
+
+  /**
+   * @param {BufferedQueue} queue
+   * @param {import("./prefetch-window.js").PrefetchWindow} window
+   * @param {import("./last-attempt-gate.js").LastAttemptGate} gate Shared by all queues of the worker.
+   */
+  constructor(queue, window, gate) {
+    this.#queue = queue;
+    this.#gate = gate;
+    this.window = window;
+  }
+
+  get startableCount() {
+    return this.#startable.length + (this.#lastAttempt ? 1 : 0);
+  }
+
+  get hasStartableLastAttempt() {
+    return this.#lastAttempt !== undefined;
+  }
+
+  get hasUnconfirmedOutcomes() {
+    return this.#queue.leases.unconfirmedCount > 0;
+  }
+
+  /** Begins the wait for the next response. Returns the time left for which lower queues yield. @param {number} now */
+  claimPriority(now) {
+    this.#priorityDeadline = Math.min(this.#priorityDeadline, now + PRIORITY_WAIT_MS);
+    return Math.max(0, this.#priorityDeadline - now);
+  }
+
+  /**
+   * Accepts the messages of one response.
+   * @param {LeasedDocument[]} documents
+   * @param {boolean} isFull
+   * @param {number} leaseStartTime
+   */
+  add(documents, isFull, leaseStartTime) {
+    this.#priorityDeadline = isFull ? Number.POSITIVE_INFINITY : 0;
+    const response = { time: performance.now(), isLate: false };
+    /** @type {Map<string | LeasedDocument, KeyRun>} */
+    const runs = new Map();
+    /** @type {Set<KeyRun>} */
+    const refused = new Set();
+    for (const document of documents) {
+      const key = this.#queue.isKeyed ? orderingKey(document) : undefined;
+      const run = runs.get(key ?? document) ?? { key, waiting: [], response };
+      runs.set(key ?? document, run);
+      const lease = this.#queue.leases.hold(document.lease, leaseStartTime);
+      lease.onLost = () => this.#release(run);
+      const holdsGate = document.last_attempt && this.#gate.tryAcquire(response.time);
+      if (document.last_attempt && !holdsGate) refused.add(run);
+      run.waiting.push({ document, lease, run, onSettled: holdsGate ? this.#gate.release : undefined });
+    }
+    this.waitingCount += documents.length;
+    for (const run of runs.values()) {
+      if (refused.has(run)) this.#release(run, BLOCKED_RELEASE_DELAY_MS);
+      else this.#schedule(run);
+    }
+  }
+
+  /**
+   * Starts the next message, which occupies its key until `finish`. Returns undefined if its lease has expired.
+   * @param {number} now
+   */
+  take(now) {
+    const run = this.#lastAttempt ?? this.#startable[0];
+    const job = run?.waiting[0];
+    // A lost lease removes its run from the buffer.
+    if (!run || !job || job.lease.checkLost(now)) return undefined;
+    if (run === this.#lastAttempt) this.#lastAttempt = undefined;
+    else this.#startable.shift();
+    run.waiting.shift();
+    this.waitingCount -= 1;
+    if (run.waiting.length === 0) this.#unfinished.delete(run);
+    run.current = job.lease;
+    this.window.recordStart(run.response, now);
+    return { job, message: new QueueMessage(job.document, job.lease, this.#queue.name) };
+  }
+
+  /** Sends the outcome of a started job. @param {Job} job @param {Outcome} outcome */
+  settle({ lease, run, onSettled }, outcome) {
+    this.#queue.leases.settle(lease, outcome, onSettled);
+    if (outcome.list !== "done") this.#release(run);
+  }
+
+  /** Frees the key of a job whose handler has returned. @param {Job} job */
+  finish({ run }) {
+    run.current = undefined;
+    if (run.waiting.length > 0) this.#makeStartable(run, true);
+    else if (run.key !== undefined) this.#runsByKey.delete(run.key);
+    if (run.successor?.waiting.length) this.#schedule(run.successor);
+  }
+
+  /**
+   * Releases the messages that have waited too long, except those that a free handler is about to start.
+   * @param {number} now
+   * @param {number} freeCount The number of free handlers.
+   * @param {number} precedingCount The number of startable messages in higher queues.
+   */
+  releaseStale(now, freeCount, precedingCount) {
+    const starting = new Set(this.#startable.slice(0, Math.max(0, freeCount - precedingCount)));
+    if (this.#lastAttempt && freeCount > 0) starting.add(this.#lastAttempt);
+    for (const run of this.#unfinished) {
+      if (now - run.response.time < STALE_AFTER_MS || starting.has(run)) continue;
+      const isSuccessor = run.key !== undefined && this.#runsByKey.get(run.key) !== run;
+      this.#release(run, isSuccessor ? BLOCKED_RELEASE_DELAY_MS : 0);
+      if (!isSuccessor) this.window.reset();
+    }
+  }
+
+  /** Releases all messages that have not started. */
+  releaseWaiting() {
+    for (const run of this.#unfinished) this.#release(run);
+  }
+
+  /** @param {KeyRun} run */
+  #schedule(run) {
+    this.#unfinished.add(run);
+    const previous = run.key === undefined ? undefined : this.#runsByKey.get(run.key);
+    if (previous) {
+      // The broker delivers a key again only after the earlier leases of that key have ended.
+      previous.current?.markLost();
+      this.#release(previous);
+      if (previous.successor) this.#release(previous.successor);
+    }
+    if (previous?.current) {
+      previous.successor = run;
+    } else {
+      if (run.key !== undefined) this.#runsByKey.set(run.key, run);
+      this.#makeStartable(run, false);
+    }
+  }
+
+  /** @param {KeyRun} run @param {boolean} hasStarted A run that has started continues before the others. */
+  #makeStartable(run, hasStarted) {
+    if (run.waiting[0]?.onSettled) this.#lastAttempt = run;
+    else if (hasStarted) this.#startable.unshift(run);
+    else this.#startable.push(run);
+  }
+
+  /** @param {KeyRun} run @param {number} [delayMs] Applies to the first message, which blocks the later ones. */
+  #release(run, delayMs = 0) {
+    if (run.waiting.length === 0) return;
+    this.#unfinished.delete(run);
+    if (!run.current) {
+      if (run === this.#lastAttempt) this.#lastAttempt = undefined;
+      const index = this.#startable.indexOf(run);
+      if (index >= 0) this.#startable.splice(index, 1);
+      if (run.key !== undefined && this.#runsByKey.get(run.key) === run) this.#runsByKey.delete(run.key);
+    }
+    this.waitingCount -= run.waiting.length;
+    for (const [index, { document, lease, onSettled }] of run.waiting.splice(0).entries()) {
+      if (document.last_attempt) this.#gate.pauseReceiving(performance.now());
+      this.#queue.leases.settle(lease, { list: "release", afterMs: index === 0 ? delayMs : 0 }, onSettled);
+    }
+  }
+}
+
+/** @param {LeasedDocument} document */
+function orderingKey({ topic, partition, key, key_base64: keyBase64 }) {
+  if (keyBase64 !== undefined) return `${topic}/${partition} bytes ${keyBase64}`;
+  return key == null ? undefined : `${topic}/${partition} text ${key}`;
+}

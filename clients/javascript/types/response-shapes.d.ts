@@ -1,0 +1,25 @@
+export type ResponseShape = (body: any) => boolean;
+/** True for the body of a broker's own error. @type {ResponseShape} */
+export declare const isProblem: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isReceipt: ResponseShape;
+/** @param {number} count The number of messages in the request. @returns {ResponseShape} */
+export declare const isBatchReceipt: (count: number) => ResponseShape;
+/** @type {ResponseShape} */
+export declare const isMessage: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isKeyPage: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isTopic: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isTopicPage: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isBrokerList: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isOffsetList: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isQueue: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isDelivery: ResponseShape;
+/** @type {ResponseShape} */
+export declare const isSettleResult: ResponseShape;
