@@ -137,6 +137,25 @@ async fn files_are_released_only_when_older_checkpoint_no_longer_needs_them() {
     assert_eq!((checkpoints.len(), &checkpoints[0].groups[..]), (2, &[(1, 101, Some(mark))][..]));
 }
 
+#[tokio::test]
+async fn concurrent_requests_share_a_checkpoint_that_has_their_marks() {
+    let disk = FaultyDisk::new(1);
+    let (wal, _thread, _) = open_with_thread(Arc::new(disk.clone()), root(), sim_config());
+    for group in 1..=20 {
+        wal.create_group(group_spec(group)).await.unwrap();
+    }
+    let requests = (1..=20).map(async |group| {
+        let mark = ReplicaFlushPosition { group, replica: group + 100, ..ReplicaFlushPosition::default() };
+        let id = wal.checkpoint(vec![mark]).await.unwrap().id;
+        let newest = inspect::checkpoints(&disk, root()).unwrap().pop().unwrap();
+        assert!(newest.groups.contains(&(group, group + 100, Some(mark))), "group {group}");
+        id
+    });
+    let ids = futures::future::join_all(requests).await;
+    assert!(ids.iter().all(|id| *id <= 2), "{ids:?}");
+    assert!(wal.checkpoint(Vec::new()).await.unwrap().id > ids[19]);
+}
+
 #[test]
 fn entries_pinning_old_file_are_relocated_and_survive_crash() {
     let disk = FaultyDisk::new(1);

@@ -1,6 +1,7 @@
 //! Writes checkpoints and releases the WAL files that they no longer need.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use disk::DiskError;
 use mutant::Mutant;
@@ -32,7 +33,7 @@ impl Wal {
     /// files that neither of the two retained checkpoints needs.
     ///
     /// The caller must have fsynced the data that the marks refer to. Marks of groups that no longer exist
-    /// are ignored.
+    /// are ignored. A checkpoint lists all groups, so the calls that arrive during one share the next.
     ///
     /// # Errors
     /// Fails if the WAL has failed. An error while writing the checkpoint is fatal to the WAL, like any other
@@ -40,8 +41,13 @@ impl Wal {
     /// checkpoints remain valid, and the next checkpoint also includes these marks.
     pub async fn checkpoint(&self, marks: Vec<ReplicaFlushPosition>) -> Result<CheckpointReport, WalError> {
         let shared = &self.shared;
-        let mut retained = shared.checkpoints.lock().await;
         shared.update_flush_marks(marks);
+        let request = shared.checkpoint_requests.fetch_add(1, Ordering::SeqCst) + 1;
+        let mut retained = shared.checkpoints.lock().await;
+        if let Some((_, report)) = retained.last_written.filter(|(served, _)| *served >= request) {
+            return Ok(report);
+        }
+        let served = shared.checkpoint_requests.load(Ordering::SeqCst);
         let relocated = shared.relocate_stragglers().await?;
         let id = retained.next_id;
         let (reply, captured) = oneshot::channel();
@@ -55,7 +61,9 @@ impl Wal {
         let released_files = shared.release_files(&retained).await?;
         shared.replenish_spare_files();
         shared.metrics.checkpoints.inc();
-        Ok(CheckpointReport { id, lsn, released_files, relocated })
+        let report = CheckpointReport { id, lsn, released_files, relocated };
+        retained.last_written = Some((served, report));
+        Ok(report)
     }
 }
 

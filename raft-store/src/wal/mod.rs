@@ -165,6 +165,7 @@ impl Wal {
             append_id_counter: AtomicU64::new(recovered.next_append_id),
             groups: Mutex::new(recovered.groups),
             checkpoints: tokio::sync::Mutex::new(recovered.checkpoints),
+            checkpoint_requests: AtomicU64::new(0),
             config,
         });
         shared.emit_recovered_events();

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use disk::Disk;
 
+use super::checkpoint_writer::CheckpointReport;
 use super::error::WalError;
 use super::recovery_result::RecoveryReport;
 use crate::checkpoint_format::WalCheckpoint;
@@ -14,6 +15,8 @@ use crate::data_dir_layout;
 pub(crate) struct RetainedCheckpoints {
     pub(crate) checkpoints: Vec<WalCheckpoint>,
     pub(crate) next_id: u64,
+    /// The newest checkpoint since the start, and the number of requests that were made before it began.
+    pub(crate) last_written: Option<(u64, CheckpointReport)>,
 }
 
 /// Returns the sequence number of the oldest WAL file that any retained checkpoint needs.
@@ -31,7 +34,7 @@ pub(super) fn load_checkpoints(
     root: &Path,
     report: &mut RecoveryReport,
 ) -> Result<RetainedCheckpoints, WalError> {
-    let mut retained = RetainedCheckpoints { checkpoints: Vec::new(), next_id: 1 };
+    let mut retained = RetainedCheckpoints { next_id: 1, ..RetainedCheckpoints::default() };
     for dir_entry in disk.list(&data_dir_layout::checkpoint_dir(root))? {
         let Some(id) = data_dir_layout::parse_checkpoint_name(&dir_entry.name).filter(|_| !dir_entry.is_dir)
         else {

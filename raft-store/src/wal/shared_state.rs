@@ -37,6 +37,8 @@ pub(crate) struct WalShared {
     pub(super) append_id_counter: AtomicU64,
     pub(super) groups: Mutex<BTreeMap<u64, Arc<WalGroup>>>,
     pub(super) checkpoints: tokio::sync::Mutex<RetainedCheckpoints>,
+    /// Number of checkpoints that callers have requested since the start.
+    pub(super) checkpoint_requests: AtomicU64,
     /// The groups whose commit index is newer than the one in the WAL. The next write includes it.
     pub(super) pending_commit_hints: Mutex<BTreeMap<u64, Arc<WalGroup>>>,
     /// Whether the end marker and the conflict marker may be written.
