@@ -133,7 +133,8 @@ func TestClientFailsOverWithoutLoss(t *testing.T) {
 		return client
 	}
 	producer := newClient()
-	createTopic(t, producer, "orders", 3)
+	// An attempt can time out after it has created the topic.
+	must(t, producer.EnsureTopic(testContext(t), altair.Topic{Name: "orders", Partitions: 3}))
 	topics := []string{"orders"}
 	member := collect(t, newClient(), altair.Options{Topics: topics, Group: "billing", From: "latest"})
 	standalone := collect(t, newClient(), altair.Options{Topics: topics, From: "earliest"})
