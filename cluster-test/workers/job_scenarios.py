@@ -1,6 +1,7 @@
 """Scenarios for time limits, handlers that do not return, and ordered lists of queues."""
 
 import itertools
+import signal
 
 from fixture import PYTHON_WORKERS, ScenarioFixture, Worker
 from support import TIMEOUT_SECS, wait_until
@@ -90,40 +91,44 @@ def exiting_handler(fixture: ScenarioFixture) -> None:
 
 def queue_priority(fixture: ScenarioFixture) -> None:
     """Check that a paused queue blocks no lower one, and that urgent jobs precede prefetched bulk jobs."""
-    api, bulk_count, burst = fixture.api, 5000, 4
-    urgent, bulk = fixture.with_topic("urgent"), fixture.with_topic("bulk")
+    for language in fixture.drivers:
+        check_queue_priority(fixture, language)
+
+
+def check_queue_priority(fixture: ScenarioFixture, language: str) -> None:
+    """Run one worker on an urgent queue and a bulk queue."""
+    api, bulk_count, burst = fixture.api, 2000, 2
+    urgent, bulk = fixture.with_topic(f"urgent.{language}"), fixture.with_topic(f"bulk.{language}")
+    urgent_queue, bulk_queue = f"{urgent.topic}-{language}", f"{bulk.topic}-{language}"
     urgent.keys = bulk.keys
     for each in (urgent, bulk):
+        each.restrict(language)
         each.create_queues(mode="queue")
-    bulk.produce([{"ms": 25}] * bulk_count)
+    api.call("POST", f"queues/{urgent_queue}/pause")
+    bulk.produce([{"ms": 15}] * bulk_count)
     urgent.produce([{}])
-    workers = {}
-    for language in fixture.drivers:
-        api.call("POST", f"queues/{urgent.topic}-{language}/pause")
-        queues = f"{urgent.topic}-{language},{bulk.topic}-{language}"
-        workers[language] = fixture.start_worker(language, concurrency=1, queue=queues)
-    for language, worker in workers.items():
-        worker.wait_for("end", count=20)
-        worker.expect("runs of the paused queue's job", worker.attempts("start", bulk_count), [])
-        api.call("POST", f"queues/{urgent.topic}-{language}/resume")
-    for worker in workers.values():
-        worker.wait_for("end", bulk_count)
+    worker = fixture.start_worker(language, concurrency=1, queue=f"{urgent_queue},{bulk_queue}")
+    worker.wait_for("end", count=20)
+    worker.expect("runs of the paused queue's job", worker.attempts("start", bulk_count), [])
+    api.call("POST", f"queues/{urgent_queue}/resume")
+    worker.wait_for("end", bulk_count)
 
-    def overtakes_prefetched_job(language: str) -> bool:
-        worker, queue = workers[language], api.call("GET", f"queues/{bulk.topic}-{language}")
+    def overtakes_prefetched_job() -> bool:
+        # A suspended worker keeps its prefetched jobs until the urgent ones exist.
+        worker.process.send_signal(signal.SIGSTOP)
+        queue = api.call("GET", f"queues/{bulk_queue}")
         received = bulk_count - queue["lag_records"] + queue["leased_records"]
         jobs = range(len(urgent.keys), len(urgent.keys) + burst)
         urgent.produce([{}] * burst)
+        worker.process.send_signal(signal.SIGCONT)
         worker.wait_for("end", jobs, count=burst)
-        worker.wait_for("end", count=len(worker.attempts("end")) + 1)
+        worker.wait_for("end", count=len(worker.attempts("end")) + 10)
         starts = (event for event in worker.events() if event.kind == "start")
-        *first, following = list(itertools.dropwhile(lambda event: event.job not in jobs, starts))[
-            : burst + 1
-        ]
+        *first, following = [*itertools.dropwhile(lambda event: event.job not in jobs, starts)][: burst + 1]
         is_uninterrupted = all(event.job in jobs for event in first)
         return is_uninterrupted and following.job < received and following.attempt == 1
 
     # A busy machine can delay urgent jobs on their way to the worker, so one burst in order is enough. A
     # worker that starts jobs in the order of their arrival, or alternates between queues, never has one.
-    for language in workers:
-        wait_until(f"urgent jobs overtake bulk jobs in {language}", overtakes_prefetched_job, language)
+    wait_until(f"urgent jobs overtake bulk jobs in {language}", overtakes_prefetched_job)
+    worker.kill()

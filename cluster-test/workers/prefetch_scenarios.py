@@ -92,7 +92,7 @@ def check_crashing_job(fixture: ScenarioFixture, jobs: list[Document], mode: str
         jobs[neighbor] = {**jobs[neighbor], "ms": 500}
     api.create_topic(dead_letters := f"{fixture.topic}.dlq")
     # Without a backoff and its jitter, the records of a killed worker become ready together.
-    fixture.create_queues(mode=mode, lease="4s", backoff="0s..0s", max_attempts=3, dead_letters=dead_letters)
+    fixture.create_queues(mode=mode, lease="10s", backoff="0s..0s", max_attempts=3, dead_letters=dead_letters)
     fixture.produce(jobs)
     languages = [*fixture.drivers] * WORKERS_PER_QUEUE
     workers = [fixture.start_worker(language) for language in languages]

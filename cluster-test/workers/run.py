@@ -27,13 +27,13 @@ EXAMPLES = [examples.readme_examples, examples.manual_examples, examples.applica
 BACKGROUND_SCENARIOS = [
     prefetch_scenarios.slow_handler,
     job_scenarios.hung_handlers,
-    network_scenarios.dropped_connections,
-    prefetch_scenarios.stale_prefetch,
     prefetch_scenarios.crashing_job,
     prefetch_scenarios.crashing_keyed_job,
+    network_scenarios.dropped_connections,
+    prefetch_scenarios.stale_prefetch,
     scenarios.blocking_key,
 ]
-BACKGROUND_THREADS = 2
+BACKGROUND_THREADS = 3
 SCENARIOS = [
     scenarios.poison_record,
     scenarios.refused_rejection,
@@ -108,8 +108,13 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
         with tempfile.TemporaryDirectory() as directory, ExitStack() as processes:
             sizes = arguments.jobs, arguments.long_job
             fixture = ScenarioFixture(name, api, drivers, Path(directory), *sizes, processes)
-            scenario(fixture)
-        print(f"passed: {name} ({time.monotonic() - start:.0f} s; {' '.join(fixture.drivers)})", flush=True)
+            try:
+                scenario(fixture)
+            except Exception as error:
+                # Only the first of several concurrent failures ends the suite with a traceback.
+                print(f"failed: {name}: {error}", flush=True)
+                raise
+        print(f"passed: {name} ({time.monotonic() - start:.0f} s)", flush=True)
 
     with Cluster(1) as cluster, ExitStack() as cleanup:
         threads = ThreadPoolExecutor(BACKGROUND_THREADS)
