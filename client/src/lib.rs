@@ -52,6 +52,7 @@ mod random;
 mod retry;
 mod shared_client_state;
 mod single_broker_client;
+pub mod testing;
 mod time;
 mod tls;
 mod transport;
@@ -172,7 +173,7 @@ impl Client {
     /// Returns a worker for the named queue. Create the queue first with [`Client::queues`] or
     /// `altair-cli group create`.
     pub fn queue(&self, name: impl Into<String>) -> QueueWorker {
-        QueueWorker::new(self.queues.get_or_create(&self.core, name.into()))
+        QueueWorker::new(Arc::clone(&self.core), Arc::clone(&self.queues), name.into())
     }
 
     /// Returns a handle for managing queues and webhook subscriptions.
@@ -194,6 +195,12 @@ impl Client {
     #[must_use]
     pub fn scrubs(&self) -> admin::ScrubAdmin {
         admin::ScrubAdmin::new(Arc::clone(&self.core))
+    }
+
+    /// Returns a handle for managing cron schedules.
+    #[must_use]
+    pub fn crons(&self) -> admin::CronAdmin {
+        admin::CronAdmin::new(Arc::clone(&self.core))
     }
 
     /// Returns a handle for managing users, API tokens and ACLs.

@@ -19,6 +19,7 @@ mod schema_conversion;
 mod schema_import;
 mod schema_registry;
 mod schema_validation;
+mod sdk_worker;
 mod topic_routes;
 mod trace_propagation;
 pub(crate) mod webhooks;

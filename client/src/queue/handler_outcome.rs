@@ -3,6 +3,10 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+/// Maximum length in characters of a failure reason. Longer reasons are truncated, because brokers store only
+/// the beginning.
+const MAX_REASON_CHARS: usize = 1_000;
+
 /// The outcome of processing a queue record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -17,6 +21,17 @@ pub enum Outcome {
     /// The record can never be processed, for this reason. It is dead-lettered immediately. If the queue has
     /// no dead-letter topic, the record fails instead.
     Rejected(String),
+}
+
+impl Outcome {
+    pub(crate) fn truncate_reason(self) -> Self {
+        let truncate = |reason: String| reason.chars().take(MAX_REASON_CHARS).collect();
+        match self {
+            Self::Failed(reason) => Self::Failed(truncate(reason)),
+            Self::Rejected(reason) => Self::Rejected(truncate(reason)),
+            Self::Done | Self::Release(_) => self,
+        }
+    }
 }
 
 /// A valid return type for a handler of [`QueueWorker::run`](super::QueueWorker::run): `()`, an [`Outcome`],

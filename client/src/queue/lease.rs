@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 
+use futures::task::AtomicWaker;
 use tokio::time::Instant;
 
 use crate::non_poisoning_locks::Mutex;
@@ -15,6 +17,11 @@ pub(super) struct Lease {
     layout: Option<LeaseTokenLayout>,
     is_settled: AtomicBool,
     is_acknowledged: AtomicBool,
+    /// True once the broker has responded to the outcome, or the settler has stopped retrying it.
+    is_confirmed: AtomicBool,
+    confirmation_waker: AtomicWaker,
+    /// True if the handler has exceeded its time limit and is still running.
+    is_overdue: AtomicBool,
     /// Shared by a key batch (the records of one key in one response), whose leases are lost together.
     is_lost: Arc<AtomicBool>,
     /// `None` if the client does not know the lease duration.
@@ -46,6 +53,9 @@ impl Lease {
             layout,
             is_settled: AtomicBool::new(false),
             is_acknowledged: AtomicBool::new(false),
+            is_confirmed: AtomicBool::new(false),
+            confirmation_waker: AtomicWaker::new(),
+            is_overdue: AtomicBool::new(false),
             is_lost: Arc::default(),
             expires_at: Mutex::new(expires_at),
         }
@@ -97,6 +107,32 @@ impl Lease {
 
     pub(super) fn is_acknowledged(&self) -> bool {
         self.is_acknowledged.load(Ordering::Acquire)
+    }
+
+    pub(super) fn mark_confirmed(&self) {
+        self.is_confirmed.store(true, Ordering::Release);
+        self.confirmation_waker.wake();
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Acquire)
+    }
+
+    /// Waits for [`mark_confirmed`](Self::mark_confirmed). Supports only one waiter.
+    pub(super) async fn wait_until_confirmed(&self) {
+        std::future::poll_fn(|cx| {
+            self.confirmation_waker.register(cx.waker());
+            if self.is_confirmed() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    pub(super) fn mark_overdue(&self) {
+        self.is_overdue.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        self.is_overdue.load(Ordering::Acquire)
     }
 
     /// Marks the lease as lost: the record may have been delivered to another worker.

@@ -3,13 +3,15 @@
 use std::fmt;
 use std::ops::Deref;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::settlement::Outcome as SettleAction;
 
@@ -20,22 +22,45 @@ use crate::consumer::ConsumedRecord;
 use crate::error::ClientError;
 use crate::time::to_ms;
 
-/// Maximum length in characters of a failure reason. Longer reasons are truncated, because brokers store only
-/// the beginning.
-const MAX_REASON_CHARS: usize = 1_000;
-
 /// A queue record leased to this client. It dereferences to a [`ConsumedRecord`].
 ///
 /// A record that is dropped without being settled is redelivered when its lease expires.
 pub struct QueueRecord {
     record: ConsumedRecord,
     attempt: u32,
+    is_last_attempt: bool,
     pub(super) lease: Arc<Lease>,
-    settler: Arc<SettlementSender>,
+    source: RecordSource,
+}
+
+/// The origin of a record, which also receives its outcome.
+enum RecordSource {
+    Broker(Arc<SettlementSender>),
+    Test(Arc<TestDelivery>),
+}
+
+/// A delivery by [`run_handler`](crate::testing::run_handler).
+pub(crate) struct TestDelivery {
+    pub(crate) queue: String,
+    pub(crate) is_last_attempt: bool,
+    pub(crate) is_lease_lost: bool,
+    /// Set if the handler settles the record itself.
+    pub(crate) outcome: OnceLock<Outcome>,
+}
+
+impl TestDelivery {
+    /// Returns the response that a broker would give to a settlement or extension.
+    fn respond(&self) -> Settled {
+        let (reply, receiver) = oneshot::channel();
+        let lost =
+            || ClientError::Failed(ApiError::new(ErrorCode::LeaseLost, "the lease is no longer valid"));
+        drop(reply.send(if self.is_lease_lost { Err(lost()) } else { Ok(()) }));
+        Settled(Some(receiver))
+    }
 }
 
 impl QueueRecord {
-    fn new(topic: Arc<str>, leased: pb::LeasedRecord, lease: Lease, settler: &Arc<SettlementSender>) -> Self {
+    fn new(topic: Arc<str>, leased: pb::LeasedRecord, lease: Lease, source: RecordSource) -> Self {
         let stored = leased.record.unwrap_or_default();
         let mut record = stored.record.unwrap_or_default();
         let headers = record.take_headers();
@@ -50,9 +75,23 @@ impl QueueRecord {
                 headers,
             },
             attempt: leased.attempt,
+            is_last_attempt: wire::lease::is_last_attempt(lease.token()),
             lease: Arc::new(lease),
-            settler: Arc::clone(settler),
+            source,
         }
+    }
+
+    pub(crate) fn from_test_delivery(
+        topic: Arc<str>,
+        leased: pb::LeasedRecord,
+        delivery: Arc<TestDelivery>,
+    ) -> Self {
+        let lease = Lease::new(format!("{topic}/{}@0:0", leased.partition), None);
+        if delivery.is_lease_lost {
+            lease.mark_lost();
+        }
+        let is_last_attempt = delivery.is_last_attempt;
+        Self { is_last_attempt, ..Self::new(topic, leased, lease, RecordSource::Test(delivery)) }
     }
 
     /// Returns true if both records have the same non-null key and are in the same partition.
@@ -66,6 +105,20 @@ impl QueueRecord {
         self.attempt
     }
 
+    /// Returns true if one more failure dead-letters or discards the record. Always false if the queue allows
+    /// only one attempt, or if the broker is too old to report it.
+    pub fn is_last_attempt(&self) -> bool {
+        self.is_last_attempt
+    }
+
+    /// The name of the queue that delivered the record.
+    pub fn queue(&self) -> &str {
+        match &self.source {
+            RecordSource::Broker(settler) => &settler.rpc.queue,
+            RecordSource::Test(delivery) => &delivery.queue,
+        }
+    }
+
     /// The lease token. [`QueueAdmin::settle`](crate::QueueAdmin::settle) and `altair-cli queue ack` accept
     /// it, even in another process.
     pub fn lease(&self) -> &str {
@@ -73,9 +126,12 @@ impl QueueRecord {
     }
 
     /// Returns true if another worker may have received the record: the broker has ended the lease, or has not
-    /// confirmed a renewal in time. A long-running handler can check this to stop early.
+    /// confirmed a renewal in time, or the handler has exceeded its time limit. A long-running handler can check
+    /// this to stop early.
     pub fn is_lease_lost(&self) -> bool {
-        self.lease.is_lost() || self.lease.expires_at().is_some_and(|expiry| expiry <= Instant::now())
+        self.lease.is_lost()
+            || self.lease.is_overdue()
+            || self.lease.expires_at().is_some_and(|expiry| expiry <= Instant::now())
     }
 
     /// Acknowledges the record as successfully processed.
@@ -107,7 +163,11 @@ impl QueueRecord {
 
     /// Extends the lease so that it expires `duration` from now (1 s to 12 h).
     pub fn extend(&self, duration: Duration) -> Settled {
-        Settled(Some(self.settler.submit(Arc::clone(&self.lease), SettleAction::ExtendMs(to_ms(duration)))))
+        let action = SettleAction::ExtendMs(to_ms(duration));
+        match &self.source {
+            RecordSource::Broker(settler) => Settled(Some(settler.submit(Arc::clone(&self.lease), action))),
+            RecordSource::Test(delivery) => delivery.respond(),
+        }
     }
 
     /// Returns the record without its lease. This does not settle it.
@@ -116,7 +176,13 @@ impl QueueRecord {
     }
 
     fn settle(self, outcome: Outcome) -> Settled {
-        settle(&self.settler, &self.lease, outcome)
+        match &self.source {
+            RecordSource::Broker(settler) => settle(settler, &self.lease, outcome),
+            RecordSource::Test(delivery) => {
+                delivery.outcome.get_or_init(|| outcome);
+                delivery.respond()
+            }
+        }
     }
 }
 
@@ -143,7 +209,8 @@ pub(super) async fn receive(
             topic = leased.topic.as_str().into();
         }
         let lease = Lease::new(std::mem::take(&mut leased.lease), expires_at);
-        let mut record = QueueRecord::new(Arc::clone(&topic), leased, lease, settler);
+        let mut record =
+            QueueRecord::new(Arc::clone(&topic), leased, lease, RecordSource::Broker(Arc::clone(settler)));
         if let Some(previous) = records.last().filter(|previous| in_order && record.has_same_key(previous)) {
             record.lease = Arc::new(record.lease.join_key_batch(&previous.lease));
         }
@@ -157,8 +224,7 @@ pub(super) fn settle(settler: &Arc<SettlementSender>, lease: &Arc<Lease>, outcom
     if !lease.mark_settled() {
         return Settled(None);
     }
-    let truncate = |reason: String| reason.chars().take(MAX_REASON_CHARS).collect();
-    let action = match outcome {
+    let action = match outcome.truncate_reason() {
         Outcome::Done => {
             lease.mark_acknowledged();
             SettleAction::Done(true)
@@ -166,8 +232,8 @@ pub(super) fn settle(settler: &Arc<SettlementSender>, lease: &Arc<Lease>, outcom
         Outcome::Release(delay) => {
             SettleAction::ReleaseAfterMs(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
         }
-        Outcome::Failed(reason) => SettleAction::Failed(truncate(reason)),
-        Outcome::Rejected(reason) => SettleAction::Rejected(truncate(reason)),
+        Outcome::Failed(reason) => SettleAction::Failed(reason),
+        Outcome::Rejected(reason) => SettleAction::Rejected(reason),
     };
     Settled(Some(settler.submit(Arc::clone(lease), action)))
 }

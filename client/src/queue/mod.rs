@@ -9,9 +9,13 @@
 //! ```
 
 mod handler_outcome;
-mod key_locks;
+mod job;
+mod job_scheduler;
 mod lease;
+mod lease_renewer;
 mod leased_record;
+mod prefetch_buffer;
+mod prefetch_size;
 mod rpc;
 mod settlement_sender;
 mod worker_pool;
@@ -20,14 +24,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::{BoxFuture, try_join_all};
 
+use self::job_scheduler::{WorkOptions, WorkerQueue};
 use self::leased_record::receive;
 use self::rpc::BATCH_MAX;
 use self::settlement_sender::SettlementSender;
 use self::worker_pool::{RecordHandler, WorkerPool};
-use crate::error::ClientError;
+use crate::error::{ClientError, ConfigProblem, ConfigProblems};
+use crate::shared_client_state::ClientCore;
 
 pub use self::handler_outcome::{IntoOutcome, Outcome};
+pub(crate) use self::job::catch_panic;
+pub(crate) use self::leased_record::TestDelivery;
 pub use self::leased_record::{QueueRecord, Settled};
 pub(crate) use self::settlement_sender::SettlementSendersByQueue;
 
@@ -52,15 +61,45 @@ const DEFAULT_MAX_PREFETCH: u32 = 1_000;
 #[derive(Debug, Clone)]
 #[must_use = "a queue worker does nothing until `run` or `receive` is called"]
 pub struct QueueWorker {
-    settler: Arc<SettlementSender>,
+    core: Arc<ClientCore>,
+    settlers_by_queue: Arc<SettlementSendersByQueue>,
+    /// One per queue, in priority order. Never empty.
+    settlers: Vec<Arc<SettlementSender>>,
     parallel: u32,
     lease: Option<Duration>,
     batch: Option<u32>,
+    time_limit: Option<Duration>,
 }
 
 impl QueueWorker {
-    pub(crate) fn new(settler: Arc<SettlementSender>) -> Self {
-        Self { settler, parallel: 1, lease: None, batch: None }
+    pub(crate) fn new(
+        core: Arc<ClientCore>,
+        settlers_by_queue: Arc<SettlementSendersByQueue>,
+        queue: String,
+    ) -> Self {
+        let settlers = vec![settlers_by_queue.get_or_create(&core, queue)];
+        Self { core, settlers_by_queue, settlers, parallel: 1, lease: None, batch: None, time_limit: None }
+    }
+
+    /// Adds a queue with a lower priority. A free handler of [`run`](Self::run) takes a record from the first queue
+    /// that has one, and [`QueueRecord::queue`] names that queue.
+    ///
+    /// The order is strict, so a busy queue starves the later ones. To guarantee their progress, run another
+    /// worker for them. Key order holds only within one queue.
+    pub fn then(mut self, queue: impl Into<String>) -> Self {
+        self.settlers.push(self.settlers_by_queue.get_or_create(&self.core, queue.into()));
+        self
+    }
+
+    /// Limits how long a handler of [`run`](Self::run) may take for one record. At the limit, the handler's future
+    /// is dropped and the record fails with a reason such as `time limit of 5m exceeded`. Must not be zero.
+    /// Default: no limit.
+    ///
+    /// A handler that blocks its thread cannot be dropped. Its record fails anyway if the runtime has another
+    /// thread, but it keeps its slot and its key. If such handlers fill every slot for 30 s, `run` fails.
+    pub fn time_limit(mut self, duration: Duration) -> Self {
+        self.time_limit = Some(duration);
+        self
     }
 
     /// Sets how many records [`run`](Self::run) processes concurrently. Default 1.
@@ -82,7 +121,8 @@ impl QueueWorker {
 
     /// Sets the maximum number of records that [`receive`](Self::receive) returns (default 10) and that
     /// [`run`](Self::run) prefetches (default 1,000). `run` prefetches only as many records as its handlers
-    /// can process soon, so that other workers get their share.
+    /// can process soon, and releases those that have not started within about a second, so that other workers
+    /// get their share.
     pub fn batch(mut self, records: u32) -> Self {
         self.batch = Some(records.clamp(1, BATCH_MAX));
         self
@@ -94,13 +134,17 @@ impl QueueWorker {
     ///
     /// # Errors
     /// `UnknownGroup` and other non-retriable errors. Retries indefinitely while no broker responds.
+    /// [`ClientError::Config`] after [`then`](Self::then), which only [`run`](Self::run) supports.
     ///
     /// # Cancel safety
     /// Records that are in transit when the future is dropped are redelivered when their leases expire.
     pub async fn receive(&self) -> Result<Vec<QueueRecord>, ClientError> {
+        let [settler] = self.settlers.as_slice() else {
+            return Err(invalid_option("then", "`receive` reads one queue; use `run` for several"));
+        };
         let max_records = self.batch.unwrap_or(DEFAULT_RECEIVE_BATCH);
         loop {
-            let records = receive(&self.settler, max_records, self.lease, false, LONG_POLL_DURATION).await?;
+            let records = receive(settler, max_records, self.lease, false, LONG_POLL_DURATION).await?;
             if !records.is_empty() {
                 return Ok(records);
             }
@@ -129,11 +173,12 @@ impl QueueWorker {
     /// the record is redelivered after the queue's retry backoff unless it has reached the maximum number of
     /// attempts. `Ok` with an [`Outcome`] applies that outcome. Leases are renewed while a handler runs.
     ///
-    /// Each handler runs in its own task. Delivery is at-least-once: after a broker or this process fails, a
-    /// record that was already processed may be redelivered.
+    /// Concurrent handlers run in separate tasks. Delivery is at-least-once: after a broker or this process
+    /// fails, a record that was already processed may be redelivered.
     ///
     /// # Errors
     /// `UnknownGroup` and other non-retriable errors. Retries indefinitely while no broker responds.
+    /// [`ClientError::Config`] if the time limit is zero, or a queue's name is empty or repeated.
     ///
     /// # Cancel safety
     /// Same as [`run`](Self::run).
@@ -146,19 +191,56 @@ impl QueueWorker {
         H: Fn(QueueRecord) -> F + Send + Sync + 'static,
         F: Future<Output: IntoOutcome> + Send + 'static,
     {
-        let handler: RecordHandler = Arc::new(move |record| {
+        let handler: RecordHandler = Box::new(move |record| {
             let handled = handler(record);
             async move { handled.await.into_outcome() }.boxed()
         });
-        let delivery_settings = match (self.lease, self.settler.rpc.fetch_delivery_settings().await) {
-            (Some(lease), Ok((_, in_order))) => (lease, in_order),
+        self.run_pool(handler, until.boxed()).await
+    }
+
+    async fn run_pool(
+        &self,
+        handler: RecordHandler,
+        mut until: BoxFuture<'_, ()>,
+    ) -> Result<(), ClientError> {
+        self.validate()?;
+        let queues = tokio::select! {
+            biased;
+            queues = try_join_all(self.settlers.iter().map(|settler| self.describe(settler).boxed())) => queues?,
+            () = &mut until => return Ok(()),
+        };
+        let max_prefetch = self.batch.unwrap_or(DEFAULT_MAX_PREFETCH);
+        let options = WorkOptions { parallel: self.parallel, max_prefetch, time_limit: self.time_limit };
+        WorkerPool::new(queues, handler, options).run(until).await
+    }
+
+    fn validate(&self) -> Result<(), ClientError> {
+        if self.time_limit == Some(Duration::ZERO) {
+            return Err(invalid_option("time_limit", "must be greater than zero; omit it for no limit"));
+        }
+        for (index, settler) in self.settlers.iter().enumerate() {
+            let name = &settler.rpc.queue;
+            if name.is_empty() {
+                return Err(invalid_option("queue", "the name must not be empty"));
+            }
+            if self.settlers[..index].iter().any(|earlier| earlier.rpc.queue == *name) {
+                return Err(invalid_option("then", &format!("queue `{name}` is listed twice")));
+            }
+        }
+        Ok(())
+    }
+
+    async fn describe(&self, settler: &Arc<SettlementSender>) -> Result<WorkerQueue, ClientError> {
+        let (lease, is_keyed) = match (self.lease, settler.rpc.fetch_delivery_settings().await) {
+            (Some(lease), Ok((_, is_keyed))) => (lease, is_keyed),
             // The client may have permission to consume from the queue but not to describe it.
             (Some(lease), Err(_)) => (lease, false),
             (None, delivery_settings) => delivery_settings?,
         };
-        let max_prefetch = self.batch.unwrap_or(DEFAULT_MAX_PREFETCH);
-        WorkerPool::new(Arc::clone(&self.settler), handler, self.parallel, max_prefetch, delivery_settings)
-            .run(until.boxed())
-            .await
+        Ok(WorkerQueue { settler: Arc::clone(settler), lease, is_keyed })
     }
+}
+
+fn invalid_option(key: &str, message: &str) -> ClientError {
+    ConfigProblems(vec![ConfigProblem { key: key.to_owned(), message: message.to_owned() }]).into()
 }

@@ -1,10 +1,13 @@
 //! RPCs for one queue. All workers of the queue use the same broker until it fails.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::{Response, Status};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use crate::any_broker_rpc::call_any_broker;
@@ -25,14 +28,16 @@ const BROKER_SWITCH_BACKOFF: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct QueueRpcClient {
     pub(super) core: Arc<ClientCore>,
-    queue: String,
+    pub(super) queue: String,
     /// The address of the broker in use. Cleared after a retriable failure.
     broker: Mutex<Option<String>>,
+    /// True once an RPC has succeeded, which proves that the addresses lead to brokers that have queues.
+    has_succeeded: AtomicBool,
 }
 
 impl QueueRpcClient {
     pub(super) fn new(core: Arc<ClientCore>, queue: String) -> Self {
-        Self { core, queue, broker: Mutex::default() }
+        Self { core, queue, broker: Mutex::default(), has_succeeded: AtomicBool::new(false) }
     }
 
     /// Returns the queue's default lease duration and whether it preserves per-key order.
@@ -73,7 +78,7 @@ impl QueueRpcClient {
             let response =
                 self.call(wait, call).await.map_err(|failure| ClientError::Failed(failure.error))?;
             if response.records.is_empty() && started_at.elapsed() < wait / 2 {
-                *self.broker.lock() = None;
+                self.switch_broker();
                 tokio::time::sleep(BROKER_SWITCH_BACKOFF).await;
             }
             Ok(response)
@@ -108,10 +113,24 @@ impl QueueRpcClient {
         };
         let timeout = ms(self.core.config.request_timeout_ms) + wait;
         let response = self.core.connections.call(&address, timeout, call).await;
-        if response.as_ref().is_err_and(|failure| failure.error.code.retriable()) {
-            *self.broker.lock() = None;
+        let needs_other_broker = |code: ErrorCode| code.retriable() || may_come_from_proxy(code);
+        if response.as_ref().is_err_and(|failure| needs_other_broker(failure.error.code)) {
+            self.core.connections.mark_unhealthy(&address);
+            self.broker.lock().take_if(|current| *current == address);
         }
         response
+    }
+
+    /// Makes the next RPC prefer another broker.
+    pub(super) fn switch_broker(&self) {
+        let address = self.broker.lock().take();
+        if let Some(address) = address {
+            self.core.connections.mark_unhealthy(&address);
+        }
+    }
+
+    fn is_transient(&self, error: &ClientError) -> bool {
+        error.retriable() || (may_come_from_proxy(error.code()) && self.has_succeeded.load(Ordering::Relaxed))
     }
 
     /// Repeats `attempt` with backoff until it succeeds or fails with a non-retriable error.
@@ -122,15 +141,32 @@ impl QueueRpcClient {
         let (core, mut backoff) = (&self.core, Backoff::default());
         loop {
             let error = match attempt().await {
-                Err(error) if error.retriable() => error.into_api(),
-                result => return result,
+                Ok(response) => {
+                    self.has_succeeded.store(true, Ordering::Relaxed);
+                    return Ok(response);
+                }
+                Err(error) if self.is_transient(&error) => error.into_api(),
+                Err(error) => return Err(error),
             };
             if backoff.attempts() == 0 {
-                let error = format!("{error:#}");
-                tracing::debug!(group = self.queue, error, "queue is unavailable, retrying");
+                log_retry(&self.queue, &error);
             }
             tokio::time::sleep(backoff.next_delay(&core.config.retry, &core.random, error.retry_after_ms))
                 .await;
         }
+    }
+}
+
+/// Returns true for the non-retriable codes that a proxy's HTTP error, such as 404 or 403, is converted to.
+pub(super) fn may_come_from_proxy(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::UnsupportedVersion | ErrorCode::Internal)
+}
+
+fn log_retry(group: &str, error: &ApiError) {
+    let (is_expected, error) = (error.retriable(), format!("{error:#}"));
+    if is_expected {
+        tracing::debug!(group, error, "queue is unavailable, retrying");
+    } else {
+        tracing::warn!(group, error, "unexpected response from a broker or proxy, retrying");
     }
 }

@@ -1,5 +1,6 @@
 //! Sends settlements (acknowledge, release, fail, reject) and lease extensions to a queue. One RPC is in
-//! flight at a time, and it carries the settlements queued since the previous one.
+//! flight at a time, and it carries the settlements queued since the previous one. Extensions go first, so that
+//! a lease does not expire while its outcome waits behind others.
 //!
 //! A settlement is retried until it is confirmed, is rejected permanently, or reaches its deadline. Retrying
 //! is safe because brokers recognize a lease that was already settled.
@@ -16,7 +17,7 @@ use wire::pb;
 use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
-use super::rpc::QueueRpcClient;
+use super::rpc::{QueueRpcClient, may_come_from_proxy};
 use crate::error::{CallFailure, ClientError};
 use crate::non_poisoning_locks::Mutex;
 use crate::retry::Backoff;
@@ -114,14 +115,50 @@ impl PendingSettlement {
         !self.send_alone && matches!(self.action, SettleAction::Done(_) | SettleAction::ExtendMs(_))
     }
 
-    /// Returns true for a lease extension of a record that has since been settled.
+    fn is_extension(&self) -> bool {
+        matches!(self.action, SettleAction::ExtendMs(_))
+    }
+
+    /// Returns true for a lease extension of a record whose outcome has since been confirmed.
     fn is_obsolete(&self) -> bool {
-        matches!(self.action, SettleAction::ExtendMs(_)) && self.lease.is_settled()
+        self.is_extension() && self.lease.is_confirmed()
     }
 
     fn complete(self, result: Result<(), ClientError>) {
+        if !self.is_extension() {
+            self.lease.mark_confirmed();
+        }
         // The caller may have dropped the receiver.
         drop(self.reply.send(result));
+    }
+}
+
+impl SettlementQueue {
+    fn next_step(&mut self, now: Instant) -> NextSettlementStep {
+        let (mut ready, mut bytes) = (Vec::new(), 0);
+        // The first pass fills at most half of the RPC, so that extensions cannot starve outcomes.
+        for (only_extensions, divisor) in [(true, 2), (false, 1)] {
+            let mut count = ready.len();
+            ready.extend(self.settlements.extract_if(.., |entry| {
+                let has_space =
+                    count < MAX_SETTLEMENTS_PER_RPC / divisor && bytes < MAX_BYTES_PER_RPC / divisor;
+                let fits = has_space && entry.not_before <= now && (entry.is_extension() || !only_extensions);
+                if fits {
+                    (count, bytes) = (count + 1, bytes + entry.size_bytes());
+                }
+                fits
+            }));
+        }
+        if !ready.is_empty() {
+            return NextSettlementStep::Send(ready);
+        }
+        match self.settlements.iter().map(|entry| entry.not_before).min() {
+            Some(send_at) => NextSettlementStep::WaitUntil(send_at),
+            None => {
+                self.is_sending = false;
+                NextSettlementStep::Exit
+            }
+        }
     }
 }
 
@@ -151,31 +188,6 @@ impl SettlementSender {
         !is_sending
     }
 
-    fn next_step(&self) -> NextSettlementStep {
-        let now = Instant::now();
-        let mut pending = self.pending.lock();
-        let (mut count, mut bytes) = (0, 0);
-        let fits = |entry: &mut PendingSettlement| {
-            let fits =
-                entry.not_before <= now && count < MAX_SETTLEMENTS_PER_RPC && bytes < MAX_BYTES_PER_RPC;
-            if fits {
-                (count, bytes) = (count + 1, bytes + entry.size_bytes());
-            }
-            fits
-        };
-        let ready: Vec<PendingSettlement> = pending.settlements.extract_if(.., fits).collect();
-        if !ready.is_empty() {
-            return NextSettlementStep::Send(ready);
-        }
-        match pending.settlements.iter().map(|entry| entry.not_before).min() {
-            Some(send_at) => NextSettlementStep::WaitUntil(send_at),
-            None => {
-                pending.is_sending = false;
-                NextSettlementStep::Exit
-            }
-        }
-    }
-
     /// Requeues settlements for a retry at `not_before`. Called only by the running sender task.
     fn requeue(&self, batch: Vec<PendingSettlement>, not_before: Instant) {
         self.pending
@@ -188,7 +200,8 @@ impl SettlementSender {
     async fn run_sender(self: Arc<Self>) {
         let mut backoff = Backoff::default();
         loop {
-            let batch = match self.next_step() {
+            let step = self.pending.lock().next_step(Instant::now());
+            let batch = match step {
                 NextSettlementStep::Send(batch) => batch,
                 NextSettlementStep::WaitUntil(send_at) => {
                     tokio::select! {
@@ -211,6 +224,10 @@ impl SettlementSender {
                 Ok(response) => {
                     backoff.reset();
                     let retries = handle_response(groups, response, sent_at);
+                    // This broker may be stopping, or may not know the partition's new leader.
+                    if retries.iter().any(|entry| !entry.send_alone || entry.outcome_unknown) {
+                        self.rpc.switch_broker();
+                    }
                     self.requeue(retries, Instant::now() + SETTLE_RETRY_BACKOFF);
                 }
                 Err(failure) => {
@@ -236,8 +253,10 @@ impl SettlementSender {
 fn merge_into_ranges(
     mut batch: Vec<PendingSettlement>,
 ) -> (Vec<pb::Settlement>, Vec<Vec<PendingSettlement>>) {
-    // The sort is stable, so settlements of the same record keep their order.
-    batch.sort_by(|a, b| a.lease.split_token().cmp(&b.lease.split_token()));
+    // Extensions precede outcomes. The sort is stable, so other settlements of the same record keep their order.
+    batch.sort_by(|a, b| {
+        (!a.is_extension(), a.lease.split_token()).cmp(&(!b.is_extension(), b.lease.split_token()))
+    });
     let mut groups: Vec<Vec<PendingSettlement>> = Vec::new();
     for entry in batch {
         match groups.last_mut() {
@@ -315,16 +334,22 @@ fn handle_settlement_error(
 ) -> Option<PendingSettlement> {
     let outcome_unknown = entry.outcome_unknown || !definite;
     if error.code == ErrorCode::LeaseLost {
-        entry.lease.mark_lost();
+        let is_done = matches!(entry.action, SettleAction::Done(_));
+        // The mark applies to the whole key batch. A record that the worker gave up, or whose outcome has overtaken
+        // its extension, says nothing about the lease of the record that is running.
+        if is_done || !entry.lease.is_settled() {
+            entry.lease.mark_lost();
+        }
         // After an earlier attempt with an unknown outcome, `LeaseLost` may mean that the earlier attempt
-        // already gave up the lease. That does not apply to an acknowledgement: the broker would have
-        // confirmed a repeated one.
-        let assume_applied = entry.outcome_unknown && !matches!(entry.action, SettleAction::Done(_));
+        // already gave up the lease. That does not apply to an acknowledgement or extension: the broker would
+        // have confirmed a repeated one.
+        let assume_applied = entry.outcome_unknown && !is_done && !entry.is_extension();
         let result = if assume_applied { Ok(()) } else { Err(ClientError::Failed(error.clone())) };
         entry.complete(result);
         return None;
     }
-    if (error.retriable() || !definite) && Instant::now() < entry.deadline {
+    if (error.retriable() || may_come_from_proxy(error.code) || !definite) && Instant::now() < entry.deadline
+    {
         return Some(PendingSettlement { outcome_unknown, ..entry });
     }
     let error = error.clone();
@@ -387,6 +412,43 @@ mod tests {
         assert!(handle_response(groups, lost, Instant::now()).is_empty());
         assert!(matches!(first_result.try_recv(), Ok(Ok(()))));
         assert!(matches!(second_result.try_recv(), Ok(Err(ClientError::Failed(_)))));
+    }
+
+    #[tokio::test]
+    async fn lease_is_extended_until_its_queued_outcome_is_confirmed() {
+        let done = |offset| pending_settlement(&format!("orders/3@{offset}:a"), SettleAction::Done(true)).0;
+        let settlements: Vec<_> = (0..=MAX_SETTLEMENTS_PER_RPC).map(done).collect();
+        let lease = Arc::clone(&settlements[MAX_SETTLEMENTS_PER_RPC].lease);
+        lease.mark_settled();
+        let extension = || {
+            PendingSettlement::new(Arc::clone(&lease), SettleAction::ExtendMs(1_000), oneshot::channel().0)
+        };
+        let mut queue = SettlementQueue { settlements, is_sending: true };
+        queue.settlements.push(extension());
+        let mut send = || {
+            let NextSettlementStep::Send(batch) = queue.next_step(Instant::now()) else { panic!("no RPC") };
+            let (settlements, groups) = merge_into_ranges(batch);
+            handle_response(groups, pb::SettleResponse::default(), Instant::now());
+            settlements.into_iter().map(|settlement| settlement.lease).collect::<Vec<_>>()
+        };
+        assert_eq!(send(), ["orders/3@10000:a", "orders/3@0-9998:a"]);
+        assert!(lease.expires_at().is_some() && !extension().is_obsolete());
+        assert_eq!(send(), ["orders/3@9999-10000:a"]);
+        assert!(extension().is_obsolete());
+    }
+
+    #[tokio::test]
+    async fn refused_release_of_a_follower_keeps_the_running_lease() {
+        let running = Lease::new("orders/3@10:a".to_owned(), None);
+        let follower = Arc::new(Lease::new("orders/3@11:a".to_owned(), None).join_key_batch(&running));
+        let refuse = |action| {
+            let entry = PendingSettlement::new(Arc::clone(&follower), action, oneshot::channel().0);
+            handle_settlement_error(entry, &ApiError::new(ErrorCode::LeaseLost, "revoked"), true);
+            running.is_lost()
+        };
+        follower.mark_settled();
+        assert!(!refuse(SettleAction::ReleaseAfterMs(0)) && !refuse(SettleAction::ExtendMs(1_000)));
+        assert!(refuse(SettleAction::Done(true)));
     }
 
     #[tokio::test(start_paused = true)]
