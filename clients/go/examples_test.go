@@ -24,26 +24,28 @@ func TestExamplesRun(t *testing.T) {
 		must(t, command.Start())
 		return command, bufio.NewScanner(stdout)
 	}
-	waitForLine := func(output *bufio.Scanner, prefix string) {
-		for output.Scan() {
-			if strings.HasPrefix(output.Text(), prefix) {
-				return
-			}
-		}
-		t.Fatalf("the example did not print %q", prefix)
-	}
 
 	orders, output := start("orders")
-	waitForLine(output, `received "customer-7"`)
+	waitForLine(t, output, `received "customer-7"`)
 	consumer, output := start("consumer")
-	waitForLine(output, "listening")
+	waitForLine(t, output, "listening")
 	publisher, _ := start("publisher")
 	must(t, publisher.Wait())
 	for range 10 {
-		waitForLine(output, "received number")
+		waitForLine(t, output, "received number")
 	}
 	for _, command := range []*exec.Cmd{orders, consumer} {
 		must(t, command.Process.Signal(os.Interrupt))
 		must(t, command.Wait())
 	}
+}
+
+func waitForLine(t *testing.T, output *bufio.Scanner, text string) {
+	t.Helper()
+	for output.Scan() {
+		if strings.Contains(output.Text(), text) {
+			return
+		}
+	}
+	t.Fatalf("the process did not print %q", text)
 }

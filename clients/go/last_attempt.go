@@ -1,15 +1,12 @@
 package altair
 
-import (
-	"time"
-
-	"altair/clients/go/internal/outcome"
-)
+import "time"
 
 const (
 	// lastAttemptWait is how long a last attempt waits for a handler, and how long it suspends receive requests.
 	lastAttemptWait = time.Second
-	// lastAttemptFlushTimeout is how long a last attempt waits for the confirmation of earlier outcomes.
+	// lastAttemptFlushTimeout is how long a last attempt waits for the confirmation of earlier outcomes, and how long
+	// other messages wait for the confirmation of its own.
 	lastAttemptFlushTimeout = 2 * time.Second
 )
 
@@ -18,9 +15,8 @@ const (
 type lastAttempt struct {
 	queue *workerQueue
 	lease *lease
-	// flushDeadline is set once a handler is reserved for the message.
-	flushDeadline time.Time
-	isStarted     bool
+	// flushDeadline is set once a handler is reserved for the message, and confirmDeadline once it has an outcome.
+	flushDeadline, confirmDeadline time.Time
 }
 
 // admitLastAttempt holds a received last attempt, or releases it if the worker already has one.
@@ -32,31 +28,37 @@ func (w *worker) admitLastAttempt(q *workerQueue, next job) {
 		return
 	}
 	// The delay keeps the message from returning to this worker at once.
-	q.buffer.remove(next.lease.run)
-	q.settlements.add(next.lease, outcome.Outcome{Action: outcome.Release, Delay: lastAttemptWait})
+	q.buffer.endRunWithDelay(next.lease.run, lastAttemptWait)
 }
 
-// advanceLastAttempt starts or releases the last attempt when it is time. It returns true while the message is about
-// to start, and no other may.
+// advanceLastAttempt starts or releases the last attempt when it is time. It returns true while no other message may
+// start: just before the last attempt starts, and from its end until its outcome is confirmed.
 func (w *worker) advanceLastAttempt() bool {
 	last := w.lastAttempt
 	if last == nil {
 		return false
 	}
 	buffer, run := last.queue.buffer, last.lease.run
+	isStarted := !last.lease.started.IsZero()
 	switch {
 	case last.lease.isSettled:
 		w.lastAttempt = nil
-		if last.isStarted {
+		if isStarted {
 			w.receivesResume = time.Time{}
 		}
+	case isStarted && (last.lease.isOverdue || buffer.running[run.key] != last.lease):
+		if last.confirmDeadline.IsZero() {
+			last.confirmDeadline = w.alarm.now.Add(lastAttemptFlushTimeout)
+		}
+		// If the next handler crashed the process, the finished message would be dead-lettered.
+		return !w.alarm.isDue(last.confirmDeadline)
 	case len(run.jobs) == 0:
-		// The message is running, or its outcome is unconfirmed.
+		// The message is running, or its release is unconfirmed.
 	case last.lease.isLost(w.alarm.now):
 		buffer.endRun(run)
 	case w.handlers.idle == 0 || buffer.running[run.key] != nil:
 		if w.alarm.isDue(run.received.Add(lastAttemptWait)) {
-			buffer.endRun(run)
+			buffer.endRunWithDelay(run, buffer.blockedDelay(run, w.alarm.now))
 			w.receivesResume = w.alarm.now.Add(lastAttemptWait)
 		}
 	default:
@@ -67,8 +69,7 @@ func (w *worker) advanceLastAttempt() bool {
 		if w.hasUnconfirmedOutcomes() && !w.alarm.isDue(last.flushDeadline) {
 			return true
 		}
-		last.isStarted = true
-		w.handlers.start(last.queue, buffer.takeFrom(run))
+		w.handlers.start(last.queue, buffer.takeFrom(run, w.alarm.now))
 	}
 	return false
 }

@@ -13,6 +13,8 @@ type lease struct {
 	offset int64
 	// run holds the messages that must be handled after this one.
 	run *keyRun
+	// started is when the handler started, or zero before that.
+	started time.Time
 	// expires is the local estimate of the lease's end.
 	expires time.Time
 	// isRevoked is set once the broker has rejected the lease or has delivered its key again.

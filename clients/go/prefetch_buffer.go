@@ -11,6 +11,8 @@ const (
 	maxPrefetchWait = 100 * time.Millisecond
 	// stalePrefetchAge is how long a message may wait for a handler before it is released.
 	stalePrefetchAge = time.Second
+	// maxBlockedDelay limits the delay of a message that is released because an earlier delivery of its key still runs.
+	maxBlockedDelay = 30 * time.Second
 	// followerBackoff is how long stale messages limit the requests for several messages of one key.
 	followerBackoff = 30 * time.Second
 )
@@ -19,7 +21,7 @@ const (
 // decides how many messages to receive. Only the worker's event loop uses it.
 type prefetchBuffer struct {
 	// release returns a message that no handler has started to the queue.
-	release func(*lease)
+	release func(l *lease, delay time.Duration)
 
 	// resumed holds runs whose key was just handled, and ready those that have not begun. Both can hold ended runs.
 	// The worker starts a last attempt itself, so its run is in neither.
@@ -62,7 +64,7 @@ type job struct {
 	message QueueMessage
 }
 
-func newPrefetchBuffer(o WorkOptions, release func(*lease)) *prefetchBuffer {
+func newPrefetchBuffer(o WorkOptions, release func(*lease, time.Duration)) *prefetchBuffer {
 	return &prefetchBuffer{
 		release: release, maxWindow: o.Prefetch, concurrency: o.Concurrency,
 		newest: map[orderingKey]*keyRun{}, running: map[orderingKey]*lease{},
@@ -150,16 +152,16 @@ func (b *prefetchBuffer) take(now time.Time) (job, bool) {
 		if !b.hasShrunk && now.Sub(run.received) > maxPrefetchWait {
 			b.window, b.hasShrunk = b.window/2, true
 		}
-		return b.takeFrom(run), true
+		return b.takeFrom(run, now), true
 	}
 	return job{}, false
 }
 
 // takeFrom returns the first message of a run whose key has no running handler.
-func (b *prefetchBuffer) takeFrom(run *keyRun) job {
+func (b *prefetchBuffer) takeFrom(run *keyRun, now time.Time) job {
 	next := popFront(&run.jobs)
 	b.waiting--
-	b.running[run.key] = next.lease
+	b.running[run.key], next.lease.started = next.lease, now
 	return next
 }
 
@@ -180,20 +182,29 @@ func (b *prefetchBuffer) finish(handled *lease, isAcknowledged bool, duration ti
 }
 
 // endRun releases the messages that remain in a run.
-func (b *prefetchBuffer) endRun(run *keyRun) {
-	for _, remaining := range run.jobs {
-		b.release(remaining.lease)
-	}
-	b.remove(run)
-}
+func (b *prefetchBuffer) endRun(run *keyRun) { b.endRunWithDelay(run, 0) }
 
-// remove drops a run. The caller settles its remaining messages.
-func (b *prefetchBuffer) remove(run *keyRun) {
+// endRunWithDelay delays only the first message, because that one blocks the others.
+func (b *prefetchBuffer) endRunWithDelay(run *keyRun, delay time.Duration) {
+	for _, remaining := range run.jobs {
+		b.release(remaining.lease, delay)
+		delay = 0
+	}
 	b.waiting -= len(run.jobs)
 	run.jobs = nil
 	if b.newest[run.key] == run {
 		delete(b.newest, run.key)
 	}
+}
+
+// blockedDelay returns the release delay of a run that waits for the handler of an earlier delivery, and otherwise
+// zero. The broker does not know that this worker still runs the key, and would return the message at once.
+func (b *prefetchBuffer) blockedDelay(run *keyRun, now time.Time) time.Duration {
+	running := b.running[run.key]
+	if running == nil || running.run == run {
+		return 0
+	}
+	return min(time.Second+now.Sub(running.started)/4, maxBlockedDelay)
 }
 
 // releaseStale releases the runs that have waited for stalePrefetchAge, and reports whether there were any.
@@ -204,8 +215,11 @@ func (b *prefetchBuffer) releaseStale(now time.Time) bool {
 		switch {
 		case len(run.jobs) == 0 || run.isLastAttempt:
 		case now.Sub(run.received) >= stalePrefetchAge:
-			b.endRun(run)
-			b.window, b.lastStale = 0, now
+			delay := b.blockedDelay(run, now)
+			b.endRunWithDelay(run, delay)
+			if delay == 0 {
+				b.window, b.lastStale = 0, now
+			}
 		case b.oldest.IsZero() || run.received.Before(b.oldest):
 			b.oldest = run.received
 		}

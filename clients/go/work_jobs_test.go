@@ -1,10 +1,14 @@
 package altair_test
 
 import (
+	"bufio"
 	"context"
 	"fmt"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -156,4 +160,57 @@ func testBlockedLastAttempt(t *testing.T, client *altair.Client, broker string) 
 	wantEqual(t, len(worker.calls), 0)
 	overdue.result <- nil
 	wantEqual(t, next(t, worker.calls).LastAttempt, true)
+}
+
+func testHungKey(t *testing.T, client *altair.Client, broker string) {
+	queue := createQueue(t, client, "hung-key", fields{"mode": "keyed-queue", "max_attempts": 2, "discard": true})
+	queue.produce("a")
+	proxied, releases := countReleases(t, broker, "hung-key/0@0")
+	worker := startWorker(t, proxied, altair.WorkOptions{Queue: queue.name, Concurrency: 2, TimeLimit: 50 * time.Millisecond}, nil)
+	next(t, worker.calls)
+	waitFor(t, "the release of the last attempt", func() bool { return releases.Load() > 0 })
+	queue.produce("b")
+	wantEqual(t, string(next(t, worker.calls).Key), "b")
+}
+
+func testJobsAwaitLastAttempt(t *testing.T, client *altair.Client, broker string) {
+	queue := createQueue(t, client, "unconfirmed", fields{"max_attempts": 2, "discard": true})
+	queue.produceLastAttempts("a")
+	var isReachable atomic.Bool
+	defer isReachable.Store(true)
+	worker := startWorker(t, altair.New(startSettleProxy(t, broker, isReachable.Load)), altair.WorkOptions{Queue: queue.name}, nil)
+	last := next(t, worker.calls)
+	queue.produce("b")
+	finished := time.Now()
+	last.result <- nil
+	next(t, worker.calls)
+	if waited := time.Since(finished); waited < 2*time.Second {
+		t.Fatalf("the next job started %s after the last attempt", waited)
+	}
+}
+
+// The driver handles signals as the README recommends.
+func TestSecondSignalEndsAStoppingWorker(t *testing.T) {
+	driver, broker := filepath.Join(t.TempDir(), "driver"), testcluster.Start(t, 1).URLs[0]
+	if output, err := exec.Command("go", "build", "-buildvcs=false", "-o", driver, "./internal/conformancedriver").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+	client := altair.New(broker)
+	queue := createQueue(t, client, "signals", nil)
+	_, err := client.Produce(testContext(t), altair.Message{Topic: queue.name, Value: []byte(`{"id":0,"action":"hang"}`)})
+	must(t, err)
+	command := exec.CommandContext(testContext(t), driver, broker, queue.name, "1", "0")
+	pipe, err := command.StdoutPipe()
+	must(t, err)
+	command.Stderr = command.Stdout
+	must(t, command.Start())
+	output := bufio.NewScanner(pipe)
+	waitForLine(t, output, "start 0")
+	must(t, command.Process.Signal(syscall.SIGTERM))
+	waitForLine(t, output, "signals/0@0")
+	// The default action is restored on another goroutine, which can be later than the log line.
+	exited := make(chan error, 1)
+	go func() { exited <- command.Wait() }()
+	waitFor(t, "the exit", func() bool { return command.Process.Signal(syscall.SIGTERM) != nil })
+	wantEqual(t, fmt.Sprint(next(t, exited)), "signal: terminated")
 }

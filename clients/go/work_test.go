@@ -38,6 +38,8 @@ func TestWork(t *testing.T) {
 		"a worker holds one last attempt":                    testOneLastAttempt,
 		"a last attempt waits for earlier outcomes":          testLastAttemptAwaitsOutcomes,
 		"a last attempt that cannot start is released":       testBlockedLastAttempt,
+		"a hung key does not keep the worker from others":    testHungKey,
+		"other jobs wait for a last attempt's outcome":       testJobsAwaitLastAttempt,
 	} {
 		cases.Add(1)
 		go func() {
@@ -141,15 +143,26 @@ func testKeyOrder(t *testing.T, client *altair.Client, _ string) {
 	}
 }
 
-func testGracefulStop(t *testing.T, client *altair.Client, _ string) {
+func testGracefulStop(t *testing.T, client *altair.Client, broker string) {
 	queue := createQueue(t, client, "stop", fields{"mode": "keyed-queue"})
 	queue.produce("aaa")
-	worker := startWorker(t, client, altair.WorkOptions{Queue: queue.name, Concurrency: 3}, nil)
+	// The worker gets all messages of the key at once, and the broker gets no outcome before the stop.
+	stopped, allowOutcomes := context.WithCancel(context.Background())
+	defer allowOutcomes()
+	proxy := startRewritingProxy(t, broker, func(path, body string) string {
+		if strings.HasSuffix(path, "/settle") {
+			<-stopped.Done()
+		}
+		return strings.Replace(body, `"in_order":false`, `"in_order":true`, 1)
+	})
+	worker := startWorker(t, altair.New(proxy), altair.WorkOptions{Queue: queue.name, Concurrency: 3}, nil)
 	slow := next(t, worker.calls)
 	// The messages behind the slow key do not block another key.
 	queue.produce("b")
 	next(t, worker.calls).result <- nil
+	queue.waitForStatus(queueStatus{Backlog: 4, InFlight: 4})
 	worker.cancel()
+	allowOutcomes()
 	queue.waitForStatus(queueStatus{Backlog: 3, InFlight: 1})
 	must(t, slow.ctx.Err())
 	slow.result <- nil

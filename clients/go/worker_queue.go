@@ -57,7 +57,9 @@ func (r *requestState) finish(err error, limit time.Duration) {
 
 func newWorkerQueue(client *queueClient, o WorkOptions) *workerQueue {
 	q := &workerQueue{queueClient: client, hasBacklog: true}
-	q.buffer = newPrefetchBuffer(o, func(l *lease) { q.settlements.add(l, outcome.Outcome{Action: outcome.Release}) })
+	q.buffer = newPrefetchBuffer(o, func(l *lease, delay time.Duration) {
+		q.settlements.add(l, outcome.Outcome{Action: outcome.Release, Delay: delay})
+	})
 	q.settlements = &settlementQueue{
 		leaseDuration: client.lease, report: o.OnError, abandon: q.abandon,
 		held: map[*lease]struct{}{}, due: map[*lease]struct{}{},

@@ -212,29 +212,28 @@ export class Altair {
   }
 
   /**
-   * @overload
-   * @param {PriorityWorkOptions | WorkOptions} options
-   * @param {(message: QueueMessage) => unknown} handler
-   * @returns {Promise<void>}
-   */
-  /**
-   * @overload
-   * @param {WorkOptions} options
-   * @param {(message: QueueMessage) => unknown} handler
-   * @returns {Promise<void>}
-   */
-  /**
    * Calls the handler for each message of a queue, and renews the message's lease meanwhile. Returning acknowledges
    * the message. Throwing `Reject` dead-letters it, `Retry` delays it, and any other error counts as a failed attempt.
    *
    * Resolves after `options.signal` has stopped the worker. Rejects after a permanent error, such as an unknown queue
    * or revoked credentials. In both cases, all handlers have finished or exceeded `options.timeLimit`. Unavailable
    * brokers are retried indefinitely.
+   * @overload
    * @param {PriorityWorkOptions | WorkOptions} options
    * @param {(message: QueueMessage) => unknown} handler
+   * @returns {Promise<void>}
+   * @overload
+   * @param {WorkOptions} options
+   * @param {(message: QueueMessage) => unknown} handler
+   * @returns {Promise<void>}
    */
-  async work(options, handler) {
-    await new QueueWorker(this.#brokers, options, handler).run();
+  work(
+    /** @type {PriorityWorkOptions | WorkOptions} */ options,
+    /** @type {(message: QueueMessage) => unknown} */ handler,
+  ) {
+    // The last overload keeps `queue` required in `Parameters<Altair["work"]>`. The method is not async, because tsc
+    // would then omit its documentation from the declarations.
+    return (async () => new QueueWorker(this.#brokers, options, handler).run())();
   }
 
   /**

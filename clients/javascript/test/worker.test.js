@@ -33,6 +33,8 @@ after(() => broker?.stop(), options);
 /** @param {number} count @param {(index: number) => string | Uint8Array} [keyOf] */
 const numbered = (count, keyOf) => Array.from({ length: count }, (_, value) => ({ value, key: keyOf?.(value) }));
 
+const hang = () => new Promise(() => {});
+
 /** Creates a topic and a queue of the same name. @param {string} name @param {{ value: unknown }[]} messages */
 async function createQueue(name, messages, settings = {}) {
   await altair.ensureTopic({ name, partitions: 1 });
@@ -354,6 +356,23 @@ describe("a worker with a message on its last attempt", { concurrency: true }, (
     assert.equal(received().length, 2);
   });
 
+  test("starts no other job until its outcome is confirmed, or for 2 s", options, async (context) => {
+    await createLastAttempt("unconfirmed");
+    await resume("unconfirmed");
+    let [finishTime, startTime] = [0, 0];
+    const { client } = await startProxy(context, (request) => request.done && startTime === 0);
+    const handler = async (/** @type {QueueMessage} */ { lastAttempt }) => {
+      if (lastAttempt) {
+        await altair.produce({ topic: "unconfirmed", value: "other" });
+        finishTime = performance.now();
+      } else {
+        startTime = performance.now();
+      }
+    };
+    await startWorker(context, { queue: "unconfirmed" }, handler, client).drain();
+    assert.ok(startTime - finishTime >= 2000, `started after ${startTime - finishTime} ms`);
+  });
+
   test("releases it without a failure if no handler becomes free", options, async (context) => {
     await Promise.all([createQueue("occupying", numbered(1)), createLastAttempt("crowded")]);
     let [isOccupied, isPolling] = [false, false];
@@ -414,27 +433,45 @@ describe("a worker with slow handlers", { concurrency: true }, () => {
     await createQueue("limited-stop", numbered(1));
     const worker = startWorker(context, { queue: "limited-stop", timeLimit: "2s" }, () => {
       worker.stop();
-      return new Promise(() => {});
+      return hang();
     });
     await worker.finished;
     assert.match(worker.errors.join(), /time limit of 2s exceeded/);
     assert.equal((await describeQueue("limited-stop")).leased_records, 0);
   });
 
-  test("fails only if overdue handlers occupy every slot for 30 s", options, async (context) => {
-    const start = async (/** @type {string} */ queue, /** @type {(offset: number) => unknown} */ handler) => {
-      await createQueue(queue, numbered(2), { max_attempts: 1, discard: true });
-      const worker = startWorker(context, { queue, concurrency: 2, timeLimit: 50 }, ({ offset }) => handler(offset));
-      await waitUntil(context, () => worker.errors.length === 2);
-      return worker;
-    };
-    const hang = () => new Promise(() => {});
-    const recovering = await start("recovering", (offset) => (offset === 0 ? hang() : sleep(2000)));
-    const startTime = performance.now();
-    await assert.rejects((await start("hung", hang)).finished, /still running 30s after its time limit/);
-    assert.ok(performance.now() - startTime >= 30_000);
-    await recovering.stop();
+  test("releases the message of a hung key with a growing delay", options, async (context) => {
+    await createQueue(
+      "hung-key",
+      numbered(1, () => "k"),
+      KEYED,
+    );
+    const { client, exchanges } = await startProxy(context);
+    const delays = () => exchanges.flatMap(({ request }) => (request.after ? Number.parseInt(request.after, 10) : []));
+    const worker = startWorker(context, { queue: "hung-key", concurrency: 2, timeLimit: 50 }, hang, client);
+    await waitUntil(context, () => delays().length >= 2);
+    await worker.stop();
+    assert.ok(Number(delays()[1]) > Number(delays()[0]), String(delays()));
   });
+});
+
+// This test advances the process's clock, so no other may run at the same time.
+test("a worker fails only if overdue handlers occupy every slot for 30 s", options, async (context) => {
+  const start = async (/** @type {string} */ queue, /** @type {(message: QueueMessage) => unknown} */ handler) => {
+    await createQueue(queue, numbered(2), { max_attempts: 1, discard: true });
+    const worker = startWorker(context, { queue, concurrency: 2, timeLimit: 50 }, handler);
+    await waitUntil(context, () => worker.errors.length === 2);
+    return worker;
+  };
+  const recovering = await start("recovering", ({ offset, signal }) => (offset === 0 ? hang() : once(signal, "abort")));
+  const startTime = performance.now();
+  const hung = await start("hung", hang);
+  const realNow = performance.now.bind(performance);
+  const skippedMs = startTime + 29_000 - realNow();
+  context.mock.method(performance, "now", () => realNow() + skippedMs);
+  await assert.rejects(hung.finished, /still running 30s after its time limit/);
+  assert.ok(performance.now() - startTime >= 30_000);
+  await recovering.stop();
 });
 
 test("runHandler builds the message that a broker delivers", options, async (context) => {

@@ -145,7 +145,39 @@ export declare class Altair {
      * @param {import("./subscription.js").SubscribeOptions} options
      */
     subscribe(options: import("./subscription.js").SubscribeOptions): Subscription;
+    /**
+     * Calls the handler for each message of a queue, and renews the message's lease meanwhile. Returning acknowledges
+     * the message. Throwing `Reject` dead-letters it, `Retry` delays it, and any other error counts as a failed attempt.
+     *
+     * Resolves after `options.signal` has stopped the worker. Rejects after a permanent error, such as an unknown queue
+     * or revoked credentials. In both cases, all handlers have finished or exceeded `options.timeLimit`. Unavailable
+     * brokers are retried indefinitely.
+     * @overload
+     * @param {PriorityWorkOptions | WorkOptions} options
+     * @param {(message: QueueMessage) => unknown} handler
+     * @returns {Promise<void>}
+     * @overload
+     * @param {WorkOptions} options
+     * @param {(message: QueueMessage) => unknown} handler
+     * @returns {Promise<void>}
+     */
     work(options: PriorityWorkOptions | WorkOptions, handler: (message: QueueMessage) => unknown): Promise<void>;
+    /**
+     * Calls the handler for each message of a queue, and renews the message's lease meanwhile. Returning acknowledges
+     * the message. Throwing `Reject` dead-letters it, `Retry` delays it, and any other error counts as a failed attempt.
+     *
+     * Resolves after `options.signal` has stopped the worker. Rejects after a permanent error, such as an unknown queue
+     * or revoked credentials. In both cases, all handlers have finished or exceeded `options.timeLimit`. Unavailable
+     * brokers are retried indefinitely.
+     * @overload
+     * @param {PriorityWorkOptions | WorkOptions} options
+     * @param {(message: QueueMessage) => unknown} handler
+     * @returns {Promise<void>}
+     * @overload
+     * @param {WorkOptions} options
+     * @param {(message: QueueMessage) => unknown} handler
+     * @returns {Promise<void>}
+     */
     work(options: WorkOptions, handler: (message: QueueMessage) => unknown): Promise<void>;
     /**
      * Creates a topic, or fails with ALT-2101 if it exists. That error is also possible after a lost response.

@@ -79,7 +79,7 @@ export class HandlerPool {
   demand(buffer) {
     const now = performance.now();
     const isStalled = this.freeCount === 0 && now - this.#lastStartTime > STALLED_AFTER_MS;
-    if (isStalled || this.#gate.isReceivingPaused(now)) return 0;
+    if (isStalled || this.#gate.isReceivingPaused(now) || this.#gate.isAwaitingConfirmation(now)) return 0;
     const demand = this.#idleCount(buffer, now) + buffer.window.demand(buffer.waitingCount);
     // Handlers that are busy with a lower queue's prefetched messages never become idle.
     const hasLowerWork =
@@ -140,6 +140,7 @@ export class HandlerPool {
 
   /** Returns the buffer that a free handler takes from, or undefined if the handler must wait. @param {number} now */
   #selectBuffer(now) {
+    if (this.#gate.isAwaitingConfirmation(now)) return undefined;
     const lastAttempt = this.#buffers.find((buffer) => buffer.hasStartableLastAttempt);
     if (lastAttempt) {
       const hasUnconfirmedOutcomes = this.#buffers.some((buffer) => buffer.hasUnconfirmedOutcomes);

@@ -1,6 +1,6 @@
 const RECEIVE_PAUSE_MS = 1000;
-/** Bounds the wait for earlier outcomes, because one unavailable partition can delay them for long. */
-const FLUSH_TIMEOUT_MS = 1000;
+/** Bounds each wait for outcomes, because one unavailable partition can delay them for long. */
+const FLUSH_TIMEOUT_MS = 2000;
 
 /**
  * Lets a worker hold one message on its last attempt, from its receipt until its outcome is confirmed. If a job kills
@@ -12,6 +12,7 @@ export class LastAttemptGate {
   #releasePauseEndTime = 0;
   /** @type {number | undefined} */
   #flushDeadline;
+  #confirmDeadline = 0;
 
   /** Returns false if the worker already holds such a message. @param {number} now */
   tryAcquire(now) {
@@ -26,7 +27,18 @@ export class LastAttemptGate {
   release = () => {
     this.#isHeld = false;
     this.#holdPauseEndTime = 0;
+    this.#confirmDeadline = 0;
   };
+
+  /** Called when the held message has run and has an outcome. @param {number} now */
+  recordFinish(now) {
+    this.#confirmDeadline = now + FLUSH_TIMEOUT_MS;
+  }
+
+  /** True while no job may start, because its crash would dead-letter the finished message. @param {number} now */
+  isAwaitingConfirmation(now) {
+    return now < this.#confirmDeadline;
+  }
 
   /** Leaves a message that was released unstarted to the other workers. @param {number} now */
   pauseReceiving(now) {

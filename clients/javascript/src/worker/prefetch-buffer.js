@@ -17,7 +17,7 @@ import { QueueMessage } from "./queue-message.js";
  * @property {string | undefined} key
  * @property {Job[]} waiting The messages that have not started.
  * @property {{ time: number, isLate: boolean }} response Shared by the runs of one response.
- * @property {Lease} [current] The lease of the message whose handler is running.
+ * @property {{ lease: Lease, startTime: number }} [current] The message whose handler is running.
  * @property {KeyRun} [successor] A later delivery of the same key, which starts when the running handler returns.
  */
 /** @typedef {{ name: string, isKeyed: boolean, leases: import("./lease-keeper.js").LeaseKeeper }} BufferedQueue */
@@ -26,6 +26,8 @@ import { QueueMessage } from "./queue-message.js";
 const STALE_AFTER_MS = 1000;
 /** Delays a released message that this worker could not start if it received it again. */
 const BLOCKED_RELEASE_DELAY_MS = 1000;
+/** The delay grows up to this limit while the handler of an earlier delivery of the key keeps running. */
+const MAX_BLOCKED_RELEASE_DELAY_MS = 30_000;
 /** After a full response, a free handler waits this long for the next one before it turns to a lower queue. */
 const PRIORITY_WAIT_MS = 100;
 
@@ -118,13 +120,14 @@ export class PrefetchBuffer {
     run.waiting.shift();
     this.waitingCount -= 1;
     if (run.waiting.length === 0) this.#unfinished.delete(run);
-    run.current = job.lease;
+    run.current = { lease: job.lease, startTime: now };
     this.window.recordStart(run.response, now);
     return { job, message: new QueueMessage(job.document, job.lease, this.#queue.name) };
   }
 
   /** Sends the outcome of a started job. @param {Job} job @param {Outcome} outcome */
   settle({ lease, run, onSettled }, outcome) {
+    if (onSettled) this.#gate.recordFinish(performance.now());
     this.#queue.leases.settle(lease, outcome, onSettled);
     if (outcome.list !== "done") this.#release(run);
   }
@@ -148,9 +151,14 @@ export class PrefetchBuffer {
     if (this.#lastAttempt && freeCount > 0) starting.add(this.#lastAttempt);
     for (const run of this.#unfinished) {
       if (now - run.response.time < STALE_AFTER_MS || starting.has(run)) continue;
-      const isSuccessor = run.key !== undefined && this.#runsByKey.get(run.key) !== run;
-      this.#release(run, isSuccessor ? BLOCKED_RELEASE_DELAY_MS : 0);
-      if (!isSuccessor) this.window.reset();
+      const active = run.key === undefined ? undefined : this.#runsByKey.get(run.key);
+      if (active?.current && active !== run) {
+        const delayMs = BLOCKED_RELEASE_DELAY_MS + Math.round((now - active.current.startTime) / 4);
+        this.#release(run, Math.min(delayMs, MAX_BLOCKED_RELEASE_DELAY_MS));
+      } else {
+        this.#release(run);
+        this.window.reset();
+      }
     }
   }
 
@@ -165,7 +173,7 @@ export class PrefetchBuffer {
     const previous = run.key === undefined ? undefined : this.#runsByKey.get(run.key);
     if (previous) {
       // The broker delivers a key again only after the earlier leases of that key have ended.
-      previous.current?.markLost();
+      previous.current?.lease.markLost();
       this.#release(previous);
       if (previous.successor) this.#release(previous.successor);
     }

@@ -83,7 +83,7 @@ export class QueueWorker {
     const { concurrency, prefetch, timeLimitMs } = this.#options;
     const pool = new HandlerPool({
       concurrency,
-      prefetch: Math.floor(prefetch / descriptions.length),
+      prefetch,
       timeLimitMs,
       handler: this.#handler,
       isStopping: this.#isStopping,

@@ -11,7 +11,7 @@ import { rejectUnknownFields, toMilliseconds } from "../serialize.js";
  * @property {number | string} [timeLimit] Fails a message whose handler runs for longer than this, and aborts
  *   `message.signal`. Milliseconds, or text such as `5m`. Default: no limit.
  * @property {number} [prefetch] Limits how many messages are received ahead of the handlers, from 0 to 10000.
- *   Default: 1000.
+ *   The limit applies to each queue. Default: 1000.
  * @property {boolean} [decode] Decodes keys and values that were written with a registered schema.
  * @property {(error: unknown, message?: QueueMessage) => unknown} [onError] Called for errors that do not stop the
  *   worker. `message` is set if a handler threw the error or exceeded the time limit. Default: logs with

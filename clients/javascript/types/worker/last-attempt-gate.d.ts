@@ -8,6 +8,10 @@ export declare class LastAttemptGate {
     tryAcquire(now: number): boolean;
     /** Called when the outcome of the held message is confirmed, or is no longer retried. */
     release: () => void;
+    /** Called when the held message has run and has an outcome. @param {number} now */
+    recordFinish(now: number): void;
+    /** True while no job may start, because its crash would dead-letter the finished message. @param {number} now */
+    isAwaitingConfirmation(now: number): boolean;
     /** Leaves a message that was released unstarted to the other workers. @param {number} now */
     pauseReceiving(now: number): void;
     /** @param {number} now */

@@ -25,9 +25,12 @@ export type KeyRun = {
         isLate: boolean;
     };
     /**
-     * The lease of the message whose handler is running.
+     * The message whose handler is running.
      */
-    current?: Lease;
+    current?: {
+        lease: Lease;
+        startTime: number;
+    };
     /**
      * A later delivery of the same key, which starts when the running handler returns.
      */

@@ -21,7 +21,7 @@ export type WorkOptions = {
     timeLimit?: number | string;
     /**
      * Limits how many messages are received ahead of the handlers, from 0 to 10000.
-     * Default: 1000.
+     * The limit applies to each queue. Default: 1000.
      */
     prefetch?: number;
     /**
