@@ -4,6 +4,7 @@ import asyncio
 import pickle
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -124,6 +125,14 @@ def test_a_worker_whose_handlers_all_hang_ends_with_an_error(client, queue, capl
     assert f"{queue}/0@1>: time limit of 50ms exceeded" in caplog.text
     proceed.set()
     assert sorted(remaining(client, queue)) == [0, 1]
+
+
+def test_a_result_after_the_time_limit_fails_even_before_the_next_tick(client, queue, monkeypatch):
+    monkeypatch.setattr(queue_worker.QueueWorker, "_enforce_time_limit", lambda *arguments: None)
+    client.produce(queue, 0)
+    stop = threading.Event()
+    client.work(queue, lambda message: (time.sleep(0.02), stop.set()), time_limit=0.01, stop=stop)
+    assert client.request("GET", f"/queues/{queue}")["lag_records"] == 1
 
 
 def test_the_time_limit_cancels_only_its_handler_and_a_stop_does_not_wait_for_one(client, url, queue):

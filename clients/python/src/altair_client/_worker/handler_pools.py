@@ -113,7 +113,7 @@ def _run_thread(worker: QueueWorker, wakeups: SimpleQueue[bool], handler: Handle
             except BaseException as error:
                 _finish_with_exception(worker, job, error)
             else:
-                worker.scheduler.finish(job, outcome)
+                worker.finish(job, outcome)
 
 
 async def _run_task(
@@ -133,7 +133,7 @@ async def _run_task(
             except BaseException as error:
                 _finish_with_exception(worker, job, error)
             else:
-                worker.scheduler.finish(job, outcome)
+                worker.finish(job, outcome)
             finally:
                 del busy[job]
             if sys.version_info >= (3, 11) and job.is_overdue:
@@ -163,4 +163,4 @@ def _finish_with_exception(worker: QueueWorker, job: Job, error: BaseException) 
         elif isinstance(error, SystemExit | KeyboardInterrupt):
             worker.stop(error)
         outcome = replace(outcome, error=None)  # The traceback would keep the handler's variables alive.
-    worker.scheduler.finish(job, outcome)
+    worker.finish(job, outcome)

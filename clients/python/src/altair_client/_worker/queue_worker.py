@@ -62,6 +62,12 @@ class QueueWorker:
         if self.config.stop_event is not None and self.config.stop_event.is_set():
             self.stop()
 
+    def finish(self, job: Job, outcome: Outcome) -> None:
+        """Record a handler's result. After the time limit it is ignored, even before the next tick."""
+        if (limit := self.config.time_limit) and monotonic() - job.started_at >= limit:
+            self._fail_overdue(limit)
+        self.scheduler.finish(job, outcome)
+
     async def run(self) -> None:
         """Return after a stop, once the handlers have finished and their outcomes are sent."""
         try:
@@ -112,12 +118,15 @@ class QueueWorker:
             deadlines = (queue.backlog_deadline - now for queue in self._queues)
             await asyncio.sleep(min([_TICK_INTERVAL, *(delay for delay in deadlines if delay > 0)]))
 
-    def _enforce_time_limit(self, limit: float) -> None:
+    def _fail_overdue(self, limit: float) -> None:
         reason = f"time limit of {describe_duration(limit)} exceeded"
         for job in self.scheduler.fail_overdue(limit, Outcome("failed", reason=reason)):
             message = job.to_message()
             logger.error("the handler failed on attempt %d of %s: %s", message.attempt, message, reason)
             self._cancel_handler(job)
+
+    def _enforce_time_limit(self, limit: float) -> None:
+        self._fail_overdue(limit)
         is_hung = self.scheduler.overdue == self.config.concurrency and not self.scheduler.is_stopping
         self._hung_since = min(self._hung_since, monotonic()) if is_hung else inf
         if monotonic() - self._hung_since >= _HUNG_HANDLERS_TIMEOUT:
