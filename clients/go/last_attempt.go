@@ -5,6 +5,9 @@ import "time"
 const (
 	// lastAttemptWait is how long a last attempt waits for a handler, and how long it suspends receive requests.
 	lastAttemptWait = time.Second
+	// surplusLastAttemptDelay delays a second last attempt. After only lastAttemptWait, the worker would receive
+	// nothing else.
+	surplusLastAttemptDelay = 5 * time.Second
 	// lastAttemptFlushTimeout is how long a last attempt waits for the confirmation of earlier outcomes, and how long
 	// other messages wait for the confirmation of its own.
 	lastAttemptFlushTimeout = 2 * time.Second
@@ -27,8 +30,7 @@ func (w *worker) admitLastAttempt(q *workerQueue, next job) {
 		w.lastAttempt = &lastAttempt{queue: q, lease: next.lease}
 		return
 	}
-	// The delay keeps the message from returning to this worker at once.
-	q.buffer.endRunWithDelay(next.lease.run, lastAttemptWait)
+	q.buffer.endRunWithDelay(next.lease.run, surplusLastAttemptDelay)
 }
 
 // advanceLastAttempt starts or releases the last attempt when it is time. It returns true while no other message may

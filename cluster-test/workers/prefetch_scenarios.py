@@ -72,6 +72,22 @@ def prefetch_limit(fixture: ScenarioFixture) -> None:
         assert prefetched <= 10, f"{worker.queue} prefetched {prefetched} records"
 
 
+def long_last_attempts(fixture: ScenarioFixture) -> None:
+    """Check that a worker runs one last attempt at a time, and that the waiting one blocks no other job."""
+    fixture.create_queues(mode="queue", backoff="0s..0s", max_attempts=2, discard=True)
+    fixture.produce([fixture.held_job(None)] * 2)
+    for language in fixture.drivers:
+        queue = f"queues/{fixture.topic}-{language}"
+        messages = fixture.api.call("POST", f"{queue}/receive", max=2, wait="20s")["messages"]
+        fixture.api.call("POST", f"{queue}/settle", failed=[message["lease"] for message in messages])
+    fixture.produce([{}] * 20)
+    for worker in fixture.start_workers():
+        worker.wait_for("end", count=20)
+        worker.expect("running last attempts", len(worker.attempts("start", range(2))), 1)
+    fixture.open_gate()
+    fixture.finish()
+
+
 def crashing_job(fixture: ScenarioFixture) -> None:
     """Check that a job that kills its workers is the only dead letter of a plain queue."""
     check_crashing_job(fixture, [{}] * fixture.job_count, "queue")

@@ -31,6 +31,7 @@ BACKGROUND_SCENARIOS = [
     prefetch_scenarios.crashing_keyed_job,
     network_scenarios.dropped_connections,
     prefetch_scenarios.stale_prefetch,
+    prefetch_scenarios.long_last_attempts,
     scenarios.blocking_key,
 ]
 BACKGROUND_THREADS = 3

@@ -24,8 +24,10 @@ const MAX_UNCONFIRMED: usize = 20_000;
 const MAX_START_DELAY: Duration = Duration::from_secs(1);
 /// How long lower queues wait for the receive of a higher queue whose last response was full.
 const MAX_PRIORITY_WAIT: Duration = Duration::from_millis(100);
-/// How long receives pause after a last attempt is received or released. Also the delay of a surplus last attempt.
+/// How long receives pause after a last attempt is received or released.
 const LAST_ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+/// Delays a second last attempt. After only the pause, the worker would receive nothing else.
+const SURPLUS_LAST_ATTEMPT_DELAY: Duration = Duration::from_secs(5);
 /// How long a last attempt waits for earlier outcomes to be confirmed.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A handler that is still running this long after its time limit blocks its thread, so it cannot be dropped.
@@ -179,7 +181,7 @@ impl JobScheduler {
             if record.is_last_attempt() {
                 self.receives_paused_until = Some(now + LAST_ATTEMPT_PAUSE);
                 if self.last_attempt.is_some() {
-                    self.release(record, LAST_ATTEMPT_PAUSE);
+                    self.release(record, SURPLUS_LAST_ATTEMPT_DELAY);
                     continue;
                 }
                 self.last_attempt =

@@ -28,6 +28,8 @@ const STALE_AFTER_MS = 1000;
 const BLOCKED_RELEASE_DELAY_MS = 1000;
 /** The delay grows up to this limit while the handler of an earlier delivery of the key keeps running. */
 const MAX_BLOCKED_RELEASE_DELAY_MS = 30_000;
+/** Delays a second message on its last attempt. After only the pause in receiving, the worker would get nothing else. */
+const SURPLUS_LAST_ATTEMPT_DELAY_MS = 5000;
 /** After a full response, a free handler waits this long for the next one before it turns to a lower queue. */
 const PRIORITY_WAIT_MS = 100;
 
@@ -101,7 +103,7 @@ export class PrefetchBuffer {
     }
     this.waitingCount += documents.length;
     for (const run of runs.values()) {
-      if (refused.has(run)) this.#release(run, BLOCKED_RELEASE_DELAY_MS);
+      if (refused.has(run)) this.#release(run, SURPLUS_LAST_ATTEMPT_DELAY_MS);
       else this.#schedule(run);
     }
   }

@@ -4,7 +4,9 @@ from collections import deque
 
 from .jobs import Job, JobRun
 
-RECEIVE_PAUSE = 1.0
+_RECEIVE_PAUSE = 1.0
+SURPLUS_DELAY = 5.0
+"""Delays a second such job. After only the pause, the worker would receive nothing else."""
 _MAX_SETTLE_WAIT = 2.0
 
 
@@ -24,10 +26,10 @@ class LastAttemptGuard:
         return self.job is job
 
     def pause_receiving(self, now: float) -> None:
-        self._paused_until = now + RECEIVE_PAUSE
+        self._paused_until = now + _RECEIVE_PAUSE
 
     def can_receive(self, now: float) -> bool:
-        return now >= self._paused_until and not (self.job and now < self.job.run.received_at + RECEIVE_PAUSE)
+        return now >= self._paused_until and not (self.job and now < self.job.run.received_at + _RECEIVE_PAUSE)
 
     def record_finish(self, now: float) -> None:
         self._finished_at = now

@@ -7,7 +7,7 @@ from time import monotonic
 
 from .._encoding import Json
 from .jobs import Job, JobRun, QueueBuffer
-from .last_attempt import RECEIVE_PAUSE, LastAttemptGuard
+from .last_attempt import SURPLUS_DELAY, LastAttemptGuard
 from .outcome import DONE, RELEASE, Outcome
 from .prefetch import PrefetchWindow
 
@@ -206,7 +206,7 @@ class JobScheduler:
         first = run.waiting[0]
         if first.document.get("last_attempt") and not self._last_attempt.admit(first):
             self._last_attempt.pause_receiving(now)
-            self._release_waiting(run, Outcome("release", delay=RECEIVE_PAUSE))
+            self._release_waiting(run, Outcome("release", delay=SURPLUS_DELAY))
         elif superseded and superseded.current:
             superseded.successor = run
         else:
