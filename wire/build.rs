@@ -9,6 +9,7 @@ const PUBLIC_PROTOS: &[&str] = &[
     "altair/v1/common.proto",
     "altair/v1/broker.proto",
     "altair/v1/admin.proto",
+    "altair/v1/cron.proto",
     "altair/v1/group.proto",
     "altair/v1/key_batch.proto",
     "altair/v1/key_listing.proto",

@@ -554,6 +554,7 @@ fn peer_config(config: &BrokerConfig) -> PeerHeartbeatConfig {
 fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &TaskScope) -> TaskScope {
     api.records.enable_write_coalescing(&tasks.child("writes"));
     api.queues.serve_queues(&tasks.child("queues"));
+    api.queues.spawn_cron_ticker(&tasks.child("cron"));
     api.spawn_load_collector(&tasks.child("loads"));
     api.spawn_compaction_driver(&tasks.child("compaction"));
     api.topics.spawn_remote_url_updater(tasks);

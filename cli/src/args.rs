@@ -220,6 +220,9 @@ pub(crate) enum Command {
     /// List and cancel scheduled (delayed) records
     #[command(subcommand)]
     Schedule(DelayedRecordsCommand),
+    /// Manage cron schedules, which write a record to a topic at every tick
+    #[command(subcommand)]
+    Cron(crate::command::cron::args::CronCommand),
     /// Manage the schema registry: register, check, list and import Avro, Protobuf and JSON schemas
     // Here `--version` selects a schema version.
     #[command(subcommand, disable_version_flag = true)]

@@ -8,6 +8,7 @@ pub(crate) mod bench;
 mod broker;
 mod cluster;
 pub(crate) mod consume;
+pub(crate) mod cron;
 mod data_dir_dump;
 pub(crate) mod debug;
 pub(crate) mod delete;
@@ -64,6 +65,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Sub(command) => sub::run(&context, command).await,
         Command::Dlq(command) => dlq::run(&context, command).await,
         Command::Schedule(command) => schedule::run(&context, command).await,
+        Command::Cron(command) => Box::pin(cron::run(&context, command)).await,
         Command::Schema(command) => schema::run(&context, command).await,
         Command::Transaction(command) => transaction::run(&context, command).await,
         Command::Message(command) => message::run(&context, command).await,

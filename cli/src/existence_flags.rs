@@ -15,6 +15,8 @@ const COMMANDS: &[(&str, &str, &str, &[ErrorCode])] = &[
     ("acl", "remove", IF_EXISTS, &[ErrorCode::UnknownUser]),
     ("backup", "create", IF_NOT_EXISTS, &[ErrorCode::Conflict]),
     ("broker", "remove", IF_EXISTS, &[ErrorCode::UnknownBroker]),
+    ("cron", "create", IF_NOT_EXISTS, &[ErrorCode::CronExists]),
+    ("cron", "delete", IF_EXISTS, &[ErrorCode::UnknownCron]),
     ("group", "create", IF_NOT_EXISTS, &[ErrorCode::Conflict, ErrorCode::GroupModeDiffers]),
     ("group", "delete", IF_EXISTS, &[ErrorCode::UnknownGroup]),
     ("job", "cancel", IF_EXISTS, &[ErrorCode::UnknownJob]),

@@ -19,6 +19,7 @@ use wire::error_code::ErrorCode;
 use wire::pb::admin_client::AdminClient;
 use wire::pb::backup_client::BackupClient;
 use wire::pb::broker_client::BrokerClient;
+use wire::pb::crons_client::CronsClient;
 use wire::pb::groups_client::GroupsClient;
 use wire::pb::key_batches_client::KeyBatchesClient;
 use wire::pb::key_listing_client::KeyListingClient;
@@ -114,6 +115,7 @@ clients! {
     mirror_replication: MirrorReplicationClient;
     provisioning: ProvisioningClient;
     scrubs: ScrubsClient;
+    crons: CronsClient;
     queues: QueuesClient;
     schemas: SchemasClient;
     backup: BackupClient;

@@ -16,6 +16,7 @@ tests:
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="replica-failed"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="task-failing"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="size-limit"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="cron-overdue"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="wrong-clock"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="records-lost"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="data-damaged"}', values: "0x30 1x120" }
@@ -90,6 +91,15 @@ tests:
             exp_annotations:
               summary: Broker a has damaged files that it has not repaired
               runbook: docs/troubleshooting.md#a-segment-is-corrupt
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairCronSchedule }
+      - eval_time: 2h
+        alertname: AltairCronSchedule
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: cron-overdue, severity: warning }
+            exp_annotations:
+              summary: Broker a reports that a cron schedule is late or skips ticks
+              runbook: docs/troubleshooting.md#other-alerts
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairSizeLimit }
       - eval_time: 2h

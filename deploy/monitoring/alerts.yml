@@ -91,6 +91,14 @@ groups:
           summary: Broker {{ $labels.instance }} has damaged files that it has not repaired
           runbook: docs/troubleshooting.md#a-segment-is-corrupt
           explain: altair-cli explain
+      - alert: AltairCronSchedule
+        expr: altair_health_conditions{kind=~"cron-.+"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Broker {{ $labels.instance }} reports that a cron schedule is late or skips ticks
+          runbook: docs/troubleshooting.md#other-alerts
+          explain: altair-cli explain
       - alert: AltairSizeLimit
         expr: altair_health_conditions{kind="size-limit"} > 0
         for: 5m

@@ -136,6 +136,7 @@ pub use queues::{
     Settlement, SigningSecret, UnfinishedRecords, WebhookAttempt, WebhookConnectionOptions,
     WebhookHealthReport, WebhookPusher,
 };
+pub use queues::{CronDescription, CronPage, TriggeredRecord};
 pub use records::RecordsLayer;
 pub use records::epoch_end::{EpochEndOffsetQuery, PositionEpoch};
 pub use records::fetch_filter::parse_filter;
@@ -179,6 +180,7 @@ pub use wake_tracked_future::WakeTrackedFuture;
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};
 pub use engine::metadata::claim::{Claim, ClaimBatch, ClaimKind, ClaimedResource};
+pub use engine::metadata::cron::{Cron, CronSettings};
 pub use engine::metadata::image::BrokerState;
 pub use engine::metadata::secret_text::SecretText;
 pub use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate};

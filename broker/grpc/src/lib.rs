@@ -6,6 +6,7 @@ mod backup;
 mod broker_service;
 mod config;
 mod convert;
+mod crons;
 mod deadline;
 mod groups;
 mod key_batches;

@@ -20,6 +20,7 @@ use wire::pb;
 use wire::pb::admin_server::AdminServer;
 use wire::pb::backup_server::BackupServer;
 use wire::pb::broker_server::BrokerServer;
+use wire::pb::crons_server::CronsServer;
 use wire::pb::groups_server::GroupsServer;
 use wire::pb::key_batches_server::KeyBatchesServer;
 use wire::pb::key_listing_server::KeyListingServer;
@@ -111,6 +112,7 @@ fn build_services(
         .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(SchemasServer))
         .add_service(serve!(ScrubsServer))
+        .add_service(serve!(CronsServer))
         // A snapshot has the offsets of all groups, which the limits of the metadata bound.
         .add_service(BackupServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(MirrorReplicationServer))
@@ -194,6 +196,7 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
         "",
         "altair.v1.Broker",
         "altair.v1.Admin",
+        "altair.v1.Crons",
         "altair.v1.Groups",
         "altair.v1.Mirrors",
         "altair.v1.Queues",

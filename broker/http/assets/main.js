@@ -45,6 +45,7 @@ const ROUTES = {
       detail,
     })),
   scheduled: async () => ({ index: (await import("./delayed-records.js")).delayedRecordsPage }),
+  crons: async () => ({ index: (await import("./crons.js")).cronsPage }),
   schemas: () => import("./schemas.js").then(({ schemaListPage: index, subjectPage: detail }) => ({ index, detail })),
   brokers: () => import("./brokers.js").then(({ brokerListPage: index, brokerPage: detail }) => ({ index, detail })),
   security: async () => ({ index: (await import("./security.js")).securityPage }),

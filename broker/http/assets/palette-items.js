@@ -38,6 +38,7 @@ const PAGES = [
   ["Webhooks", "push"],
   ["Dead letters", "dead-letters"],
   ["Delayed records", "scheduled"],
+  ["Cron schedules", "crons"],
   ["Schemas", "schemas"],
   ["Brokers", "brokers"],
   ["Security", "security"],

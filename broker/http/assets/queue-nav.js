@@ -12,6 +12,7 @@ const QUEUE_PAGES = {
   push: "Webhooks",
   "dead-letters": "Dead letters",
   scheduled: "Delayed records",
+  crons: "Cron schedules",
 };
 
 /**

@@ -5,6 +5,7 @@
 //! what a log can contain adds a row; a feature that reads logs adds a column.
 
 mod clock_correction;
+mod crons;
 mod delivery_checks;
 mod mirror_admin;
 mod mirror_checks;

@@ -9,7 +9,7 @@ use api::{
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 
-use super::sample_requests::{GROUP, TOPIC, call_operation};
+use super::sample_requests::{GROUP, TOPIC, call_operation, sample_cron};
 use super::{allow_acl, broker_context, cert_principal, context_for, start};
 use crate::support::TEST_TIMEOUT;
 use crate::support::transaction::open_transaction;
@@ -24,6 +24,7 @@ const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::ValidateResources,
     Operation::ListQueues,
     Operation::ListScheduled,
+    Operation::ListCrons,
     Operation::ListDeletedTopics,
     Operation::NameTopics,
     Operation::ListKafkaGroups,
@@ -43,6 +44,10 @@ async fn every_operation_requires_authentication_and_permission() {
     for exists in [false, true] {
         if exists {
             create_topic(api).await;
+            api.queues
+                .create_cron(&broker_context(), GROUP.into(), sample_cron(), false, false)
+                .await
+                .unwrap();
         }
         for operation in
             Operation::ALL.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
@@ -55,8 +60,9 @@ async fn every_operation_requires_authentication_and_permission() {
             }
             let unauthorized = call_operation(api, &context_for(cert_principal("eve")), operation).await;
             let code = unauthorized.expect_err(&format!("{operation:?} by eve should fail")).code;
-            // A delayed record that the caller may not see is reported as nonexistent.
+            // A delayed record or a cron schedule that the caller may not see is reported as nonexistent.
             let hidden = operation == Operation::CancelScheduled && code == ErrorCode::UnknownSchedule
+                || code == ErrorCode::UnknownCron
                 || SCHEMA_ID_OPERATIONS.contains(&operation) && code == ErrorCode::UnknownSchema;
             assert!(
                 code == ErrorCode::Denied || hidden,

@@ -5,6 +5,7 @@ mod acl_changes;
 mod audit_log;
 mod authentication;
 mod authorization_matrix;
+mod crons;
 mod kafka;
 mod kafka_source;
 mod oidc;

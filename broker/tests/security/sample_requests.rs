@@ -38,6 +38,10 @@ fn sample_claims() -> api::ClaimBatch {
     api::ClaimBatch { owner: "shop".into(), resources: vec![api::ClaimKind::User.named("eve")] }
 }
 
+pub fn sample_cron() -> api::CronSettings {
+    api::CronSettings { topic: TOPIC.into(), schedule: "@yearly".into(), ..Default::default() }
+}
+
 fn queue_request() -> PutQueueRequest {
     let settings = QueueSettingsUpdate { topics: vec![TOPIC.to_owned()], ..QueueSettingsUpdate::default() };
     PutQueueRequest { name: GROUP.to_owned(), update: settings, dry_run: true }
@@ -309,6 +313,20 @@ pub async fn call_operation(
         | Operation::SealTopics
         | Operation::UnsealTopics
         | Operation::ReleaseTopics => call_mirror_operation(api, context, operation).await,
+        Operation::CreateCron => {
+            api.queues.create_cron(context, GROUP.into(), sample_cron(), false, true).await.map(drop)
+        }
+        Operation::UpdateCron => {
+            api.queues.update_cron(context, GROUP.into(), sample_cron(), vec![], true).await.map(drop)
+        }
+        Operation::PauseCron => api.queues.pause_cron(context, GROUP.into(), true).await.map(drop),
+        Operation::DeleteCron => api.queues.delete_cron(context, GROUP.into(), true).await.map(drop),
+        Operation::TriggerCron => api.queues.trigger_cron(context, GROUP.into()).await.map(drop),
+        Operation::DescribeCron => api.queues.describe_cron(context, GROUP.into()).await.map(drop),
+        Operation::ListCrons => api.queues.list_crons(context, String::new()).await.map(drop),
+        Operation::ValidateCron => {
+            api.queues.validate_cron(context, GROUP.into(), sample_cron()).await.map(drop)
+        }
         Operation::StartScrub => api.start_scrub(context, Default::default()).await.map(drop),
         Operation::DescribeScrub => api.describe_scrub(context, None, None).await.map(drop),
         Operation::CancelScrub => api.cancel_scrub(context, 1).await.map(drop),

@@ -218,6 +218,7 @@ async fn level_12_rejects_unsupported_restores_mirrors_and_owners_before_any_cha
         2,
         "cannot copy users until",
     );
+    old.check("cron create c --topic t --schedule @daily", 2, "cron schedules are not available until");
     let file = store.path().join("owned.yaml");
     std::fs::write(&file, "{owner: shop, topics: [{name: orders}]}").unwrap();
     old.check(&format!("apply -f {}", file.display()), 2, "resource owners are not available until");

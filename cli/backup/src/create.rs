@@ -13,6 +13,7 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::backup_partition::{PartitionBackupParams, backup_partition};
 use crate::cluster_clients::ClusterClients;
+use crate::crons;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::{
@@ -101,6 +102,7 @@ pub async fn create(
         previous = Arc::new(run);
     };
     run.users = users;
+    crons::save(&cluster.client, &mut run.topics).await?;
     if options.dry_run {
         return Ok(BackupResult {
             stored: ManifestWithPath { file: String::new(), run: Arc::new(run) },
@@ -307,6 +309,7 @@ fn to_topic_backup(mut topic: pb::TopicInfo, partitions: Vec<PartitionBackup>) -
         labels: topic.labels.into_iter().collect(),
         protected: topic.protected,
         partitions,
+        crons: Vec::new(),
     }
 }
 

@@ -26,6 +26,7 @@ mod backup_partition;
 mod batch_editing;
 mod cluster_clients;
 mod create;
+mod crons;
 mod excluded_batches;
 mod file_naming;
 mod group_positions;
@@ -55,8 +56,9 @@ mod verify;
 pub use cluster_clients::ClusterClients;
 pub use create::{BackupOptions, BackupResult, create};
 pub use manifest_format::{
-    CompactionProgress, DecidedTransactionsSnapshot, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
-    QueueProgressBackup, QueueSettingsBackup, RecordFileMetadata, RunManifest, TopicBackup, WebhookBackup,
+    CompactionProgress, CronBackup, DecidedTransactionsSnapshot, GroupBackup, OffsetBackup, PartitionBackup,
+    QueueBackup, QueueProgressBackup, QueueSettingsBackup, RecordFileMetadata, RunManifest, TopicBackup,
+    WebhookBackup,
 };
 pub use manifest_storage::{BackupSummary, ManifestWithPath, list_backups, list_runs};
 pub use object_storage::{BucketSettings, StoreLocation, StoreOptions};

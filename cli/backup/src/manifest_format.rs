@@ -180,6 +180,28 @@ pub struct QueueProgressBackup {
     pub done: Vec<(u64, u64)>,
 }
 
+/// The saved definition of a cron schedule. Mirrors `CronSettings` in the protocol.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CronBackup {
+    /// The name of the schedule.
+    pub name: String,
+    /// The expression.
+    pub schedule: String,
+    /// The time zone of the expression.
+    pub time_zone: String,
+    /// The key of each record, as base64.
+    pub key_base64: Option<String>,
+    /// The value of each record, as base64.
+    pub value_base64: Option<String>,
+    /// The headers of each record.
+    pub headers: BTreeMap<String, String>,
+    /// Time to live of each record, in milliseconds.
+    pub ttl_ms: u64,
+    /// The catch-up time, in milliseconds.
+    pub catch_up_ms: Option<u64>,
+}
+
 /// The saved state of a topic at the time of the run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -200,6 +222,9 @@ pub struct TopicBackup {
     pub protected: bool,
     /// The partitions, ordered by index.
     pub partitions: Vec<PartitionBackup>,
+    /// The cron schedules that write to the topic.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub crons: Vec<CronBackup>,
 }
 
 impl TopicBackup {

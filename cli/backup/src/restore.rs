@@ -7,6 +7,7 @@ use wire::place::time_text;
 use wire::topic_name;
 
 use crate::cluster_clients::ClusterClients;
+use crate::crons;
 use crate::excluded_batches::ExcludedBatches;
 use crate::file_naming;
 use crate::manifest_format::TopicBackup;
@@ -118,6 +119,9 @@ pub async fn restore(
         // restore.
         for ((topic, _), notes) in topics.iter().zip(&mut notes) {
             notes.extend(topic.offset_restorer().restore().await?);
+            notes.extend(
+                crons::restore(&cluster.client, &topic.selected.topic.crons, &topic.target.name).await?,
+            );
         }
         for (((topic, _), notes), defaults) in topics.iter().zip(&mut notes).zip(&defaults) {
             notes.extend(topic.target.finish(defaults).await?);

@@ -28,6 +28,9 @@ impl ClusterState {
         };
         state.read_topics(client).await?;
         state.read_queues(client).await?;
+        if !declared.crons.is_empty() || owns(ResourceKind::Cron) || undeclared == UndeclaredPolicy::Delete {
+            state.read_crons(client).await?;
+        }
         if !declared.subjects.is_empty() || owns(ResourceKind::Subject) {
             state.read_subjects(client).await?;
             state.look_up_schemas(client, declared).await?;
@@ -67,6 +70,14 @@ impl ClusterState {
                 self.resources.queues.insert(queue.name, queue.settings.unwrap_or_default().into());
             }
         }
+        Ok(())
+    }
+
+    pub(crate) async fn read_crons(&mut self, client: &Client) -> Result<(), ClientError> {
+        let crons = client.crons().list().await?;
+        self.resources
+            .crons
+            .extend(crons.into_iter().map(|cron| (cron.name, cron.settings.unwrap_or_default())));
         Ok(())
     }
 

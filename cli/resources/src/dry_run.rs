@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::resource_check::Check;
 
-use crate::execute::{PlanExecutor, put_queue, replication_job};
+use crate::execute::{PlanExecutor, put_cron, put_queue, replication_job};
 use crate::lockout_check;
 use crate::model::{QueueSpec, ResourceId, ResourceKind};
 use crate::plan::{Operation, Phase, Plan};
@@ -90,6 +90,10 @@ fn permission_checks(plan: &Plan) -> Vec<(ResourceId, Check)> {
                     need(id, "alter", "subscription", &id.name);
                 }
             }
+            Operation::PutCron { settings, .. } => {
+                need(id, "read", "topic", &settings.topic);
+                need(id, "write", "topic", &settings.topic);
+            }
             Operation::SetReplicationFactor(_) => need(id, "alter", "cluster", "*"),
             Operation::DeleteSubject => need(id, "delete", "subject", &id.name),
             Operation::DeleteTopic => need(id, "delete", "topic", &id.name),
@@ -115,6 +119,12 @@ fn independent_operations(plan: &Plan) -> Vec<(ResourceId, Operation)> {
         match &mut operation {
             Operation::UpdateTopic(request) if adds_replicas => _ = request.set.remove("min_insync_replicas"),
             Operation::SetReplicationFactor(_) if !adds_replicas => continue,
+            Operation::PutCron { settings, .. }
+                if changed_topics.contains(settings.topic.as_str())
+                    || plan.operations.contains_key(&Phase::Subjects) =>
+            {
+                continue;
+            }
             Operation::PutQueue { queue, .. } => remove_outputs(queue, &changed_topics),
             _ => {}
         }
@@ -158,6 +168,14 @@ async fn send(client: &Client, name: String, operation: Operation) -> Result<Dry
         Operation::PutQueue { queue, exists } => {
             (put_queue(client, name, &queue, exists, true).await?.warnings, 0)
         }
+        Operation::PutCron { settings, exists } => {
+            put_cron(client, name, settings, exists, true).await.map(|_| (Vec::new(), 0))?
+        }
+        Operation::DeleteCron => client
+            .crons()
+            .delete_cron(pb::DeleteCronRequest { name, dry_run: true })
+            .await
+            .map(|_| (Vec::new(), 0))?,
         Operation::DeleteQueue => {
             let members = match client.queues().list_queue_members(pb::ListQueueMembersRequest { name }).await
             {

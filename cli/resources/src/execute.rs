@@ -34,7 +34,7 @@ impl PlanExecutor<'_> {
         let (security, others): (Vec<_>, Vec<_>) = (plan.claims.iter().cloned())
             .partition(|claim| ResourceKind::from_name(&claim.kind) >= Some(ResourceKind::User));
         self.claim(owner, &plan.claims, false).await?;
-        self.run_phases(Phase::Subjects, Phase::Queues).await?;
+        self.run_phases(Phase::Subjects, Phase::Crons).await?;
         // A claim needs the permission to delete, which the new ACLs may deny.
         self.claim(owner, &others, false).await?;
         self.change_acls(&plan.added_acls, false).await?;
@@ -45,8 +45,8 @@ impl PlanExecutor<'_> {
             self.claim(co_owner, acls, false).await?;
         }
         self.release_reservations().await?;
-        self.check_still_owned(&[ResourceKind::Queue, ResourceKind::Topic]).await?;
-        self.run_phases(Phase::DeleteQueues, Phase::DeleteTopics).await?;
+        self.check_still_owned(&[ResourceKind::Cron, ResourceKind::Queue, ResourceKind::Topic]).await?;
+        self.run_phases(Phase::DeleteCrons, Phase::DeleteTopics).await?;
         self.check_still_owned(&[ResourceKind::Subject]).await?;
         self.run_phases(Phase::DeleteSubjects, Phase::DeleteSubjects).await?;
         self.check_still_owned(&[ResourceKind::User, ResourceKind::Quota, ResourceKind::Acl]).await?;
@@ -176,6 +176,10 @@ impl PlanExecutor<'_> {
             Operation::PutQueue { queue, exists } => {
                 put_queue(client, name, &queue, exists, false).await.map(drop)
             }
+            Operation::PutCron { settings, exists } => {
+                put_cron(client, name, settings, exists, false).await.map(drop)
+            }
+            Operation::DeleteCron => client.provisioning().delete_owned_cron(self.owner(), name).await,
             Operation::PutUser(request) => security.put_user(request).await.map(drop),
             Operation::SetQuota(quota) => {
                 security.set_quota(pb::SetQuotaRequest { quota: Some(quota) }).await.map(drop)
@@ -228,5 +232,23 @@ pub(crate) async fn put_queue(
         client.queues().update_queue(pb::UpdateQueueRequest { name, settings, dry_run }).await
     } else {
         client.queues().create_queue(pb::CreateQueueRequest { name, settings, dry_run }).await
+    }
+}
+
+pub(crate) async fn put_cron(
+    client: &Client,
+    name: String,
+    settings: pb::CronSettings,
+    exists: bool,
+    dry_run: bool,
+) -> Result<pb::Cron, ClientError> {
+    let settings = Some(settings);
+    if exists {
+        client
+            .crons()
+            .update_cron(pb::UpdateCronRequest { name, settings, fields: Vec::new(), dry_run })
+            .await
+    } else {
+        client.crons().create_cron(pb::CreateCronRequest { name, settings, paused: false, dry_run }).await
     }
 }

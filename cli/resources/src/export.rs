@@ -33,6 +33,7 @@ impl ClusterExport {
         state.read_topics(client).await?;
         declare_inherited_settings(&mut state);
         state.read_queues(client).await?;
+        state.read_crons(client).await?;
         state.read_subjects(client).await?;
         warnings.extend(registry_warnings(&state));
         match state.read_security(client).await {
@@ -76,7 +77,9 @@ fn registry_warnings(state: &ClusterState) -> Vec<String> {
 }
 
 pub(crate) fn to_document(state: &ClusterState, warnings: &mut Vec<String>) -> Value {
-    let ResourceSet { topics, users, quotas, .. } = &state.resources;
+    let ResourceSet { topics, crons, users, quotas, .. } = &state.resources;
+    let crons: Value =
+        crons.iter().map(|(name, cron)| entry("name", name, file_fields::cron(cron))).collect();
     let topics: Value = topics.iter().map(|(name, topic)| topic_entry(name, topic)).collect();
     let users: Value =
         users.iter().map(|(name, user)| entry("name", name, file_fields::user(user))).collect();
@@ -95,7 +98,7 @@ pub(crate) fn to_document(state: &ClusterState, warnings: &mut Vec<String>) -> V
     }
     Value::Object(file_fields::without_unset(json!({
         "topics": topics, "queues": queues, "subscriptions": subscriptions, "schemas": schemas,
-        "users": users, "acls": acl_entries(&state.resources, warnings), "quotas": quotas,
+        "crons": crons, "users": users, "acls": acl_entries(&state.resources, warnings), "quotas": quotas,
     })))
 }
 

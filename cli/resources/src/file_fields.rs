@@ -1,5 +1,6 @@
 //! The fields of each resource under their keys in a resource file, for exports and plans. Secrets are omitted.
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Map, Value, json};
 use wire::pb;
 
@@ -30,6 +31,21 @@ pub(crate) fn queue(queue: &QueueSpec) -> FieldMap {
         "timeout_ms": push.timeout_ms, "connect_timeout_ms": push.connect_timeout_ms,
         "probe_every_ms": push.probe_every_ms, "decode": push.decode,
     }))
+}
+
+pub(crate) fn cron(cron: &pb::CronSettings) -> FieldMap {
+    let mut fields = without_unset(json!({
+        "topic": cron.topic, "schedule": cron.schedule, "time_zone": cron.time_zone, "headers": cron.headers,
+        "ttl_ms": Some(cron.ttl_ms).filter(|ttl_ms| *ttl_ms > 0), "catch_up_ms": cron.catch_up_ms,
+    }));
+    // An empty key or value differs from a missing one.
+    for (key, bytes) in [("key", &cron.key), ("value", &cron.value)] {
+        fields.extend(bytes.as_ref().map(|bytes| match std::str::from_utf8(bytes) {
+            Ok(text) if !text.contains('\0') => (key.to_owned(), text.into()),
+            _ => (format!("{key}_base64"), BASE64_STANDARD.encode(bytes).into()),
+        }));
+    }
+    fields
 }
 
 pub(crate) fn subject(config: &pb::SchemaConfig) -> FieldMap {

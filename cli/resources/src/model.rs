@@ -14,6 +14,8 @@ pub struct ResourceSet {
     pub topics: BTreeMap<String, TopicSpec>,
     /// Queues, webhooks and routes by name. They share one namespace.
     pub queues: BTreeMap<String, QueueSpec>,
+    /// Cron schedules by name.
+    pub crons: BTreeMap<String, pb::CronSettings>,
     /// Subjects of the schema registry by name.
     pub subjects: BTreeMap<String, SubjectSpec>,
     /// Users by name.
@@ -39,6 +41,8 @@ pub enum ResourceKind {
     Topic,
     /// A queue, a webhook or a route.
     Queue,
+    /// A cron schedule.
+    Cron,
     /// A user.
     User,
     /// An ACL.
@@ -146,7 +150,7 @@ impl ResourceSet {
 
 impl ResourceKind {
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        let kinds = [Self::Subject, Self::Topic, Self::Queue, Self::User, Self::Acl, Self::Quota];
+        let kinds = [Self::Subject, Self::Topic, Self::Queue, Self::Cron, Self::User, Self::Acl, Self::Quota];
         kinds.into_iter().find(|kind| kind.name() == name)
     }
 
@@ -156,6 +160,7 @@ impl ResourceKind {
             Self::Subject => "subject",
             Self::Topic => "topic",
             Self::Queue => "queue",
+            Self::Cron => "cron",
             Self::User => "user",
             Self::Acl => "acl",
             Self::Quota => "quota",

@@ -168,9 +168,13 @@ fn check_confirmed(declared: &ResourceSet, plan: &Plan, confirmed: &Plan) -> Res
 
 /// True if a request can have failed because another request took effect after the comparison.
 fn is_outdated(error: &ApiError) -> bool {
-    use ErrorCode::{GroupModeDiffers, NoDeadLetterTopic, ResourceOwned, TopicExists, UserExists};
-    matches!(error.code, TopicExists | UserExists | GroupModeDiffers | NoDeadLetterTopic | ResourceOwned)
-        || error.code.http_status() == 404
+    use ErrorCode::{
+        CronExists, GroupModeDiffers, NoDeadLetterTopic, ResourceOwned, TopicExists, UserExists,
+    };
+    matches!(
+        error.code,
+        TopicExists | CronExists | UserExists | GroupModeDiffers | NoDeadLetterTopic | ResourceOwned
+    ) || error.code.http_status() == 404
 }
 
 #[cfg(test)]

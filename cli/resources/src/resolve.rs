@@ -1,6 +1,7 @@
 //! Has a broker validate the declared resources, so that its rules, aliases and defaults are defined only once.
 
 use client::{Client, ClientError};
+use futures::FutureExt as _;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
@@ -9,7 +10,7 @@ use wire::pb::resource_check::Check;
 use crate::cluster_state::DesiredState;
 use crate::model::{QueueSpec, ResourceId, ResourceKind, ResourceSet, TopicSpec};
 use crate::problem_list::ProblemList;
-use crate::requests::BATCH_SIZE;
+use crate::requests::{BATCH_SIZE, is_transient, send_all};
 
 /// Validates each resource by itself, and converts its settings to their canonical form.
 pub(crate) async fn resolve(client: &Client, declared: &ResourceSet) -> Result<DesiredState, ApiError> {
@@ -28,7 +29,37 @@ pub(crate) async fn resolve(client: &Client, declared: &ResourceSet) -> Result<D
             };
         }
     }
+    resolve_crons(client, &mut desired.resources).await?;
     Ok(desired)
+}
+
+async fn resolve_crons(client: &Client, resources: &mut ResourceSet) -> Result<(), ApiError> {
+    let mut requests = Vec::new();
+    for (name, settings) in resources.crons.clone() {
+        let request = pb::ValidateCronRequest { name: name.clone(), settings: Some(settings) };
+        requests.push(
+            async move {
+                match client.crons().validate_cron(request).await.map_err(ClientError::into_api) {
+                    Err(error) if error.code == ErrorCode::UnsupportedVersion => Err(ApiError::new(
+                        ErrorCode::NotSupported,
+                        "the broker is too old to support cron schedules",
+                    )
+                    .hint("upgrade the brokers")),
+                    Err(error) if is_transient(&error) => Err(error),
+                    result => Ok((name, result)),
+                }
+            }
+            .boxed(),
+        );
+    }
+    let mut problems = ProblemList::default();
+    for (name, result) in send_all(requests).await? {
+        match result {
+            Ok(settings) => _ = resources.crons.insert(name, settings),
+            Err(error) => problems.add(&ResourceKind::Cron.id(name), error),
+        }
+    }
+    problems.into_result(resources)
 }
 
 fn declaration_checks(declared: &ResourceSet) -> Vec<(ResourceId, Check)> {

@@ -21,6 +21,7 @@ kind! {
     topics: "array", "topics, without internal ones";
     queues: "array", "work queues";
     subscriptions: "array", "webhooks and routes, without signing secrets and header values";
+    crons: "array", "cron schedules";
     schemas: "array", "the versions of each subject, oldest first";
     users: "array", "users, without passwords";
     acls: "array", "ACLs, without the built-in ones";

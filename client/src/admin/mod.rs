@@ -26,6 +26,7 @@
 
 mod broker_descriptions;
 mod cluster_operations;
+mod crons;
 mod groups;
 mod mirrors;
 mod provisioning;
@@ -41,6 +42,7 @@ mod transactions;
 
 pub use self::broker_descriptions::{BrokerDescription, BrokerState, ReplicaDescription, ReplicaRole};
 pub use self::cluster_operations::Admin;
+pub use self::crons::CronAdmin;
 pub use self::groups::{
     GroupAdmin, GroupDescription, GroupListing, GroupMember, GroupPartition, GroupReset, GroupState,
     MovedOffset,

@@ -64,6 +64,7 @@ fn owner_metadata(owner: &str) -> Result<MetadataMap, ClientError> {
 impl ProvisioningAdmin {
     owned_deletion!(delete_owned_topic, "a topic", admin.delete_topic(DeleteTopicRequest.name));
     owned_deletion!(delete_owned_queue, "a queue", queues.delete_queue(DeleteQueueRequest.name));
+    owned_deletion!(delete_owned_cron, "a cron schedule", crons.delete_cron(DeleteCronRequest.name));
     owned_deletion!(delete_owned_subject, "a subject", schemas.delete_subject(DeleteSubjectRequest.subject));
     owned_deletion!(delete_owned_user, "a user", security.delete_user(DeleteUserRequest.name));
 

@@ -16,11 +16,13 @@ pub enum WorkloadKind {
     PartitionGrowth,
     /// Clients read and delete remote records. Only tiered runs have this workload.
     TieredStorage,
+    /// Cron schedules tick while clients update them.
+    Crons,
 }
 
 impl WorkloadKind {
     /// The workloads that a seed can select.
-    pub const ALL: [Self; 3] = [Self::Schemas, Self::ShareGroups, Self::PartitionGrowth];
+    pub const ALL: [Self; 4] = [Self::Schemas, Self::ShareGroups, Self::PartitionGrowth, Self::Crons];
 
     /// Returns the name used in reports and on the command line.
     #[must_use]
@@ -30,6 +32,7 @@ impl WorkloadKind {
             Self::ShareGroups => "share_groups",
             Self::PartitionGrowth => "partition_growth",
             Self::TieredStorage => "tiered_storage",
+            Self::Crons => "crons",
         }
     }
 

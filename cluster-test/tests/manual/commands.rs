@@ -216,6 +216,11 @@ fn mirroring_guide_loses_only_the_record_that_was_never_copied() -> Result<()> {
 }
 
 #[test]
+fn cron_commands_succeed() -> Result<()> {
+    run_page(&ManualPage::read("docs/cron.md"), "")
+}
+
+#[test]
 fn encryption_commands_succeed() -> Result<()> {
     run_page(&ManualPage::read("docs/encryption.md"), "")
 }

@@ -47,6 +47,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "watch_push_queues",
     "leads_first_partition",
     "serve_queues",
+    "spawn_cron_ticker",
     "is_share_group",
     "group_defaults",
     "supports_share_groups",

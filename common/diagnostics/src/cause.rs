@@ -110,6 +110,9 @@ causes! {
     BrokerNotReady: "broker-not-ready", Threatens, "A broker is starting, joining, draining or stopping.";
     PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";
     BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, cache or write-ahead log.";
+    CronOverdue: "cron-overdue", Threatens, "A tick of a cron schedule is more than 30 seconds late.";
+    CronSkipped: "cron-skipped", Threatens, "A cron schedule has skipped ticks, because of an outage or because its topic rejects the record.";
+    CronAhead: "cron-ahead", Threatens, "A cron schedule waits for a distant tick, because the clocks were set back.";
     SizeLimit: "size-limit", Threatens, "The cluster or a partition has reached at least 80% of a size limit.";
     ReplicaLimit: "replica-limit", Threatens, "A broker has reached at least 90% of its replica limit.";
 }

@@ -137,6 +137,15 @@ impl HealthCondition {
         self.with_remedy("altair-cli cluster scrub --status")
     }
 
+    /// Sets the remedy to the command that resets or describes the cron schedule `name`.
+    #[must_use]
+    pub fn with_cron_remedy(self, name: &str) -> Self {
+        if self.is(Code::CronAhead) {
+            return self.with_remedy(format!("altair-cli cron resume {name}"));
+        }
+        self.with_remedy(format!("altair-cli cron describe {name}"))
+    }
+
     /// Sets the affected topic, and optionally one of its partitions.
     #[must_use]
     pub fn with_topic(self, topic: &str, partition: Option<u32>) -> Self {

@@ -717,3 +717,6 @@
 - { explain: cluster, expect: records-lost, facts: { conditions: [{ kind: records-lost, level: unhealthy, message: m }] } }
 - { explain: cluster, expect: replicas-diverged, facts: { conditions: [{ kind: replicas-diverged, level: unhealthy, message: m }] } }
 - { explain: cluster, expect: data-damaged, facts: { conditions: [{ kind: data-damaged, level: degraded, message: m }] } }
+- { explain: cluster, expect: cron-overdue, facts: { conditions: [{ kind: cron-overdue, level: degraded, scope: warning, topic: t, message: m }] } }
+- { explain: cluster, expect: cron-skipped, facts: { conditions: [{ kind: cron-skipped, level: degraded, scope: warning, topic: t, message: m }] } }
+- { explain: cluster, expect: cron-ahead, facts: { conditions: [{ kind: cron-ahead, level: degraded, scope: warning, topic: t, message: m }] } }

@@ -206,6 +206,10 @@ mutants! {
         "an unlisted remote segment counts as a duplicate although the log has other records at its offsets";
     QuarantineIgnored = "quarantine-ignored", violates "I17 the last copy is deleted":
         "expired objects are deleted while remote storage has quarantined segments";
+    CronTickRepeated = "cron-tick-repeated", violates "cron: one record per tick":
+        "every attempt to write a tick has a new idempotency key";
+    CronTickLost = "cron-tick-lost", violates "cron: one record per tick":
+        "a schedule advances although the write of its tick failed";
 }
 
 /// Returns true if the mutant is active in this process.

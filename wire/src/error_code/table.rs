@@ -692,6 +692,19 @@ errors! {
         "delayed record not found",
         "The delayed record has already been delivered to its topic or cancelled, or the ID is wrong.",
         "list the pending delayed records and use one of the listed IDs", run "altair-cli schedule list";
+    UnknownCron: "ALT-8108", "unknown_cron", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
+        "cron schedule not found",
+        "No cron schedule has this name, or you have no permission on its topic.",
+        "list the cron schedules and use one of the listed names", run "altair-cli cron list";
+    CronExists: "ALT-8109", "cron_exists", ALREADY_EXISTS, http 409, kafka 42, retriable false, definite true,
+        "cron schedule already exists",
+        "The names of cron schedules are unique in a cluster.",
+        "choose another name, or update the existing schedule";
+    InvalidCron: "ALT-8110", "invalid_cron", INVALID_ARGUMENT, http 400, kafka 42, retriable false, definite true,
+        "invalid cron schedule",
+        "The name, expression, time zone or record of a cron schedule is invalid, or the schedule has no \
+             next tick.",
+        "correct the part that the message names";
 
     Internal: "ALT-9001", "internal", INTERNAL, http 500, kafka -1, retriable false, definite false,
         "internal error",

@@ -3,9 +3,11 @@
 use engine::metadata::claim::{Claim, ClaimBatch, ClaimKind, ClaimedResource};
 use engine::metadata::command::Command;
 use engine::metadata::feature_level;
+use engine::metadata::image::MetadataImage;
 use engine::metadata::state::claims::check_claims;
-use engine::security::{AclOperation, CLUSTER_RESOURCE, ResourceKind};
+use engine::security::{AclOperation, CLUSTER_RESOURCE, ResourceKind, WILDCARD};
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -46,6 +48,9 @@ impl AccessLayer {
         self.run_admitted(admitted, async move {
             let unsupported = "resource owners are not available until the cluster upgrade is finalized";
             self.require_feature_level(feature_level::RESOURCE_OWNERS, unsupported, deadline).await?;
+            if batch.resources.iter().any(|resource| resource.kind == ClaimKind::Cron) {
+                self.require_cron_support(deadline).await?;
+            }
             if dry_run {
                 return check_claims(&self.deps().metadata.image(), &batch).map_err(ApiError::from);
             }
@@ -70,6 +75,9 @@ impl AccessLayer {
             if dry_run || self.deps().metadata.image().feature_level < feature_level::RESOURCE_OWNERS {
                 return Ok(());
             }
+            if batch.resources.iter().any(|resource| resource.kind == ClaimKind::Cron) {
+                self.require_cron_support(deadline).await?;
+            }
             self.propose_metadata(Command::ReleaseResources(batch), deadline).await.map(drop)
         })
     }
@@ -89,13 +97,19 @@ impl AccessLayer {
             let image = self.deps().metadata.image();
             let all = first.map_or_else(|| image.claims.values(), |first| image.claims.values_from(&first));
             let mut visible = all.filter(|claim| {
-                let ((_, kind), name) = deletion_permission(&claim.resource);
-                self.may_describe(&context, kind, name)
+                deletion_permission(&image, &claim.resource)
+                    .is_none_or(|((_, kind), name)| self.may_describe(&context, kind, name))
             });
             let claims = visible.by_ref().take(CLAIMS_PER_PAGE).cloned().collect();
             let next = visible.next().map(|claim| claim.resource.clone());
             Ok(ClaimPage { claims, next })
         })
+    }
+
+    /// Fails below the feature level of cron schedules and their claims.
+    pub(crate) async fn require_cron_support(&self, deadline: Instant) -> Result<(), ApiError> {
+        let unsupported = "cron schedules are not available until the cluster upgrade is finalized";
+        self.require_feature_level(feature_level::CRONS, unsupported, deadline).await
     }
 
     /// Fails unless `owner`, if there is one, has applied the resource. A caller that resolves the resource's ID first
@@ -124,7 +138,14 @@ impl AccessLayer {
         dry_run: bool,
     ) -> Result<AdmittedRequestAudit, ApiError> {
         validate_batch(batch)?;
-        for (permission, name) in batch.resources.iter().map(deletion_permission) {
+        let (image, write_topic) = (self.deps().metadata.image(), (AclOperation::Write, ResourceKind::Topic));
+        for resource in &batch.resources {
+            let (permission, name) = match deletion_permission(&image, resource) {
+                Some(required) => required,
+                // A caller who could create the schedule may reserve its name.
+                None if self.is_allowed_on_any(&self.security(), context, write_topic) => continue,
+                None => (write_topic, WILDCARD),
+            };
             self.check_permission(context, permission, &[name]).map_err(|error| {
                 error.reason("changing the owner of a resource requires the permission to delete it")
             })?;
@@ -141,16 +162,26 @@ impl AccessLayer {
     }
 }
 
-fn deletion_permission(resource: &ClaimedResource) -> ((AclOperation, ResourceKind), &str) {
+/// `None` for a cron schedule that does not exist, because the permission depends on its topic.
+fn deletion_permission<'a>(
+    image: &'a MetadataImage,
+    resource: &'a ClaimedResource,
+) -> Option<((AclOperation, ResourceKind), &'a str)> {
     let kind = match resource.kind {
+        ClaimKind::Cron => {
+            return Some((
+                (AclOperation::Write, ResourceKind::Topic),
+                &image.crons.get(&resource.name)?.settings.topic,
+            ));
+        }
         ClaimKind::Topic => ResourceKind::Topic,
         ClaimKind::Queue => ResourceKind::Group,
         ClaimKind::Subject => ResourceKind::Subject,
         ClaimKind::User | ClaimKind::Acl | ClaimKind::Quota => {
-            return ((AclOperation::Alter, ResourceKind::Cluster), CLUSTER_RESOURCE);
+            return Some(((AclOperation::Alter, ResourceKind::Cluster), CLUSTER_RESOURCE));
         }
     };
-    ((AclOperation::Delete, kind), resource.name.as_str())
+    Some(((AclOperation::Delete, kind), resource.name.as_str()))
 }
 
 fn validate_batch(ClaimBatch { owner, resources }: &ClaimBatch) -> Result<(), ApiError> {

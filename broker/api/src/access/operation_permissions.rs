@@ -251,6 +251,22 @@ operations! {
     ListScheduled: Read Topic,
     /// Cancel a delayed record.
     CancelScheduled: Write Topic,
+    /// Create a cron schedule.
+    CreateCron: Write Topic,
+    /// Change a cron schedule. A new topic also requires the permission to write to it.
+    UpdateCron: Write Topic,
+    /// Pause or resume a cron schedule.
+    PauseCron: Write Topic,
+    /// Delete a cron schedule.
+    DeleteCron: Write Topic,
+    /// Write one extra record of a cron schedule.
+    TriggerCron: Write Topic,
+    /// Describe a cron schedule.
+    DescribeCron: Read Topic,
+    /// List cron schedules.
+    ListCrons: Read Topic,
+    /// Validate the definition of a cron schedule.
+    ValidateCron: Describe Topic,
     /// Trace the delivery of a record.
     TraceRecord: Read Topic,
     /// Register a schema under a subject.
@@ -390,6 +406,7 @@ impl Operation {
         let modifies =
             matches!(self.permission(), AclOperation::Create | AclOperation::Delete | AclOperation::Alter);
         modifies
+            || self.is_cron_write()
             || matches!(
                 self,
                 Self::ResetOffsets
@@ -398,6 +415,14 @@ impl Operation {
                     | Self::CancelScheduled
                     | Self::RegisterSchema
             )
+    }
+
+    /// True if the operation changes or triggers a cron schedule. Its audit entry names the schedule.
+    pub(crate) const fn is_cron_write(self) -> bool {
+        matches!(
+            self,
+            Self::CreateCron | Self::UpdateCron | Self::PauseCron | Self::DeleteCron | Self::TriggerCron
+        )
     }
 
     /// True if the audit entry captures all state that the operation changes, so that equal states before and
@@ -414,39 +439,44 @@ impl Operation {
                 | Self::UpdateQueue
                 | Self::RegisterSchema
                 | Self::ImportSchemas
+                | Self::CreateCron
+                | Self::UpdateCron
+                | Self::PauseCron
+                | Self::DeleteCron
         )
     }
 
     /// True if the operation derives its change from the local metadata image, and does not refresh the image
     /// itself. With a stale image, it could skip all or part of the change and still report success.
     pub(crate) const fn needs_current_metadata(self) -> bool {
-        matches!(
-            self,
-            Self::PutUser
-                | Self::ChangePassword
-                | Self::SaltPassword
-                | Self::DeleteUser
-                | Self::CreateKey
-                | Self::ChangeRules
-                | Self::SetQuota
-                | Self::ChangeRates
-                | Self::CheckPassword
-                | Self::CheckWebhook
-                | Self::ClaimResources
-                | Self::ReleaseResources
-                | Self::ListClaims
-                | Self::ValidateResources
-                | Self::UpdateTopic
-                | Self::DeleteTopic
-                | Self::DeleteOffsets
-                | Self::ResetOffsets
-                | Self::UpdateQueue
-                | Self::PauseQueue
-                | Self::DeleteQueue
-                | Self::AlterShareGroupConfig
-                | Self::AlterShareGroupOffsets
-                | Self::DeleteShareGroupOffsets
-        )
+        self.is_cron_write()
+            || matches!(
+                self,
+                Self::PutUser
+                    | Self::ChangePassword
+                    | Self::SaltPassword
+                    | Self::DeleteUser
+                    | Self::CreateKey
+                    | Self::ChangeRules
+                    | Self::SetQuota
+                    | Self::ChangeRates
+                    | Self::CheckPassword
+                    | Self::CheckWebhook
+                    | Self::ClaimResources
+                    | Self::ReleaseResources
+                    | Self::ListClaims
+                    | Self::ValidateResources
+                    | Self::UpdateTopic
+                    | Self::DeleteTopic
+                    | Self::DeleteOffsets
+                    | Self::ResetOffsets
+                    | Self::UpdateQueue
+                    | Self::PauseQueue
+                    | Self::DeleteQueue
+                    | Self::AlterShareGroupConfig
+                    | Self::AlterShareGroupOffsets
+                    | Self::DeleteShareGroupOffsets
+            )
     }
 
     /// True if request quotas do not apply. A throttled consumer must not also lose its partitions, and

@@ -1,5 +1,6 @@
 //! The Prometheus metrics served at `/metrics`: traffic, errors, latency and broker state.
 
+mod crons;
 mod fetch_sessions;
 mod groups;
 mod keys;
@@ -65,6 +66,9 @@ const ALERTED_CONDITIONS: &[Code] = &[
     Code::DataDamaged,
     Code::TaskFailing,
     Code::SizeLimit,
+    Code::CronOverdue,
+    Code::CronSkipped,
+    Code::CronAhead,
     Code::WrongClock,
 ];
 
@@ -111,6 +115,7 @@ pub struct ApiMetrics {
     /// Set by the Kafka frontend.
     pub fetch_sessions: FetchSessionMetrics,
     pub(crate) scrub: scrub::ScrubMetrics,
+    pub(crate) crons: crons::CronMetrics,
     pub(crate) groups: GroupMetrics,
     pub(crate) keys: keys::KeyMetrics,
     pub(crate) queues: QueueMetrics,
@@ -161,6 +166,7 @@ impl ApiMetrics {
             uptime_seconds: Gauge::default(),
             fetch_sessions: FetchSessionMetrics::default(),
             scrub: scrub::ScrubMetrics::default(),
+            crons: crons::CronMetrics::default(),
             groups: GroupMetrics::default(),
             keys: keys::KeyMetrics::new(latency_histogram()),
             queues: QueueMetrics::default(),
@@ -183,6 +189,7 @@ impl ApiMetrics {
         metrics.register_state(registry);
         metrics.fetch_sessions.register(registry);
         metrics.scrub.register(registry);
+        metrics.crons.register(registry);
         metrics.groups.register(registry);
         metrics.keys.register(registry);
         let help = "Estimated memory of a cache or table";

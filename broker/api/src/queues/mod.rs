@@ -12,6 +12,7 @@
 mod ack_copy;
 mod ack_export_import;
 mod admin;
+mod cron;
 mod dead_letters;
 mod delayed_admin;
 mod describe;
@@ -42,6 +43,7 @@ use crate::routing::RoutingLayer;
 use crate::topics::TopicLayer;
 
 pub use ack_export_import::{PartitionAckProgress, SetAckProgressRequest};
+pub use cron::{CronDescription, CronPage, TriggeredRecord};
 pub use dead_letters::{
     DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest,
 };

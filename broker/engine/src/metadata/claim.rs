@@ -21,6 +21,8 @@ pub enum ClaimKind {
     Acl,
     /// A quota, named `KIND/NAME`.
     Quota,
+    /// A cron schedule. Requires feature level 14.
+    Cron,
 }
 
 /// Identifies a resource, which need not exist.
@@ -55,7 +57,8 @@ pub struct ClaimBatch {
 
 impl ClaimKind {
     /// All types.
-    pub const ALL: [Self; 6] = [Self::Topic, Self::Queue, Self::Subject, Self::User, Self::Acl, Self::Quota];
+    pub const ALL: [Self; 7] =
+        [Self::Topic, Self::Queue, Self::Subject, Self::User, Self::Acl, Self::Quota, Self::Cron];
 
     /// The name in requests and messages.
     pub const fn name(self) -> &'static str {
@@ -66,6 +69,7 @@ impl ClaimKind {
             Self::User => "user",
             Self::Acl => "acl",
             Self::Quota => "quota",
+            Self::Cron => "cron",
         }
     }
 

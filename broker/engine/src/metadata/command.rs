@@ -14,6 +14,7 @@ use wire::ids::{
 
 use super::claim::ClaimBatch;
 use super::command_error::MetadataCommandError;
+use super::cron::CronCommand;
 use super::group_config::GroupConfig;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
@@ -402,6 +403,8 @@ pub enum Command {
     /// A command that creates partitions, with the brokers of each one. The first broker is the preferred leader.
     /// Requires feature level 14.
     WithReplicaAssignment(Vec<Vec<BrokerId>>, Box<Self>),
+    /// Changes cron schedules. Requires feature level 14.
+    Cron(CronCommand),
 }
 
 /// An atomic, conditional update of a group's settings and its queue.

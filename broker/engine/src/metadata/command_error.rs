@@ -284,6 +284,18 @@ pub enum MetadataCommandError {
         /// The current owner.
         owner: String,
     },
+    /// A cron schedule with this name already exists.
+    #[error("cron schedule {name:?} already exists")]
+    CronExists {
+        /// The schedule.
+        name: String,
+    },
+    /// The cron schedule was updated, advanced or deleted concurrently.
+    #[error("cron schedule {name:?} was modified concurrently")]
+    CronChanged {
+        /// The schedule.
+        name: String,
+    },
 }
 
 impl From<MetadataCommandError> for ApiError {
@@ -324,10 +336,12 @@ impl From<MetadataCommandError> for ApiError {
             | MetadataCommandError::ReplaceConflict { .. }
             | MetadataCommandError::UnsupportedLevel { .. }
             | MetadataCommandError::QueueChanged { .. }
+            | MetadataCommandError::CronChanged { .. }
             | MetadataCommandError::Removed { .. }
             | MetadataCommandError::TooManyJobs { .. }
             | MetadataCommandError::TopicState { .. } => with_code(ErrorCode::Conflict),
             MetadataCommandError::ResourceOwned { .. } => with_code(ErrorCode::ResourceOwned),
+            MetadataCommandError::CronExists { .. } => with_code(ErrorCode::CronExists),
             MetadataCommandError::UnknownJob { .. } => with_code(ErrorCode::UnknownJob),
             MetadataCommandError::SecurityPrecondition { exists: true, .. } => with_code(ErrorCode::UserExists),
             MetadataCommandError::SecurityPrecondition { exists: false, .. } => with_code(ErrorCode::UnknownUser),

@@ -15,6 +15,7 @@ use wire::ids::{
 };
 
 use super::claim::{Claim, ClaimedResource};
+use super::cron::Cron;
 use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
 use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
@@ -443,6 +444,8 @@ pub struct MetadataImage {
     pub mirrors: MirrorRegistry,
     /// The names of former topics with a key index.
     pub indexed_names: Arc<IndexedNames>,
+    /// Cron schedules by name.
+    pub crons: Arc<ChunkedMap<String, Cron>>,
     /// The owners of resources.
     pub claims: Arc<ChunkedMap<ClaimedResource, Claim>>,
     /// The cluster-wide state of tiered storage.

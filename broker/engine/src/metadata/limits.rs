@@ -7,6 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::command::{Command, SecurityEntryWrite, SerializedQueue};
+use super::cron::CRONS_MAX;
 use super::image::MetadataImage;
 use super::mirror::{MIRROR_TOPICS_MAX, MIRRORS_MAX};
 use super::remote_storage::RemoteStorageCommand;
@@ -56,6 +57,7 @@ limits! {
         "delete the settings of unused groups";
     QUEUES: "queues", QUEUES_MAX, "queues", "delete unused queues and subscriptions";
     QUEUE_BYTES: "queue_bytes", 128 << 20, "bytes of queue settings", "delete unused queues and subscriptions";
+    CRONS: "crons", CRONS_MAX, "cron schedules", "delete unused cron schedules";
     SECURITY_ENTRIES: "security_entries", 100_000, "users, ACLs, quotas and API tokens", "delete unused ones";
     SECURITY_BYTES: "security_bytes", 128 << 20, "bytes of users, ACLs, quotas and API tokens",
         "delete unused ones";
@@ -134,6 +136,7 @@ pub fn cluster_usage(image: &MetadataImage, now_ms: i64) -> Vec<LimitUsage> {
         GROUP_CONFIGS.usage(image.group_configs.len()),
         QUEUES.usage(image.queues.len()),
         QUEUE_BYTES.usage(image.queue_bytes),
+        CRONS.usage(image.crons.len()),
         SECURITY_ENTRIES.usage(image.security_entries.len()),
         SECURITY_BYTES.usage(image.security_bytes),
         OWNED_RESOURCES.usage(image.claims.len()),

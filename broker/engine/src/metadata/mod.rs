@@ -15,6 +15,7 @@ pub mod command;
 pub mod command_error;
 pub mod controller;
 mod coordinator;
+pub mod cron;
 pub mod feature_level;
 pub mod group_config;
 mod handle;

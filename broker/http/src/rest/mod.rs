@@ -8,6 +8,7 @@ mod acls;
 mod broker_health;
 mod cluster;
 pub(crate) mod consume;
+mod crons;
 mod dead_letters;
 mod encryption;
 mod error_code_catalog;
@@ -57,6 +58,7 @@ fn operations() -> Vec<RestOperation> {
         ("Subscriptions", webhook_subscriptions::operations()),
         ("Dead letters", dead_letters::operations()),
         ("Scheduled messages", scheduled_records::operations()),
+        ("Cron schedules", crons::operations()),
         ("Mirrors", mirrors::operations()),
         ("Cluster", cluster::operations()),
         ("Cluster", broker_health::operations()),

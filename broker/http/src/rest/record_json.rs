@@ -137,7 +137,7 @@ struct HeaderDocument {
 }
 
 /// Returns the text field and the base64 field for `bytes`. Missing data becomes a null text field.
-fn text_or_base64(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<String>) {
+pub(super) fn text_or_base64(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<String>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes))) {
         None => (Some(None), None),
         Some(Ok(text)) => (Some(Some(text.to_owned())), None),

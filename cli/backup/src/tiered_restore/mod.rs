@@ -117,6 +117,7 @@ async fn plan_topic<'a>(
             labels: description.labels,
             protected: description.protected,
             partitions: partitions.iter().map(PartitionPlan::summary).collect(),
+            crons: Vec::new(),
         },
     };
     let (defaults, config) = (target.defaults().await?, &mut target.source.config);

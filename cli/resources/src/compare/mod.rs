@@ -1,6 +1,7 @@
 //! Compares declared resources with a snapshot of a cluster. The comparison is a pure function.
 
 mod comparison;
+mod crons;
 mod queues;
 mod security;
 mod shared_acls;
@@ -32,6 +33,7 @@ pub(crate) fn compare(
     subjects::compare(&mut comparison);
     topics::compare(&mut comparison);
     queues::compare(&mut comparison);
+    crons::compare(&mut comparison);
     security::compare(&mut comparison);
     undeclared::compare(&mut comparison, policy)?;
     security::check_caller_access(&mut comparison);

@@ -10,7 +10,7 @@ use wire::pb;
 
 use super::comparison::{Comparison, resource_ref};
 use super::shared_acls;
-use crate::model::ResourceKind::{Acl, Queue, Quota, Subject, Topic, User};
+use crate::model::ResourceKind::{Acl, Cron, Queue, Quota, Subject, Topic, User};
 use crate::model::{AclEntry, ResourceId, ResourceSet, SubjectSpec};
 use crate::plan::{ChangeAction, Operation, Phase, ResourceChange, UndeclaredPolicy};
 
@@ -75,6 +75,7 @@ pub(super) fn index(set: &ResourceSet) -> ResourceIndex<'_> {
     let named = (set.subjects.keys().map(|name| Subject.id(name)))
         .chain(set.topics.keys().map(|name| Topic.id(name)))
         .chain(set.queues.keys().map(|name| Queue.id(name)))
+        .chain(set.crons.keys().map(|name| Cron.id(name)))
         .chain(set.users.keys().map(|name| User.id(name)))
         .chain(set.quotas.keys().map(|name| Quota.id(name)));
     named.map(|id| (id, None)).chain(set.acls.iter().map(|acl| (Acl.id(acl), Some(acl)))).collect()
@@ -115,6 +116,12 @@ fn check_unused(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>) {
             uses.extend(topics.map(|topic| {
                 (Topic.id(topic), format!("{} uses it", comparison.plan.describe(&Queue.id(name))))
             }));
+        }
+    }
+    let other_crons = state.resources.crons.iter().filter(|(name, _)| !declared.crons.contains_key(*name));
+    for (name, cron) in other_crons.chain(&declared.crons) {
+        if !deleted.contains_key(&Cron.id(name)) {
+            uses.insert(Topic.id(&cron.topic), format!("cron {name} uses it"));
         }
     }
     let other_topics = state.resources.topics.iter().filter(|(name, _)| !declared.topics.contains_key(*name));
@@ -172,7 +179,7 @@ fn delete_subjects(comparison: &mut Comparison<'_>, deleted: &ResourceIndex<'_>)
     }
 }
 
-/// Allow ACLs and quotas need no confirmation, because applying the previous files undoes their deletion.
+/// Crons, allow ACLs and quotas need no confirmation, because applying the previous files undoes their deletion.
 fn delete(comparison: &mut Comparison<'_>, id: ResourceId, acl: Option<&AclEntry>) {
     comparison.plan.pruned.insert(id.kind.id(comparison.state.acl_ids.get(&id).unwrap_or(&id.name)));
     let loss = match id.kind {
@@ -184,6 +191,10 @@ fn delete(comparison: &mut Comparison<'_>, id: ResourceId, acl: Option<&AclEntry
         Queue => {
             comparison.schedule(Phase::DeleteQueues, &id, Operation::DeleteQueue);
             Some("drops the backlog")
+        }
+        Cron => {
+            comparison.schedule(Phase::DeleteCrons, &id, Operation::DeleteCron);
+            None
         }
         User => {
             comparison.schedule(Phase::DeleteSecurity, &id, Operation::DeleteUser);

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use wire::pb;
 
 use super::sections::{
-    AclSection, Document, QueueSection, QuotaSection, ReferenceSection, SchemaSection, SubscriptionSection,
-    TopicSection, UserSection,
+    AclSection, CronSection, Document, QueueSection, QuotaSection, ReferenceSection, SchemaSection,
+    SubscriptionSection, TopicSection, UserSection,
 };
 use super::signing_secret;
 use super::values::{ExternalText, HeaderValue, LocatedValue};
@@ -29,6 +30,7 @@ impl DocumentResolver<'_> {
         self.add_all(document.topics, Self::add_topic)?;
         self.add_all(document.queues, Self::add_queue)?;
         self.add_all(document.subscriptions, Self::add_subscription)?;
+        self.add_all(document.crons, Self::add_cron)?;
         self.add_all(document.schemas, Self::add_schema)?;
         self.add_all(document.users, Self::add_user)?;
         self.add_all(document.acls, Self::add_acls)?;
@@ -151,6 +153,22 @@ impl DocumentResolver<'_> {
             decode: section.decode,
             ..pb::PushSettings::default()
         });
+        Ok(())
+    }
+
+    fn add_cron(&mut self, cron: CronSection) -> Result<(), String> {
+        self.declare(ResourceKind::Cron, &cron.name)?;
+        let settings = pb::CronSettings {
+            topic: cron.topic,
+            schedule: cron.schedule,
+            time_zone: cron.time_zone,
+            key: text_or_base64("key", cron.key, cron.key_base64)?.map(Into::into),
+            value: text_or_base64("value", cron.value, cron.value_base64)?.map(Into::into),
+            headers: cron.headers,
+            ttl_ms: cron.ttl_ms.map_or(0, |ms| ms.0),
+            catch_up_ms: cron.catch_up_ms.map(|ms| ms.0),
+        };
+        self.set.crons.insert(cron.name, settings);
         Ok(())
     }
 
@@ -288,6 +306,20 @@ impl DocumentResolver<'_> {
             pb::Quota { kind: kind.to_owned(), name, produce_bytes, fetch_bytes, requests, connections };
         self.set.quotas.insert(key, quota);
         Ok(())
+    }
+}
+
+fn text_or_base64(
+    key: &str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Option<Vec<u8>>, String> {
+    match (text, base64) {
+        (text, None) => Ok(text.map(String::into_bytes)),
+        (None, Some(base64)) => {
+            BASE64_STANDARD.decode(base64).map(Some).map_err(|_| format!("{key}_base64 is not valid base64"))
+        }
+        (Some(_), Some(_)) => Err(format!("{key} cannot be combined with {key}_base64")),
     }
 }
 

@@ -94,6 +94,8 @@ sections! {
         queues: Vec<LocatedValue<QueueSection>>,
         /// Webhooks and routes.
         subscriptions: Vec<LocatedValue<SubscriptionSection>>,
+        /// Cron schedules.
+        crons: Vec<LocatedValue<CronSection>>,
         /// Schemas. Entries with the same subject are its versions, oldest first.
         schemas: Vec<LocatedValue<SchemaSection>>,
         /// Users.
@@ -171,6 +173,31 @@ sections! {
         probe_every_ms: Option<Milliseconds<u32>>,
         /// Sends records that have a registered schema as JSON.
         decode: Option<bool>,
+    }
+
+    CronSection ["name", "topic", "schedule"] {
+        /// The name of the schedule.
+        name: String,
+        /// The topic that receives the records.
+        topic: String,
+        /// Five fields such as `30 2 * * *`, an alias such as `@daily`, or an interval such as `@every 10s`.
+        schedule: String,
+        /// An IANA name such as `Europe/Berlin`. The default is `UTC`.
+        time_zone: String,
+        /// The key of each record.
+        key: Option<String>,
+        /// The key as base64, instead of `key`.
+        key_base64: Option<String>,
+        /// The value of each record.
+        value: Option<String>,
+        /// The value as base64, instead of `value`.
+        value_base64: Option<String>,
+        /// The headers of each record.
+        headers: BTreeMap<String, String>,
+        /// The time after its tick at which a record expires.
+        ttl_ms: Option<Milliseconds<u64>>,
+        /// After an outage, the first missed tick and those within this time are written.
+        catch_up_ms: Option<Milliseconds<u64>>,
     }
 
     SchemaSection ["subject"] {

@@ -18,7 +18,7 @@ use crate::value_syntax::{format_setting, pluralize};
 kind! {
     CHANGES = "changes" []
     action: "string", "create, update or delete";
-    kind: "string", "topic, queue, subscription, subject, user, acl or quota";
+    kind: "string", "topic, queue, subscription, cron, subject, user, acl or quota";
     name: "string", "name of the resource";
     fields: "object", "the values before and after for each field that changes; null means unset";
     data_loss: "string or null", "the loss that the change can cause; such a change needs a confirmation";

@@ -49,8 +49,8 @@ pub(crate) struct Args {
     /// Fault kinds to enable in every seed, in addition to the randomly selected ones.
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = parse_fault_kind)]
     pub(crate) with: Vec<FaultKind>,
-    /// Workloads to run in every seed, in addition to the randomly selected ones: `schemas`, `share_groups` or
-    /// `partition_growth`.
+    /// Workloads to run in every seed, in addition to the randomly selected ones: `schemas`, `share_groups`,
+    /// `partition_growth` or `crons`.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = parse_workload)]
     pub(crate) workloads: Vec<WorkloadKind>,
     /// Adds a queue workload to every seed. By default, only some seeds have one.

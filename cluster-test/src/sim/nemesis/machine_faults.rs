@@ -75,7 +75,8 @@ impl Nemesis {
         if is_tiered && CLOCK_JUMPS_MS[index].abs() == TOLERATED_JUMP_MS {
             return Err("the jump would decide when tiered topics upload and expire".to_owned());
         }
-        let victim_only = (is_tiered || world.plan.workload.has_delayed_records)
+        let has_crons = world.plan.optional_workloads.contains(&crate::sim::WorkloadKind::Crons);
+        let victim_only = (is_tiered || has_crons || world.plan.workload.has_delayed_records)
             && CLOCK_JUMPS_MS[index].abs() > MAX_SMALL_JUMP_MS;
         let machine = if victim_only { world.machine(self.plan.victim) } else { machine };
         machine.set_skew(CLOCK_JUMPS_MS[index]);

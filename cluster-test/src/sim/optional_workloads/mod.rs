@@ -1,6 +1,7 @@
 //! The workloads that the seed or `--workloads` selects. Each creates its topic before the faults start, and
 //! runs on every client machine. After the faults, it must complete each kind of its operations again.
 
+mod crons;
 mod partition_growth;
 mod schemas;
 mod share_groups;
@@ -18,6 +19,7 @@ use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join_all};
 use tokio::time::timeout;
 
+use self::crons::CronWorkload;
 use self::partition_growth::PartitionGrowthWorkload;
 use self::schemas::SchemaWorkload;
 use self::share_groups::ShareGroupWorkload;
@@ -54,6 +56,7 @@ pub(super) struct OptionalWorkloads {
     share_groups: ShareGroupWorkload,
     partition_growth: PartitionGrowthWorkload,
     tiered_storage: TieredStorageWorkload,
+    crons: CronWorkload,
 }
 
 impl OptionalWorkloads {
@@ -63,6 +66,7 @@ impl OptionalWorkloads {
             WorkloadKind::Schemas => SchemaWorkload::set_up(client).await,
             WorkloadKind::ShareGroups => ShareGroupWorkload::set_up(client).await,
             WorkloadKind::PartitionGrowth => self.partition_growth.set_up(client).await,
+            WorkloadKind::Crons => self.crons.set_up(client).boxed_local().await,
             WorkloadKind::TieredStorage => Box::pin(self.tiered_storage.set_up(client, context.bucket)).await,
         })
         .await;
@@ -74,6 +78,7 @@ impl OptionalWorkloads {
             WorkloadKind::Schemas => self.schemas.run(client).await,
             WorkloadKind::ShareGroups => self.share_groups.run(client).await,
             WorkloadKind::PartitionGrowth => self.partition_growth.run(client).await,
+            WorkloadKind::Crons => CronWorkload::run(client).boxed_local().await,
             WorkloadKind::TieredStorage if machine > 0 => Ok(()),
             WorkloadKind::TieredStorage => self.tiered_storage.run(client).boxed_local().await,
         });
@@ -87,6 +92,7 @@ impl OptionalWorkloads {
                 WorkloadKind::Schemas => self.schemas.finish(client).boxed_local(),
                 WorkloadKind::ShareGroups => self.share_groups.finish(client).boxed_local(),
                 WorkloadKind::PartitionGrowth => self.partition_growth.finish(client).boxed_local(),
+                WorkloadKind::Crons => self.crons.finish(client).boxed_local(),
                 WorkloadKind::TieredStorage => self.tiered_storage.finish(client).boxed_local(),
             };
             let summary = timeout(FINISH_TIMEOUT, checks)

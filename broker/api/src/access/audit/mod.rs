@@ -240,6 +240,9 @@ impl AccessLayer {
         let states: Vec<Value> = match kind {
             ResourceKind::Subject if names.is_empty() => vec![self.subject_state(None)],
             ResourceKind::Subject => names.iter().map(|name| self.subject_state(Some(name))).collect(),
+            ResourceKind::Topic if operation.is_cron_write() => {
+                names.iter().map(|path| self.cron_state(path)).collect()
+            }
             ResourceKind::Topic => names.iter().map(|name| self.topic_state(name)).collect(),
             ResourceKind::Group | ResourceKind::Subscription => {
                 names.iter().map(|name| self.queue_state(name)).collect()
@@ -305,6 +308,20 @@ impl AccessLayer {
         json!({
             "state": mirror.state.name(), "from": spec.source.addresses, "tls": spec.source.tls,
             "topics": spec.topics, "schemas": spec.schemas, "users": mirror.copies_users,
+        })
+    }
+
+    /// The settings of the schedule `cron/NAME`, without its record. The version reveals changes to that.
+    fn cron_state(&self, path: &str) -> Value {
+        let image = self.deps().metadata.image();
+        let Some(cron) = path.strip_prefix("cron/").and_then(|name| image.crons.get(name)) else {
+            return Value::Null;
+        };
+        let settings = &cron.settings;
+        json!({
+            "topic": settings.topic, "schedule": settings.schedule, "time_zone": settings.time_zone,
+            "ttl_ms": settings.ttl_ms, "catch_up_ms": settings.catch_up_ms, "paused": cron.paused,
+            "version": cron.version,
         })
     }
 

@@ -281,7 +281,7 @@ impl QueueLayer {
     }
 
     /// Fails while the time is uncertain. A delay that is added to a wrong time could hold a record for days.
-    fn check_cluster_time(&self, image: &MetadataImage) -> Result<(), ApiError> {
+    pub(crate) fn check_cluster_time(&self, image: &MetadataImage) -> Result<(), ApiError> {
         let peers = image.brokers.values().filter(|broker| !broker.fenced).count().saturating_sub(1);
         if !self.access.deps().groups.peers().time().awaits_peer_clocks(peers) {
             return Ok(());
@@ -315,7 +315,7 @@ impl QueueLayer {
     }
 
     /// Creates the schedule topic if it does not exist.
-    async fn ensure_schedule_topic(&self, deadline: Instant) -> Result<(), ApiError> {
+    pub(crate) async fn ensure_schedule_topic(&self, deadline: Instant) -> Result<(), ApiError> {
         if self.access.deps().metadata.image().topic(SCHEDULE_TOPIC).is_some() {
             return Ok(());
         }
@@ -501,7 +501,7 @@ pub(crate) fn spawn_scheduler(api: &QueueLayer, tasks: &TaskScope) {
 }
 
 /// Adds the headers with which a delayed record is stored in the schedule topic.
-fn with_schedule_headers(
+pub(crate) fn with_schedule_headers(
     mut record: UnencodedRecord,
     topic: &str,
     id: Option<TopicId>,

@@ -84,6 +84,7 @@ impl MetadataState {
         match kind {
             ClaimKind::Topic => self.image.names.contains_key(name),
             ClaimKind::Queue => self.image.queues.contains_key(&GroupId(name.clone())),
+            ClaimKind::Cron => self.image.crons.contains_key(name),
             ClaimKind::Subject => self.image.schemas.subject(name).is_some_and(|subject| subject.is_live()),
             ClaimKind::User | ClaimKind::Acl | ClaimKind::Quota => {
                 SECURITY_PREFIXES.iter().any(|(known, prefix)| {

@@ -7,6 +7,7 @@
 
 pub mod claims;
 mod cluster_membership;
+mod crons;
 mod groups;
 mod jobs;
 mod mirror_fence;
@@ -192,6 +193,7 @@ impl MetadataState {
             Command::RegisterStart { broker, incarnation, first, tokens } => {
                 self.register_start(*broker, *incarnation, *first, tokens)
             }
+            Command::Cron(command) => self.apply_cron_command(command),
             Command::PutQueue(queue) => self.put_queue(queue),
             Command::PutGroupConfig(change) => self.put_group_config(change),
             Command::ClaimResources(batch) => self.claim_resources(batch),

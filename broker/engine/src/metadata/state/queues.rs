@@ -134,7 +134,7 @@ impl MetadataState {
     }
 }
 
-fn out_of_bounds(what: &str, given: usize, max: usize) -> MetadataCommandError {
+pub(super) fn out_of_bounds(what: &str, given: usize, max: usize) -> MetadataCommandError {
     MetadataCommandError::OutOfBounds {
         what: what.to_owned(),
         given: u32::try_from(given).unwrap_or(u32::MAX),

@@ -56,6 +56,8 @@ pub(crate) const REMOTE_STORAGE: u8 = 22;
 pub(crate) const TERM_HISTORY: u8 = 23;
 /// The snapshot part with the names of former topics with a key index.
 pub(crate) const INDEXED_NAMES: u8 = 24;
+/// Envelope kind of a snapshot section with cron schedules.
+pub(crate) const CRONS: u8 = 25;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

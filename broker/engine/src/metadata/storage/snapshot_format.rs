@@ -20,6 +20,7 @@ use super::tagged_fields::TaggedFields;
 use super::term_history::TermHistory;
 use crate::metadata::claim::Claim;
 use crate::metadata::command::SerializedQueue;
+use crate::metadata::cron::Cron;
 use crate::metadata::image::{
     BrokerEntry, MetadataGroupMember, MetadataImage, Partition, RegisteredBrokerStart, Topic,
 };
@@ -140,6 +141,7 @@ impl AppliedMetadataState {
         if image.indexed_names != Arc::default() {
             codec::append(codec::INDEXED_NAMES, &*image.indexed_names, &mut bytes)?;
         }
+        codec::append_list(codec::CRONS, image.crons.values(), &mut bytes)?;
         if self.terms != TermHistory::default() {
             codec::append(codec::TERM_HISTORY, &self.terms, &mut bytes)?;
         }
@@ -278,6 +280,11 @@ impl SnapshotDecoder {
                 let claims: Vec<Claim> = part.decode()?;
                 Arc::make_mut(&mut image.claims)
                     .extend(claims.into_iter().map(|claim| (claim.resource.clone(), claim)));
+            }
+            codec::CRONS => {
+                let crons: Vec<Cron> = part.decode()?;
+                Arc::make_mut(&mut image.crons)
+                    .extend(crons.into_iter().map(|cron| (cron.name.clone(), cron)));
             }
             codec::REMOTE_STORAGE => image.remote_storage = Arc::new(part.decode()?),
             codec::INDEXED_NAMES => image.indexed_names = Arc::new(part.decode()?),

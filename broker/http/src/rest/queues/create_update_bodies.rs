@@ -281,7 +281,9 @@ pub(crate) enum DeliveryOrdering {
 }
 
 /// Deserializes a field so that an explicit null can be distinguished from a missing field.
-fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+pub(crate) fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }
 

@@ -23,7 +23,7 @@ use crate::problem_json::{HttpProblem, ProblemDocument};
 use crate::response_struct_macro::document;
 
 use create_update_bodies::{NewQueue, QueueChange};
-pub(crate) use create_update_bodies::{NewSubscription, SubscriptionChange};
+pub(crate) use create_update_bodies::{NewSubscription, SubscriptionChange, given};
 pub(crate) use queue_documents::QueueDocument;
 pub(crate) use webhook_status_documents::WebhookAttemptDocument;
 

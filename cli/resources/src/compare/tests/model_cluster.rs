@@ -94,6 +94,10 @@ impl ModelCluster {
                 set.users.entry(name).or_default().roles = user.roles.into_iter().collect();
             }
             Operation::SetQuota(quota) => _ = set.quotas.insert(name, quota),
+            Operation::PutCron { settings, exists } => {
+                assert_eq!(set.crons.insert(name, settings).is_some(), exists)
+            }
+            Operation::DeleteCron => _ = set.crons.remove(&name).unwrap(),
             Operation::DeleteQueue => _ = set.queues.remove(&name).unwrap(),
             Operation::DeleteTopic => _ = set.topics.remove(&name).unwrap(),
             Operation::DeleteSubject => _ = set.subjects.remove(&name).unwrap(),

@@ -197,7 +197,7 @@ impl Api {
             ("peers", self.peers_health()),
             ("clock", clock::clock_health(&parts.groups.peers().time(), self.access.broker_id)),
             ("disk", disk_health(parts, &storage).report(self.failing_disk())),
-            ("background_tasks", self.background_tasks_health()),
+            ("background_tasks", self.background_tasks_health().report(self.queues.cron_conditions())),
             ("limits", storage.limits.health()),
         ]);
         let timestamp_ms = parts.env.clock.now_ms();
@@ -336,6 +336,7 @@ impl Api {
         }
         metrics.set_limit_usage(&self.storage_sampler.latest.load().limits.used_ratios);
         metrics.scrub.update(&self.access.deps().partitions);
+        self.queues.update_cron_metrics();
         self.schemas.update_metrics();
         // These gauges need locks that a hung write may hold, and the alerts depend on a response.
         if is_disk_responsive {

@@ -24,7 +24,8 @@ fn claims_round_trip_in_a_stable_format() {
     let resources = ClaimKind::ALL.map(|kind| kind.named(&kind.name()[..2])).to_vec();
     let claim = Command::ClaimResources(ClaimBatch { owner: "o".to_owned(), resources });
     let entry = encode_commands(&[claim, Command::ReleaseResources(batch("o", 0..0))]).unwrap();
-    let golden = b"\x2b\x01o\x06\x00\x02to\x01\x02qu\x02\x02su\x03\x02us\x04\x02ac\x05\x02qu\x2c\x01o\x00";
+    let golden =
+        b"\x2b\x01o\x07\x00\x02to\x01\x02qu\x02\x02su\x03\x02us\x04\x02ac\x05\x02qu\x06\x02cr\x2c\x01o\x00";
     assert!(entry.ends_with(golden), "{entry:?}");
 }
 
