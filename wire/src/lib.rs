@@ -10,6 +10,7 @@ mod grpc_error;
 pub mod ids;
 #[cfg(feature = "grpc")]
 pub mod internal;
+pub mod lease;
 pub mod limits;
 pub mod murmur2;
 #[cfg(feature = "grpc")]

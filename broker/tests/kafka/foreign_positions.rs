@@ -72,6 +72,16 @@ async fn detached_topic_with_a_similar_name_does_not_invalidate_positions() {
     cli(&target, "mirror update m --topic t").await;
     poll_until(async || cli(&target, "topic list -o json").await.0, |list| list.contains("detached")).await;
     assert_eq!(epoch_end(&target, OLDER_TOPIC_EPOCH).await, 1);
+    assert_eq!(epoch_end(&target, UNTRANSLATED_EPOCH).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topic_restored_into_another_cluster_is_read_from_its_first_record() {
+    let (source, target, dir) = (start().await, start().await, tempfile::tempdir().unwrap());
+    let path = dir.path().join("backup").display().to_string();
+    run_all(&source, &[CREATE, PRODUCE, &format!("backup create b --to {path}")]).await;
+    run_all(&target, &[&format!("backup restore b --from {path}"), PRODUCE]).await;
+    assert_eq!(epoch_end(&target, UNTRANSLATED_EPOCH).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

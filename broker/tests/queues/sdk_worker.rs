@@ -7,6 +7,8 @@ use std::time::Duration;
 use client::{
     Client, ClientConfig, ClientError, NewQueue, ProducerConfig, ProducerRecord, QueueRecord, QueueWorker,
 };
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use wire::pb;
@@ -46,6 +48,17 @@ async fn wait_until_empty(client: &Client, queues: &[&str]) {
     for queue in queues {
         poll_until(async || describe(client, queue).await.open, |open| *open == 0).await;
     }
+}
+
+/// Runs `work` until `check` has completed. `run_until` cannot take a check itself, because it is not `Send`.
+async fn work_during<F: Future<Output = Result<(), ClientError>>>(
+    check: impl Future<Output = ()>,
+    work: impl FnOnce(BoxFuture<'static, ()>) -> F,
+) {
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let work = timeout(TEST_TIMEOUT, work(stopped.map(drop).boxed()));
+    let (result, ()) = tokio::join!(work, check.map(|()| drop(stop)));
+    result.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -91,7 +104,8 @@ async fn worker_runs_one_last_attempt_at_a_time_over_all_its_queues() {
         gate.add_permits(2);
         wait_until_empty(&client, &QUEUES).await;
     };
-    client.queue("urgent").then("bulk").parallel(4).run_until(handler, check).await.unwrap();
+    let worker = client.queue("urgent").then("bulk").parallel(4);
+    work_during(check, |stop| worker.run_until(handler, stop)).await;
     events.lock().unwrap().sort();
     assert_eq!(*events.lock().unwrap(), [("bulk".to_owned(), true), ("urgent".to_owned(), true)]);
     broker.stop().await;
@@ -109,7 +123,7 @@ async fn slow_handlers_get_no_records_that_they_would_release() {
             tokio::time::sleep(Duration::from_millis(1_300))
         };
         let worker = client.queue("slow").parallel(parallel);
-        worker.run_until(handler, wait_until_empty(&client, &["slow"])).await.unwrap();
+        work_during(wait_until_empty(&client, &["slow"]), |stop| worker.run_until(handler, stop)).await;
         assert_eq!(*attempts.lock().unwrap(), [1, 1, 1]);
         broker.stop().await;
     };
@@ -127,10 +141,7 @@ async fn handler_that_blocks_its_thread_fails_at_the_limit_and_does_not_delay_a_
         async move { tokio::task::block_in_place(|| blocked.lock().unwrap().recv()) }
     };
     let worker = client.queue("stuck").time_limit(Duration::from_millis(200));
-    timeout(TEST_TIMEOUT, worker.run_until(handler, wait_until_empty(&client, &["stuck"])))
-        .await
-        .unwrap()
-        .unwrap();
+    work_during(wait_until_empty(&client, &["stuck"]), |stop| worker.run_until(handler, stop)).await;
     drop(unblock);
     let request = pb::ListDeadLettersRequest { topic: "dead".into(), ..Default::default() };
     let letters = client.queues().list_dead_letters(request).await.unwrap().letters;

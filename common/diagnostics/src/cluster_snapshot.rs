@@ -360,6 +360,20 @@ facts! {
         removed: u64,
         /// Why the queue's state is unknown in at least one partition, if it is.
         error: Option<String>,
+        /// In a keyed queue with nothing to deliver, the record that blocks the most others.
+        blocking: Option<BlockingQueueRecord>,
+    }
+
+    /// A record that keeps later records with its key from being delivered.
+    BlockingQueueRecord {
+        /// The partition, as `topic/index`.
+        partition: String,
+        /// The record's offset.
+        offset: u64,
+        /// The record's key. Empty if it is unknown or redacted.
+        key: String,
+        /// Number of records that wait for it, among those that the queue has read.
+        blocked: u64,
     }
 
     /// The destination of a subscription: a webhook endpoint or a topic.
@@ -517,6 +531,10 @@ impl Facts {
     pub fn without_keys(mut self) -> Self {
         let keys = self.partitions.values_mut().flat_map(|partition| &mut partition.keys);
         keys.for_each(|key| key.key.clear());
+        self.queues
+            .values_mut()
+            .filter_map(|queue| queue.blocking.as_mut())
+            .for_each(|record| record.key.clear());
         self
     }
 

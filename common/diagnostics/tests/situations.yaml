@@ -258,6 +258,21 @@
   expect: nobody-reads
   facts: { queues: { mail: { open: 900, oldest_ms: 90000 } } }
 
+- explain: queue mail
+  expect: poison-record
+  also: []
+  says: ['jobs/2@17', 'the key "eu"']
+  facts:
+    queues:
+      mail: { open: 150000, waiting: 1, oldest_ms: 90000, blocking: { partition: jobs/2, offset: 17, key: eu, blocked: 99999 } }
+
+- explain: queue mail
+  expect: slow-handler
+  also: []
+  facts:
+    queues:
+      mail: { open: 900, leased: 8, oldest_ms: 90000, blocking: { partition: jobs/2, offset: 17, key: eu, blocked: 1 } }
+
 - explain: broker 2
   expect: slow-disk
   facts: &slow-disk

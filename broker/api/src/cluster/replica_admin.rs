@@ -307,6 +307,10 @@ impl Api {
         let (topic, partition, to) = resolve_transfer_target(&image, request)?;
         let group = partition.group;
         if to.broker != self.access.broker_id {
+            let _transfer = match self.access.deps().partitions.by_group(group) {
+                Some(replica) => Some(replica.transfer_subscribers.prepare().await),
+                None => None,
+            };
             let timeout = deadline.saturating_duration_since(Instant::now());
             let result = self.access.deps().groups.transfer_leadership(group, to.id, timeout).await;
             result.map_err(|error| transfer_error(topic, partition, &error))?;

@@ -192,6 +192,8 @@ pub struct QueuePartitionStatus {
     pub lost_ms: i64,
     /// False until the partition leader has recorded the queue's start offset.
     pub is_initialized: bool,
+    /// In a keyed queue with nothing to deliver, the record that blocks the most others.
+    pub blocking: Option<engine::queue::BlockingRecord>,
 }
 
 /// A request to pause or resume a queue.

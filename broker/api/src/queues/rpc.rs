@@ -437,6 +437,8 @@ fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse
             has_begun: status.is_initialized,
             lost: status.lost,
             lost_ms: status.lost_ms,
+            blocked: status.blocking.map_or(0, |record| record.blocked),
+            blocking_offset: status.blocking.map_or(0, |record| record.offset),
             done: done.iter().flat_map(|(first, end)| [first, end]).collect(),
         }
     };
@@ -467,6 +469,11 @@ fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueRe
             lost: partition.lost,
             lost_ms: partition.lost_ms,
             is_initialized: partition.has_begun,
+            blocking: Some(engine::queue::BlockingRecord {
+                offset: partition.blocking_offset,
+                blocked: partition.blocked,
+            })
+            .filter(|record| record.blocked > 0),
         };
         let (pairs, _) = partition.done.as_chunks::<2>();
         let done = pairs.iter().map(|[first, end]| (*first, *end)).collect();

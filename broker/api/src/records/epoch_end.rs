@@ -64,10 +64,12 @@ impl RecordsLayer {
             let leader_epoch = replica.leader_epoch();
             check_leader_epoch(name, query.current_leader_epoch, leader_epoch)?;
             let end_of = |epoch| replica.end_offset_for_epoch(epoch, deadline);
-            // A topic that was created later has higher epochs, for example the other side of a failback.
-            let is_future =
-                |epoch: &_| matches!(epoch, PositionEpoch::Translated(epoch) if *epoch > leader_epoch);
-            let (epoch, end) = match query.epoch.filter(|epoch| !is_future(epoch)) {
+            let is_foreign = |epoch: &PositionEpoch| match epoch {
+                // A topic that was created later has higher epochs, for example the other side of a failback.
+                PositionEpoch::Translated(epoch) => *epoch > leader_epoch,
+                PositionEpoch::Untranslated(_) => topic.attributes.is_translated_copy,
+            };
+            let (epoch, end) = match query.epoch.filter(|epoch| !is_foreign(epoch)) {
                 Some(PositionEpoch::Translated(epoch)) => end_of(epoch).await?,
                 Some(PositionEpoch::Untranslated(epoch)) if !was_recently_recreated(&image, topic) => {
                     let (epoch, end) = end_of(epoch).await?;

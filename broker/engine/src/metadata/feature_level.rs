@@ -163,6 +163,8 @@ features! {
     CRONS = 14, "cron schedules";
     /// Adds [`Command::WithReplicaAssignment`].
     MANUAL_ASSIGNMENTS = 14, "Kafka clients can choose the brokers of new partitions";
+    /// Adds [`crate::queue::AckChange::TransferLeases`].
+    LEASE_TRANSFER = 14, "the leases of queue workers stay valid when a leader steps down";
     /// Older brokers cannot parse these security entries.
     KAFKA_SECURITY_ENTRIES = 14, "Kafka's ClusterAction ACLs, request time quotas, and quotas for a user with a client ID";
 }

@@ -47,6 +47,8 @@ pub struct Replica {
     /// Highest lease number that any queue has issued on this replica. Stored here because queues drop their
     /// partition state while a topic is deleted, and may resume in the same epoch if it is undeleted.
     pub last_lease: AtomicU64,
+    /// The tasks that prepare for a transfer of this replica's leadership.
+    pub transfer_subscribers: super::LeaderTransferSubscribers,
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
     pub(crate) damaged_remote_segments: Mutex<DamagedRemoteSegments>,
@@ -64,6 +66,7 @@ impl Replica {
             core,
             queue,
             last_lease: AtomicU64::new(0),
+            transfer_subscribers: super::LeaderTransferSubscribers::default(),
             readers: FetchClientTracker::default(),
             damaged_remote_segments: Mutex::default(),
             remote_copies_epoch: Mutex::default(),

@@ -26,6 +26,17 @@ pub struct RecordRetryState {
     pub rejected: bool,
 }
 
+/// A worker's lease on one record, which a leader passes to its successor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferredLease {
+    /// The lease number.
+    pub lease: u64,
+    /// Time until the lease expires, in milliseconds. Unlike a point in time, it is unaffected by clock corrections.
+    pub remaining_ms: u32,
+    /// Number of times the record was delivered, including this time.
+    pub attempts: u32,
+}
+
 /// A change to a queue's ack state in one partition. Offsets refer to that partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AckChange {
@@ -47,6 +58,8 @@ pub enum AckChange {
     Close,
     /// Applies progress that a mirror has copied. Requires feature level 14.
     Copy(AckCopy),
+    /// Replaces the leases for the next dispatcher, by offset. Requires feature level 14.
+    TransferLeases(Vec<(u64, TransferredLease)>),
 }
 
 /// A step in which a mirror copies a queue's progress. It adds acknowledgements and replaces the retry state,

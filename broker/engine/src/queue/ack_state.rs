@@ -7,12 +7,14 @@ use mutant::Mutant;
 use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-use super::ack_change::{AckChange, AckCopy, RecordRetryState, ack_checksum};
+use super::ack_change::{AckChange, AckCopy, RecordRetryState, TransferredLease, ack_checksum};
 use super::offset_ranges::OffsetRanges;
 use super::settings::QueueId;
 
 /// Envelope kind of an ack state in a replica's state file.
 const ENVELOPE_KIND: u8 = 21;
+/// Envelope kind of an ack state's transferred leases. It follows the envelopes of that state.
+const LEASES_ENVELOPE_KIND: u8 = 24;
 /// Format version of the envelope's payload.
 const FORMAT_VERSION: u8 = 1;
 
@@ -30,6 +32,10 @@ pub struct AckState {
     pub done: OffsetRanges,
     /// Retry state of delivered but unacknowledged records, by offset.
     pub retries: BTreeMap<u64, RecordRetryState>,
+    /// The leases that the last dispatcher left, each with its offset. The next dispatcher removes them before it
+    /// starts, so none of them has ended. Stored separately.
+    #[serde(skip)]
+    pub leases: Vec<(u64, TransferredLease)>,
 }
 
 impl AckState {
@@ -70,6 +76,7 @@ impl AckState {
             Some(_) => self.seek(0),
             None => self.retries.clear(),
         }
+        self.leases.clear();
         self.acknowledge(&copy.acked);
         self.store_retries(&copy.retries);
     }
@@ -174,6 +181,7 @@ impl QueueAckStates {
             AckChange::Retry(records) => state.store_retries(records),
             AckChange::Seek(start_offset) => state.seek(*start_offset),
             AckChange::Copy(copy) => state.apply_copy(copy),
+            AckChange::TransferLeases(leases) => state.leases = leases.clone(),
             AckChange::Close => {
                 self.0.remove(&queue);
             }
@@ -201,19 +209,26 @@ impl QueueAckStates {
                 assert!(chunk.is_ok(), "an ack state chunk must fit into one envelope");
                 out.extend(chunk.unwrap_or_default());
             }
+            if !state.leases.is_empty() {
+                let leases =
+                    envelope_codec::encode(LEASES_ENVELOPE_KIND, FORMAT_VERSION, &(queue, &state.leases));
+                assert!(leases.is_ok(), "leases that fitted into a log entry must fit into one envelope");
+                out.extend(leases.unwrap_or_default());
+            }
         }
         out
     }
 
     /// Encodes the ack states for transfer to a replica in a single message. If they are too large, the retry
-    /// state is omitted; the only effect is that the receiver treats those records as never delivered.
+    /// state and the leases are omitted; the only effect is that the receiver treats those records as never delivered.
     #[must_use]
     pub fn encode_for_message(&self) -> Vec<u8> {
         let encoded = self.encode();
         if encoded.len() <= MAX_MESSAGE_BYTES {
             return encoded;
         }
-        let without_retries = |state: &AckState| AckState { retries: BTreeMap::new(), ..state.clone() };
+        let without_retries =
+            |state: &AckState| AckState { retries: BTreeMap::new(), leases: Vec::new(), ..state.clone() };
         Self(self.0.iter().map(|(queue, state)| (*queue, without_retries(state))).collect()).encode()
     }
 
@@ -222,9 +237,15 @@ impl QueueAckStates {
     /// # Errors
     /// Fails if the bytes are corrupt or were written by a newer version.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
-        let mut states = BTreeMap::new();
+        let mut states = BTreeMap::<QueueId, AckState>::new();
         while !bytes.is_empty() {
             let (envelope, rest) = envelope_codec::split_first(bytes)?;
+            bytes = rest;
+            if let Ok(leases) = envelope_codec::open(envelope, LEASES_ENVELOPE_KIND) {
+                let (queue, leases) = leases.require_version(FORMAT_VERSION)?.decode()?;
+                states.entry(queue).and_modify(|state| state.leases = leases);
+                continue;
+            }
             let (queue, state): (QueueId, AckState) =
                 envelope_codec::open(envelope, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()?;
             match states.entry(queue) {
@@ -233,7 +254,6 @@ impl QueueAckStates {
                 }
                 Entry::Occupied(mut existing) => existing.get_mut().merge_chunk(state),
             }
-            bytes = rest;
         }
         Ok(Self(states))
     }

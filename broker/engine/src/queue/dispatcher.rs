@@ -12,6 +12,7 @@
 
 mod clock_correction;
 mod delivery_limits;
+mod inherited_leases;
 mod last_attempt;
 mod parked_records;
 mod unacked_record;
@@ -23,9 +24,11 @@ use std::sync::Arc;
 use mutant::Mutant;
 use wire::ids::Offset;
 use wire::ids::TopicId;
+use wire::lease::LAST_ATTEMPT_FLAG;
 
-use self::unacked_record::{BlockedRecordAckState, RecordDeliveryState, UnackedRecord};
-use super::ack_change::RecordRetryState;
+use self::last_attempt::AdmittedCrashSuspect;
+use self::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
+use super::ack_change::{RecordRetryState, TransferredLease};
 use super::ack_state::AckState;
 use super::dispatcher_types::{
     DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
@@ -48,6 +51,8 @@ const MAX_READY_RECORDS: usize = 2_000;
 /// part of the number because a later dispatcher knows nothing else about the lease. Older brokers never set
 /// it.
 const ONE_PER_KEY_FLAG: u64 = 1 << 31;
+/// The error of a delivery whose lease expired.
+const LEASE_EXPIRED: &str = "the lease expired: the worker crashed, was killed, lost its connection, or did not renew the lease in time";
 
 /// Tracks the unacknowledged records of one queue in one partition and leases them to workers.
 #[derive(Debug)]
@@ -64,10 +69,15 @@ pub struct QueueDispatcher {
     done: OffsetRanges,
     /// Retry state of records at or above `next_offset` that earlier dispatchers delivered.
     retries: BTreeMap<u64, RecordRetryState>,
+    /// Leases of earlier dispatchers on records at or above `next_offset`.
+    unread_leases: BTreeMap<u64, TransferredLease>,
     /// Unacknowledged records below `next_offset`. Delayed records that await their first delivery are only
     /// in `delayed`.
     pending: BTreeMap<u64, UnackedRecord>,
     ready: BTreeSet<u64>,
+    /// Records that are due, but enter `ready` one at a time; see [`last_attempt`].
+    paced: BTreeSet<u64>,
+    admitted_suspect: Option<AdmittedCrashSuspect>,
     delayed: BTreeSet<(i64, u64)>,
     /// Offsets in `delayed` that are parked until their target topic is writable or purged, by topic.
     parked: BTreeMap<TopicId, Vec<u64>>,
@@ -105,8 +115,16 @@ impl QueueDispatcher {
             next_offset: ack_state.floor,
             done: ack_state.done.clone(),
             retries: ack_state.retries.clone(),
+            unread_leases: ack_state
+                .leases
+                .iter()
+                .copied()
+                .filter(|(offset, _)| !ack_state.is_acked(*offset))
+                .collect(),
             pending: BTreeMap::new(),
             ready: BTreeSet::new(),
+            paced: BTreeSet::new(),
+            admitted_suspect: None,
             delayed: BTreeSet::new(),
             parked: BTreeMap::new(),
             leased: BTreeSet::new(),
@@ -131,7 +149,7 @@ impl QueueDispatcher {
     /// The offset to read from next, or `None` while enough records are buffered.
     #[must_use]
     pub fn next_read_offset(&self) -> Option<u64> {
-        let has_enough = self.ready.len() >= MAX_READY_RECORDS
+        let has_enough = self.ready.len() >= MAX_READY_RECORDS && !self.has_unread_leases()
             || self.is_full()
             || self.delayed.len() >= MAX_DELAYED_RECORDS;
         (!has_enough).then(|| self.done.range_end(self.next_offset).unwrap_or(self.next_offset))
@@ -160,6 +178,7 @@ impl QueueDispatcher {
         self.next_offset = self.next_offset.max(next_offset);
         self.done.remove_below(self.next_offset);
         self.retries = self.retries.split_off(&self.next_offset);
+        self.unread_leases = self.unread_leases.split_off(&self.next_offset);
         self.acked_unread = self.acked_unread.split_off(&self.next_offset);
     }
 
@@ -181,10 +200,12 @@ impl QueueDispatcher {
         }
         let retry = self.retries.remove(&offset).unwrap_or_default();
         let is_acked = self.acked_unread.contains(&offset);
+        let held = self.unread_leases.remove(&offset).filter(|_| !is_acked && !retry.rejected);
         self.advance_to(offset + 1);
         let due_ms = due_ms.max(retry.due_ms);
         let key = key.filter(|_| self.policy.keyed && !mutant::is_active(Mutant::KeyOrderIgnored));
-        if due_ms > now_ms && retry.attempts == 0 && key.is_none() && expires_ms == i64::MAX && !is_acked {
+        let is_undelivered = retry.attempts == 0 && held.is_none();
+        if due_ms > now_ms && is_undelivered && key.is_none() && expires_ms == i64::MAX && !is_acked {
             self.delayed.insert((due_ms, offset));
             return;
         }
@@ -204,7 +225,8 @@ impl QueueDispatcher {
             ..UnackedRecord::default()
         };
         self.pending.insert(offset, UnackedRecord { state: RecordDeliveryState::Blocked(due_ms), ..entry });
-        if key.is_none_or(|key| self.key_queues.push(key, offset)) {
+        let is_first = key.is_none_or(|key| self.key_queues.push(key, offset));
+        if !held.is_some_and(|held| self.restore_lease(offset, key, held, now_ms)) && is_first {
             self.unblock(offset, due_ms, now_ms);
         }
     }
@@ -269,15 +291,14 @@ impl QueueDispatcher {
             if self.cancelled.remove(&offset) {
                 continue;
             }
-            self.pending.entry(offset).or_default().state = RecordDeliveryState::Ready;
-            self.ready.insert(offset);
+            self.make_ready(offset);
         }
         if mutant::is_active(Mutant::LeasesNeverEnd) {
             return Vec::new();
         }
-        let (expired, mut retries) = (take_due(&mut self.leased), Vec::new());
+        let (expired, mut retries, mut error) = (take_due(&mut self.leased), Vec::new(), None);
         for (_, offset) in expired {
-            let Some(entry) = self.pending.get(&offset) else { continue };
+            let Some(entry) = self.pending.get_mut(&offset) else { continue };
             // An earlier record with the same key also expired, which revoked this lease.
             if !matches!(entry.state, RecordDeliveryState::Leased { .. }) {
                 continue;
@@ -286,12 +307,15 @@ impl QueueDispatcher {
             // it.
             let is_first = self.key_queues.active(entry.key).next().is_none_or(|first| first == offset);
             let retry = if is_first {
+                entry.error = Some(error.get_or_insert_with(|| Arc::<str>::from(LEASE_EXPIRED)).clone());
+                entry.is_crash_suspect = entry.last_holder == LeaseHolder::Worker;
                 self.record_failure(offset, now_ms, now_ms)
             } else {
                 self.requeue(offset, now_ms, now_ms)
             };
             retries.push((offset, retry));
         }
+        self.admit_paced(now_ms);
         retries
     }
 
@@ -305,7 +329,7 @@ impl QueueDispatcher {
     #[must_use]
     pub fn next_event_ms(&self) -> Option<i64> {
         let first = |set: &BTreeSet<(i64, u64)>| set.first().map(|(time_ms, _)| *time_ms);
-        [first(&self.delayed), first(&self.leased)].into_iter().flatten().min()
+        [first(&self.delayed), first(&self.leased), self.next_paced_ms()].into_iter().flatten().min()
     }
 
     /// True if at least one record is ready for delivery, and the limit on leased records is not reached.
@@ -316,7 +340,7 @@ impl QueueDispatcher {
 
     /// Leases the next ready records to a worker.
     pub fn lease_records(&mut self, request: LeaseRequestOptions, now_ms: i64) -> Vec<DispatchedRecord> {
-        let LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order } = request;
+        let LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order, is_for_worker } = request;
         let max_records = max_records.min(self.max_leased.saturating_sub(self.leased.len()));
         let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
         while chosen.len() < max_records && total_bytes < max_bytes {
@@ -340,13 +364,29 @@ impl QueueDispatcher {
         self.last_lease += 1;
         // Skip the numbers that have the flag bit set.
         self.last_lease += self.last_lease & ONE_PER_KEY_FLAG;
-        let lease = self.last_lease | if self.policy.keyed && !has_followers { ONE_PER_KEY_FLAG } else { 0 };
+        let mut lease =
+            self.last_lease | if self.policy.keyed && !has_followers { ONE_PER_KEY_FLAG } else { 0 };
         let until_ms = now_ms.saturating_add(i64::from(lease_ms));
-        chosen.into_iter().map(|offset| self.lease_record(offset, lease, until_ms)).collect()
+        if let [offset] = chosen[..]
+            && is_for_worker
+            && self.is_last_attempt(&self.pending[&offset])
+        {
+            lease |= LAST_ATTEMPT_FLAG;
+            self.start_pacing_interval(offset, now_ms);
+        }
+        let holder = if is_for_worker { LeaseHolder::Worker } else { LeaseHolder::Other };
+        chosen.into_iter().map(|offset| self.lease_record(offset, lease, until_ms, holder)).collect()
     }
 
-    fn lease_record(&mut self, offset: u64, lease: u64, until_ms: i64) -> DispatchedRecord {
+    fn lease_record(
+        &mut self,
+        offset: u64,
+        lease: u64,
+        until_ms: i64,
+        holder: LeaseHolder,
+    ) -> DispatchedRecord {
         let entry = self.pending.entry(offset).or_default();
+        entry.last_holder = holder;
         entry.attempts = entry.attempts.saturating_add(1);
         entry.state = RecordDeliveryState::Leased { lease, until_ms };
         let (attempt, failures, bytes) = (entry.attempts, entry.failures, entry.bytes);
@@ -375,7 +415,7 @@ impl QueueDispatcher {
 
     /// Checks that this lease still holds for the record.
     ///
-    /// A lease from an earlier dispatcher stays valid while no other worker holds the record, unless the
+    /// A lease from an earlier dispatcher stays valid until this one sees it end or leases the record, unless the
     /// queue has had a seek, the record is blocked, or the lease covers several records of one key. No
     /// dispatcher can know whether another one redelivered the first of those records, in which case the
     /// others must be processed again after it.
@@ -383,7 +423,8 @@ impl QueueDispatcher {
     /// # Errors
     /// A [`LeaseError`] that says why the lease does not hold.
     pub fn check_lease(&self, offset: u64, lease: u64) -> Result<(), LeaseError> {
-        let (sequence, is_one_per_key) = (lease & !ONE_PER_KEY_FLAG, lease & ONE_PER_KEY_FLAG != 0);
+        let (sequence, is_one_per_key) =
+            (lease & !(ONE_PER_KEY_FLAG | LAST_ATTEMPT_FLAG), lease & ONE_PER_KEY_FLAG != 0);
         let is_inherited = sequence <= self.inherited_lease;
         let survives_failover = is_inherited && !self.had_seek && (is_one_per_key || !self.policy.keyed);
         if offset >= self.next_offset {
@@ -406,14 +447,18 @@ impl QueueDispatcher {
         };
         match entry.state {
             RecordDeliveryState::Leased { lease: held, .. } if held == lease => Ok(()),
-            RecordDeliveryState::Ready | RecordDeliveryState::Delayed(_) if survives_failover => Ok(()),
+            RecordDeliveryState::Ready | RecordDeliveryState::Delayed(_)
+                if survives_failover && entry.last_holder == LeaseHolder::Unknown =>
+            {
+                Ok(())
+            }
             RecordDeliveryState::Blocked(_) if entry.revoked_lease == lease => Err(LeaseError::Revoked),
             _ if sequence > self.last_lease => Err(LeaseError::Unknown),
             _ => Err(LeaseError::Expired),
         }
     }
 
-    /// True if this dispatcher delivered the record with this lease, and the lease still holds.
+    /// True if this dispatcher has issued or taken over this lease on the record, and the lease still holds.
     #[must_use]
     pub fn is_leased(&self, offset: u64, lease: u64) -> bool {
         let state = self.pending.get(&offset).map(|entry| entry.state);
@@ -538,6 +583,7 @@ impl QueueDispatcher {
     ) -> RecordRetryState {
         if let Some(entry) = self.pending.get_mut(&offset) {
             entry.error = error.or(entry.error.take());
+            entry.is_crash_suspect = false;
         }
         self.remove_from_index(offset);
         self.record_failure(offset, due_ms, now_ms)
@@ -562,14 +608,15 @@ impl QueueDispatcher {
         }
     }
 
-    /// Extends the lease until `until_ms`. Returns false if the record is not leased, because the lease came
-    /// from an earlier dispatcher.
-    pub fn extend(&mut self, offset: u64, until_ms: i64) -> bool {
-        let Some(entry) = self.pending.get_mut(&offset) else { return false };
-        let RecordDeliveryState::Leased { lease, until_ms: old_until_ms } = entry.state else { return false };
-        entry.state = RecordDeliveryState::Leased { lease, until_ms };
-        self.leased.remove(&(old_until_ms, offset));
-        self.leased.insert((until_ms, offset))
+    /// Extends a lease that the caller has checked until `until_ms`.
+    pub fn extend(&mut self, offset: u64, lease: u64, until_ms: i64, now_ms: i64) {
+        match self.pending.get_mut(&offset).map(|entry| &mut entry.state) {
+            Some(RecordDeliveryState::Leased { until_ms: current, .. }) => {
+                self.leased.remove(&(std::mem::replace(current, until_ms), offset));
+                self.leased.insert((until_ms, offset));
+            }
+            _ => self.adopt_lease(offset, lease, until_ms, now_ms),
+        }
     }
 
     /// Marks a record as permanently rejected by its worker. Returns the retry state to write to the ack
@@ -703,6 +750,10 @@ impl QueueDispatcher {
         let Some(entry) = self.pending.get_mut(&offset) else {
             return RecordRetryState { due_ms, ..RecordRetryState::default() };
         };
+        if entry.last_holder == LeaseHolder::Unknown {
+            // The worker has ended a lease from an earlier dispatcher.
+            entry.last_holder = LeaseHolder::Worker;
+        }
         let (attempts, failures, key) = (entry.attempts, entry.failures, entry.key);
         let was_blocked = matches!(entry.state, RecordDeliveryState::Blocked(_));
         if let Some(key) = key {
@@ -744,8 +795,7 @@ impl QueueDispatcher {
             entry.state = RecordDeliveryState::Delayed(due_ms);
             self.delayed.insert((due_ms, offset));
         } else {
-            entry.state = RecordDeliveryState::Ready;
-            self.ready.insert(offset);
+            self.make_ready(offset);
         }
     }
 
@@ -754,6 +804,7 @@ impl QueueDispatcher {
         match self.pending.get(&offset).map(|entry| entry.state) {
             Some(RecordDeliveryState::Ready) => {
                 self.ready.remove(&offset);
+                self.paced.remove(&offset);
             }
             Some(RecordDeliveryState::Delayed(due_ms)) => {
                 self.delayed.remove(&(due_ms, offset));

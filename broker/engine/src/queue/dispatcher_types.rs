@@ -55,6 +55,18 @@ pub struct LeaseRequestOptions {
     pub lease_ms: u32,
     /// True if the worker accepts several records with the same key and processes them in order.
     pub in_order: bool,
+    /// True for a queue worker, which can settle a lease through any broker. False for Kafka share consumers, push
+    /// subscriptions and internal queues, and while older brokers would not recognize the mark of a last attempt.
+    pub is_for_worker: bool,
+}
+
+/// A record that keeps later records with its key from being delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BlockingRecord {
+    /// The record's offset.
+    pub offset: u64,
+    /// Number of records that wait for it, among those that the dispatcher has read.
+    pub blocked: u64,
 }
 
 /// A record that the dispatcher has leased and that is about to be sent to a worker.

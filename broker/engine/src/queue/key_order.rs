@@ -39,6 +39,12 @@ impl RecordQueuesByKey {
         self.0.get(&key)?.blocked.first().copied()
     }
 
+    /// For each key with blocked records, the offset of its first active record and the number of blocked ones.
+    pub(super) fn blocking(&self) -> impl Iterator<Item = (u64, usize)> + '_ {
+        let queues = self.0.values().filter(|queue| !queue.blocked.is_empty());
+        queues.filter_map(|queue| Some((*queue.active.first()?, queue.blocked.len())))
+    }
+
     /// Moves the first blocked record with this key into the active set.
     pub(super) fn admit_next(&mut self, key: u64) {
         if let Some(queue) = self.0.get_mut(&key) {

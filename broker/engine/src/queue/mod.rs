@@ -25,11 +25,13 @@ mod settings;
 mod tests;
 mod topic_cycle_detection;
 
-pub use ack_change::{AckChange, AckCopy, RecordRetryState, ack_checksum, decode_changes, encode_changes};
+pub use ack_change::{
+    AckChange, AckCopy, RecordRetryState, TransferredLease, ack_checksum, decode_changes, encode_changes,
+};
 pub use ack_state::{AckState, QueueAckStates};
 pub use dispatcher::QueueDispatcher;
 pub use dispatcher_types::{
-    DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
+    BlockingRecord, DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
     LeaseRequestOptions, PendingDeadLetter,
 };
 pub use key_hash::key_hash;

@@ -8,6 +8,8 @@ use wire::ids::TopicId;
 
 use super::*;
 
+mod worker_protection;
+
 const QUEUE: QueueId = QueueId(Uuid::from_u128(1));
 
 /// A simulated event in a partition with a queue. Index values select one of the existing leases.
@@ -29,6 +31,9 @@ enum SimulatedQueueEvent {
     Commit,
     /// Another leader takes over, and uncommitted changes are lost.
     Failover,
+    /// The leader steps down, and passes its leases to the next one.
+    Transfer,
+    Extend(usize),
 }
 
 fn events() -> impl Strategy<Value = Vec<SimulatedQueueEvent>> {
@@ -44,6 +49,8 @@ fn events() -> impl Strategy<Value = Vec<SimulatedQueueEvent>> {
         2 => (1i64..60).prop_map(SimulatedQueueEvent::AdvanceTime),
         3 => Just(SimulatedQueueEvent::Commit),
         1 => Just(SimulatedQueueEvent::Failover),
+        1 => Just(SimulatedQueueEvent::Transfer),
+        2 => (0usize..8).prop_map(SimulatedQueueEvent::Extend),
     ];
     proptest::collection::vec(event, 1..120)
 }
@@ -143,6 +150,21 @@ impl SimulatedPartition {
                 self.dispatcher =
                     QueueDispatcher::new(self.ack_states.get(QUEUE).unwrap(), self.policy, self.epoch << 32);
             }
+            SimulatedQueueEvent::Transfer => {
+                self.uncommitted.push(AckChange::TransferLeases(self.dispatcher.worker_leases(self.now_ms)));
+                self.commit();
+                self.apply(&SimulatedQueueEvent::Failover);
+                self.ack_states.apply(QUEUE, &AckChange::TransferLeases(Vec::new()));
+                self.read_log();
+            }
+            SimulatedQueueEvent::Extend(index) => {
+                let Some((offset, lease)) = self.take_lease(*index) else { return };
+                if self.dispatcher.check_lease(offset, lease).is_ok() {
+                    self.dispatcher.extend(offset, lease, self.now_ms + 40, self.now_ms);
+                    self.read_log();
+                    self.held.push((offset, lease));
+                }
+            }
         }
     }
 
@@ -150,7 +172,7 @@ impl SimulatedPartition {
         self.keys[usize::try_from(offset).unwrap()]
     }
 
-    fn receive(&mut self, max_records: usize, in_order: bool) {
+    fn read_log(&mut self) {
         let end = self.keys.len() as u64;
         while let Some(offset) = self.dispatcher.next_read_offset().filter(|offset| *offset < end) {
             let key = Some(u64::from(self.key(offset)));
@@ -164,7 +186,17 @@ impl SimulatedPartition {
             };
             self.dispatcher.add_record(incoming, self.now_ms);
         }
-        let options = LeaseRequestOptions { max_records, max_bytes: 1_000, lease_ms: 40, in_order };
+    }
+
+    fn receive(&mut self, max_records: usize, in_order: bool) {
+        self.read_log();
+        let options = LeaseRequestOptions {
+            max_records,
+            max_bytes: 1_000,
+            lease_ms: 40,
+            in_order,
+            is_for_worker: true,
+        };
         let mut batch = BTreeSet::new();
         for delivery in self.dispatcher.lease_records(options, self.now_ms) {
             assert!(
@@ -319,19 +351,21 @@ fn ack_changes_match_golden_bytes() {
             acked: vec![(0, 7)],
             retries: Vec::new(),
         }),
+        AckChange::TransferLeases(vec![(4, TransferredLease { lease: 3, remaining_ms: 2, attempts: 1 })]),
     ];
     let changes: Vec<_> = changes.into_iter().map(|change| (QueueId(Uuid::nil()), change)).collect();
     let bytes = encode_changes(&changes).unwrap();
     let id = [&[16u8][..], &[0; 16]].concat();
-    let bodies: [&[u8]; 6] = [
+    let bodies: [&[u8]; 7] = [
         &[0, 7, 251, 44, 1],
         &[1, 1, 251, 44, 1, 251, 46, 1],
         &[2, 1, 251, 47, 1, 2, 1, 10, 1],
         &[3, 1],
         &[4],
         &[5, 9, 1, 8, 1, 0, 7, 0],
+        &[6, 1, 4, 3, 2, 1],
     ];
-    let golden = bodies.iter().fold(vec![6], |all, body| [all, id.clone(), body.to_vec()].concat());
+    let golden = bodies.iter().fold(vec![7], |all, body| [all, id.clone(), body.to_vec()].concat());
     assert_eq!(bytes[12..], golden);
     assert_eq!(decode_changes(&bytes).unwrap(), changes);
 }
@@ -463,6 +497,7 @@ fn lease_numbers_match_golden_values_and_unflagged_keyed_leases_expire() {
             max_bytes: 1_000,
             lease_ms: 1_000,
             in_order: true,
+            is_for_worker: true,
         };
         [1, 2].map(|max_records| dispatcher.lease_records(options(max_records), 0)[0].lease)
     };
@@ -520,7 +555,13 @@ fn delayed_record_is_cancellable_until_it_is_due_or_fails() {
     assert_eq!(cancellable(&dispatcher), [true; 3]);
     dispatcher.tick(100);
     assert_eq!(cancellable(&dispatcher), [false; 3], "the records are due");
-    let options = LeaseRequestOptions { max_records: 2, max_bytes: 1_000, lease_ms: 1_000, in_order: false };
+    let options = LeaseRequestOptions {
+        max_records: 2,
+        max_bytes: 1_000,
+        lease_ms: 1_000,
+        in_order: false,
+        is_for_worker: true,
+    };
     assert_eq!(dispatcher.lease_records(options, 100).len(), 2);
     assert_eq!(cancellable(&dispatcher), [false; 3]);
     dispatcher.release(0, 200, 100);
@@ -537,8 +578,13 @@ fn parked_records_do_not_block_other_records() {
     let mut dispatcher =
         QueueDispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
     let deleted_topic = TopicId(Uuid::from_u128(1));
-    let options =
-        LeaseRequestOptions { max_records: 1_000, max_bytes: usize::MAX, lease_ms: 1_000, in_order: false };
+    let options = LeaseRequestOptions {
+        max_records: 1_000,
+        max_bytes: usize::MAX,
+        lease_ms: 1_000,
+        in_order: false,
+        is_for_worker: true,
+    };
     for first in (0..200_000).step_by(1_000) {
         assert_eq!(dispatcher.next_read_offset(), Some(first));
         for offset in first..first + 1_000 {
@@ -612,7 +658,13 @@ fn records_removed_before_acknowledgement_count_as_lost() {
             1,
         );
     }
-    let options = LeaseRequestOptions { max_records: 3, max_bytes: 1_000, lease_ms: 1_000, in_order: false };
+    let options = LeaseRequestOptions {
+        max_records: 3,
+        max_bytes: 1_000,
+        lease_ms: 1_000,
+        in_order: false,
+        is_for_worker: true,
+    };
     for delivery in dispatcher.lease_records(options, 1) {
         dispatcher.acknowledge(delivery.offset, delivery.lease);
     }

@@ -63,6 +63,9 @@ document! {
     struct LeasedRecordDocument from leased: LeasedRecord {
         #[serde(flatten)]
         message: RecordDocument = (leased.topic.as_str(), leased.partition.0, &*leased.record).into(),
+        /// True if the record has failed before, and becomes a dead letter if it fails again. Such a record is
+        /// delivered alone. A worker should neither prefetch it nor run two of them at once, because one may crash it.
+        last_attempt: bool = wire::lease::is_last_attempt(&leased.lease),
         /// The lease token, which the worker sends back to acknowledge, release, fail or reject the record.
         /// Records from the same response and partition that have the same outcome can be sent as a range:
         /// `orders/3@4711-4790:1f000000025e6c1a2b`.

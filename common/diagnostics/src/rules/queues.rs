@@ -4,12 +4,16 @@ use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
 use super::{outage, rejected_clients, tiered_storage, transactions};
-use crate::cluster_snapshot::{Endpoint, Facts, Queue, topic_of};
+use crate::cluster_snapshot::{BlockingQueueRecord, Endpoint, Facts, Queue, topic_of};
 use crate::format::{format_duration_ms, format_time_of_day, percent, pluralize, shell_quote};
 use crate::{Cause, CauseImpact, Certainty, Code};
 
 /// An endpoint counts as failing once this percentage of its requests has failed.
 const FAILURE_PERCENT: u64 = 50;
+/// A failing record explains a backlog if it blocks this percentage of it.
+const BLOCKED_PERCENT: u64 = 10;
+/// It also does if it blocks this many records, because a queue has read only the start of a long backlog.
+const MANY_BLOCKED_RECORDS: u64 = 10_000;
 
 /// Diagnoses a queue. It is lagging once its oldest unacknowledged record is at least `lag_threshold_ms` old.
 pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> RuleFindings {
@@ -44,6 +48,11 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         );
         return findings;
     }
+    let is_significant = |record: &&BlockingQueueRecord| {
+        record.blocked >= MANY_BLOCKED_RECORDS || percent(record.blocked, queue.open) >= BLOCKED_PERCENT
+    };
+    let blocking = queue.blocking.as_ref().filter(|_| is_lagging).filter(is_significant);
+    findings.causes.extend(blocking.map(blocking_key));
     match &queue.endpoint {
         Some(endpoint) => match failing_endpoint(name, queue, endpoint) {
             Some(cause) => findings.causes.push(cause),
@@ -51,6 +60,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
                 .ruled_out
                 .push(format!("the endpoint ({} succeeded)", pluralize(endpoint.delivered, "request"))),
         },
+        None if blocking.is_some() => {}
         None if is_lagging && queue.leased == 0 && queue.waiting < queue.open && !has_expired_leases => {
             let text = format!(
                 "the backlog is {}, and no worker is receiving from the queue",
@@ -86,6 +96,17 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
             .push(Cause::new(Code::PoisonRecord, text).with_next_command("altair-cli dlq list".to_owned()));
     }
     findings
+}
+
+fn blocking_key(record: &BlockingQueueRecord) -> Cause {
+    let position = format!("{}@{}", record.partition, record.offset);
+    let key = if record.key.is_empty() { "its key".to_owned() } else { format!("the key {:?}", record.key) };
+    let text = format!(
+        "{position} has not succeeded yet, and blocks at least {} with {key}",
+        pluralize(record.blocked, "later record")
+    );
+    Cause::new(Code::PoisonRecord, text)
+        .with_next_command(format!("altair-cli message trace {}", shell_quote(&position)))
 }
 
 /// Summarizes the backlog, and finds the outages and open transactions that keep records from reaching the

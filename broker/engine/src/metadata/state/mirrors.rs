@@ -195,7 +195,7 @@ impl MetadataState {
             self.rename_diverged(old, &topic.name, topic.time_ms)?;
         }
         self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
-            state.create_topic(topic, TopicAttributes::from_fields(tagged_fields.clone()), &[])
+            state.create_copy_topic(topic, TopicAttributes::from_fields(tagged_fields.clone()), &[])
         })?;
         self.set_role(topic.id, TopicRole::Copy);
         let state = self.image.mirrors.topic_mut(topic.id);

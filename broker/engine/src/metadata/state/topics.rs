@@ -43,9 +43,21 @@ impl MetadataState {
         mut attributes: TopicAttributes,
         assignment: &[Vec<BrokerId>],
     ) -> Result<CommandReply, MetadataCommandError> {
-        if !topic.overridden.contains(RESTORING) {
-            attributes.initial_offset = self.image.indexed_names.initial_offset(&topic.name, topic.time_ms);
+        if topic.overridden.contains(RESTORING) {
+            return self.create_copy_topic(topic, attributes, assignment);
         }
+        attributes.initial_offset = self.image.indexed_names.initial_offset(&topic.name, topic.time_ms);
+        self.create_topic(topic, attributes, assignment)
+    }
+
+    /// Creates a topic that a mirror or a restore fills.
+    pub(super) fn create_copy_topic(
+        &mut self,
+        topic: &CreateTopic,
+        mut attributes: TopicAttributes,
+        assignment: &[Vec<BrokerId>],
+    ) -> Result<CommandReply, MetadataCommandError> {
+        attributes.is_translated_copy = self.image.feature_level >= feature_level::TOPIC_RECORD_EPOCHS;
         self.create_topic(topic, attributes, assignment)
     }
 

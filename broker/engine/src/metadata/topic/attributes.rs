@@ -20,6 +20,8 @@ const INITIAL_OFFSET_TAG: u32 = 4;
 const MANUAL_PLACEMENT_TAG: u32 = 5;
 /// Tag of the topic field with the number of renames, a `u32`. If it is absent, the number is 0.
 const RENAMES_TAG: u32 = 6;
+/// Tag of the topic field with the flag for a copy's epochs, a `bool`. If it is absent, the flag is not set.
+const TRANSLATED_COPY_TAG: u32 = 7;
 
 /// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
 /// topic format was released.
@@ -37,6 +39,9 @@ pub struct TopicAttributes {
     pub(crate) is_placed_manually: bool,
     /// How often the topic was renamed at feature level 14 or later. The state machine maintains it.
     pub renames: u32,
+    /// True for a mirrored or restored topic that was created at feature level 14 or later. It has given Kafka clients
+    /// only translated leader epochs, so any other epoch is from its source. The state machine sets it.
+    pub is_translated_copy: bool,
     /// Fields written by a later version, preserved unchanged.
     unknown_fields: TaggedFields,
 }
@@ -76,6 +81,7 @@ impl TopicAttributes {
         let initial_offset = Offset(fields.take(INITIAL_OFFSET_TAG).unwrap_or_default());
         let is_placed_manually = fields.take(MANUAL_PLACEMENT_TAG).unwrap_or_default();
         let renames = fields.take(RENAMES_TAG).unwrap_or_default();
+        let is_translated_copy = fields.take(TRANSLATED_COPY_TAG).unwrap_or_default();
         Self {
             labels,
             protected,
@@ -83,6 +89,7 @@ impl TopicAttributes {
             initial_offset,
             is_placed_manually,
             renames,
+            is_translated_copy,
             unknown_fields: fields,
         }
     }
@@ -107,6 +114,9 @@ impl TopicAttributes {
         }
         if self.renames > 0 {
             fields = fields.with(RENAMES_TAG, &self.renames)?;
+        }
+        if self.is_translated_copy {
+            fields = fields.with(TRANSLATED_COPY_TAG, &true)?;
         }
         if self.tiering_epoch > 0 {
             fields = fields.with(TIERING_EPOCH_TAG, &self.tiering_epoch)?;

@@ -12,3 +12,4 @@ pub(crate) mod segment_copy_throttle;
 pub(crate) mod snapshot_install;
 pub(crate) mod snapshot_pins;
 pub(crate) mod snapshot_transfer;
+pub(crate) mod transfer_notice;

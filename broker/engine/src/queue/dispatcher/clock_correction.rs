@@ -52,7 +52,13 @@ mod tests {
 
     fn lease(dispatcher: &mut QueueDispatcher, now_ms: i64) -> Vec<u64> {
         dispatcher.tick(now_ms);
-        let options = LeaseRequestOptions { max_records: 9, max_bytes: 9, lease_ms: 500, in_order: false };
+        let options = LeaseRequestOptions {
+            max_records: 9,
+            max_bytes: 9,
+            lease_ms: 500,
+            in_order: false,
+            is_for_worker: true,
+        };
         dispatcher.lease_records(options, now_ms).iter().map(|record| record.offset).collect()
     }
 

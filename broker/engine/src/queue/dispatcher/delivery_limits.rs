@@ -1,6 +1,10 @@
-//! Limits how many records the dispatcher leases.
+//! Limits how many records the dispatcher leases, and finds the record that holds up a keyed queue.
+
+use std::cmp::Reverse;
 
 use super::QueueDispatcher;
+use super::unacked_record::RecordDeliveryState;
+use crate::queue::BlockingRecord;
 
 impl QueueDispatcher {
     /// Limits the number of records that are leased at the same time. Existing leases stay valid.
@@ -19,5 +23,23 @@ impl QueueDispatcher {
             total_bytes > max_bytes
         });
         excess.unwrap_or(max_records)
+    }
+
+    /// If nothing is ready for delivery, returns the record that blocks the most others while it is being retried.
+    #[must_use]
+    pub fn blocking_record(&self) -> Option<BlockingRecord> {
+        if !self.ready.is_empty() {
+            return None;
+        }
+        let is_stuck = |(offset, _): &(u64, usize)| {
+            self.pending.get(offset).is_some_and(|entry| match entry.state {
+                RecordDeliveryState::Delayed(_) => entry.attempts > 0,
+                RecordDeliveryState::Leased { .. } => entry.failures > 0,
+                _ => false,
+            })
+        };
+        let stuck = self.key_queues.blocking().filter(is_stuck);
+        let (offset, blocked) = stuck.max_by_key(|(offset, blocked)| (*blocked, Reverse(*offset)))?;
+        Some(BlockingRecord { offset, blocked: blocked as u64 })
     }
 }

@@ -36,6 +36,19 @@ pub(super) struct UnackedRecord {
     pub(super) early_ack: BlockedRecordAckState,
     /// The lease that was revoked when an earlier record with the same key was requeued.
     pub(super) revoked_lease: u64,
+    pub(super) last_holder: LeaseHolder,
+    /// True if the latest failure was the expiry of a worker's lease, so the record may have crashed the worker.
+    pub(super) is_crash_suspect: bool,
+}
+
+/// Who last held a lease on a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaseHolder {
+    /// This dispatcher knows of no lease.
+    Unknown,
+    Worker,
+    /// A Kafka share consumer or a task of this broker.
+    Other,
 }
 
 /// Progress of an acknowledgement for a record that is still blocked. Its worker received it from an earlier
@@ -62,6 +75,8 @@ impl Default for UnackedRecord {
             error: None,
             early_ack: BlockedRecordAckState::NotAcked,
             revoked_lease: 0,
+            last_holder: LeaseHolder::Unknown,
+            is_crash_suspect: false,
         }
     }
 }

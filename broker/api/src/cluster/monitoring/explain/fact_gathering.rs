@@ -6,17 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use diagnostics::{
-    ConsumerProgress, DiagnosisSubject, Endpoint, Facts, Group, MembershipChange, Queue, RejectedRecords,
-    SubjectKind,
+    BlockingQueueRecord, ConsumerProgress, DiagnosisSubject, Endpoint, Facts, Group, MembershipChange, Queue,
+    RejectedRecords, SubjectKind,
 };
 use engine::metadata::image::MetadataImage;
+use engine::queue::OffsetRanges;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicIdPartition, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
-use super::local_broker_facts::FactsPartitionSelection;
+use super::local_broker_facts::{FactsPartitionSelection, MAX_KEY_CHARS};
 use super::mirror_facts::{is_standby_queue, topics_with_role};
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::monitoring::timeseries::{TimeSeriesScope, sum_series};
@@ -222,6 +223,30 @@ impl Api {
         by_topic
     }
 
+    /// Finds the record that blocks the most others in a keyed queue. Its key is empty if it cannot be read in time.
+    async fn blocking_record_facts(
+        &self,
+        queue: &QueueDescription,
+        deadline: Instant,
+    ) -> Option<BlockingQueueRecord> {
+        let records =
+            queue.partitions.iter().filter_map(|entry| Some((entry, entry.result.as_ref().ok()?.blocking?)));
+        let (entry, record) = records.max_by_key(|(_, record)| record.blocked)?;
+        let tp = TopicPartition { topic: entry.topic.clone(), partition: entry.partition };
+        let (read, _) = self
+            .queues
+            .read_unacked(&tp, record.offset, &OffsetRanges::default(), deadline)
+            .await
+            .unwrap_or_default();
+        let key = read.into_iter().find(|read| read.offset.0 == record.offset).and_then(|read| read.key);
+        Some(BlockingQueueRecord {
+            partition: tp.to_string(),
+            offset: record.offset,
+            key: String::from_utf8_lossy(&key.unwrap_or_default()).chars().take(MAX_KEY_CHARS).collect(),
+            blocked: record.blocked,
+        })
+    }
+
     async fn queue_facts(
         &self,
         image: &MetadataImage,
@@ -244,7 +269,10 @@ impl Api {
             let topics: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
             async move {
                 let facts = match describe.await {
-                    Ok(described) => self::queue_to_facts(described, self.access.now_ms()),
+                    Ok(described) => Queue {
+                        blocking: self.blocking_record_facts(&described, deadline).await,
+                        ..self::queue_to_facts(described, self.access.now_ms())
+                    },
                     // Internal queues cannot be described, so skip them.
                     Err(error) if !error.retriable() => return None,
                     Err(error) => Queue { error: Some(error.message.clone()), ..Queue::default() },

@@ -32,7 +32,7 @@ const MIN_SAMPLED_RECORDS: u64 = 50;
 /// Number of most frequent keys that are reported.
 const MAX_REPORTED_KEYS: usize = 3;
 /// Reported keys are truncated to this many characters.
-const MAX_KEY_CHARS: usize = 100;
+pub(super) const MAX_KEY_CHARS: usize = 100;
 /// Number of largest topics that are listed in the disk usage.
 const MAX_REPORTED_TOPICS: usize = 20;
 /// Number of pings per broker. The fastest one is taken as the round-trip time.

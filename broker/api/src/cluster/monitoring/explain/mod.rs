@@ -225,6 +225,12 @@ impl Api {
         facts.queues.retain(|name, _| can_see(ResourceKind::Group, name));
         for (name, queue) in &mut facts.queues {
             queue.topics.retain(|topic| can_see(ResourceKind::Topic, topic));
+            queue.blocking.take_if(|record| !can_see(ResourceKind::Topic, &topic_of(&record.partition)));
+            let hidden = queue
+                .blocking
+                .as_mut()
+                .filter(|record| !self.access.may_read(context, &topic_of(&record.partition)));
+            hidden.into_iter().for_each(|record| record.key.clear());
             // An endpoint's error text requires permission on the subscription. Other callers see only the
             // kind of error.
             let endpoint = queue.endpoint.as_mut().filter(|_| !can_see(ResourceKind::Subscription, name));

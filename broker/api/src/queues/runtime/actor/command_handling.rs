@@ -170,6 +170,7 @@ impl QueueTask {
         }
         for partition in previous.values_mut() {
             partition.reset_dispatcher(&not_leader_error());
+            partition.fail_deferred(&not_leader_error());
             partition.update_budget(&self.read_ahead);
         }
     }
@@ -184,7 +185,7 @@ impl QueueTask {
             let response = PendingItemResult { collector: collector.clone(), index };
             match self.partitions.values_mut().find(|partition| partition.matches(&lease.topic_partition)) {
                 None => response.complete(Err(not_leader_error())),
-                Some(partition) if partition.dispatcher.is_none() => {
+                Some(partition) if !partition.deferred.is_empty() => {
                     partition.deferred.push((lease, outcome, response))
                 }
                 Some(partition) => {
@@ -196,6 +197,20 @@ impl QueueTask {
                         (now_ms, self.jitter),
                     );
                 }
+            }
+        }
+    }
+
+    /// Applies the deferred settlements of the partitions that are ready for them.
+    pub(super) fn settle_deferred(&mut self, now_ms: i64) {
+        for partition in self.partitions.values_mut() {
+            partition.forget_unreadable_leases();
+            while partition.can_settle() && !partition.deferred.is_empty() {
+                for settlement in std::mem::take(&mut partition.deferred) {
+                    self.jitter = next_jitter(self.jitter);
+                    settle_in_partition(partition, &self.queue, settlement, (now_ms, self.jitter));
+                }
+                partition.forget_unreadable_leases();
             }
         }
     }
@@ -238,6 +253,7 @@ impl QueueTask {
                 lost: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_count),
                 lost_ms: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_ms),
                 is_initialized,
+                blocking: partition.dispatcher.as_ref().and_then(QueueDispatcher::blocking_record),
             };
             let tp = TopicPartition { topic: partition.topic.to_string(), partition: partition.id.partition };
             (tp, (status, acked))
@@ -255,7 +271,7 @@ fn should_retry_now(previous: &QueueDefinition, updated: &QueueDefinition) -> bo
 }
 
 /// Advances the linear congruential generator used for jitter.
-pub(super) fn next_jitter(last: u64) -> u64 {
+fn next_jitter(last: u64) -> u64 {
     last.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407)
 }
 
@@ -274,13 +290,16 @@ fn force_ack(partition: &mut QueuePartitionLeaderState, offsets: Vec<u64>, respo
     partition.outbox.responses.push(response);
 }
 
-/// Applies a settlement, and completes its response immediately or once the change is written.
-pub(super) fn settle_in_partition(
+/// Applies or defers a settlement. Its response is completed immediately or once the change is written.
+fn settle_in_partition(
     partition: &mut QueuePartitionLeaderState,
     queue: &QueueDefinition,
     (lease, outcome, response): (LeaseToken, RequestedSettlement, PendingItemResult),
     now: (i64, u64),
 ) {
+    if !partition.can_settle() {
+        return partition.deferred.push((lease, outcome, response));
+    }
     match apply_settlement(partition, queue, &lease, outcome, now) {
         SettlementWriteStatus::Finished(result) => response.complete(result),
         SettlementWriteStatus::Buffered if mutant::is_active(Mutant::AckNotAwaited) => {

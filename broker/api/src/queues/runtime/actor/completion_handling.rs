@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicIdPartition;
 
-use super::command_handling::{next_jitter, settle_in_partition};
+use super::lease_transfer::{self, LeaseTransferState};
 use super::{QueueTask, partition_io};
 use crate::queues::runtime::actor::io_completion::{
     InFlightAckStateWrite, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
@@ -30,9 +30,7 @@ impl QueueTask {
     pub(super) fn handle_event(&mut self, event: QueueIoCompletion) {
         match event {
             QueueIoCompletion::Initialized(id, generation, state) => {
-                let (policy, queue) = (delivery_policy(&self.queue), self.queue.clone());
-                self.jitter = next_jitter(self.jitter);
-                let (now_ms, jitter) = (self.update_time(), self.jitter);
+                let policy = delivery_policy(&self.queue);
                 let Some(partition) = self.current_partition(id, generation) else { return };
                 partition.in_flight.initializing = false;
                 match state {
@@ -47,9 +45,6 @@ impl QueueTask {
                         cancelled.for_each(|offset| dispatcher.cancel(offset));
                         partition.dispatcher = Some(dispatcher);
                         (partition.has_ack_state, partition.init_failed) = (true, false);
-                        for settlement in std::mem::take(&mut partition.deferred) {
-                            settle_in_partition(partition, &queue, settlement, (now_ms, jitter));
-                        }
                     }
                     Err(error) => {
                         partition.init_failed = true;
@@ -89,6 +84,16 @@ impl QueueTask {
             }
             QueueIoCompletion::DeadLettersWritten(id, generation, results) => {
                 self.on_dead_letters_written(id, generation, results)
+            }
+            QueueIoCompletion::TransferAnnounced(id, notice) => {
+                if let Some((partition, notice)) = self.partitions.get_mut(&id).zip(notice) {
+                    lease_transfer::begin(partition, notice, &self.ops);
+                }
+            }
+            QueueIoCompletion::TransferEnded(id) => {
+                if let Some(partition) = self.partitions.get_mut(&id) {
+                    partition.lease_transfer = LeaseTransferState::Unsubscribed;
+                }
             }
         }
     }

@@ -37,6 +37,7 @@ pub(crate) struct PendingLeasedDelivery {
     replica: Arc<Replica>,
     leader_check: Arc<SharedLeadershipCheck>,
     records: Vec<DispatchedRecord>,
+    in_flight_token: Arc<()>,
 }
 
 /// The records that can be sent to the worker, and the offsets of those that cannot.
@@ -67,6 +68,7 @@ impl PendingLeasedDelivery {
             replica: partition.replica.clone(),
             leader_check: partition.leader_check.clone(),
             records,
+            in_flight_token: partition.delivery_token.clone(),
         }
     }
 
@@ -174,6 +176,7 @@ pub(crate) async fn deliver(
     deliveries: Vec<PendingLeasedDelivery>,
     request: PendingReceive,
 ) -> QueueIoCompletion {
+    let _tokens: Vec<_> = deliveries.iter().map(|delivery| delivery.in_flight_token.clone()).collect();
     let (max_bytes, mut needs_download) = (request.max_bytes, false);
     let confirmed = join_all(deliveries.into_iter().map(|delivery| async {
         let confirmed = delivery.confirm_leadership().await;

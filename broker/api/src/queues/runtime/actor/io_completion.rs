@@ -1,5 +1,6 @@
 //! Completion events of the asynchronous operations that a queue task runs.
 
+use engine::partition::LeaderTransferNotice;
 use engine::queue::PendingDeadLetter;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -28,6 +29,9 @@ pub(crate) enum QueueIoCompletion {
     Delivered(Vec<UndeliveredRecords>, Option<PendingReceive>),
     /// Dead letters were written, with the result for each record.
     DeadLettersWritten(TopicIdPartition, u64, Vec<(PendingDeadLetter, Result<(), ApiError>)>),
+    /// This broker is about to step down. The notice is `None` if the task no longer serves the partition.
+    TransferAnnounced(TopicIdPartition, Option<LeaderTransferNotice>),
+    TransferEnded(TopicIdPartition),
 }
 
 /// The offset ranges that an ack state write acknowledges, and the responses that wait for it.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use engine::metadata::feature_level;
 use engine::metadata::group_config::{GroupConfig, SHARE_MAX_RECORD_LOCKS};
 use engine::queue::LeaseRequestOptions;
 use wire::ids::TopicIdPartition;
@@ -12,13 +13,17 @@ use crate::queues::runtime::actor::deliver::{PendingLeasedDelivery, deliver};
 use crate::queues::runtime::actor::partition_leader_state::QueuePartitionLeaderState;
 
 impl QueueTask {
+    /// False for push subscriptions and internal queues, whose records only this broker receives.
+    pub(super) fn serves_clients(&self) -> bool {
+        self.queue.settings.push.is_none()
+            && !self.queue.name.0.starts_with(wire::topic_name::INTERNAL_PREFIX)
+    }
+
     /// The limit on leased records in each partition. Group settings do not apply to push subscriptions.
     pub(super) fn max_leased(&self) -> usize {
         let image = self.api.access.deps().metadata.image();
         // A consumer group can have the name of an internal queue.
-        let is_internal = self.queue.name.0.starts_with(wire::topic_name::INTERNAL_PREFIX);
-        let is_share_group = self.queue.settings.push.is_none() && !is_internal;
-        let config = image.group_configs.get(&self.queue.name).filter(|_| is_share_group);
+        let config = image.group_configs.get(&self.queue.name).filter(|_| self.serves_clients());
         config.unwrap_or(&GroupConfig::default()).number(&SHARE_MAX_RECORD_LOCKS) as usize
     }
 
@@ -58,7 +63,7 @@ impl QueueTask {
         let count = self.partitions.len().max(1);
         self.rotation = (self.rotation + 1) % count;
         let (mut deliveries, mut records, mut total_bytes) = (Vec::new(), 0, 0);
-        let rotation = self.rotation;
+        let (rotation, serves_clients) = (self.rotation, self.serves_clients());
         let order: Vec<TopicIdPartition> = self
             .partitions
             .keys()
@@ -79,8 +84,10 @@ impl QueueTask {
                 continue;
             };
             let mut limit = max_records - records;
-            if waiter.share_partitions.is_some() {
+            if serves_clients {
                 limit = dispatcher.ready_before_last_attempt(limit, now_ms);
+            }
+            if waiter.share_partitions.is_some() {
                 limit = dispatcher.ready_within_bytes(limit, max_bytes - total_bytes, now_ms);
             }
             let is_alone = limit == 0;
@@ -92,6 +99,9 @@ impl QueueTask {
                 max_bytes: max_bytes - total_bytes,
                 lease_ms,
                 in_order,
+                is_for_worker: serves_clients
+                    && waiter.share_partitions.is_none()
+                    && level >= feature_level::LEASE_TRANSFER,
             };
             let leased = dispatcher.lease_records(remaining, now_ms);
             partition.replica.last_lease.fetch_max(dispatcher.last_lease(), Ordering::Relaxed);

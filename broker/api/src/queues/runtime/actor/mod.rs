@@ -10,6 +10,7 @@ mod command_handling;
 mod completion_handling;
 pub(crate) mod deliver;
 pub(crate) mod io_completion;
+pub(crate) mod lease_transfer;
 mod leasing;
 pub(crate) mod partition_delivery;
 pub(crate) mod partition_io;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use engine::metadata::feature_level;
 use engine::queue::{Filter, QueueDefinition, QueueDispatcher};
 use engine::raft::ClusterTimeSample;
 use futures::StreamExt as _;
@@ -151,6 +153,11 @@ impl QueueTask {
             if let Some(dispatcher) = &mut partition.dispatcher {
                 dispatcher.set_max_leased(max_leased);
                 dispatcher.truncate_before(partition.replica.log_start().0, now_ms);
+            }
+        }
+        self.settle_deferred(now_ms);
+        for partition in self.partitions.values_mut().filter(|partition| partition.can_settle()) {
+            if let Some(dispatcher) = &mut partition.dispatcher {
                 partition.outbox.retries.extend(dispatcher.tick(now_ms));
                 partition.dead_letters.extend(dispatcher.take_dead_letters());
             }
@@ -180,6 +187,8 @@ impl QueueTask {
         }
         let now = Instant::now();
         let (id, ops, version) = (self.queue.id, &self.ops, self.api.metadata_version());
+        let level = self.api.access.deps().metadata.image().feature_level;
+        let transfers_leases = self.serves_clients() && level >= feature_level::LEASE_TRANSFER;
         for partition in self.partitions.values_mut() {
             partition.update_budget(&self.read_ahead);
             if partition.backoff_until.is_some_and(|until| until > now) {
@@ -190,10 +199,15 @@ impl QueueTask {
             // idle.
             if partition.dispatcher.is_none()
                 && !partition.in_flight.initializing
+                && !partition.lease_transfer.is_active()
                 && !self.writing.contains(&partition.id)
             {
                 partition.has_ack_state = partition.has_ack_state || partition.replica.has_ack_state(id);
-                if !partition.has_ack_state || !is_idle || !partition.deferred.is_empty() {
+                if !partition.has_ack_state
+                    || !is_idle
+                    || !partition.deferred.is_empty()
+                    || partition.has_transferred_leases(id)
+                {
                     partition_io::start_init(partition, &self.queue, version, ops);
                 }
             }
@@ -201,8 +215,14 @@ impl QueueTask {
                 self.discarded += partition_io::discard_dead_letters(partition);
             }
             partition_io::write_dead_letters(partition, &self.queue, &self.api, ops);
+            if transfers_leases {
+                lease_transfer::advance(partition, self.writing.contains(&partition.id), now_ms, ops);
+            }
             partition_io::flush_outbox(partition, id, self.last_time.0, &mut self.writing, ops);
-            if !is_idle && self.queue.settings.paused.is_none() && !partition.replica.is_restoring() {
+            // Records that a filter skips would keep refilling the outbox, for which a transfer waits.
+            let is_suspended =
+                is_paused || partition.replica.is_restoring() || partition.lease_transfer.is_active();
+            if !partition.can_settle() || !is_idle && !is_suspended {
                 partition_io::start_read(partition, ops);
             }
         }
@@ -228,7 +248,8 @@ impl QueueTask {
     /// When the task must wake up if no command or event arrives.
     fn next_wakeup(&self) -> Option<Instant> {
         let (ClusterTimeSample { now_ms, .. }, now) = self.last_time;
-        let dispatchers = self.partitions.values().filter_map(|partition| partition.dispatcher.as_ref());
+        let ticking = self.partitions.values().filter(|partition| partition.can_settle());
+        let dispatchers = ticking.filter_map(|partition| partition.dispatcher.as_ref());
         let event = dispatchers.filter_map(QueueDispatcher::next_event_ms).min();
         let event =
             event.map(|at_ms| now + Duration::from_millis(u64::try_from(at_ms - now_ms).unwrap_or(0).max(1)));

@@ -82,6 +82,9 @@ async fn load_ack_state(
     }
     let epoch = replica.leader_epoch();
     let ack_state = replica.read_ack_state(queue.id, deadline).await?.ok_or_else(not_leader_error)?;
+    if !ack_state.leases.is_empty() {
+        replica.propose_ack_changes(&[(queue.id, AckChange::TransferLeases(Vec::new()))], deadline).await?;
+    }
     if replica.leader_epoch() == epoch {
         Ok(LoadedAckState { ack_state, epoch })
     } else {
@@ -247,7 +250,7 @@ pub(crate) fn flush_outbox(
     let has_overrides = !outbox.overrides.is_empty();
     let written = InFlightAckStateWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };
     if has_overrides {
-        // The dispatcher is recreated from the ack state after the write.
+        // The dispatcher is recreated from the ack state after the write. No response waits in the new outbox.
         let error = ApiError::new(
             ErrorCode::LeaseLost,
             "the queue's offsets were reset while the request was in progress",

@@ -22,6 +22,7 @@ use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::RequestedSettlement;
+use crate::queues::runtime::actor::lease_transfer::LeaseTransferState;
 
 /// Timeout for a quorum to confirm that this replica is still the leader.
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,7 +66,10 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) remote_error: Option<(ApiError, Instant)>,
     pub(crate) outbox: BufferedAckChanges,
     pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
-    /// Settlements that arrived while there was no dispatcher.
+    pub(crate) lease_transfer: LeaseTransferState,
+    /// Each delivery in flight holds a clone.
+    pub(crate) delivery_token: Arc<()>,
+    /// Settlements that arrived before [`QueuePartitionLeaderState::can_settle`].
     pub(crate) deferred: Vec<(LeaseToken, RequestedSettlement, PendingItemResult)>,
     /// True once the queue's ack state is known to exist in this partition.
     pub(crate) has_ack_state: bool,
@@ -80,7 +84,34 @@ impl QueuePartitionLeaderState {
     pub(crate) fn can_lease(&self) -> bool {
         !self.replica.is_restoring()
             && !self.in_flight.downloading
+            && !self.lease_transfer.is_active()
+            // A deferred settlement can be for a ready record.
+            && self.deferred.is_empty()
             && self.dispatcher.as_ref().is_some_and(QueueDispatcher::is_ready)
+    }
+
+    /// True if the ack state has leases, which only expire in a dispatcher.
+    pub(crate) fn has_transferred_leases(&self, queue: QueueId) -> bool {
+        self.replica.with_ack_state(queue, |state| !state.leases.is_empty()).unwrap_or(false)
+    }
+
+    /// True if there is a dispatcher, and it knows all leases that it has inherited.
+    pub(crate) fn can_settle(&self) -> bool {
+        self.dispatcher.as_ref().is_some_and(|dispatcher| !dispatcher.has_unread_leases())
+    }
+
+    /// Forgets the inherited leases on records that cannot be read now, because settlements would wait for them.
+    pub(crate) fn forget_unreadable_leases(&mut self) {
+        let has_failed = self.recent_remote_error().is_some() || self.backoff_until.is_some();
+        let Some(dispatcher) = self.dispatcher.as_mut().filter(|dispatcher| dispatcher.has_unread_leases())
+        else {
+            return;
+        };
+        if has_failed
+            || dispatcher.next_read_offset().is_none_or(|from| from >= self.replica.last_stable_offset().0)
+        {
+            dispatcher.forget_unread_leases();
+        }
     }
 
     pub(crate) fn recent_remote_error(&self) -> Option<&ApiError> {
@@ -141,7 +172,7 @@ pub(crate) struct PartitionOpsInFlight {
 pub(crate) struct BufferedAckChanges {
     pub(crate) acked: OffsetRanges,
     pub(crate) retries: BTreeMap<u64, RecordRetryState>,
-    /// The changes of a seek or of a mirror, after which the dispatcher is recreated.
+    /// The changes of a seek, a mirror or a lease transfer, after which the dispatcher is recreated.
     pub(crate) overrides: Vec<AckChange>,
     /// Responses to complete once these changes are written.
     pub(crate) responses: Vec<PendingItemResult>,
@@ -288,6 +319,8 @@ impl QueuePartitionLeaderState {
             remote_error: None,
             outbox: BufferedAckChanges::default(),
             dead_letters: VecDeque::new(),
+            lease_transfer: LeaseTransferState::default(),
+            delivery_token: Arc::default(),
             deferred: Vec::new(),
             has_ack_state: false,
             charged_bytes: 0,
@@ -313,7 +346,7 @@ impl QueuePartitionLeaderState {
         self.outbox.fail(error);
     }
 
-    /// Fails the settlements that were deferred while there was no dispatcher.
+    /// Fails the settlements that were deferred.
     pub(crate) fn fail_deferred(&mut self, error: &ApiError) {
         self.deferred.drain(..).for_each(|(_, _, response)| response.complete(Err(error.clone())));
     }

@@ -64,13 +64,8 @@ pub(crate) fn apply_settlement(
                 return SettlementWriteStatus::Finished(Err(error));
             }
             let until_ms = from_now(millis(duration));
-            let is_held =
-                offsets.map(|offset| dispatcher.extend(offset, until_ms)).filter(|held| !held).count() == 0;
-            return SettlementWriteStatus::Finished(if is_held {
-                Ok(())
-            } else {
-                Err(lease_error(lease, LeaseError::Expired))
-            });
+            offsets.for_each(|offset| dispatcher.extend(offset, lease.number, until_ms, now_ms));
+            return SettlementWriteStatus::Finished(Ok(()));
         }
         RequestedSettlement::Rejected(_) if !settings.allows_reject() => {
             return SettlementWriteStatus::Finished(Err(cannot_reject_error()));
