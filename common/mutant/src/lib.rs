@@ -208,8 +208,6 @@ mutants! {
         "expired objects are deleted while remote storage has quarantined segments";
     CronTickRepeated = "cron-tick-repeated", violates "cron: one record per tick":
         "every attempt to write a tick has a new idempotency key";
-    CronTickLost = "cron-tick-lost", violates "cron: one record per tick":
-        "a schedule advances although the write of its tick failed";
 }
 
 /// Returns true if the mutant is active in this process.

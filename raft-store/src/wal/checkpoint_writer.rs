@@ -10,23 +10,10 @@ use tokio::sync::oneshot;
 use super::Wal;
 use super::error::WalError;
 use super::request_queue::{CompletionNotifier, WalOp, WalRequest};
-use super::retained_checkpoints::RetainedCheckpoints;
+use super::retained_checkpoints::{CheckpointReport, RetainedCheckpoints};
 use super::shared_state::WalShared;
 use crate::checkpoint_format::{ReplicaFlushPosition, WalCheckpoint};
 use crate::data_dir_layout;
-
-/// The result of writing a checkpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CheckpointReport {
-    /// The ID of the checkpoint.
-    pub id: u64,
-    /// The last LSN that the checkpoint covers.
-    pub lsn: u64,
-    /// Number of WAL files released.
-    pub released_files: usize,
-    /// Number of entries that were relocated because they prevented an old file from being released.
-    pub relocated: u64,
-}
 
 impl Wal {
     /// Writes a checkpoint that updates the flush marks of the previous one with `marks`, and releases the

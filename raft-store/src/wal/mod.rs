@@ -56,10 +56,10 @@ use crate::log_store::RaftGroupLogStore;
 use crate::metrics::WalMetrics;
 use crate::types::SupportedRaftTypeConfig;
 
-pub use checkpoint_writer::CheckpointReport;
 pub use config::{DirectIoMode, WalConfig};
 pub use error::WalError;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
+pub use retained_checkpoints::CheckpointReport;
 pub(crate) use shared_state::WalShared;
 pub use space_budget::{WalSpaceBudget, WalSpacePermit};
 pub use writer::{WalWriter, WriterStepOutcome, WriterStepWaitMode};

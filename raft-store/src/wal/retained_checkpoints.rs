@@ -4,11 +4,23 @@ use std::path::Path;
 
 use disk::Disk;
 
-use super::checkpoint_writer::CheckpointReport;
 use super::error::WalError;
 use super::recovery_result::RecoveryReport;
 use crate::checkpoint_format::WalCheckpoint;
 use crate::data_dir_layout;
+
+/// The result of writing a checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckpointReport {
+    /// The ID of the checkpoint.
+    pub id: u64,
+    /// The last LSN that the checkpoint covers.
+    pub lsn: u64,
+    /// Number of WAL files released.
+    pub released_files: usize,
+    /// Number of entries that were relocated because they prevented an old file from being released.
+    pub relocated: u64,
+}
 
 /// The retained checkpoints, oldest first. There are at most two.
 #[derive(Debug, Default)]

@@ -278,7 +278,7 @@ pub struct Topic {
     pub overridden: BTreeSet<String>,
     /// The partitions, indexed by partition number. Stored separately.
     #[serde(skip)]
-    pub partitions: PartitionList,
+    pub partitions: PartitionList<Partition>,
     /// Creation time, as Unix time in milliseconds.
     pub created_ms: i64,
     /// Deletion time, as Unix time in milliseconds. The data is kept until the topic is purged.

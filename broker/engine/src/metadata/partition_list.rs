@@ -3,23 +3,27 @@
 use std::ops::Index;
 use std::sync::Arc;
 
-use super::image::Partition;
-
 /// Number of partitions in every chunk but the last.
 const CHUNK_LEN: usize = 128;
 
-type Chunk = Arc<Vec<Arc<Partition>>>;
+type Chunk<P> = Arc<Vec<Arc<P>>>;
 
 /// A topic's partitions, indexed by partition number.
 ///
 /// Each change of a leader or an ISR publishes a new image. With chunks, neither that change nor the search for it
 /// visits all partitions of a large topic.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PartitionList {
-    chunks: Vec<Chunk>,
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionList<P> {
+    chunks: Vec<Chunk<P>>,
 }
 
-impl PartitionList {
+impl<P> Default for PartitionList<P> {
+    fn default() -> Self {
+        Self { chunks: Vec::new() }
+    }
+}
+
+impl<P> PartitionList<P> {
     /// Returns the number of partitions.
     pub fn len(&self) -> usize {
         self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK_LEN + last.len())
@@ -31,26 +35,26 @@ impl PartitionList {
     }
 
     /// Returns the partition with the number `index`.
-    pub fn get(&self, index: usize) -> Option<&Arc<Partition>> {
+    pub fn get(&self, index: usize) -> Option<&Arc<P>> {
         self.chunks.get(index / CHUNK_LEN)?.get(index % CHUNK_LEN)
     }
 
     /// Returns partition 0.
-    pub fn first(&self) -> Option<&Arc<Partition>> {
+    pub fn first(&self) -> Option<&Arc<P>> {
         self.get(0)
     }
 
     /// Iterates over the partitions in order.
-    pub fn iter(&self) -> Iter<'_> {
+    pub fn iter(&self) -> Iter<'_, P> {
         Iter { list: self, indexes: 0..self.len() }
     }
 
     /// Returns a partition for a change. Its chunk is copied if another image shares it.
-    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut Arc<Partition>> {
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut Arc<P>> {
         Arc::make_mut(self.chunks.get_mut(index / CHUNK_LEN)?).get_mut(index % CHUNK_LEN)
     }
 
-    pub(crate) fn push(&mut self, partition: Arc<Partition>) {
+    pub(crate) fn push(&mut self, partition: Arc<P>) {
         match self.chunks.last_mut().filter(|last| last.len() < CHUNK_LEN) {
             Some(last) => Arc::make_mut(last).push(partition),
             None => self.chunks.push(Arc::new(vec![partition])),
@@ -58,7 +62,7 @@ impl PartitionList {
     }
 
     /// Returns the partitions that were added or changed since the list `before`.
-    pub(crate) fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Arc<Partition>> {
+    pub(crate) fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Arc<P>> {
         let pairs = self.chunks.iter().enumerate().map(|(index, chunk)| (chunk, before.chunks.get(index)));
         pairs.filter(|(chunk, old)| !old.is_some_and(|old| Arc::ptr_eq(chunk, old))).flat_map(
             |(chunk, old)| {
@@ -71,16 +75,16 @@ impl PartitionList {
     }
 }
 
-impl Index<usize> for PartitionList {
-    type Output = Arc<Partition>;
+impl<P> Index<usize> for PartitionList<P> {
+    type Output = Arc<P>;
 
     fn index(&self, index: usize) -> &Self::Output {
         &self.chunks[index / CHUNK_LEN][index % CHUNK_LEN]
     }
 }
 
-impl FromIterator<Arc<Partition>> for PartitionList {
-    fn from_iter<I: IntoIterator<Item = Arc<Partition>>>(partitions: I) -> Self {
+impl<P> FromIterator<Arc<P>> for PartitionList<P> {
+    fn from_iter<I: IntoIterator<Item = Arc<P>>>(partitions: I) -> Self {
         let mut list = Self::default();
         partitions.into_iter().for_each(|partition| list.push(partition));
         list
@@ -89,13 +93,13 @@ impl FromIterator<Arc<Partition>> for PartitionList {
 
 /// An iterator over a [`PartitionList`].
 #[derive(Debug, Clone)]
-pub struct Iter<'a> {
-    list: &'a PartitionList,
+pub struct Iter<'a, P> {
+    list: &'a PartitionList<P>,
     indexes: std::ops::Range<usize>,
 }
 
-impl<'a> Iterator for Iter<'a> {
-    type Item = &'a Arc<Partition>;
+impl<'a, P> Iterator for Iter<'a, P> {
+    type Item = &'a Arc<P>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.list.get(self.indexes.next()?)
@@ -110,11 +114,11 @@ impl<'a> Iterator for Iter<'a> {
     }
 }
 
-impl ExactSizeIterator for Iter<'_> {}
+impl<P> ExactSizeIterator for Iter<'_, P> {}
 
-impl<'a> IntoIterator for &'a PartitionList {
-    type Item = &'a Arc<Partition>;
-    type IntoIter = Iter<'a>;
+impl<'a, P> IntoIterator for &'a PartitionList<P> {
+    type Item = &'a Arc<P>;
+    type IntoIter = Iter<'a, P>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
@@ -135,7 +139,7 @@ mod tests {
         assert!(all.iter().map(|partition| partition.index.0).eq(0..300));
         assert_eq!((all.len(), all.iter().len(), all[299].index.0, all.get(300)), (300, 300, 299, None));
 
-        let before: PartitionList = all.iter().take(2 * CHUNK_LEN - 1).cloned().collect();
+        let before: PartitionList<_> = all.iter().take(2 * CHUNK_LEN - 1).cloned().collect();
         let mut after = before.clone();
         Arc::make_mut(after.get_mut(CHUNK_LEN).unwrap()).isr.clear();
         all.iter().skip(before.len()).take(2).for_each(|partition| after.push(partition.clone()));

@@ -26,8 +26,9 @@ use wire::ids::Offset;
 use wire::ids::TopicId;
 use wire::lease::LAST_ATTEMPT_FLAG;
 
-use self::last_attempt::AdmittedCrashSuspect;
-use self::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
+use self::unacked_record::{
+    AdmittedCrashSuspect, BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord,
+};
 use super::ack_change::{RecordRetryState, TransferredLease};
 use super::ack_state::AckState;
 use super::dispatcher_types::{

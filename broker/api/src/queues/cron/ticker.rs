@@ -139,10 +139,7 @@ impl QueueLayer {
             }
             Some(_) => match self.validate_cron_record(image, cron) {
                 Ok(topic) => {
-                    let written = Box::pin(self.write_tick(cron, topic, deadline)).await;
-                    if !mutant::is_active(Mutant::CronTickLost) {
-                        written?;
-                    }
+                    Box::pin(self.write_tick(cron, topic, deadline)).await?;
                     (true, (missed > 0).then(|| "they were later than its catch-up time".to_owned()))
                 }
                 Err(error) if error.retriable() => return Err(error),

@@ -5,18 +5,10 @@
 //! are also paced: the next one becomes ready when the previous one is settled, or has been leased for a second.
 
 use super::QueueDispatcher;
-use super::unacked_record::{RecordDeliveryState, UnackedRecord};
+use super::unacked_record::{AdmittedCrashSuspect, RecordDeliveryState, UnackedRecord};
 
 /// How long the lease on a paced record holds back the next one.
 const PACING_INTERVAL_MS: i64 = 1_000;
-
-/// The paced record that was last made ready.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct AdmittedCrashSuspect {
-    offset: u64,
-    /// When the next one may follow, or `None` until this one is leased.
-    next_ms: Option<i64>,
-}
 
 impl QueueDispatcher {
     /// Lowers `limit` to the number of deliverable records that precede the first ready record on its last attempt.

@@ -41,6 +41,14 @@ pub(super) struct UnackedRecord {
     pub(super) is_crash_suspect: bool,
 }
 
+/// The paced record that was last made ready.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AdmittedCrashSuspect {
+    pub(super) offset: u64,
+    /// When the next one may follow, or `None` until this one is leased.
+    pub(super) next_ms: Option<i64>,
+}
+
 /// Who last held a lease on a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaseHolder {

@@ -94,8 +94,12 @@ fn add_topics(image: &mut MetadataImage, topics: u32, partitions: u32, attribute
     let mut template = Topic::clone(image.topic("orders").unwrap());
     (template.config.description, template.attributes) = ("d".repeat(1_000), Arc::new(attributes));
     for number in 0..topics {
-        let mut topic =
-            Topic { id: topic_id(number), name: name(number), partitions: std::iter::empty().collect(), ..template.clone() };
+        let mut topic = Topic {
+            id: topic_id(number),
+            name: name(number),
+            partitions: std::iter::empty().collect(),
+            ..template.clone()
+        };
         for index in (0..partitions).map(PartitionIndex) {
             let group = RaftGroupId(100 + u64::from(number * partitions + index.0));
             topic.partitions.push(Arc::new(Partition {
