@@ -53,7 +53,7 @@ async fn every_broker_manages_schedules() {
         [("a", "b"), ("altair-cron", "c"), ("altair-expires-at", &expiry), ("altair-deliver-at", tick)]
     );
     assert!(record.timestamp_ms >= tick.parse().unwrap(), "the tick was early");
-    assert_eq!(run_json(&cluster.0[1], "cron pause c").await["state"], "paused");
+    assert_eq!(run_json(&cluster.0[1], "cron pause c").await["crons"][0]["state"], "paused");
     assert_eq!(run_json(&cluster.0[2], "cron trigger c").await["topic"], "t");
     run_ok(&cluster.0[1], "cron delete c").await;
     run_ok(&cluster.0[2], "cron delete c --if-exists").await;

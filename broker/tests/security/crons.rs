@@ -15,7 +15,9 @@ async fn changes_need_write_and_are_audited_and_contents_need_read() {
     create_topic(api).await;
     let acls = [("writer", AclOperation::Write), ("reader", AclOperation::Read)];
     let acls = acls.map(|(user, permission)| allow_acl(user, permission, ResourceKind::Topic, TOPIC));
-    api.access.alter_acls(&broker_context(), acls.to_vec(), true).await.unwrap();
+    let own = [AclOperation::Read, AclOperation::Write]
+        .map(|permission| allow_acl("writer", permission, ResourceKind::Topic, "own"));
+    api.access.alter_acls(&broker_context(), [acls, own].concat(), true).await.unwrap();
     let [writer, reader, eve] = ["writer", "reader", "eve"].map(|user| context_for(cert_principal(user)));
     let (crons, name) = (&api.queues, || "c".to_owned());
     let settings = CronSettings { value: Some(b"planted".repeat(2_000)), ..sample_cron() };
@@ -25,10 +27,12 @@ async fn changes_need_write_and_are_audited_and_contents_need_read() {
     assert_eq!(*crons.describe_cron(&reader, name()).await.unwrap().cron.settings, settings);
     assert!(crons.list_crons(&writer, String::new()).await.unwrap().crons.is_empty());
     let elsewhere = CronSettings { topic: "other".into(), ..sample_cron() };
+    let own = CronSettings { topic: "own".into(), ..sample_cron() };
     let claim = ClaimBatch { owner: "o".into(), resources: vec![ClaimKind::Cron.named("c")] };
     for denied in [
         crons.describe_cron(&writer, name()).await.map(drop),
         crons.update_cron(&writer, name(), elsewhere, Vec::new(), false).await.map(drop),
+        crons.update_cron(&writer, name(), own, vec!["topic".into()], true).await.map(drop),
         crons.update_cron(&reader, name(), settings, Vec::new(), false).await.map(drop),
         crons.pause_cron(&reader, name(), true).await.map(drop),
         crons.trigger_cron(&reader, name()).await.map(drop),

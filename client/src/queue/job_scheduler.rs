@@ -148,8 +148,11 @@ impl JobScheduler {
             let has_lower_records = self.queues[index + 1..].iter().any(|lower| !lower.buffer.is_empty());
             let free_handlers = self.free_handlers().max(usize::from(has_lower_records));
             let queue = &mut self.queues[index];
+            // Records that wait for their key count as prefetched, unless a free handler needs another key.
+            let blocked = if free_handlers == 0 { queue.buffer.blocked_count() } else { 0 };
             if queue.receive.is_none()
-                && let Some(size) = queue.prefetch.next_receive(free_handlers, queue.buffer.ready_count())
+                && let Some(size) =
+                    queue.prefetch.next_receive(free_handlers, queue.buffer.ready_count() + blocked)
             {
                 queue.receive = Some((now, size));
                 return Some((index, size));

@@ -52,6 +52,10 @@ impl PrefetchBuffer {
         self.ready.len()
     }
 
+    pub(super) fn blocked_count(&self) -> usize {
+        self.blocked_count
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.blocked_count == 0
     }

@@ -19,6 +19,7 @@ use super::MirrorLayer;
 use super::admin::wait_deadline;
 use super::partition_states::{PartitionCopyState, partitions_of};
 use super::validate::check_patterns;
+use crate::queues::{CRON_HEADER, ScheduledRecord};
 use crate::routing::replica_lookup::unknown_topic;
 use crate::topics::reject_internal_topic;
 use crate::{ListScheduledRecordsQuery, Operation, RequestContext, invalid};
@@ -301,7 +302,7 @@ impl MirrorLayer {
     }
 
     /// Fails if a delayed record is scheduled for one of `topics`, because it would never reach the target
-    /// cluster.
+    /// cluster. The tick of a cron schedule is exempt: it can race with the seal, and would then block the switchover.
     async fn reject_delayed_records(
         &self,
         topics: &BTreeSet<String>,
@@ -314,7 +315,13 @@ impl MirrorLayer {
         loop {
             let query = ListScheduledRecordsQuery { topic: String::new(), limit: DELAYED_PAGE_SIZE, after };
             let page = self.queues.list_scheduled(&context, query).await?;
-            if let Some(delayed) = page.records.iter().find(|delayed| topics.contains(&delayed.topic)) {
+            let is_tick = |delayed: &ScheduledRecord| {
+                delayed.deliver_at_ms <= self.access.now_ms()
+                    && delayed.record.headers.iter().any(|(name, _)| name == CRON_HEADER)
+            };
+            if let Some(delayed) =
+                page.records.iter().find(|delayed| topics.contains(&delayed.topic) && !is_tick(delayed))
+            {
                 let message =
                     format!("topic {:?} has pending delayed records in the source cluster", delayed.topic);
                 return Err(ApiError::new(ErrorCode::Conflict, message).hint(

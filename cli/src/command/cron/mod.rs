@@ -158,10 +158,15 @@ fn row(cron: &pb::Cron) -> Row {
 
 fn details(cron: &pb::Cron) -> CommandOutput {
     let settings = cron.settings.clone().unwrap_or_default();
+    // An interval is the same in every time zone.
+    let schedule = match settings.schedule.starts_with("@every") {
+        true => settings.schedule,
+        false => format!("{} in {}", settings.schedule, settings.time_zone),
+    };
     let mut lines = vec![
         ("cron", format!("{} ({})", cron.name, cron.state)),
         ("topic", settings.topic),
-        ("schedule", format!("{} in {}", settings.schedule, settings.time_zone)),
+        ("schedule", schedule),
         ("key", format_preview(settings.key.as_ref())),
         ("value", format_preview(settings.value.as_ref())),
     ];

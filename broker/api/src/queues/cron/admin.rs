@@ -132,6 +132,10 @@ impl QueueLayer {
                     return Ok(());
                 }
                 self.access.authorize(&context, operation, &new.topic)?;
+                if new.topic != cron.settings.topic {
+                    // The readers of the new topic will see the schedule's record.
+                    self.access.authorize(&context, Operation::DescribeCron, &cron.settings.topic)?;
+                }
                 let next_ms = validate(&cron.name, &new, now_ms.max(cron.last_ms.unwrap_or(0)))?;
                 let has_new_ticks =
                     (&new.schedule, &new.time_zone) != (&cron.settings.schedule, &cron.settings.time_zone);

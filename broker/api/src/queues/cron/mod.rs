@@ -10,3 +10,4 @@ mod tick_calendar;
 mod ticker;
 
 pub use admin::{CronDescription, CronPage, TriggeredRecord};
+pub(crate) use record::CRON_HEADER;

@@ -6,13 +6,13 @@ use jiff::tz::TimeZone;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// The name and the valid values of each field.
-const FIELDS: [(&str, &str); 5] = [
-    ("minute", "0-59"),
-    ("hour", "0-23"),
-    ("day of month", "1-31"),
-    ("month", "1-12 or JAN-DEC"),
-    ("day of week", "0-7 or SUN-SAT"),
+/// The name, the valid values and the largest step of each field.
+const FIELDS: [(&str, &str, u64); 5] = [
+    ("minute", "0-59", 60),
+    ("hour", "0-23", 24),
+    ("day of month", "1-31", 31),
+    ("month", "1-12 or JAN-DEC", 12),
+    ("day of week", "0-7 or SUN-SAT", 7),
 ];
 const ALIASES: [&str; 7] = ["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
 const TEXT_BYTES_MAX: usize = 512;
@@ -58,21 +58,30 @@ impl TickCalendar {
                 ));
             }
         }
+        // A step starts again in every hour, day or month, so `*/90` would tick every 60 minutes.
+        for (word, (name, _, max_step)) in words.iter().zip(FIELDS) {
+            let mut steps = word.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u64>().ok());
+            if steps.any(|step| step > max_step) {
+                return Err(invalid(&format!("the {name} field {word:?} has a step above {max_step}"))
+                    .hint("for a longer interval, use a schedule such as \"@every 90m\""));
+            }
+        }
         // By default, `30 2,14 * * *` would be skipped when daylight saving time begins, and repeated when it ends.
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
         let cron = parser.parse(&words.join(" ")).map_err(|error| {
             // The library does not name the field, so each one is parsed by itself.
-            let culprit = words.iter().zip(FIELDS).enumerate().find_map(|(index, (word, (name, values)))| {
-                let mut alone = ["*"; 5];
-                alone[index] = word;
-                let error = parser.parse(&alone.join(" ")).err()?;
-                let hint = format!("use {values}, *, a list (1,3), a range (1-5) or a step (*/2)");
-                Some(
-                    invalid(&format!("the {name} field {word:?} is invalid"))
-                        .reason(error.to_string())
-                        .hint(hint),
-                )
-            });
+            let culprit =
+                words.iter().zip(FIELDS).enumerate().find_map(|(index, (word, (name, values, _)))| {
+                    let mut alone = ["*"; 5];
+                    alone[index] = word;
+                    let error = parser.parse(&alone.join(" ")).err()?;
+                    let hint = format!("use {values}, *, a list (1,3), a rising range (1-5) or a step (*/2)");
+                    Some(
+                        invalid(&format!("the {name} field {word:?} is invalid"))
+                            .reason(error.to_string())
+                            .hint(hint),
+                    )
+                });
             culprit.unwrap_or_else(|| invalid(&error.to_string()))
         })?;
         Ok(Self::Expression(Box::new(cron), zone))

@@ -50,6 +50,7 @@ fn errors_point_at_the_mistake() {
         ("0 0 * JANUARY *", "UTC", "the month field \"JANUARY\""),
         ("0 0 * * 8", "UTC", "the day of week field \"8\""),
         ("*/0 * * * *", "UTC", "the minute field \"*/0\""),
+        ("*/90 * * * *", "UTC", "a step above 60"),
         ("0 0 0 * * *", "UTC", "found 6"),
         ("", "UTC", "found 0"),
         ("@reboot", "UTC", "unknown alias"),
