@@ -56,7 +56,7 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         Mutant::DispatchFromStaleAckState => vec![FaultKind::Isolate, FaultKind::AtVote],
         Mutant::AckStateNotInSnapshot => vec![FaultKind::KillMany, FaultKind::Restart],
         Mutant::DeadLettersRepeat => vec![FaultKind::Transfer, FaultKind::Isolate],
-        Mutant::CronTickRepeated | Mutant::CronTickLost => {
+        Mutant::CronTickRepeated => {
             vec![FaultKind::AtWrite, FaultKind::Isolate, FaultKind::Kill]
         }
         Mutant::OrphanDeleted => vec![FaultKind::UncleanRecovery],
@@ -171,7 +171,7 @@ fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
     let mut baseline_args = vec!["--with".to_owned(), format_fault_kinds(&required_faults(mutant.mutant))];
     baseline_args.extend(requires_queue(mutant.mutant).then(|| "--queues".to_owned()));
     baseline_args.extend(requires_encryption(mutant.mutant).then(|| "--encryption".to_owned()));
-    let requires_crons = matches!(mutant.mutant, Mutant::CronTickRepeated | Mutant::CronTickLost);
+    let requires_crons = mutant.mutant == Mutant::CronTickRepeated;
     baseline_args.extend(requires_crons.then(|| "--workloads=crons".to_owned()));
     if args.mirror || requires_mirror(mutant.mutant) {
         baseline_args = vec!["--mirror".to_owned()];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::command::Command;
-use engine::metadata::cron::{CRON_BYTES_MAX, Cron, CronCommand, CronSettings};
+use engine::metadata::cron::{CRON_BYTES_MAX, CRONS_MAX, Cron, CronCommand, CronSettings};
 use engine::security::{QuotaMetric, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -88,6 +88,12 @@ impl QueueLayer {
                     ErrorCode::CronExists,
                     format!("cron schedule {name:?} already exists"),
                 ));
+            }
+            if image.crons.len() >= CRONS_MAX {
+                let message = format!("a cluster can have at most {CRONS_MAX} cron schedules");
+                return Err(
+                    ApiError::new(ErrorCode::InvalidRequest, message).hint("delete unused cron schedules")
+                );
             }
             self.check_cluster_time(&image)?;
             let (id, settings) = (self.access.deps().env.random.uuid(), Arc::new(settings));

@@ -37,6 +37,9 @@ impl TickCalendar {
         }
         let zone = TimeZone::get(time_zone).map_err(|_| unknown_zone(time_zone))?;
         let invalid = |problem: &str| invalid_cron(format!("invalid schedule {schedule:?}: {problem}"));
+        if schedule.contains(char::is_control) {
+            return Err(invalid("it contains a control character").hint("separate the fields with spaces"));
+        }
         let words: Vec<&str> = schedule.split_whitespace().collect();
         match words[..] {
             ["@every", ref interval @ ..] => {

@@ -51,6 +51,7 @@ fn errors_point_at_the_mistake() {
         ("0 0 * * 8", "UTC", "the day of week field \"8\""),
         ("*/0 * * * *", "UTC", "the minute field \"*/0\""),
         ("*/90 * * * *", "UTC", "a step above 60"),
+        ("0\n0 * * *", "UTC", "a control character"),
         ("0 0 0 * * *", "UTC", "found 6"),
         ("", "UTC", "found 0"),
         ("@reboot", "UTC", "unknown alias"),
