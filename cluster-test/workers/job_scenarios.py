@@ -128,7 +128,7 @@ def check_queue_priority(fixture: ScenarioFixture, language: str) -> None:
         is_uninterrupted = all(event.job in jobs for event in first)
         return is_uninterrupted and following.job < received and following.attempt == 1
 
-    # A busy machine can delay urgent jobs on their way to the worker, so one burst in order is enough. A
+    # A busy machine can delay urgent jobs that are in flight, so one burst in order is enough. A
     # worker that starts jobs in the order of their arrival, or alternates between queues, never has one.
     wait_until(f"urgent jobs overtake bulk jobs in {language}", overtakes_prefetched_job)
     worker.kill()

@@ -82,7 +82,7 @@ async fn ticks_are_skipped_while_the_topic_cannot_take_them() {
     cluster.send("POST crons", every_second("c", "t")).await;
     run_ok(broker, "topic delete t --yes").await;
     wait_for_skip(&cluster, "c", "does not exist").await;
-    let explained = String::from_utf8(run(broker, "explain", "").await.stdout).unwrap();
+    let explained = String::from_utf8(run(broker, "explain -o json", "").await.stdout).unwrap();
     assert!(explained.contains("altair-cli cron describe c"), "{explained}");
     assert!(broker.get("/metrics").await.1.contains("altair_health_conditions{kind=\"cron-skipped\"} 1"));
 

@@ -48,6 +48,12 @@ async fn every_operation_requires_authentication_and_permission() {
                 .create_cron(&broker_context(), GROUP.into(), sample_cron(), false, false)
                 .await
                 .unwrap();
+            // The first schedule creates the schedule topic, whose partitions then elect their leaders.
+            let cancel = async || call_operation(api, &broker_context(), Operation::CancelScheduled).await;
+            crate::support::poll_until(cancel, |result| {
+                result.as_ref().is_err_and(|error| error.code == ErrorCode::UnknownSchedule)
+            })
+            .await;
         }
         for operation in
             Operation::ALL.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))

@@ -217,7 +217,7 @@ fn mirroring_guide_loses_only_the_record_that_was_never_copied() -> Result<()> {
 
 #[test]
 fn cron_commands_succeed() -> Result<()> {
-    run_page(&ManualPage::read("docs/cron.md"), "")
+    run_page(&ManualPage::read("docs/cron.md"), "run_in_background altair dev --brokers 3")
 }
 
 #[test]

@@ -408,6 +408,14 @@ async fn wal_files_are_replaced_although_their_entries_are_not_in_memory() {
     cluster.brokers[0].wait_for_metadata_checkpoint().await;
     cluster.restart(|_| ()).await;
     cluster.wait_until_open(120).await;
+    // A new leader reads old entries while it probes its followers, and would find the damage before the scrub.
+    let has_replicated = |broker: &TestBroker| {
+        let status = broker.groups.status(broker.replica().unwrap().group()).unwrap();
+        status.is_leader()
+            && status.applied == status.last_index
+            && status.matched.values().all(|index| *index == status.last_index)
+    };
+    wait_until("the leader has replicated its log", || cluster.brokers.iter().any(has_replicated)).await;
     let (wal, write) =
         (cluster.brokers[0].groups.wal(), OpenOptions { write: true, ..OpenOptions::default() });
     for seq in wal.live_files() {

@@ -10,13 +10,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicIdPartition;
 
-use super::lease_transfer::{self, LeaseTransferState};
-use super::{QueueTask, partition_io};
+use super::{QueueTask, lease_transfer, partition_io};
 use crate::queues::runtime::actor::io_completion::{
     InFlightAckStateWrite, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
 use crate::queues::runtime::actor::partition_leader_state::{
-    LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog,
+    LeaseTransferState, LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog,
 };
 
 /// Backoff after an operation on a partition fails.

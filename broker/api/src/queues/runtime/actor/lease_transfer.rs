@@ -8,33 +8,12 @@ use std::time::Duration;
 
 use engine::partition::LeaderTransferNotice;
 use engine::queue::AckChange;
-use tokio::sync::oneshot;
 
 use super::io_completion::{InFlightOps, QueueIoCompletion};
-use super::partition_leader_state::QueuePartitionLeaderState;
+use super::partition_leader_state::{LeaseTransferState, QueuePartitionLeaderState};
 
 /// Leasing resumes after this time, even if the transfer has not ended.
 const MAX_LEASING_PAUSE: Duration = Duration::from_secs(5);
-
-/// A partition's progress in a leadership transfer.
-#[derive(Debug, Default)]
-pub(crate) enum LeaseTransferState {
-    #[default]
-    Unsubscribed,
-    Subscribed,
-    /// The transfer waits until this sender is dropped.
-    Preparing {
-        _delay: oneshot::Sender<()>,
-    },
-    Prepared,
-}
-
-impl LeaseTransferState {
-    /// True while the partition must neither lease records nor create a dispatcher.
-    pub(crate) fn is_active(&self) -> bool {
-        matches!(self, Self::Preparing { .. } | Self::Prepared)
-    }
-}
 
 /// Takes the partition's next step. The caller flushes the outbox right afterwards, so that no settlement falls between
 /// the list of leases and the end of the dispatcher.

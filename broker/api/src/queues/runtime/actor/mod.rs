@@ -10,7 +10,7 @@ mod command_handling;
 mod completion_handling;
 pub(crate) mod deliver;
 pub(crate) mod io_completion;
-pub(crate) mod lease_transfer;
+mod lease_transfer;
 mod leasing;
 pub(crate) mod partition_delivery;
 pub(crate) mod partition_io;

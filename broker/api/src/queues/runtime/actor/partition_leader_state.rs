@@ -22,7 +22,6 @@ use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::RequestedSettlement;
-use crate::queues::runtime::actor::lease_transfer::LeaseTransferState;
 
 /// Timeout for a quorum to confirm that this replica is still the leader.
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -147,6 +146,26 @@ impl QueuePartitionLeaderState {
 impl Drop for QueuePartitionLeaderState {
     fn drop(&mut self) {
         self.dropped.cancel();
+    }
+}
+
+/// A partition's progress in a leadership transfer.
+#[derive(Debug, Default)]
+pub(crate) enum LeaseTransferState {
+    #[default]
+    Unsubscribed,
+    Subscribed,
+    /// The transfer waits until this sender is dropped.
+    Preparing {
+        _delay: oneshot::Sender<()>,
+    },
+    Prepared,
+}
+
+impl LeaseTransferState {
+    /// True while the partition must neither lease records nor create a dispatcher.
+    pub(crate) fn is_active(&self) -> bool {
+        matches!(self, Self::Preparing { .. } | Self::Prepared)
     }
 }
 

@@ -328,6 +328,7 @@ fn only_replicas_known_to_be_small_are_rebuilt_in_large_rounds() {
     for (bytes, expected) in cases {
         let mut sim = BalancerSim::new(3);
         sim.create_topic(1, 200, 3);
+        sim.kill_broker(2);
         let fresh = BrokerRegistration { metadata_replica: ReplicaId(2222), ..registration(2, 222) };
         sim.cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 7 });
         let image = sim.image().clone();
