@@ -120,7 +120,7 @@ func testOneLastAttempt(t *testing.T, client *altair.Client, broker string) {
 	high, low := createQueue(t, client, "last-high", settings), createQueue(t, client, "last-low", settings)
 	high.produceLastAttempts("a")
 	low.produceLastAttempts("a")
-	proxied, releases := countReleases(t, broker, `"after":"1000ms"`)
+	proxied, releases := countReleases(t, broker, `"after":"5000ms"`)
 	worker := startWorker(t, proxied, altair.WorkOptions{Queues: []string{high.name, low.name}, Concurrency: 3}, nil)
 	first := next(t, worker.calls)
 	waitFor(t, "the release of the other last attempt", func() bool { return releases.Load() > 0 })

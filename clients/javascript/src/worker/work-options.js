@@ -21,7 +21,7 @@ import { rejectUnknownFields, toMilliseconds } from "../serialize.js";
 /**
  * The options of a worker for several queues. A free handler takes from the first queue that has a message.
  *
- * @typedef {Omit<WorkOptions, "queue"> & { queues: readonly string[], queue?: undefined }} PriorityWorkOptions
+ * @typedef {Omit<WorkOptions, "queue"> & { queues?: readonly string[], queue?: undefined }} PriorityWorkOptions
  */
 
 const OPTION_NAMES = [

@@ -36,7 +36,7 @@ export type WorkOptions = {
     onError?: (error: unknown, message?: QueueMessage) => unknown;
 };
 export type PriorityWorkOptions = Omit<WorkOptions, "queue"> & {
-    queues: readonly string[];
+    queues?: readonly string[];
     queue?: undefined;
 };
 export declare const MAX_RECEIVE_MESSAGES = 10000;

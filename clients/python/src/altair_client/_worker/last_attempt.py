@@ -29,7 +29,8 @@ class LastAttemptGuard:
         self._paused_until = now + _RECEIVE_PAUSE
 
     def can_receive(self, now: float) -> bool:
-        return now >= self._paused_until and not (self.job and now < self.job.run.received_at + _RECEIVE_PAUSE)
+        is_recent = self.job and now < self.job.run.received_at + _RECEIVE_PAUSE
+        return now >= self._paused_until and not is_recent
 
     def record_finish(self, now: float) -> None:
         self._finished_at = now
