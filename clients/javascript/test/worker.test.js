@@ -69,7 +69,7 @@ function startWorker(context, settings, handler, client = altair) {
     assert.deepEqual(getEventListeners(signal, "abort"), []);
   };
   const drain = async () => {
-    for (const queue of "queues" in settings ? settings.queues : [settings.queue])
+    for (const queue of ("queues" in settings && settings.queues) || [settings.queue ?? ""])
       await waitUntil(context, async () => (await describeQueue(queue)).lag_records === 0);
     await stop();
   };
