@@ -331,7 +331,7 @@ describe("a worker with a message on its last attempt", { concurrency: true }, (
     const handler = (/** @type {QueueMessage} */ { queue, lastAttempt }) => started.push([queue, lastAttempt]);
     await resume("last-a");
     await startWorker(context, { queues, concurrency: 4 }, handler, proxy.client).drain();
-    assert.deepEqual([startedBeforeConfirmation, delays()[0]], [1, "1000ms"]);
+    assert.deepEqual([startedBeforeConfirmation, delays()[0]], [1, "5000ms"]);
     assert.deepEqual(started, [
       ["last-a", true],
       ["last-b", true],

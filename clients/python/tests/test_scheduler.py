@@ -131,11 +131,11 @@ def test_receiving_resumes_when_a_last_attempt_is_confirmed_or_after_a_second(cr
 def test_a_second_last_attempt_is_released_until_the_first_is_confirmed(create):
     worker = create(4)
     first, same_response = worker.receive(worker.high, LAST, LAST)
-    assert worker.settle() == {same_response: Outcome("release", delay=1)}
+    assert worker.settle() == {same_response: Outcome("release", delay=5)}
     assert worker.start() == [first]
     worker.finish(first)
     other_queue = worker.receive(worker.low, KEYED | LAST, KEYED)
-    assert worker.settle() == {first: DONE} | dict.fromkeys(other_queue, Outcome("release", delay=1))
+    assert worker.settle() == {first: DONE} | dict.fromkeys(other_queue, Outcome("release", delay=5))
     assert (worker.start(), worker.capacity(worker.high)) == ([], 0)
     worker.advance(1)
     assert worker.capacity(worker.high) == 4
