@@ -245,7 +245,11 @@ def check_damage(topic: TieredTopic, name: str, is_missing: bool) -> None:
     waiting_consumer = topic.consumer()
     assert object_name in (message := remote_read_error(topic)), message
     result = topic.cluster.run("consume", topic.name, "--timeout", "5s")
-    assert result.returncode == 6 and object_name in result.stderr, result
+    if name == "index" and result.returncode == 0:
+        # The failed read starts a scrub, which can rebuild an index while this consumer waits.
+        assert len(result.stdout.splitlines()) == len(topic.committed), result
+    else:
+        assert result.returncode == 6 and object_name in result.stderr, result
     topic.write(SMALL_BATCHES)
     topic.check_kafka(len(SMALL_BATCHES))
     bucket.send("PUT", key, original)
