@@ -27,6 +27,7 @@ const OPEN_PAGES = {
   push: ["No webhook subscriptions", PARTIAL],
   "dead-letters": ["No dead letters"],
   scheduled: ["No delayed records"],
+  crons: ["No cron schedules"],
   schemas: ["orders-value"],
   "schemas/orders-value": ["string"],
   api: ["/topics"],

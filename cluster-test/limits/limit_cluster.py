@@ -118,8 +118,8 @@ class LimitCluster(Cluster):
             except UnavailableError:
                 if started > deadline:
                     raise
-            # The status of a large cluster is expensive, so polling gets a small share of the time. The pause is
-            # limited, because it can add to the measured time.
+            # The status of a large cluster is expensive, so polling gets a small share of the time.
+            # The pause is limited, because it can add to the measured time.
             max_pause = max(1, 0.05 * (started - first_poll))
             time.sleep(min(max_pause, 0.1 + 20 * (time.monotonic() - started)))
 
