@@ -53,7 +53,8 @@ async fn every_operation_requires_authentication_and_permission() {
             crate::support::poll_until(cancel, |result| {
                 result.as_ref().is_err_and(|error| error.code == ErrorCode::UnknownSchedule)
             })
-            .await;
+            .await
+            .unwrap_err();
         }
         for operation in
             Operation::ALL.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
