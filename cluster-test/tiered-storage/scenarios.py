@@ -253,7 +253,8 @@ def check_damage(topic: TieredTopic, name: str, is_missing: bool) -> None:
     topic.write(SMALL_BATCHES)
     topic.check_kafka(len(SMALL_BATCHES))
     bucket.send("PUT", key, original)
-    compare(drain(waiting_consumer), topic.committed)
+    # If a scrub has rebuilt the index, this consumer has already reached an earlier end of the partition.
+    compare(drain(waiting_consumer, topic.end), topic.committed)
     topic.check_rest()
     topic.cluster.wait_for_health()
     assert {replica["replica_id"] for replica in topic.replicas().values()} == replica_ids

@@ -187,14 +187,16 @@ class TieredTopic:
         compare(sorted(records), self.committed)
 
 
-def drain(consumer: Consumer) -> list[Record]:
-    """Read to the end of the partition, and close the consumer."""
+def drain(consumer: Consumer, minimum_end: int = 0) -> list[Record]:
+    """Read to the end of the partition, which must be at least `minimum_end`, and close the consumer."""
     records: list[Record] = []
     with closing(consumer):
         while (message := consumer.poll(TIMEOUT_SECS)) is not None:
             if (error := message.error()) and error.code() == KafkaError._PARTITION_EOF:
-                return records
-            records.append(from_kafka(message))
+                if (message.offset() or 0) >= minimum_end:
+                    return records
+            else:
+                records.append(from_kafka(message))
     raise AssertionError(f"the consumer is stuck after {len(records)} records")
 
 
