@@ -79,6 +79,12 @@ run_step() (
 
 has_failed() { grep -qs FAILED "$logs/$1.result"; }
 
+# Prints the lines of a step's log that name what failed, for readers who see only the end of a run's output.
+print_failure_summary() {
+  { grep -aE -A1 "^thread '.*panicked at|  FAILED: |^FAIL |^AssertionError|^error(\[|: [^t])" "$logs/$1.log" || true; } |
+    awk -v step="$1" '/[^-[:space:]]/ && count++ < 8 { print step ": " substr($0, 1, 240) }'
+}
+
 # Prints the table of results, and fails unless the run passed.
 report_steps() {
   local name seconds cpu result failed=() skipped=() unfinished=() row='%-20s %8s %12s  %s\n'
@@ -103,5 +109,6 @@ report_steps() {
     if [ ${#failed[@]} != 0 ]; then result="FAILED: ${failed[*]}; the logs are in $logs"; fi
     printf "$row" total "$SECONDS" "$(cpu_seconds $$)" "$result"
   }
+  for name in "${failed[@]}"; do print_failure_summary "$name"; done
   [ ${#failed[@]} = 0 ] && [ ${#unfinished[@]} = 0 ]
 }
