@@ -19,7 +19,6 @@ use super::MirrorLayer;
 use super::admin::wait_deadline;
 use super::partition_states::{PartitionCopyState, partitions_of};
 use super::validate::check_patterns;
-use crate::queues::{CRON_HEADER, ScheduledRecord};
 use crate::routing::replica_lookup::unknown_topic;
 use crate::topics::reject_internal_topic;
 use crate::{ListScheduledRecordsQuery, Operation, RequestContext, invalid};
@@ -315,12 +314,8 @@ impl MirrorLayer {
         loop {
             let query = ListScheduledRecordsQuery { topic: String::new(), limit: DELAYED_PAGE_SIZE, after };
             let page = self.queues.list_scheduled(&context, query).await?;
-            let is_tick = |delayed: &ScheduledRecord| {
-                delayed.deliver_at_ms <= self.access.now_ms()
-                    && delayed.record.headers.iter().any(|(name, _)| name == CRON_HEADER)
-            };
             if let Some(delayed) =
-                page.records.iter().find(|delayed| topics.contains(&delayed.topic) && !is_tick(delayed))
+                page.records.iter().find(|delayed| topics.contains(&delayed.topic) && !delayed.is_tick)
             {
                 let message =
                     format!("topic {:?} has pending delayed records in the source cluster", delayed.topic);

@@ -22,7 +22,7 @@ use crate::{Operation, RequestContext, UnencodedRecord};
 
 pub(crate) use crate::queues::runtime::delayed_record_delivery::{
     DELIVER_AT_HEADER, MAX_RESPONSE_BYTES, SCHEDULE_PARTITIONS, SCHEDULE_QUEUE_ID, SCHEDULE_TOPIC,
-    delayed_not_found, integer_header, schedule_queue, unwrap_delayed,
+    delayed_not_found, integer_header, is_tick, schedule_queue, unwrap_delayed,
 };
 
 /// Default number of records per page.
@@ -71,6 +71,8 @@ pub struct ScheduledRecord {
     pub record: UnencodedRecord,
     /// Why the topic, with its current settings, rejects the record. The record waits until it is accepted or cancelled.
     pub error: Option<ApiError>,
+    /// Whether a cron schedule wrote the record.
+    pub is_tick: bool,
 }
 
 /// The records of a scan that pass the topic filter, by partition and offset. A record that did not fit into
@@ -330,6 +332,7 @@ fn to_scheduled_record(
         deliver_at_ms,
         record,
         error: None,
+        is_tick: is_tick(&stored.headers),
     }
 }
 

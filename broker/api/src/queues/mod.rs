@@ -43,7 +43,6 @@ use crate::routing::RoutingLayer;
 use crate::topics::TopicLayer;
 
 pub use ack_export_import::{PartitionAckProgress, SetAckProgressRequest};
-pub(crate) use cron::CRON_HEADER;
 pub use cron::{CronDescription, CronPage, TriggeredRecord};
 pub use dead_letters::{
     DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest,

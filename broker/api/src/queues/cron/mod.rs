@@ -10,4 +10,3 @@ mod tick_calendar;
 mod ticker;
 
 pub use admin::{CronDescription, CronPage, TriggeredRecord};
-pub(crate) use record::CRON_HEADER;

@@ -13,7 +13,7 @@ use crate::queues::runtime::delayed_record_delivery::{DELIVER_AT_HEADER, with_ex
 use crate::schemas::validator::validation_deadline;
 
 /// The header with the name of the schedule.
-pub(crate) const CRON_HEADER: &str = "altair-cron";
+const CRON_HEADER: &str = "altair-cron";
 
 /// The record of a tick, without the header that has the tick's time.
 pub(super) fn tick_record(cron: &Cron, tick_ms: i64) -> UnencodedRecord {

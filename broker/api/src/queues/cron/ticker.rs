@@ -28,7 +28,7 @@ use super::record::tick_record;
 use super::tick_calendar::TickCalendar;
 use crate::queues::QueueLayer;
 use crate::queues::runtime::delayed_record_delivery::{
-    SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, with_schedule_headers,
+    SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, with_schedule_headers, with_tick_header,
 };
 use crate::topics::read_only_checks::reject_if_read_only;
 
@@ -180,7 +180,7 @@ impl QueueLayer {
         let write = self.records.write_internal_record(
             SCHEDULE_TOPIC,
             Some(schedule_partition(cron)),
-            record,
+            with_tick_header(record),
             (&key, None),
         );
         timeout_at(deadline, write).await.map_err(|_| timed_out())?.map(drop)

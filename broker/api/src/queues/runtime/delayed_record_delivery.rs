@@ -45,6 +45,8 @@ use crate::{
 /// Headers that name the target topic and partition of a delayed record.
 const TARGET_TOPIC_HEADER: &str = "altair-schedule-topic";
 const TARGET_PARTITION_HEADER: &str = "altair-schedule-partition";
+/// The last header of a cron schedule's tick. A producer's record always ends with its delivery time instead.
+const TICK_HEADER: &str = "altair-schedule-tick";
 
 /// The internal topic that stores delayed records.
 pub(crate) const SCHEDULE_TOPIC: &str = topic_name::SCHEDULE;
@@ -517,6 +519,17 @@ pub(crate) fn with_schedule_headers(
     record
 }
 
+/// Marks a record that already has its schedule headers as the tick of a cron schedule.
+pub(crate) fn with_tick_header(mut record: UnencodedRecord) -> UnencodedRecord {
+    record.headers.push((TICK_HEADER.to_owned(), Bytes::new()));
+    record
+}
+
+/// True if a record in the schedule topic with these headers is the tick of a cron schedule.
+pub(crate) fn is_tick(headers: &[(String, Bytes)]) -> bool {
+    headers.last().is_some_and(|(name, _)| name == TICK_HEADER)
+}
+
 fn text_header(record: &OwnedRecord, name: &str) -> Option<String> {
     let found = record.headers.iter().rev().find(|(key, _)| key == name);
     found.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
@@ -553,8 +566,9 @@ pub(crate) fn unwrap_delayed(
     let topic = topic.or_else(|| text_header(stored, TARGET_TOPIC_HEADER)).unwrap_or_default();
     let partition =
         text_header(stored, TARGET_PARTITION_HEADER).and_then(|text| text.parse().ok()).map(PartitionIndex);
-    let is_forwarded =
-        |name: &str| ![TARGET_TOPIC_HEADER, TARGET_TOPIC_ID_HEADER, TARGET_PARTITION_HEADER].contains(&name);
+    let is_forwarded = |name: &str| {
+        ![TARGET_TOPIC_HEADER, TARGET_TOPIC_ID_HEADER, TARGET_PARTITION_HEADER, TICK_HEADER].contains(&name)
+    };
     let record = UnencodedRecord {
         key: stored.key.clone(),
         value: stored.value.clone(),
@@ -578,4 +592,17 @@ fn to_scheduled_outcome(
         outcome.delayed_ids = ids.map(|offset| format!("{}@{offset}", outcome.partition)).collect();
     }
     PartitionProduceOutcome { topic: topic.to_owned(), partition: partition.unwrap_or_default(), ..outcome }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delayed_record_with_the_headers_of_a_tick_is_no_tick() {
+        let schedule = |record| with_schedule_headers(record, "t", None, None, 1);
+        let tick = with_tick_header(schedule(UnencodedRecord::default()));
+        assert!(is_tick(&tick.headers));
+        assert!(!is_tick(&schedule(tick).headers));
+    }
 }

@@ -42,13 +42,14 @@ pub(crate) fn settle_dead_letters_request(request: pb::SettleDeadLettersRequest)
 }
 
 pub(crate) fn scheduled_response(page: ScheduledRecordPage) -> pb::ListScheduledResponse {
-    let to_proto = |ScheduledRecord { id, topic, deliver_at_ms, record, error }| pb::ScheduledRecord {
-        id,
-        topic,
-        deliver_at_ms,
-        record: Some(pending_record_to_proto(record)),
-        error: error.map(|error| error.message).unwrap_or_default(),
-    };
+    let to_proto =
+        |ScheduledRecord { id, topic, deliver_at_ms, record, error, is_tick: _ }| pb::ScheduledRecord {
+            id,
+            topic,
+            deliver_at_ms,
+            record: Some(pending_record_to_proto(record)),
+            error: error.map(|error| error.message).unwrap_or_default(),
+        };
     let records = page.records.into_iter().map(to_proto).collect();
     pb::ListScheduledResponse { records, next: page.next, waiting: page.waiting }
 }
