@@ -308,7 +308,7 @@ impl Api {
         let group = partition.group;
         if to.broker != self.access.broker_id {
             let _transfer = match self.access.deps().partitions.by_group(group) {
-                Some(replica) => Some(replica.transfer_subscribers.prepare().await),
+                Some(replica) => Some(replica.transfer_subscribers.prepare(replica.group()).await),
                 None => None,
             };
             let timeout = deadline.saturating_duration_since(Instant::now());

@@ -202,7 +202,7 @@ async fn transfer_leadership(
     to: ReplicaId,
 ) {
     let broker = partition.replica(to).map(|replica| replica.broker.0);
-    let _transfer = replica.transfer_subscribers.prepare().await;
+    let _transfer = replica.transfer_subscribers.prepare(replica.group()).await;
     let result = shared.groups.transfer_leadership(replica.group(), to, TRANSFER_TIMEOUT).await;
     // The transfer has served its purpose if any other replica has taken over.
     shared.tasks.failures().record(

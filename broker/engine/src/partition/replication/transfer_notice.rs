@@ -7,6 +7,7 @@ use disk::locked;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use wire::ids::RaftGroupId;
 
 /// How long a leadership transfer waits for the subscribers.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +41,7 @@ impl LeaderTransferSubscribers {
 
     /// Announces a transfer, and waits until the subscribers are ready for it. The caller keeps the guard until the
     /// transfer has ended.
-    pub async fn prepare(&self) -> DropGuard {
+    pub async fn prepare(&self, group: RaftGroupId) -> DropGuard {
         let _preparing = self.preparing.lock().await;
         let ended = CancellationToken::new();
         let guard = ended.clone().drop_guard();
@@ -50,7 +51,9 @@ impl LeaderTransferSubscribers {
             drop(subscriber.send(LeaderTransferNotice { delay, ended: ended.clone() }));
             ready
         });
-        drop(tokio::time::timeout(PREPARE_TIMEOUT, join_all(ready)).await);
+        if tokio::time::timeout(PREPARE_TIMEOUT, join_all(ready)).await.is_err() {
+            tracing::warn!(%group, "stepping down before the leases of a queue are stored; its jobs may run again");
+        }
         guard
     }
 }
