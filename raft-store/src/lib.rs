@@ -2,6 +2,7 @@
 
 mod checkpoint_format;
 pub mod data_dir_layout;
+mod entry_placeholders;
 pub mod envelope_codec;
 pub mod inspect;
 mod log_store;
@@ -19,6 +20,7 @@ mod wal;
 mod wal_event_observer;
 
 pub use checkpoint_format::ReplicaFlushPosition;
+pub use entry_placeholders::PlaceholderLoader;
 pub use log_store::{RaftGroupLogStore, RaftLogSummary};
 pub use metrics::WalMetrics;
 pub use node_identity::{DATA_DIR_FORMAT, ENCRYPTED_DATA_DIR_FORMAT, IdentityFileError, NodeIdentity};

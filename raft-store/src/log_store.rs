@@ -19,7 +19,7 @@ use openraft::{OptionalSend, RaftLogReader};
 
 use crate::raft_type_codec;
 use crate::types::{
-    Entry, LocalDurabilityNotifier, LogId, LogPosition, Payload, SupportedRaftTypeConfig, Vote,
+    Entry, EntryData, LocalDurabilityNotifier, LogId, LogPosition, Payload, SupportedRaftTypeConfig, Vote,
 };
 use crate::wal::error::WalError;
 use crate::wal::group_state::{EntrySlot, WalGroup, encode_body};
@@ -36,6 +36,8 @@ pub struct RaftGroupLogStore<C> {
     group: Arc<WalGroup>,
     /// If `true`, the stored commit index is hidden from openraft.
     hides_committed: bool,
+    /// If `true`, a stream has placeholders instead of entries.
+    streams_placeholders: bool,
     config: PhantomData<fn() -> C>,
 }
 
@@ -45,6 +47,7 @@ impl<C> Clone for RaftGroupLogStore<C> {
             shared: Arc::clone(&self.shared),
             group: Arc::clone(&self.group),
             hides_committed: self.hides_committed,
+            streams_placeholders: self.streams_placeholders,
             config: PhantomData,
         }
     }
@@ -92,7 +95,7 @@ impl PreparedEntry {
 
 impl<C> RaftGroupLogStore<C> {
     pub(crate) fn new(shared: Arc<WalShared>, group: Arc<WalGroup>) -> Self {
-        Self { shared, group, hides_committed: false, config: PhantomData }
+        Self { shared, group, hides_committed: false, streams_placeholders: false, config: PhantomData }
     }
 
     /// Returns the same log with its stored commit index hidden, for a startup that cannot apply the
@@ -101,6 +104,12 @@ impl<C> RaftGroupLogStore<C> {
     #[must_use]
     pub fn without_committed(self) -> Self {
         Self { hides_committed: true, ..self }
+    }
+
+    /// Returns a handle whose streams of entries must be read through a `PlaceholderLoader`.
+    #[must_use]
+    pub fn with_placeholders(self) -> Self {
+        Self { streams_placeholders: true, ..self }
     }
 
     /// Returns the ID of the Raft group that this log belongs to.
@@ -272,6 +281,22 @@ impl<C> RaftGroupLogStore<C> {
         Ok(entries)
     }
 
+    /// Reads one chunk of committed entries from `index`, which is known to be committed.
+    pub(crate) async fn read_committed_from(&self, index: u64) -> Result<Vec<Entry>, WalError> {
+        let last = self.group.lock().committed.map_or(index, |committed| committed.index.max(index));
+        self.read_range(index, last.saturating_add(1), READ_BYTES_MAX).await
+    }
+
+    /// Returns placeholders for the consecutive entries from `start` that are before `end`.
+    fn placeholders(&self, start: u64, end: u64) -> Vec<Entry> {
+        let state = self.group.lock();
+        let placeholder = |index| {
+            let log_id = LogPosition { term: state.slot(index)?.term, index }.log_id();
+            Some(Entry { log_id, payload: Payload::Normal(EntryData::default()) })
+        };
+        (start..end).map_while(placeholder).collect()
+    }
+
     /// Fails unless the log ends before index `next`. openraft interprets the end of a stream as the end of
     /// the entries to apply, so a stream must not end early.
     fn ensure_ends_before(&self, next: u64) -> io::Result<()> {
@@ -378,12 +403,16 @@ impl<C: SupportedRaftTypeConfig> RaftLogReader<C> for RaftGroupLogStore<C> {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = half_open_bounds(&range);
-        // Read in chunks, because the entries to apply after a restart may not fit in memory.
+        // Read in chunks, because the entries may not fit in memory.
         let chunks = futures::stream::try_unfold((self.clone(), start), move |(log, next)| async move {
             if next >= end {
                 return Ok::<_, io::Error>(None);
             }
-            let entries = log.read_range(next, end, READ_BYTES_MAX).await?;
+            let entries = if log.streams_placeholders {
+                log.placeholders(next, end)
+            } else {
+                log.read_range(next, end, READ_BYTES_MAX).await?
+            };
             let first = entries.first().map(|first| first.log_id.index);
             let Some(next_start) = entries.last().map(|last| last.log_id.index.saturating_add(1)) else {
                 return log.ensure_ends_before(next).map(|()| None);

@@ -118,7 +118,7 @@ pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, RaftTypeDecodeEr
 /// Encodes a membership and appends it to `out`.
 ///
 /// # Panics
-/// Panics if the membership has more than 65,535 configs or 4 billion nodes. openraft uses at most two
+/// Panics if the membership has more than 65,535 configs or 4 billion nodes. openraft uses at most three
 /// configs.
 pub fn encode_membership(membership: &Membership, out: &mut impl BufMut) {
     let configs = membership.get_joint_config();

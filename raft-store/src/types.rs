@@ -31,10 +31,10 @@ pub type Vote = openraft::impls::Vote<LeaderId>;
 pub type Membership = openraft::Membership<u64, ReplicaHostBroker>;
 
 /// A membership configuration together with the log ID of the entry that introduced it.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, ReplicaHostBroker>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 
 /// The payload of a Raft entry: blank, state machine data, or a membership change.
-pub type Payload = openraft::EntryPayload<EntryData, u64, ReplicaHostBroker>;
+pub type Payload = openraft::EntryPayload<EntryData, Membership>;
 
 /// One entry of a Raft log.
 pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
@@ -171,6 +171,7 @@ pub trait SupportedRaftTypeConfig:
         Term = u64,
         LeaderId = LeaderId,
         Vote = Vote,
+        Membership = Membership,
         Payload = Payload,
         Entry = Entry,
     >
@@ -185,6 +186,7 @@ impl<C> SupportedRaftTypeConfig for C where
             Term = u64,
             LeaderId = LeaderId,
             Vote = Vote,
+            Membership = Membership,
             Payload = Payload,
             Entry = Entry,
         >

@@ -305,6 +305,31 @@ async fn limited_reads_start_at_requested_index_or_return_nothing() {
     }
 }
 
+#[tokio::test]
+async fn stream_for_openraft_holds_no_body_and_the_loader_restores_the_entries() {
+    let config = WalConfig { file_bytes: 4 << 20, tail_cache_bytes: 0, ..small_config() };
+    let (wal, _thread, _) = open_with_thread(Arc::new(FaultyDisk::new(1)), root(), config);
+    wal.create_group(group_spec(1)).await.unwrap();
+    let mut log: TestLog = wal.log(1, 101).unwrap();
+    let mut written: Vec<_> =
+        (0..12).map(|index| entry(1 + index / 5, index, &[index as u8; 300_000])).collect();
+    written[7].payload = Payload::Blank;
+    written[9] = entry(2, 9, &[]);
+    for entry in &written {
+        append(&mut log, vec![entry.clone()]).await.unwrap();
+    }
+    log.save_committed(Some(written[8].log_id)).await.unwrap();
+    let streamed = collect(log.clone().with_placeholders().entries_stream(0..11).await).await;
+    let has_body = |payload: &Payload| matches!(payload, Payload::Normal(data) if !data.body.is_empty());
+    assert!(!streamed.iter().any(|entry| has_body(&entry.payload)));
+    assert_eq!(streamed.len(), 11);
+    let mut loader = raft_store::PlaceholderLoader::new(&log);
+    for (streamed, written) in streamed.into_iter().zip(&written) {
+        assert!(loader.load(streamed).await.unwrap() == *written, "entry {} differs", written.log_id);
+    }
+    assert!(loader.load(entry(9, 4, &[])).await.is_err(), "the log has an entry of another term there");
+}
+
 // Recently written entries must stay in memory for followers and the state machine, even when a file fills
 // up.
 #[tokio::test]

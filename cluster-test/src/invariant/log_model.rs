@@ -9,7 +9,7 @@ use raft_store::{CheckpointedReplica, GroupReplicaId, LogPosition, RecoveredEntr
 
 use super::ObservedEvent;
 
-/// The voters of a membership: one set, or two during joint consensus.
+/// The voters of a membership: one set, or several during joint consensus.
 pub(super) type JointVoterSets = Vec<BTreeSet<u64>>;
 
 /// An entry in one replica's log.

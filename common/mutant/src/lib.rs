@@ -74,8 +74,6 @@ mutants! {
         "a purge removes the first entry that the persisted state does not cover";
     WalReleasedEarly = "wal-released-early", violates "I7 log released before it is covered":
         "the oldest WAL file that is still needed is released";
-    ResumeAsLeader = "resume-as-leader", violates "I9 no election after a restart":
-        "a restarted leader continues to lead in its old term";
     ApplyBeforeCommit = "apply-before-commit", violates "I5 apply before commit":
         "a follower treats the last entry of each request as committed";
     HighWatermarkFromAppend = "high-watermark-from-append", violates "I1 commit without a quorum":

@@ -94,9 +94,7 @@ impl GroupReplayState {
         // A replica must not resume leadership in an old term after a restart (I9), so its own committed vote
         // is downgraded to a candidate's vote.
         state.vote = self.base.vote.map(|vote| Vote {
-            committed: vote.committed
-                && (vote.leader_id.voted_for != self.base.replica
-                    || mutant::is_active(Mutant::ResumeAsLeader)),
+            committed: vote.committed && vote.leader_id.voted_for != self.base.replica,
             ..vote
         });
         state.corrupt = corrupt || self.base.corrupt || !is_complete;

@@ -20,7 +20,7 @@ use openraft::storage::{
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftSnapshotBuilder, RaftTypeConfig};
 use raft_store::{
-    CommittedLeaderId, Entry, EntryData, GroupLogSpec, LeaderId, LogId, LogPosition, Payload,
+    CommittedLeaderId, Entry, EntryData, GroupLogSpec, LeaderId, LogId, LogPosition, Membership, Payload,
     RaftGroupLogStore, ReplicaHostBroker, StoredMembership, Vote, Wal, WalConfig, WalError,
     WalRecoveryResult, WalThread, WalWriter, drive_in_thread,
 };
@@ -37,6 +37,8 @@ impl RaftTypeConfig for TestTypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, ReplicaHostBroker>;
     type Payload = Payload;
     type Entry = Entry;
     type Responder<T>
@@ -59,10 +61,10 @@ pub type TestLog = RaftGroupLogStore<TestTypeConfig>;
 pub struct TestStateMachine {
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
-    pub snapshot: Arc<Mutex<Option<SnapshotMeta<CommittedLeaderId, u64, ReplicaHostBroker>>>>,
+    pub snapshot: Arc<Mutex<Option<SnapshotMeta<CommittedLeaderId, Membership>>>>,
 }
 
-type TestSnapshot = Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, ()>;
+type TestSnapshot = Snapshot<CommittedLeaderId, Membership, ()>;
 
 impl RaftSnapshotBuilder<TestTypeConfig> for TestStateMachine {
     type SnapshotData = ();
@@ -104,7 +106,7 @@ impl RaftStateMachine<TestTypeConfig> for TestStateMachine {
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<CommittedLeaderId, u64, ReplicaHostBroker>,
+        meta: &SnapshotMeta<CommittedLeaderId, Membership>,
         (): (),
     ) -> Result<(), io::Error> {
         self.applied = meta.last_log_id;

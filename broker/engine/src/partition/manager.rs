@@ -231,9 +231,9 @@ impl PartitionManager {
         let closed = stalled.map(|replica| self.0.groups.close(replica.group()));
         tokio::join!(futures::future::join_all(closed), self.0.tasks.shutdown(deadline));
         let flushed = flush::flush(&self.0, FlushScope::Dirty).await;
-        for replica in self.all() {
-            self.0.groups.close(replica.group()).await;
-        }
+        // A leader briefly waits for its requests in flight, which must not add up over thousands of groups.
+        let closed = self.all().into_iter().map(|replica| self.0.groups.close(replica.group()));
+        futures::future::join_all(closed).await;
         indexer::close(&self.0).await;
         flushed
     }

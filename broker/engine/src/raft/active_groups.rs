@@ -8,7 +8,6 @@ use std::time::Duration;
 use disk::locked;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use wire::ids::RaftGroupId;
 
@@ -74,8 +73,7 @@ impl ActiveGroups {
     fn watch_metrics(&mut self, group: RaftGroupId) {
         self.metrics_changes.remove(&group);
         let Some(running) = self.links.groups.get(group.0) else { return };
-        // If tokio's cooperative budget ran out, the future would wake its waker without a change.
-        let mut changed = unconstrained(running.changed()).boxed();
+        let mut changed = running.changed().boxed();
         let waker = Waker::from(Arc::new(GroupWaker { group, activated: self.activated.clone() }));
         if changed.poll_unpin(&mut Context::from_waker(&waker)).is_ready() {
             self.activate(group);

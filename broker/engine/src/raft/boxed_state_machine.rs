@@ -2,18 +2,21 @@
 //! instantiated only once. Calls are forwarded to the concrete metadata or partition state machine.
 
 use std::io;
+use std::pin::pin;
 
 use futures::future::BoxFuture;
-use futures::{FutureExt, Stream};
+use futures::stream::try_unfold;
+use futures::{FutureExt, Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
-use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, StoredMembership};
+use raft_store::{
+    CommittedLeaderId, LogId, Membership, PlaceholderLoader, RaftGroupLogStore, StoredMembership,
+};
 
 use super::openraft_config::{SnapshotMeta, TypeConfig};
 use super::type_erased_value::TypeErasedValue;
 
-type Snapshot<T = TypeErasedValue> =
-    openraft::storage::Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, T>;
+type Snapshot<T = TypeErasedValue> = openraft::storage::Snapshot<CommittedLeaderId, Membership, T>;
 type EntryStream<'a> =
     &'a mut (dyn Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send + 'a);
 
@@ -68,13 +71,23 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData: Send + Sync>> DynStateMachin
 pub type RaftHandle = openraft::Raft<TypeConfig, BoxedStateMachine>;
 
 /// The type-erased state machine of a Raft group.
-pub struct BoxedStateMachine(Box<dyn DynStateMachine>);
+pub struct BoxedStateMachine {
+    machine: Box<dyn DynStateMachine>,
+    /// The group's log, once it has been opened.
+    log: Option<RaftGroupLogStore<TypeConfig>>,
+}
 
 impl BoxedStateMachine {
     /// Wraps a concrete state machine.
     #[must_use]
     pub fn new(machine: impl RaftStateMachine<TypeConfig, SnapshotData: Send + Sync>) -> Self {
-        Self(Box::new(machine))
+        Self { machine: Box::new(machine), log: None }
+    }
+
+    /// Makes the state machine load entries from `log` as it applies them. Returns the handle for openraft.
+    pub(super) fn attach_log(&mut self, log: RaftGroupLogStore<TypeConfig>) -> RaftGroupLogStore<TypeConfig> {
+        self.log = Some(log.clone());
+        log.with_placeholders()
     }
 }
 
@@ -83,18 +96,23 @@ impl RaftStateMachine<TypeConfig> for BoxedStateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        self.0.applied().await
+        self.machine.applied().await
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        self.0.apply_entries(&mut entries).await
+        let Some(log) = &self.log else { return self.machine.apply_entries(&mut entries).await };
+        let loaded = try_unfold((entries, PlaceholderLoader::new(log)), async |(mut entries, mut loader)| {
+            let Some((entry, responder)) = entries.try_next().await? else { return Ok(None) };
+            Ok(Some(((loader.load(entry).await?, responder), (entries, loader))))
+        });
+        self.machine.apply_entries(&mut pin!(loaded)).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        self.0.builder(force).await
+        self.machine.builder(force).await
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -103,11 +121,11 @@ impl RaftStateMachine<TypeConfig> for BoxedStateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: TypeErasedValue) -> io::Result<()> {
-        self.0.install(meta, snapshot).await
+        self.machine.install(meta, snapshot).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        self.0.snapshot().await
+        self.machine.snapshot().await
     }
 }
 

@@ -140,7 +140,7 @@ impl RaftGroups {
     pub async fn open(
         &self,
         spec: OpenGroupSpec,
-        state_machine: BoxedStateMachine,
+        mut state_machine: BoxedStateMachine,
         snapshots: Arc<dyn SnapshotExchange>,
     ) -> Result<RaftHandle, RaftGroupError> {
         let OpenGroupSpec { group, replica, profile, topic, partition, fenced } = spec;
@@ -166,6 +166,7 @@ impl RaftGroups {
             local_replica: replica.0,
             snapshots: snapshots.clone(),
         };
+        let log = state_machine.attach_log(log);
         let tasks = self.0.links.tasks.child("group");
         let raft = tasks
             .run_in_scope(openraft::Raft::new(replica.0, config, network, log, state_machine))
@@ -184,7 +185,6 @@ impl RaftGroups {
             tasks: tasks.clone(),
             snapshot_lock: tokio::sync::Mutex::default(),
             probe,
-            opened_at: Instant::now(),
             last_transfer: Mutex::default(),
             validator,
         });
@@ -271,8 +271,8 @@ impl RaftGroups {
     }
 
     /// Transfers leadership to a live voter that is nearly caught up. If the transfer gets stuck, the other
-    /// live voters are asked to take over instead, because a leader that waits for a dead successor rejects
-    /// writes forever.
+    /// live voters are asked to take over instead, because a partition leader that waits for a dead successor
+    /// rejects writes forever.
     ///
     /// # Errors
     /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], [`RaftGroupError::IneligibleTarget`], or
@@ -429,7 +429,7 @@ async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: A
         if (summary.leader, summary.term) != (initial.leader, initial.term) || summary.fatal.is_some() {
             return;
         }
-        if running.leader_silence().await < running.opened_at.elapsed() {
+        if running.metrics.borrow_watched().last_leader_contact.is_some() {
             return;
         }
         silent_checks = if links.is_alive(broker) { silent_checks + 1 } else { 0 };

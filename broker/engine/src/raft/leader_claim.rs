@@ -11,7 +11,7 @@ use wire::ids::BrokerId;
 pub(crate) struct LeaderClaim {
     /// The vote with which the leader was elected.
     pub(crate) vote: Vote,
-    /// The voter sets. During a membership change (joint consensus) there are two, and each needs a majority.
+    /// The voter sets. During a membership change (joint consensus) there are several, and each needs a majority.
     pub(crate) voters: Vec<BTreeSet<u64>>,
     /// The broker that hosts each voter.
     pub(crate) voter_brokers: Vec<(u64, BrokerId)>,

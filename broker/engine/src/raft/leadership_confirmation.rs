@@ -1,8 +1,7 @@
 //! Confirms leadership for linearizable reads, as in Raft's ReadIndex: a majority of voters must acknowledge
 //! the leader in response to a heartbeat that was sent after the read began.
 //!
-//! openraft's own record of the last acknowledgement is not sufficient. It also counts the response to an
-//! append for later requests that end at the same entry, so the acknowledgement may be older than it appears.
+//! Unlike openraft's own check, this one first asks only as many voters as a majority needs.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

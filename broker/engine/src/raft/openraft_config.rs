@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use mutant::Mutant;
 use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::{Config, ConfigError, RaftTypeConfig, SnapshotPolicy};
-use raft_store::{CommittedLeaderId, Entry, EntryData, LeaderId, ReplicaHostBroker, Vote};
+use raft_store::{CommittedLeaderId, Entry, EntryData, LeaderId, Membership, ReplicaHostBroker, Vote};
 
 use super::type_erased_value::TypeErasedValue;
 use crate::runtime::RaftRuntime;
@@ -22,6 +21,8 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, ReplicaHostBroker>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = RaftRuntime;
@@ -37,9 +38,9 @@ impl RaftTypeConfig for TypeConfig {
 }
 
 /// Payload of an entry.
-pub type Payload = openraft::EntryPayload<EntryData, u64, ReplicaHostBroker>;
+pub type Payload = openraft::EntryPayload<EntryData, Membership>;
 /// Metadata of a snapshot.
-pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, ReplicaHostBroker>;
+pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// Timing and limits of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,9 +83,9 @@ impl RaftTimingProfile {
             // Sizes the statistics buffers of each group, which nothing reads.
             log_stage_capacity: Some(1),
             enable_pre_vote: Some(true),
-            // I9: after a restart, a former leader must win an election like any other replica.
-            enable_leader_restore: Some(mutant::is_active(Mutant::ResumeAsLeader)),
-            backoff: "20ms 40ms 80ms ...1s".to_owned(),
+            // After a restart, a former leader must not disrupt its successor with an election.
+            enable_leader_restore: Some(false),
+            backoff: Some("20ms 40ms 80ms ...1s".to_owned()),
             ..Config::default()
         };
         let config = match self {
@@ -94,7 +95,7 @@ impl RaftTimingProfile {
                 election_timeout_max: self.lease_ms(),
                 // A leader that lost its quorum sends nothing for as long as the others need to elect a new
                 // one (CheckQuorum).
-                quorum_loss_probe_interval: Some(8_000),
+                quorum_loss_probe_interval: Some(6_000),
                 ..shared
             },
             Self::Partition => Config {
@@ -103,6 +104,7 @@ impl RaftTimingProfile {
                 election_timeout_min: 2_000,
                 election_timeout_max: self.lease_ms(),
                 enable_tick: false,
+                enable_elect: false,
                 ..shared
             },
         };
@@ -115,9 +117,13 @@ mod tests {
     use super::RaftTimingProfile;
 
     #[test]
-    fn openraft_accepts_both_profiles() {
-        assert!(RaftTimingProfile::Metadata.config().unwrap().enable_tick);
-        assert!(!RaftTimingProfile::Partition.config().unwrap().enable_tick);
+    fn only_the_metadata_group_has_timers() {
+        for (profile, has_timers) in
+            [(RaftTimingProfile::Metadata, true), (RaftTimingProfile::Partition, false)]
+        {
+            let config = profile.config().unwrap();
+            assert_eq!((config.enable_tick, config.enable_elect), (has_timers, has_timers));
+        }
     }
 
     #[test]

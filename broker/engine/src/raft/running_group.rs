@@ -3,6 +3,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use mutant::Mutant;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{Fatal as RaftFatal, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
+use openraft::errors::Fatal as RaftFatal;
+use openraft::raft::{AppendEntriesRequest, AppendResult, TransferLeaderRequest, VoteRequest};
 use openraft::storage::Snapshot;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{RaftMetrics, ServerState};
@@ -90,8 +91,6 @@ pub(crate) struct RunningGroup {
     pub(crate) probe: ReplicaEventReporter,
     /// The most recent leadership transfer.
     pub(crate) last_transfer: Mutex<Option<PendingLeadershipTransfer>>,
-    /// When the replica began to accept messages.
-    pub(crate) opened_at: Instant,
     pub(crate) validator: AppendValidator,
 }
 
@@ -184,13 +183,9 @@ fn status(metrics: &RaftMetrics<TypeConfig>) -> RaftGroupStatus {
 }
 
 fn to_append_result(
-    response: Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>>,
+    response: Result<AppendResult<TypeConfig>, impl Display>,
 ) -> Result<Result<(), AppendRejection>, String> {
-    Ok(match response.map_err(|error| error.to_string())? {
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => Ok(()),
-        AppendEntriesResponse::Conflict => Err(AppendRejection::Conflict),
-        AppendEntriesResponse::HigherVote(vote) => Err(AppendRejection::HigherVote(vote)),
-    })
+    Ok(response.map_err(|error| error.to_string())?.map(drop).map_err(AppendRejection::from))
 }
 
 fn to_raft_request(append: AppendRequestBody) -> AppendEntriesRequest<TypeConfig> {
@@ -297,6 +292,12 @@ impl RunningGroup {
         self.with_metrics(status)
     }
 
+    /// Returns this replica's vote, which may not be durable yet. openraft ignores the leader lease for a candidate
+    /// that names this vote. That is safe for any candidate, because no read relies on the lease.
+    async fn current_vote(&self) -> Option<Vote> {
+        self.raft.with_raft_state(|state| *state.vote_ref()).await.ok()
+    }
+
     pub(crate) async fn handle_vote(
         &self,
         body: VoteRequestBody,
@@ -305,18 +306,25 @@ impl RunningGroup {
         self.validator.fenced.check(body.vote.leader_id.voted_for)?;
         self.validator.peers.conflicts.ensure_none_local()?;
         let mut request = VoteRequest::new(body.vote, body.last_log_id);
-        request.leadership_transfer = body.leadership_transfer;
+        if body.leadership_transfer {
+            request.leadership_transfer_from = self.current_vote().await;
+        }
         let response =
             if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         let response = response.map_err(|error| error.to_string())?;
         if response.vote_granted && !pre_vote {
             self.probe.emit(|replica| InternalBrokerEvent::Voted { replica, vote: body.vote });
         }
-        Ok(VoteResponseBody {
-            vote: response.vote,
-            last_log_id: response.last_log_id,
-            granted: response.vote_granted,
-        })
+        // A restarted follower assumes a new lease for its previous leader, for which openraft rejects every pre-vote.
+        // If that leader is known to be lost, the group would wait for the lease in vain.
+        let overrides_lease = pre_vote
+            && body.leadership_transfer
+            && body.vote.leader_id.term > response.vote.leader_id.term
+            && body.last_log_id >= response.last_log_id
+            && self
+                .with_metrics(|metrics| metrics.state.is_follower() && metrics.last_leader_contact.is_none());
+        let granted = response.vote_granted || overrides_lease;
+        Ok(VoteResponseBody { vote: response.vote, last_log_id: response.last_log_id, granted })
     }
 
     /// Handles a Raft heartbeat. Its previous log ID is the last entry that this replica has acknowledged to the
@@ -348,17 +356,12 @@ impl RunningGroup {
             move |append: &AppendRequestBody| std::future::ready(validator.check_append(append).is_ok());
         let appends = ReceiverStream::new(queue).take_while(is_valid);
         let (mut batcher, replica) = (FollowerApplyBatcher::new(), self.snapshots.clone());
-        let stream = self.raft.stream_append(appends.map(move |mut append| {
+        let appends = appends.map(move |mut append| {
             batcher.filter_commit_index(&mut append, replica.can_delay_apply());
             to_raft_request(append)
-        }));
-        let responses = stream
-            .map(|response| match response {
-                Ok(appended) => Ok(appended.map(|_| ()).map_err(AppendRejection::from)),
-                Err(fatal) => Err(fatal.to_string()),
-            })
-            .boxed();
-        FollowerAppendStream { requests, responses }
+        });
+        let stream = self.raft.stream_append(appends);
+        FollowerAppendStream { requests, responses: stream.map(to_append_result).boxed() }
     }
 
     /// Checks that this replica currently has space for entries with a total size of `bytes`. Returns the
@@ -438,7 +441,7 @@ impl RunningGroup {
         let vote = Vote::new(term + 1, to.0);
         let last = LogId::new(CommittedLeaderId { term: term + 1 }, u64::MAX);
         let mut request = VoteRequest::new(vote, Some(last));
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = self.current_vote().await;
         if self.raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
             self.probe.emit(|replica| InternalBrokerEvent::Voted { replica, vote });
         }

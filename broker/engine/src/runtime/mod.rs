@@ -18,6 +18,7 @@ mod http_executor;
 mod liveness_checked_stream;
 mod net;
 mod openraft_async_runtime;
+mod openraft_queue_channel;
 mod openraft_watch_channel;
 mod process_memory_limit;
 mod random;

@@ -16,6 +16,7 @@ use rand::rngs::{SmallRng, SysRng};
 use tokio::task::JoinHandle;
 
 use super::TaskScope;
+use super::openraft_queue_channel::RaftQueueChannel;
 use super::openraft_watch_channel::RaftWatchChannel;
 use super::task_scope::panic_message;
 
@@ -78,7 +79,7 @@ impl AsyncRuntime for RaftRuntime {
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = SmallRng;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Mpsc = RaftQueueChannel;
     type Watch = RaftWatchChannel;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;

@@ -1,26 +1,32 @@
 //! The watch channel of Raft groups.
 //!
-//! openraft updates watch channels dozens of times per entry, and few tasks wait on each. tokio's channel is
-//! built for many waiters: every update locks eight waiter lists. This channel has one.
+//! openraft polls watch channels more than a hundred times per entry, and nearly always finds them unchanged. A
+//! receiver therefore stays registered from one wait to the next, so that such a poll takes no lock.
+//!
+//! Wakers run while the channel is locked, so they must not use it. Waiting ignores tokio's cooperative budget, so a
+//! waker is called only after a change.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::task::{Context, Poll, Waker};
 
+use disk::locked;
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft::{OptionalSend, OptionalSync};
-use tokio::sync::Notify;
-use tokio::task::coop::cooperative;
 
 /// Creates openraft's watch channels.
 pub struct RaftWatchChannel;
 
 struct WatchedValue<T> {
     value: RwLock<T>,
-    /// Increases under the write lock of `value`.
+    /// Increases while both `value` and `waiters` are locked.
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    changed: Notify,
+    next_receiver_id: AtomicU64,
+    /// The receivers that have waited since the last change, with their IDs.
+    waiters: Mutex<Vec<(u64, Waker)>>,
 }
 
 impl<T> WatchedValue<T> {
@@ -32,10 +38,19 @@ impl<T> WatchedValue<T> {
         self.version.load(Ordering::SeqCst)
     }
 
+    fn is_closed(&self) -> bool {
+        self.senders.load(Ordering::SeqCst) == 0
+    }
+
     fn receiver(self: &Arc<Self>, seen_version: u64) -> RaftWatchReceiver<T> {
         self.receivers.fetch_add(1, Ordering::SeqCst);
-        RaftWatchReceiver { shared: self.clone(), seen_version }
+        let id = self.next_receiver_id.fetch_add(1, Ordering::Relaxed);
+        RaftWatchReceiver { shared: self.clone(), id, seen_version, registration: None }
     }
+}
+
+fn wake_all(waiters: &mut Vec<(u64, Waker)>) {
+    waiters.drain(..).for_each(|(_, waker)| waker.wake());
 }
 
 /// The sending half of a watch channel.
@@ -44,7 +59,10 @@ pub struct RaftWatchSender<T>(Arc<WatchedValue<T>>);
 /// The receiving half of a watch channel.
 pub struct RaftWatchReceiver<T> {
     shared: Arc<WatchedValue<T>>,
+    id: u64,
     seen_version: u64,
+    /// The waker that is among the waiters for as long as the channel has this version.
+    registration: Option<(u64, Waker)>,
 }
 
 impl Watch for RaftWatchChannel {
@@ -58,7 +76,8 @@ impl Watch for RaftWatchChannel {
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
-            changed: Notify::new(),
+            next_receiver_id: AtomicU64::new(0),
+            waiters: Mutex::default(),
         });
         let receiver = shared.receiver(0);
         (RaftWatchSender(shared), receiver)
@@ -83,9 +102,10 @@ impl<T: OptionalSend + OptionalSync> WatchSender<RaftWatchChannel, T> for RaftWa
         if !modify(&mut value) {
             return false;
         }
+        let mut waiters = locked(&self.0.waiters);
         self.0.version.fetch_add(1, Ordering::SeqCst);
         drop(value);
-        self.0.changed.notify_waiters();
+        wake_all(&mut waiters);
         true
     }
 
@@ -98,25 +118,48 @@ impl<T: OptionalSend + OptionalSync> WatchSender<RaftWatchChannel, T> for RaftWa
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<RaftWatchChannel, T> for RaftWatchReceiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
-        let (shared, seen_version) = (&self.shared, &mut self.seen_version);
-        cooperative(async move {
-            loop {
-                let notified = shared.changed.notified();
-                // This is read before the version, so that the last value of a closed channel is not missed.
-                let is_closed = shared.senders.load(Ordering::SeqCst) == 0;
-                let version = shared.version();
-                if std::mem::replace(seen_version, version) != version {
-                    return Ok(());
-                }
-                if is_closed {
-                    return Err(RecvError(()));
-                }
-                notified.await;
+impl<T> RaftWatchReceiver<T> {
+    fn poll_changed(&mut self, cx: &Context<'_>) -> Poll<Result<(), RecvError>> {
+        loop {
+            // This is read before the version, so that the last value of a closed channel is not missed.
+            let is_closed = self.shared.is_closed();
+            let version = self.shared.version();
+            if std::mem::replace(&mut self.seen_version, version) != version {
+                return Poll::Ready(Ok(()));
             }
-        })
-        .await
+            if is_closed {
+                return Poll::Ready(Err(RecvError(())));
+            }
+            let is_current = |(at, waker): &(u64, Waker)| *at == version && waker.will_wake(cx.waker());
+            if self.registration.as_ref().is_some_and(is_current) || self.register(cx.waker()) {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Returns false if the channel has changed or closed in the meantime.
+    fn register(&mut self, waker: &Waker) -> bool {
+        let mut waiters = locked(&self.shared.waiters);
+        if self.shared.version() != self.seen_version || self.shared.is_closed() {
+            return false;
+        }
+        match &mut self.registration {
+            Some((version, previous)) => {
+                if std::mem::replace(version, self.seen_version) == self.seen_version {
+                    waiters.retain(|(id, _)| *id != self.id);
+                }
+                previous.clone_from(waker);
+            }
+            None => self.registration = Some((self.seen_version, waker.clone())),
+        }
+        waiters.push((self.id, waker.clone()));
+        true
+    }
+}
+
+impl<T: OptionalSend + OptionalSync> WatchReceiver<RaftWatchChannel, T> for RaftWatchReceiver<T> {
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
+        poll_fn(|cx| self.poll_changed(cx))
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -140,7 +183,7 @@ impl<T> Clone for RaftWatchSender<T> {
 impl<T> Drop for RaftWatchSender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.changed.notify_waiters();
+            wake_all(&mut locked(&self.0.waiters));
         }
     }
 }
@@ -154,6 +197,9 @@ impl<T> Clone for RaftWatchReceiver<T> {
 impl<T> Drop for RaftWatchReceiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.fetch_sub(1, Ordering::SeqCst);
+        if self.registration.as_ref().is_some_and(|(version, _)| *version == self.shared.version()) {
+            locked(&self.shared.waiters).retain(|(id, _)| *id != self.id);
+        }
     }
 }
 
@@ -178,5 +224,24 @@ mod tests {
             });
             assert_eq!(last, 20);
         }
+    }
+
+    #[test]
+    fn receiver_keeps_one_waker_and_removes_it_when_it_is_dropped() {
+        struct Task;
+        impl std::task::Wake for Task {
+            fn wake(self: Arc<Self>) {
+                unreachable!("the channel does not change");
+            }
+        }
+        let (sender, mut receiver) = RaftWatchChannel::channel(0);
+        let tasks = [Arc::new(Task), Arc::new(Task)];
+        for task in [0, 0, 1].map(|number| tasks[number].clone()) {
+            assert!(receiver.poll_changed(&Context::from_waker(&task.into())).is_pending());
+            assert_eq!(locked(&sender.0.waiters).len(), 1);
+        }
+        assert_eq!(Arc::strong_count(&tasks[0]), 1);
+        drop(receiver);
+        assert_eq!(Arc::strong_count(&tasks[1]), 1);
     }
 }

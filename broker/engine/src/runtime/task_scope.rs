@@ -149,7 +149,8 @@ impl TaskScope {
     /// Spawns a task in this scope. `shard` identifies related tasks, for a runtime that keeps them on one
     /// thread. The current runtime ignores it: on two cores, one runtime per core used 2 to 10% more CPU
     /// time, probably because a connection serves many Raft groups, so each record changed threads twice.
-    /// With many cores and connections pinned as well, it may be worth another try.
+    /// With many cores and connections pinned as well, it may be worth another try. Polling all tasks of a group
+    /// from one task halves their wake-ups, but saves only 1% of the instructions and no context switch.
     pub fn spawn(&self, name: &'static str, shard: u64, task: impl Future<Output = ()> + Send + 'static) {
         let _ = shard;
         drop(self.spawn_owned(name, task));

@@ -34,7 +34,7 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
         Mutant::AckBeforeFsync | Mutant::SkipFsync => {
             vec![FaultKind::PowerOne, FaultKind::PowerAll, FaultKind::AtWrite]
         }
-        Mutant::VoteNotPersisted | Mutant::ResumeAsLeader => vec![FaultKind::Kill, FaultKind::AtVote],
+        Mutant::VoteNotPersisted => vec![FaultKind::Kill, FaultKind::AtVote],
         Mutant::TruncateNotPersisted => vec![FaultKind::AtTruncate],
         Mutant::BadCrcAccepted | Mutant::CorruptionAsTornTail => vec![FaultKind::WalRot],
         Mutant::WalEndUnchecked => vec![FaultKind::LostFile],

@@ -9,9 +9,7 @@ use disk::locked;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
-use raft_store::{
-    CommittedLeaderId, Entry, LogId, LogPosition, Payload, ReplicaHostBroker, StoredMembership,
-};
+use raft_store::{CommittedLeaderId, Entry, LogId, LogPosition, Membership, Payload, StoredMembership};
 use tokio::sync::watch;
 
 use crate::group::GroupCommand;
@@ -25,8 +23,7 @@ use crate::metadata::storage::snapshot_store::{
 use crate::raft::{SnapshotMeta, TypeConfig, TypeErasedValue};
 use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
 
-type Snapshot =
-    openraft::storage::Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, EncodedMetadataSnapshot>;
+type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, Membership, EncodedMetadataSnapshot>;
 type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 
 /// Maximum number of entries to apply before publishing the image and responding to their proposers.

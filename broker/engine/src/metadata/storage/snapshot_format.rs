@@ -79,7 +79,7 @@ impl AppliedMetadataState {
             MetadataGroupMember { replica: ReplicaId(id), broker: BrokerId(broker) }
         };
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let learners = membership.membership().learner_ids().map(member).collect();
+        let learners = membership.membership().non_write_voter_ids().map(member).collect();
         self.state.set_membership(voters.into_iter().map(member).collect(), learners);
         self.membership = membership;
     }

@@ -16,9 +16,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapsh
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use partition_log::{ContentChecksum, LogError, TieringChange, WalBatchLocation};
 use raft_store::envelope_codec::CodecError;
-use raft_store::{
-    CommittedLeaderId, EntryLocation, LogId, LogPosition, ReplicaHostBroker, StoredMembership, Wal,
-};
+use raft_store::{CommittedLeaderId, EntryLocation, LogId, LogPosition, Membership, StoredMembership, Wal};
 use tokio::time::{Instant, timeout};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, ProducerStamp};
@@ -627,10 +625,7 @@ impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<
-        Option<Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, Arc<ReplicaStateManifest>>>,
-        io::Error,
-    > {
+    ) -> Result<Option<Snapshot<CommittedLeaderId, Membership, Arc<ReplicaStateManifest>>>, io::Error> {
         Ok(self.log.durable().map(to_snapshot))
     }
 }
@@ -647,8 +642,7 @@ impl RaftSnapshotBuilder<TypeConfig> for LastFlushedSnapshotProvider {
 
     async fn build_snapshot(
         &mut self,
-    ) -> Result<Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, Arc<ReplicaStateManifest>>, io::Error>
-    {
+    ) -> Result<Snapshot<CommittedLeaderId, Membership, Arc<ReplicaStateManifest>>, io::Error> {
         self.log.durable().map(to_snapshot).ok_or_else(|| {
             io::Error::other("cannot build a Raft snapshot: the replica has not saved a state file yet")
         })
@@ -657,7 +651,7 @@ impl RaftSnapshotBuilder<TypeConfig> for LastFlushedSnapshotProvider {
 
 fn to_snapshot(
     manifest: Arc<ReplicaStateManifest>,
-) -> Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, Arc<ReplicaStateManifest>> {
+) -> Snapshot<CommittedLeaderId, Membership, Arc<ReplicaStateManifest>> {
     let meta =
         SnapshotMeta { last_log_id: manifest.last_applied, last_membership: manifest.membership.clone() };
     Snapshot { meta, snapshot: manifest }

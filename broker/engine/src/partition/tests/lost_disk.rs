@@ -220,7 +220,7 @@ async fn new_partition_recovers_after_its_first_leader_loses_its_disk() {
             entries: Vec::new(),
             leader_commit: None,
         };
-        brokers[index].replica().unwrap().core().group.append_entries(heartbeat).await.unwrap();
+        brokers[index].replica().unwrap().core().group.append_entries(heartbeat).await.unwrap().unwrap();
     }
     brokers.remove(lost).kill().await;
     specs[lost].disk = Arc::new(FaultyDisk::without_crashes());

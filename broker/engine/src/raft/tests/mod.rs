@@ -25,7 +25,8 @@ use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::running_group::truncate_conflicting;
-use super::{PeerLiveness, RaftGroupError, RaftTimingProfile};
+use super::transport::raft_message_codec::VoteRequestBody;
+use super::{PeerLiveness, RaftGroupError, RaftRole, RaftTimingProfile};
 
 const GROUP: RaftGroupId = RaftGroupId(7);
 
@@ -68,7 +69,7 @@ async fn only_conflicting_entries_are_truncated_before_snapshot_install() {
     // The replica acknowledges all entries, but knows only the first to be committed.
     let append =
         AppendEntriesRequest { vote: vote(1), prev_log_id: None, entries, leader_commit: Some(log_id(1, 0)) };
-    follower.raft(7).append_entries(append).await.unwrap();
+    follower.raft(7).append_entries(append).await.unwrap().unwrap();
     wait_until("the entries are appended", || last_index() == Some(5)).await;
     truncate_conflicting(follower.raft(7), vote(3), log_id(3, 4)).await;
     wait_until("the conflicting entries are truncated", || last_index() != Some(5)).await;
@@ -80,7 +81,7 @@ async fn only_conflicting_entries_are_truncated_before_snapshot_install() {
         (4..9).map(|index| Entry { log_id: log_id(5, index), payload: EntryPayload::Blank }).collect();
     let append =
         AppendEntriesRequest { vote: vote(5), prev_log_id: Some(log_id(1, 3)), entries, leader_commit: None };
-    follower.raft(7).append_entries(append).await.unwrap();
+    follower.raft(7).append_entries(append).await.unwrap().unwrap();
     wait_until("the new entries are appended", || last_index() == Some(8)).await;
     truncate_conflicting(follower.raft(7), vote(6), log_id(3, 7)).await;
     wait_until("the new entries are truncated", || last_index() != Some(8)).await;
@@ -191,6 +192,29 @@ async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
     })
     .await;
     assert_eq!(restarted_broker.groups.status(GROUP).unwrap().term, term, "no election took place");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_follower_grants_a_pre_vote_at_once_if_its_leader_is_lost() {
+    let mut brokers = start_three_brokers().await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
+    write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "value").await;
+    let follower = brokers.remove(brokers.iter().position(|broker| !broker.is_leader(7)).unwrap());
+    wait_until("the follower has the value", || !follower.values(7).is_empty()).await;
+    brokers.iter().for_each(|broker| broker.kill());
+    let mut follower = follower.restart().await;
+    follower.open(7, replica(7, follower.id), RaftTimingProfile::Partition).await;
+    let running = follower.groups.running_group(GROUP).unwrap();
+    wait_until("the replica is a follower", || running.status().role == RaftRole::Follower).await;
+    let newest = Some(LogId::new(CommittedLeaderId { term: 98 }, 98));
+    for (term, last_log_id, granted) in [(99, newest, true), (99, None, false), (0, newest, false)] {
+        let request = VoteRequestBody { vote: Vote::new(term, 1), last_log_id, leadership_transfer: true };
+        assert_eq!(
+            running.handle_vote(request, true).await.unwrap().granted,
+            granted,
+            "{term} {last_log_id:?}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

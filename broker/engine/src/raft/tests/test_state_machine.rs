@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, StoredMembership};
+use raft_store::{CommittedLeaderId, LogId, Membership, StoredMembership};
 use wire::ids::BrokerId;
 
 use crate::raft::{SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeConfig, TypeErasedValue};
@@ -35,7 +35,7 @@ impl TestStateMachine {
     }
 }
 
-type TestSnapshot = Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, TestState>;
+type TestSnapshot = Snapshot<CommittedLeaderId, Membership, TestState>;
 
 fn to_snapshot(data: TestState) -> TestSnapshot {
     let meta = SnapshotMeta { last_log_id: data.applied, last_membership: data.membership.clone() };

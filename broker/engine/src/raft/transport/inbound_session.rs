@@ -530,8 +530,8 @@ impl AppendDispatcher {
     }
 }
 
-/// Returns true if the candidate is the replica that this voter follows. A leader never starts an election,
-/// so that replica has lost its leadership, for example after all brokers lost power. Without this check its
+/// Returns true if the candidate is the replica that this voter follows. A leader steps down before it starts an
+/// election, so that replica has lost its leadership, for example after all brokers lost power. Without this check its
 /// followers would wait for it forever, even if its log is too far behind to win.
 fn is_former_leader(voter: &GroupElectionView, candidate: &Vote) -> bool {
     let follows = voter.leader.is_some_and(|(leader, _)| leader.0 == candidate.leader_id.voted_for);

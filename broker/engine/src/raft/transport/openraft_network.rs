@@ -15,13 +15,13 @@ use futures::{FutureExt, Stream, StreamExt};
 use mutant::Mutant;
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
-use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, Vote};
+use raft_store::{CommittedLeaderId, LogId, Membership, ReplicaHostBroker, Vote};
 use tokio::sync::oneshot;
 use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
@@ -35,8 +35,8 @@ use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
 use super::outbound_link::{OutboundPeerLink, window_units};
 use super::outbound_queue::PeerCallResult;
 use super::raft_message_codec::{
-    AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody, VoteResponseBody,
-    decode_append_reply, decode_vote,
+    AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
+    VoteResponseBody, decode_append_reply, decode_vote,
 };
 use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState};
 
@@ -110,13 +110,32 @@ impl RaftMemberRpcClient {
     /// Returns true if this client replicates the metadata log to a learner.
     fn is_metadata_learner(&self) -> bool {
         is_metadata(self.group)
-            && !self.is_heartbeat
             && self.links.groups.get(self.group).is_some_and(|running| !running.is_voter(self.target))
+    }
+
+    /// Converts the response to an append whose entries follow `prev_log_id` and end at `last_log_id`.
+    fn to_append_result(
+        &self,
+        response: Bytes,
+        prev_log_id: Option<LogId>,
+        last_log_id: Option<LogId>,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(
+            match decode_append_reply(response)
+                .map_err(|error| RPCError::Network(NetworkError::new(&error)))?
+            {
+                Ok(()) => Ok(last_log_id),
+                Err(AppendRejection::Conflict) => {
+                    Err(AppendError::Conflict { log_id: self.check_conflict(prev_log_id)?, hint: None })
+                }
+                Err(AppendRejection::HigherVote(vote)) => Err(AppendError::HigherVote(vote)),
+            },
+        )
     }
 
     /// Fails if an intact follower cannot report a conflict at `prev_log_id`. openraft must not see such a
     /// response: it would keep the follower's match index, and send snapshots without end.
-    fn check_conflict(&self, prev_log_id: Option<LogId>) -> Result<(), RPCError<TypeConfig>> {
+    fn check_conflict(&self, prev_log_id: Option<LogId>) -> Result<LogId, RPCError<TypeConfig>> {
         let Some(prev_log_id) = prev_log_id else {
             let reason = "follower reported a conflict for an append without a previous log ID";
             return Err(RPCError::Network(NetworkError::from_string(reason)));
@@ -125,7 +144,7 @@ impl RaftMemberRpcClient {
             let running = self.links.groups.get(self.group);
             let Some(running) = running.filter(|running| running.has_matched(self.target, prev_log_id))
             else {
-                return Ok(());
+                return Ok(prev_log_id);
             };
             // Only a heartbeat proves the loss to the follower, whose broker then rebuilds its replicas.
             self.links.tasks.spawn(
@@ -155,9 +174,8 @@ impl RaftMemberRpcClient {
         &self,
         frame: Frame,
         action: RPCTypes,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<Bytes, RPCError<TypeConfig>> {
-        let timeout = option.soft_ttl();
         let response = self.link.call(TrafficClass::Control, frame, timeout).await;
         response.map_err(|error| self.to_rpc_error(error, action, timeout))
     }
@@ -173,10 +191,10 @@ impl RaftMemberRpcClient {
         let vote_request = VoteRequestBody {
             vote: request.vote,
             last_log_id: request.last_log_id,
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         };
         let frame = self.frame(FrameKind::Vote, vec![vote_request.encode()]).with_flags(flags);
-        let body = self.send_request(frame, RPCTypes::Vote, &option).await?;
+        let body = self.send_request(frame, RPCTypes::Vote, option.soft_ttl()).await?;
         let response =
             VoteResponseBody::decode(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         if !response.granted && response.last_log_id > vote_request.last_log_id {
@@ -198,12 +216,12 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = to_append_body(request).encode();
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let append = to_append_body(request);
         let flags = if self.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
-        let frame = self.frame(FrameKind::Append, body).with_flags(flags);
-        let body = self.send_request(frame, RPCTypes::AppendEntries, &option).await?;
-        decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+        let frame = self.frame(FrameKind::Append, append.encode()).with_flags(flags);
+        let body = self.send_request(frame, RPCTypes::AppendEntries, option.hard_ttl()).await?;
+        self.to_append_result(body, append.prev_log_id, append.last_log_id())
     }
 
     fn stream_append<'s, S>(
@@ -212,14 +230,15 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        if self.is_heartbeat {
+            // openraft sends no further heartbeat to this member until the call ends, so it needs a timeout.
+            return stream_append_sequential(self, input, option);
+        }
         let window = PollSemaphore::new(self.link.window.clone());
         let pipeline = AppendPipeline {
             client: self,
@@ -257,7 +276,7 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, TypeErasedValue>,
+        snapshot: Snapshot<CommittedLeaderId, Membership, TypeErasedValue>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -306,7 +325,7 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
             last_log_id: request.last_log_id().copied(),
         };
         let frame = self.frame(FrameKind::Transfer, vec![transfer.encode()]);
-        let body = self.send_request(frame, RPCTypes::TransferLeader, &option).await?;
+        let body = self.send_request(frame, RPCTypes::TransferLeader, option.soft_ttl()).await?;
         if body.as_ref() == [0] {
             return Ok(Ok(()));
         }
@@ -382,7 +401,7 @@ where
                 return Ok(());
             }
             let Some(bytes) = self.staged.as_ref().map(|staged| staged.frame.len()) else { return Ok(()) };
-            let permit = match self.poll_reserve(cx, bytes) {
+            let permit = match self.window.poll_acquire_many(cx, window_units(bytes)) {
                 Poll::Ready(permit) => permit,
                 Poll::Pending => return Ok(()),
             };
@@ -422,8 +441,7 @@ where
             let (prev_log_id, last_log_id) = (append.prev_log_id, append.last_log_id());
             let is_commit_only = self.is_commit_only(&append);
             self.last_sent = Some(last_log_id);
-            let flags = if self.client.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
-            let frame = self.client.frame(FrameKind::Append, append.encode()).with_flags(flags);
+            let frame = self.client.frame(FrameKind::Append, append.encode());
             if !is_commit_only {
                 self.learner_delay =
                     self.client.is_metadata_learner().then(|| self.client.link.learner_pacer.delay());
@@ -437,29 +455,16 @@ where
     /// Returns true if a request only carries the commit index and can be deferred. Such a request has no
     /// entries and starts where the previous request ended, so the previous response covers it. Partition
     /// followers may receive the commit index one heartbeat later, but metadata followers may not, because
-    /// brokers act on committed metadata. openraft counts the previous response for this request too, which
-    /// is why reads confirm leadership separately (see the `leadership_confirmation` module).
+    /// brokers act on committed metadata.
     fn is_commit_only(&self, append: &AppendRequestBody) -> bool {
         let follows = self.last_sent == Some(append.prev_log_id);
-        follows && append.entries.is_empty() && !self.client.is_heartbeat && !is_metadata(self.client.group)
-    }
-
-    /// Reserves space in the link's window; heartbeats need none.
-    fn poll_reserve(
-        &mut self,
-        cx: &mut Context<'_>,
-        bytes: usize,
-    ) -> Poll<Option<tokio::sync::OwnedSemaphorePermit>> {
-        if self.client.is_heartbeat {
-            return Poll::Ready(None);
-        }
-        self.window.poll_acquire_many(cx, window_units(bytes))
+        follows && append.entries.is_empty() && !is_metadata(self.client.group)
     }
 
     fn complete_oldest(
         &mut self,
         reply: PeerCallResult,
-    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let append = self.in_flight.pop_front();
         let (prev_log_id, last_log_id) = append.map_or((None, None), |append| {
             self.in_flight_bytes = self.in_flight_bytes.saturating_sub(append.bytes);
@@ -467,12 +472,7 @@ where
         });
         let body =
             reply.map_err(|error| self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout))?;
-        let response =
-            decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        if response.is_conflict() {
-            self.client.check_conflict(prev_log_id)?;
-        }
-        Ok(response.into_stream_result(prev_log_id, last_log_id))
+        self.client.to_append_result(body, prev_log_id, last_log_id)
     }
 }
 
@@ -480,7 +480,7 @@ impl<S> Stream for AppendPipeline<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+    type Item = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.ended {

@@ -8,7 +8,7 @@
 //! vote reply        vote, last log id?, granted u8
 //! append request    vote, prev log id?, leader commit log id?, count u32,
 //!                   count × (term u64, index u64, kind u8, length u32, payload of that length)
-//! append reply      0 u8 success | 1 u8, log id? partial | 2 u8 conflict | 3 u8, vote: higher vote
+//! append reply      0 u8 success | 2 u8 conflict | 3 u8, vote: higher vote
 //! transfer request  vote of the leader, replica u64, last log id?
 //! transfer reply    0 u8 accepted | 1 u8 refused
 //! snapshot offer    vote, last log id?, log id? of the membership, membership, offer
@@ -23,7 +23,7 @@
 //! [`raft_store::raft_type_codec`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use openraft::raft::{AppendEntriesResponse, StreamAppendError};
+use openraft::raft::AppendError;
 use raft_store::raft_type_codec::{self, RaftTypeDecodeError};
 
 use raft_store::{Entry, LogId, StoredMembership, Vote};
@@ -177,7 +177,7 @@ impl AppendRequestBody {
     /// Encodes the request as a list of buffers in which headers alternate with payloads, so that the
     /// payloads are not copied.
     pub(crate) fn encode(&self) -> Vec<Bytes> {
-        let mut buffers = Vec::with_capacity(1 + 2 * self.entries.len());
+        let mut buffers = Vec::with_capacity(2 + 2 * self.entries.len());
         let mut out = BytesMut::with_capacity(64 + self.entries.len() * ENTRY_HEADER_LEN);
         raft_type_codec::encode_vote(&self.vote, &mut out);
         raft_type_codec::encode_optional_log_id(self.prev_log_id.as_ref(), &mut out);
@@ -244,16 +244,15 @@ fn get_entry(body: &mut Bytes, body_len: usize) -> Result<Entry> {
 
 /// Encodes a follower's response to an append.
 pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRejection>) -> Bytes {
-    let mut out = BytesMut::with_capacity(20);
     match reply {
-        Ok(()) => out.put_u8(0),
-        Err(AppendRejection::Conflict) => out.put_u8(2),
+        Ok(()) => Bytes::from_static(&[0]),
+        Err(AppendRejection::Conflict) => Bytes::from_static(&[2]),
         Err(AppendRejection::HigherVote(vote)) => {
-            out.put_u8(3);
+            let mut out = BytesMut::from(&[3][..]);
             raft_type_codec::encode_vote(vote, &mut out);
+            out.freeze()
         }
     }
-    out.freeze()
 }
 
 /// Why a follower rejected an append.
@@ -265,26 +264,22 @@ pub(crate) enum AppendRejection {
     HigherVote(Vote),
 }
 
-impl From<StreamAppendError<TypeConfig>> for AppendRejection {
-    fn from(error: StreamAppendError<TypeConfig>) -> Self {
+impl From<AppendError<TypeConfig>> for AppendRejection {
+    fn from(error: AppendError<TypeConfig>) -> Self {
         match error {
-            StreamAppendError::Conflict(_) => Self::Conflict,
-            StreamAppendError::HigherVote(vote) => Self::HigherVote(vote),
+            AppendError::Conflict { .. } => Self::Conflict,
+            AppendError::HigherVote(vote) => Self::HigherVote(vote),
         }
     }
 }
 
 /// Decodes a follower's response to an append.
-pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesResponse<TypeConfig>> {
+pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<std::result::Result<(), AppendRejection>> {
     ensure_remaining(&body, 1)?;
     let reply = match body.get_u8() {
-        0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(decode_item(
-            &mut body,
-            raft_type_codec::decode_optional_log_id,
-        )?),
-        2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(decode_item(&mut body, raft_type_codec::decode_vote)?),
+        0 => Ok(()),
+        2 => Err(AppendRejection::Conflict),
+        3 => Err(AppendRejection::HigherVote(decode_item(&mut body, raft_type_codec::decode_vote)?)),
         _ => return Err(MalformedMessageError("unknown append response kind")),
     };
     finish(&body, reply)
@@ -292,7 +287,7 @@ pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesRespon
 
 /// Returns true if an append response acknowledges the sender as leader, even if it rejects the entries.
 pub(crate) fn acknowledges_leader(reply: &Bytes) -> bool {
-    matches!(reply.first(), Some(0..=2))
+    matches!(reply.first(), Some(0 | 2))
 }
 
 impl TransferLeaderRequestBody {

@@ -45,7 +45,7 @@ fn sample_state() -> AppliedMetadataState {
     let voters = BTreeSet::from([1000, 2000]);
     let nodes = [1, 2, 3].map(|n: u32| (u64::from(n) * 1000, raft_store::ReplicaHostBroker { broker: n }));
     let membership = Membership::new_with_defaults(vec![voters], []);
-    assert_eq!(membership.learner_ids().count(), 0);
+    assert_eq!(membership.non_write_voter_ids().count(), 0);
     let membership = Membership::new(vec![BTreeSet::from([1000, 2000])], BTreeMap::from(nodes)).unwrap();
     let position = LogPosition { term: 2, index: 3 };
     applied.set_membership(StoredMembership::new(Some(position.log_id()), membership));
