@@ -268,6 +268,11 @@ chart-test *ARGS:
     cargo build --locked --bin altair --bin altair-cli
     bash deploy/helm/tests/run.sh "${CARGO_TARGET_DIR:-target}/debug" {{ARGS}}
 
+# Count the instructions and allocations per record, and fail if either has risen by 10%.
+[group('full')]
+record-cost:
+    just perf --suite counts --only instructions
+
 # Build the Debian package, run lintian, test it in a copy of this system, and check that it is reproducible.
 [group('full')]
 debian:
@@ -289,6 +294,12 @@ bench:
 perf *ARGS="--suite core":
     cargo build --release --locked --bins
     cargo run --release --locked -p cluster-test --bin perf -- {{ARGS}}
+
+# Benchmark with 2 ms added to each fsync and 1 ms between brokers, beside Kafka. Needs root.
+[group('benchmark')]
+perf-latency *ARGS:
+    cargo build --release --locked --bins
+    cluster-test/with-latency "${CARGO_TARGET_DIR:-target}/release" {{ARGS}}
 
 # Measure broker startup time, failover time and idle resource usage.
 [group('benchmark')]

@@ -96,6 +96,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("mirror", "broker/mirror", &["mutant", "api", "client", "disk", "engine", "wire"]),
     ("kafka-source", "broker/kafka-source", &["engine", "kafka-server", "mirror", "outbound-http", "wire"]),
     ("text-frontend", "broker/examples/text-frontend", &["api", "engine", "wire"]),
+    ("raft-floor", "cluster-test/raft-floor", &["raft-store"]),
     ("local-cluster", "broker/local", &["client", "resources", "wire"]),
     (
         "broker",
@@ -208,6 +209,7 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
             "broker/engine/src/metadata/",
             "broker/engine/src/partition/",
             "broker/engine/src/runtime/",
+            "cluster-test/raft-floor/",
             // Uses the crate name as a log filter target.
             "broker/src/logging.rs",
         ],

@@ -140,7 +140,23 @@ impl TestCluster {
     /// # Errors
     /// Fails if a broker does not become ready.
     pub async fn start_binary(binary: &Path, brokers: u32) -> Result<Self> {
-        let mut cluster = Self::prepare_binary(binary, brokers, &[], true, |_| BTreeMap::new(), None)?;
+        Self::start_wrapped(binary, brokers, &[], &[]).await
+    }
+
+    /// Like [`TestCluster::start_binary`], with a command that runs each broker, such as a profiler, and settings.
+    ///
+    /// # Errors
+    /// Fails if a broker does not become ready.
+    pub async fn start_wrapped(
+        binary: &Path,
+        brokers: u32,
+        wrapper: &[String],
+        settings: &[(&str, &str)],
+    ) -> Result<Self> {
+        let spec =
+            |id| (id, LocalBrokerOverrides { wrapper: wrapper.to_vec(), ..LocalBrokerOverrides::default() });
+        let specs = |_: &Path| (1..=brokers).map(spec).collect();
+        let mut cluster = Self::prepare_binary(binary, brokers, settings, true, specs, None)?;
         cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }

@@ -1,5 +1,5 @@
-// Command load writes records to three Kafka-protocol brokers, and measures throughput and latency. It uses
-// far less CPU time than kcat or the Java client, so it leaves most of a small machine to the brokers.
+// Command load writes records to three Kafka-protocol brokers on loopback, and measures throughput and latency.
+// It uses far less CPU time than kcat or the Java client, so it leaves most of a small machine to the brokers.
 //
 //	load -brokers 127.0.0.1:9092 -partitions 96 -producers 50 -rate 2000 -consume
 //
@@ -13,6 +13,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"net"
 	"os"
 	"strings"
 	"time"
@@ -31,6 +32,7 @@ var (
 	settings   = flag.String("settings", "", "comma-separated name=value settings of a new topic")
 	producers  = flag.Int("producers", 1, "clients, each with its own connections and producer ID")
 	rate       = flag.Int("rate", 0, "records per second in total; 0 sends as fast as possible")
+	inFlight   = flag.Int("in-flight", 0, "if positive, the most records that all producers together have unacknowledged")
 	size       = flag.Int("size", 1024, "bytes per value")
 	linger     = flag.Duration("linger", 0, "time to wait for a batch to fill")
 	warmup     = flag.Duration("warmup", time.Second, "time to write before the measurement")
@@ -86,7 +88,9 @@ func main() {
 func connect(options ...kgo.Opt) *kgo.Client {
 	// By default, the client waits for seconds before it looks for the leaders of a new topic again.
 	options = append(options, kgo.SeedBrokers(strings.Split(*brokers, ",")...), kgo.MetadataMinAge(retryBackoff))
-	client, err := kgo.NewClient(options...)
+	// Its own source address lets a packet filter tell this client from the brokers.
+	dialer := net.Dialer{Timeout: leaderTimeout, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	client, err := kgo.NewClient(append(options, kgo.Dialer(dialer.DialContext))...)
 	check("creating a client", err)
 	return client
 }

@@ -27,6 +27,8 @@ type workload struct {
 	measureFrom time.Time
 	value       []byte
 	senders     sync.WaitGroup
+	// window has one element for each unacknowledged record, if -in-flight is set.
+	window chan struct{}
 	// stopAt is nil until the measurement ends.
 	stopAt atomic.Pointer[time.Time]
 	// These counts include the warm-up.
@@ -47,6 +49,7 @@ func startWorkload(endOffsets kadm.ListedOffsets) *workload {
 	}
 	connecting.Wait()
 	w := &workload{measureFrom: time.Now().Add(*warmup), value: make([]byte, *size)}
+	w.window = make(chan struct{}, max(*inFlight, 0))
 	rand.Read(w.value)
 	if *consume {
 		go func() {
@@ -76,17 +79,26 @@ func newProducer() *kgo.Client {
 func (w *workload) send(client *kgo.Client, index int) {
 	onAck := func(record *kgo.Record, err error) {
 		check("producing", err)
+		if *inFlight > 0 {
+			<-w.window
+		}
 		if !*consume {
 			w.complete(record)
 		}
 	}
 	for number := index; ; number += *producers {
+		if *inFlight > 0 {
+			w.window <- struct{}{}
+		}
 		due := time.Now()
 		if *rate > 0 {
 			due = w.measureFrom.Add(time.Duration(number)*time.Second/time.Duration(*rate) - *warmup)
 			time.Sleep(time.Until(due))
 		}
 		if stopAt := w.stopAt.Load(); stopAt != nil && due.After(*stopAt) {
+			if *inFlight > 0 {
+				<-w.window
+			}
 			break
 		}
 		key, value := strconv.AppendInt(nil, w.sent.Add(1), 10), slices.Clone(w.value)

@@ -8,10 +8,10 @@ use clap::{Parser, ValueEnum};
 use cluster_test::harness::find_executable;
 
 use super::benchmark_framework::{Benchmark, RunOptions};
-use super::requests::RequestSuite;
+use super::requests::{RequestSuite, injected_latency};
 use super::{
-    brokers_suite, core_suite, cpu_cost_breakdown, encryption_overhead, groups, kafka_perf_tools, keys,
-    partition_scale_suite, queues, schema_suite,
+    brokers_suite, core_suite, counts, cpu_cost_breakdown, encryption_overhead, groups, kafka_perf_tools,
+    keys, partition_scale_suite, queues, schema_suite,
 };
 
 /// A benchmark suite.
@@ -22,6 +22,9 @@ pub(super) enum Suite {
     Core,
     /// CPU time of each write and read path, broken down by component; requires Linux `perf` and root
     Costs,
+    /// Instructions, allocations, system calls and context switches per record; requires Go, Valgrind, Linux `perf`
+    /// and root
+    Counts,
     /// Resource cost of partitions: 0 to 1,000 on three brokers (idle, low rate and full load) and 10,000 on
     /// one broker; one run each
     Scale,
@@ -39,6 +42,8 @@ pub(super) enum Suite {
     Keys,
     /// Small requests, bulk writes and latency, compared with NATS, Kafka and `--baseline`; requires Go
     Requests,
+    /// Writes with slow fsyncs and links, compared with Kafka; run it with `just perf-latency`
+    Latency,
 }
 
 /// Another system that Altair is compared with.
@@ -52,9 +57,11 @@ impl Suite {
     pub(super) fn benchmarks(self, plan: RunOptions, args: &Args) -> Vec<Benchmark> {
         let with_kafka = !args.without.contains(&PeerSystem::Kafka) && kafka_perf_tools::is_available();
         let with_nats = !args.without.contains(&PeerSystem::Nats) && find_executable("nats-server").is_some();
+        let max_kafka_warmup = Duration::from_secs(args.kafka_warmup_secs);
         let mut benchmarks = match self {
             Self::Core => core_suite::benchmarks(plan),
             Self::Costs => cpu_cost_breakdown::benchmarks(),
+            Self::Counts => counts::benchmarks(plan.duration, args.baseline.as_deref()),
             Self::Scale => partition_scale_suite::benchmarks(plan),
             Self::Brokers => brokers_suite::benchmarks(plan, args.brokers),
             Self::Encryption => encryption_overhead::benchmarks(plan),
@@ -62,13 +69,14 @@ impl Suite {
             Self::Groups => groups::benchmarks(),
             Self::Queues => queues::benchmarks(),
             Self::Keys => keys::benchmarks(plan, args.keys),
+            Self::Latency => injected_latency::benchmarks(plan.duration, max_kafka_warmup),
             Self::Requests => RequestSuite {
                 options: plan,
                 keys: args.keys,
                 baseline: args.baseline.clone(),
                 with_nats,
                 with_kafka,
-                max_kafka_warmup: Duration::from_secs(args.kafka_warmup_secs),
+                max_kafka_warmup,
             }
             .benchmarks(),
         };
@@ -116,7 +124,7 @@ pub(super) struct Args {
     /// Do not measure these systems, even if they are installed
     #[arg(long, value_enum, value_name = "SYSTEM,…", value_delimiter = ',')]
     without: Vec<PeerSystem>,
-    /// Another `altair` binary that the `requests` suite compares this build with
+    /// Another `altair` binary that the `requests` and `counts` suites compare this build with
     #[arg(long, value_name = "PATH")]
     pub(super) baseline: Option<PathBuf>,
     /// Maximum time for which the `requests` suite warms up Kafka, in seconds
@@ -144,7 +152,8 @@ impl Args {
     pub(super) fn validate(&self) -> Result<()> {
         ensure!(self.plot.is_none() || self.suite == Suite::Scale, "--plot requires --suite scale");
         if let Some(path) = &self.baseline {
-            ensure!(self.suite == Suite::Requests, "--baseline requires --suite requests");
+            let is_compared = matches!(self.suite, Suite::Requests | Suite::Counts);
+            ensure!(is_compared, "--baseline requires --suite requests or --suite counts");
             ensure!(path.is_file(), "the baseline {} is not a file", path.display());
         }
         Ok(())

@@ -11,6 +11,7 @@ mod benchmark_framework;
 mod brokers_suite;
 mod cluster_size;
 mod core_suite;
+mod counts;
 mod cpu_cost_breakdown;
 mod encryption_overhead;
 mod groups;

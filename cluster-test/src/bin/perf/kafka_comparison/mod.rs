@@ -25,7 +25,7 @@ use clients::{KafkaClient, KafkaClients, PARTITIONS, RECORD_BYTES};
 use cluster::BenchmarkCluster;
 
 pub(super) const KAFKA: &str = "Kafka";
-const KAFKA_SYNC: &str = "Kafka, flush.messages=1";
+pub(super) const KAFKA_SYNC: &str = "Kafka, flush.messages=1";
 /// A JVM warms up with the number of requests, so these rounds have a higher share of small batches.
 const WARMUP_ROUND: RoundSize = RoundSize { large_batch_records: 15_000, small_batch_records: 20_000 };
 /// The size of a measured round for each second of `--secs`.

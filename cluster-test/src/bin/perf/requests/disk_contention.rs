@@ -92,6 +92,8 @@ fn retention(cluster: &Rc<WarmCluster>, options: RunOptions) -> Benchmark {
     // The total time follows the options, although the length of a run is fixed.
     let runs = (options.duration * options.runs).as_secs().div_ceil(RETENTION_INTERVAL.as_secs());
     let description = "bulk writes at the retention limit";
-    let benchmark = Benchmark::new("retention", description, systems, write_rows(description));
+    let mut rows = write_rows(description);
+    rows[0] = rows[0].at_least(0.9);
+    let benchmark = Benchmark::new("retention", description, systems, rows);
     Benchmark { runs: runs.try_into().ok(), ..benchmark }
 }

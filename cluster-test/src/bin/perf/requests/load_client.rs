@@ -18,15 +18,15 @@ use crate::kafka_comparison::jit;
 const WAL_THREAD_NAME: &str = "wal";
 
 /// What the client and the brokers did in the measured period of one load.
-pub(super) struct LoadResult {
-    pub(super) client: ClientReport,
+pub(crate) struct LoadResult {
+    pub(crate) client: ClientReport,
     pub(super) brokers: BrokerCounters,
 }
 
 /// The `report` type of the client.
 #[derive(Deserialize)]
-pub(super) struct ClientReport {
-    pub(super) records: f64,
+pub(crate) struct ClientReport {
+    pub(crate) records: f64,
     pub(super) seconds: f64,
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
@@ -46,7 +46,7 @@ pub(super) struct BrokerCounters {
 ///
 /// # Errors
 /// Fails if a record is rejected, or if the topic or a consumer has another number of records than were sent.
-pub(super) fn run_load(cluster: &BenchmarkCluster, flags: &str, duration: Duration) -> Result<LoadResult> {
+pub(crate) fn run_load(cluster: &BenchmarkCluster, flags: &str, duration: Duration) -> Result<LoadResult> {
     let mut command = Command::new(build_client()?);
     command.arg("-brokers").arg(cluster.bootstrap()?).arg(format!("-for={}ms", duration.as_millis()));
     let mut child = command.args(flags.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;

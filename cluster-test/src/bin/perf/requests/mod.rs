@@ -3,6 +3,8 @@
 //! replaces a peer that is not measured.
 
 mod disk_contention;
+mod disk_limit;
+pub(super) mod injected_latency;
 mod latency;
 mod load_client;
 mod warm_cluster;
@@ -14,7 +16,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster_test::harness::{TestCluster, altair};
 
-use self::load_client::run_load;
+pub(super) use self::load_client::run_load;
 use self::warm_cluster::{BULK_FLAGS, WarmCluster};
 use super::altair_bench_runner::bench_cluster;
 use super::benchmark_framework::{
@@ -27,7 +29,7 @@ use super::nats_load::NatsPublishParams;
 use super::unbatched_clients::{self, Protocol};
 use super::{core_suite, keys};
 
-const BASELINE: &str = "baseline";
+pub(super) const BASELINE: &str = "baseline";
 const SINGLE_RECORD_WARMUP: Duration = Duration::from_secs(1);
 const CPU_ROW: ResultTableRowSpec = ResultTableRowSpec::new("cpu", "µs", "… brokers' CPU time per record");
 const WAL_ROWS: [ResultTableRowSpec; 2] = [
@@ -66,6 +68,7 @@ impl RequestSuite {
         ];
         all.extend(self.kafka_comparisons());
         all.extend(disk_contention::benchmarks(self.options));
+        all.push(disk_limit::benchmark(self.max_kafka_warmup));
         all
     }
 
@@ -133,7 +136,7 @@ impl RequestSuite {
         Benchmark::new("produce-1k", description, systems, rows)
     }
 
-    fn kafka_comparisons(&self) -> [Benchmark; 2] {
+    fn kafka_comparisons(&self) -> [Benchmark; 3] {
         let duration = self.options.duration;
         let mut clusters = vec![WarmCluster::altair(ALTAIR, altair())];
         let peer = if self.with_kafka {
@@ -143,16 +146,30 @@ impl RequestSuite {
             clusters.extend(self.baseline.clone().map(|binary| WarmCluster::altair(BASELINE, binary)));
             BASELINE
         };
-        let description = "bulk writes with franz-go, 12 partitions, 1 KiB records";
-        let rate = ResultTableRowSpec::new("records", "records/s", description);
-        let mut rows = vec![compare(rate, self.with_kafka.then_some(KAFKA), 1.5), CPU_ROW.relative_to(peer)];
-        rows.extend(WAL_ROWS.map(|row| row.relative_to(BASELINE)));
-        rows.push(jit::table_row(KAFKA));
-        let system = |cluster: &Rc<WarmCluster>| {
-            cluster.system(move |cluster| Ok(run_load(cluster, BULK_FLAGS, duration)?.measurements()))
+        let bulk = |name, description, size: u32, min_ratio: Option<f64>| {
+            let rate = ResultTableRowSpec::new("records", "records/s", description).relative_to(peer);
+            let min_ratio = min_ratio.filter(|_| self.with_kafka);
+            let mut rows = vec![min_ratio.map_or(rate, |min| rate.at_least(min)), CPU_ROW.relative_to(peer)];
+            rows.extend(WAL_ROWS.map(|row| row.relative_to(BASELINE)));
+            rows.push(jit::table_row(KAFKA));
+            let system = |cluster: &Rc<WarmCluster>| {
+                cluster.system(move |cluster| {
+                    Ok(run_load(cluster, &format!("{BULK_FLAGS} -size {size}"), duration)?.measurements())
+                })
+            };
+            Benchmark::new(name, description, clusters.iter().map(system).collect(), rows)
         };
-        let bulk = Benchmark::new("bulk", description, clusters.iter().map(system).collect(), rows);
-        [bulk, latency::benchmark(&clusters, peer, duration)]
+        [
+            // The disk limits these, as the benchmark `disk-limit` shows.
+            bulk("bulk", "bulk writes with franz-go, 12 partitions, 1 KiB records", 1024, None),
+            bulk(
+                "bulk-small",
+                "bulk writes with franz-go, 12 partitions, records of 100 bytes",
+                100,
+                Some(1.5),
+            ),
+            latency::benchmark(&clusters, peer, duration),
+        ]
     }
 }
 

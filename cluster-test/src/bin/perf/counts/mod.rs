@@ -1,0 +1,125 @@
+//! The `counts` suite: what one record costs three brokers, in events that vary far less than timings.
+//!
+//! Each count is the difference between a long and a short load, which removes the cost of connecting.
+
+mod callgrind;
+mod kernel_events;
+mod slow_clock;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use cluster_test::harness::{TestCluster, altair};
+
+use self::callgrind::Callgrind;
+use self::slow_clock::{SLOWDOWN, SlowClock};
+use super::benchmark_framework::{ALTAIR, Benchmark, FSYNC_ALL, Measurements, SystemUnderTest};
+use super::kafka_comparison::cluster::BenchmarkCluster;
+use super::requests::{BASELINE, run_load};
+
+/// The counts of the current code. The suite fails at [`MAX_INCREASE`] times as many. Lower them with every gain.
+const INSTRUCTIONS_PER_RECORD: f64 = 345_000.0;
+const ALLOCATIONS_PER_RECORD: f64 = 241.0;
+const MAX_INCREASE: f64 = 1.1;
+
+const FLOOR: &str = "openraft alone";
+const PARTITIONS: u32 = 96;
+const RECORDS_PER_SECOND: u32 = 2_000;
+/// The number of entries that [`RECORDS_PER_SECOND`] keeps in flight in a cluster.
+const FLOOR_IN_FLIGHT: u32 = 20;
+const SHORT_LOAD: Duration = Duration::from_secs(1);
+
+pub(super) fn benchmarks(duration: Duration, baseline: Option<&Path>) -> Vec<Benchmark> {
+    let binaries = [(ALTAIR, altair())].into_iter().chain(baseline.map(|path| (BASELINE, path.to_owned())));
+    let binaries: Vec<_> = binaries.collect();
+    let native = |name, description, flags: &'static str| {
+        let system = |(name, binary): (_, PathBuf)| {
+            SystemUnderTest::new(name, FSYNC_ALL, move || {
+                count_kernel_events(binary.clone(), flags, duration)
+            })
+        };
+        let rows = kernel_events::ROWS.map(|row| row.relative_to(BASELINE));
+        Benchmark::new(name, description, binaries.iter().cloned().map(system).collect(), rows.into())
+    };
+    vec![
+        native(
+            "one-sender",
+            "kernel events per record of one sender that waits",
+            "-partitions 1 -in-flight 1",
+        ),
+        native("slow-sender", "kernel events per record at 100 records/s", "-partitions 1 -rate 100"),
+        native(
+            "many-senders",
+            "kernel events per record, 50 producers, 96 partitions, 2,000 records/s",
+            "-partitions 96 -producers 50 -rate 2000 -linger 1ms",
+        ),
+        instructions(&binaries),
+    ]
+}
+
+fn instructions(binaries: &[(&'static str, PathBuf)]) -> Benchmark {
+    let system = |(name, binary): (_, PathBuf)| {
+        SystemUnderTest::new(name, FSYNC_ALL, move || count_instructions(binary.clone()))
+    };
+    let floor = SystemUnderTest::new(FLOOR, "none", || std::future::ready(count_floor()));
+    let systems = binaries.iter().cloned().map(system).chain([floor]).collect();
+    let [instructions, allocations, ..] = callgrind::ROWS;
+    let mut rows = vec![
+        instructions.at_most(MAX_INCREASE * INSTRUCTIONS_PER_RECORD),
+        allocations.at_most(MAX_INCREASE * ALLOCATIONS_PER_RECORD),
+        instructions.relative_to(BASELINE),
+    ];
+    rows.extend(callgrind::ROWS.map(|row| row.relative_to(FLOOR)));
+    let description = "instructions, allocations and task polls per record, 50 producers, 96 partitions";
+    Benchmark { runs: Some(1), ..Benchmark::new("instructions", description, systems, rows) }
+}
+
+async fn count_kernel_events(binary: PathBuf, flags: &str, duration: Duration) -> Result<Measurements> {
+    let cluster = TestCluster::start_binary(&binary, 3).await?;
+    let pids: Vec<_> = cluster.pids().collect();
+    let cluster = BenchmarkCluster::Altair(Box::new(cluster));
+    per_record(duration, |duration| kernel_events::count(&pids, || write(&cluster, flags, duration)))
+}
+
+async fn count_instructions(binary: PathBuf) -> Result<Measurements> {
+    let (callgrind, clock) = (Callgrind::new()?, SlowClock::build()?);
+    let wrapper = [clock.command(), callgrind.command()].concat();
+    let cluster = TestCluster::start_wrapped(&binary, 3, &wrapper, &[("peer.dead_ms", "1m")]).await?;
+    let pids: Vec<_> = cluster.pids().collect();
+    let cluster = BenchmarkCluster::Altair(Box::new(cluster));
+    let flags = format!("-partitions {PARTITIONS} -producers 50 -rate {}", RECORDS_PER_SECOND / SLOWDOWN);
+    // Creates the topic and connects the replicas.
+    write(&cluster, &format!("-partitions {PARTITIONS} -rate 500"), SHORT_LOAD)?;
+    clock.start()?;
+    // The long load is longer by one second of the brokers' time, which is the period of most of their tasks.
+    per_record(Duration::from_secs(SLOWDOWN.into()), |duration| {
+        callgrind.count_running(&pids, || write(&cluster, &flags, duration))
+    })
+}
+
+fn count_floor() -> Result<Measurements> {
+    let (callgrind, program) = (Callgrind::new()?, altair().with_file_name("raft-floor"));
+    per_record(Duration::from_secs(1), |duration| {
+        let entries = duration.as_secs() * u64::from(RECORDS_PER_SECOND);
+        let args = [PARTITIONS.into(), FLOOR_IN_FLIGHT.into(), entries].map(|number| number.to_string());
+        Ok((entries as f64, callgrind.count_program(&program, &args)?))
+    })
+}
+
+/// Returns the number of records that were written.
+fn write(cluster: &BenchmarkCluster, flags: &str, duration: Duration) -> Result<f64> {
+    Ok(run_load(cluster, &format!("-size 100 -warmup 0s {flags}"), duration)?.client.records)
+}
+
+/// `run` returns the number of records and the total counts of a load of the given length.
+fn per_record(
+    duration: Duration,
+    run: impl Fn(Duration) -> Result<(f64, Measurements)>,
+) -> Result<Measurements> {
+    run(SHORT_LOAD).context("warming up")?;
+    let ((short_records, short), (long_records, long)) = (run(SHORT_LOAD)?, run(SHORT_LOAD + duration)?);
+    let difference =
+        |(name, total)| (name, (total - short.get(name).unwrap_or(&0.0)) / (long_records - short_records));
+    Ok(long.into_iter().map(difference).collect())
+}
