@@ -36,7 +36,7 @@ pub struct RaftGroupLogStore<C> {
     group: Arc<WalGroup>,
     /// If `true`, the stored commit index is hidden from openraft.
     hides_committed: bool,
-    /// If `true`, a stream has placeholders instead of entries.
+    /// If `true`, a stream has placeholders instead of normal entries.
     streams_placeholders: bool,
     config: PhantomData<fn() -> C>,
 }
@@ -287,14 +287,23 @@ impl<C> RaftGroupLogStore<C> {
         self.read_range(index, last.saturating_add(1), READ_BYTES_MAX).await
     }
 
-    /// Returns placeholders for the consecutive entries from `start` that are before `end`.
-    fn placeholders(&self, start: u64, end: u64) -> Vec<Entry> {
-        let state = self.group.lock();
-        let placeholder = |index| {
-            let log_id = LogPosition { term: state.slot(index)?.term, index }.log_id();
-            Some(Entry { log_id, payload: Payload::Normal(EntryData::default()) })
+    /// Returns placeholders for the normal entries from `start` that are before `end`, or else the entry at `start`.
+    /// openraft takes the response to a membership change from the entry that it has read.
+    async fn read_placeholders(&self, start: u64, end: u64) -> Result<Vec<Entry>, WalError> {
+        let placeholders: Vec<_> = {
+            let state = self.group.lock();
+            let placeholder = |index| {
+                let slot = state.slot(index).filter(|slot| slot.kind == raft_type_codec::KIND_NORMAL)?;
+                let log_id = LogPosition { term: slot.term, index }.log_id();
+                Some(Entry { log_id, payload: Payload::Normal(EntryData::default()) })
+            };
+            (start..end).map_while(placeholder).collect()
         };
-        (start..end).map_while(placeholder).collect()
+        if placeholders.is_empty() {
+            self.read_range(start, start + 1, u64::MAX).await
+        } else {
+            Ok(placeholders)
+        }
     }
 
     /// Fails unless the log ends before index `next`. openraft interprets the end of a stream as the end of
@@ -409,7 +418,7 @@ impl<C: SupportedRaftTypeConfig> RaftLogReader<C> for RaftGroupLogStore<C> {
                 return Ok::<_, io::Error>(None);
             }
             let entries = if log.streams_placeholders {
-                log.placeholders(next, end)
+                log.read_placeholders(next, end).await?
             } else {
                 log.read_range(next, end, READ_BYTES_MAX).await?
             };

@@ -314,6 +314,8 @@ async fn stream_for_openraft_holds_no_body_and_the_loader_restores_the_entries()
     let mut written: Vec<_> =
         (0..12).map(|index| entry(1 + index / 5, index, &[index as u8; 300_000])).collect();
     written[7].payload = Payload::Blank;
+    written[8].payload =
+        Payload::Membership(raft_store::Membership::new_with_defaults(vec![[101].into()], []));
     written[9] = entry(2, 9, &[]);
     for entry in &written {
         append(&mut log, vec![entry.clone()]).await.unwrap();
@@ -322,7 +324,7 @@ async fn stream_for_openraft_holds_no_body_and_the_loader_restores_the_entries()
     let streamed = collect(log.clone().with_placeholders().entries_stream(0..11).await).await;
     let has_body = |payload: &Payload| matches!(payload, Payload::Normal(data) if !data.body.is_empty());
     assert!(!streamed.iter().any(|entry| has_body(&entry.payload)));
-    assert_eq!(streamed.len(), 11);
+    assert_eq!((streamed.len(), &streamed[7..9]), (11, &written[7..9]));
     let mut loader = raft_store::PlaceholderLoader::new(&log);
     for (streamed, written) in streamed.into_iter().zip(&written) {
         assert!(loader.load(streamed).await.unwrap() == *written, "entry {} differs", written.log_id);
