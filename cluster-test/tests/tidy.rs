@@ -210,6 +210,8 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
             "broker/engine/src/partition/",
             "broker/engine/src/runtime/",
             "cluster-test/raft-floor/",
+            // Looks for the crate name in profiles.
+            "cluster-test/src/bin/perf/counts/callgrind.rs",
             // Uses the crate name as a log filter target.
             "broker/src/logging.rs",
         ],
