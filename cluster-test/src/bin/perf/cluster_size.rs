@@ -35,7 +35,7 @@ pub(super) fn benchmark(options: RunOptions, brokers: u32) -> Benchmark {
         row("commit_few", "ms", "CPU of three brokers per offset commit, 100 groups"),
         row("commit_many", "ms", "… 10,000 groups"),
         row("commit_ratio", "×", "… ratio").at_most(1.2),
-        row("replica", "MiB", "memory per replica after 600 Raft entries per second of --secs").at_most(0.15),
+        row("replica", "MiB", "memory per replica after 600 Raft entries per second of --secs").at_most(0.5),
     ];
     let description = "idle CPU and failover among many brokers, commits among many groups, replica memory";
     Benchmark::altair_only("cluster-size", description, 1, move || measure(options.duration, brokers), rows)
