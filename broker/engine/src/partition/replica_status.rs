@@ -51,6 +51,12 @@ impl Replica {
         self.core().log.lock().log.bytes_between(offsets)
     }
 
+    /// Returns the size of the segments. This is much cheaper than [`Self::status`].
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.core().log.lock().log.size_bytes()
+    }
+
     /// Returns the current state of this replica.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {

@@ -16,19 +16,17 @@ use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::active_groups::ActiveGroups;
+use super::leader_announcement::LeaderAnnouncement;
 use super::peer::failure_detector::PeerLiveness;
 use super::peer::partner_table::{PartnerTable, group_partners};
 use super::peer::peer_registry::{ElectionTrigger, PeerTransportState};
-use super::running_group::{GroupElectionView, RunningGroup};
+use super::running_group::{GroupElectionView, RunningGroup, RunningGroupTable};
 
 /// Interval between sweeps over the active groups.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a group that opens without a leader waits for one before it starts an election. An existing
 /// leader sends a heartbeat as soon as its link is up.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_millis(700);
-/// A restarted broker rejects heartbeats for groups that it has not opened yet, so leaders repeat them. They stop
-/// when no further replica there has responded for this long: the remaining ones are probably lost.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Election delay in milliseconds, indexed by candidate rank. Even the first candidate waits briefly, because
 /// a voter that has not detected the leader's failure yet would reject the vote request.
 const STAGGER_MS: [u64; 4] = [10, 300, 900, 1_500];
@@ -86,22 +84,13 @@ struct ObservedPeer {
     link_count: u64,
 }
 
-/// A newly connected broker whose replicas have not all responded to their local leaders yet.
-struct PeerLeaderAnnounceProgress {
-    opened_at: Instant,
-    /// Number of groups in which the broker has not responded.
-    unacked: usize,
-    /// When `unacked` last decreased.
-    last_progress: Instant,
-}
-
 /// The background task that starts elections.
 pub(crate) struct ElectionScheduler {
     links: Arc<PeerTransportState>,
     triggers: mpsc::Receiver<(u64, ElectionTrigger)>,
     pending: BTreeMap<u64, PendingElection>,
     peers: BTreeMap<BrokerId, ObservedPeer>,
-    new_links: BTreeMap<BrokerId, PeerLeaderAnnounceProgress>,
+    announcements: BTreeMap<BrokerId, LeaderAnnouncement>,
     active: ActiveGroups,
     partners: PartnerTable,
 }
@@ -119,7 +108,7 @@ impl ElectionScheduler {
             triggers,
             pending: BTreeMap::new(),
             peers: BTreeMap::new(),
-            new_links: BTreeMap::new(),
+            announcements: BTreeMap::new(),
         }
     }
 
@@ -174,12 +163,9 @@ impl ElectionScheduler {
                 self.on_broker_lost(broker, restarted);
             }
             if linked {
-                let opened_at = Instant::now();
-                let unacked = self.announce_leaders(broker, Duration::ZERO).await;
-                self.new_links.insert(
-                    broker,
-                    PeerLeaderAnnounceProgress { opened_at, unacked, last_progress: opened_at },
-                );
+                let announcement = LeaderAnnouncement::new(&self.links.groups, broker);
+                announce(&self.links.groups, &announcement).await;
+                self.announcements.insert(broker, announcement);
             }
         }
         if let Some(metadata) = self.links.groups.get(RaftGroupId::METADATA.0) {
@@ -219,44 +205,13 @@ impl ElectionScheduler {
         }
     }
 
-    /// Sends a heartbeat and resumes replication in each locally led group whose replica on `broker` has not
-    /// responded within `window`. Returns the number of such groups.
-    async fn announce_leaders(&mut self, broker: BrokerId, window: Duration) -> usize {
-        let mut led: Vec<(Arc<RunningGroup>, Vec<u64>)> = Vec::new();
-        for (_, running) in self.links.groups.all() {
-            let summary = running.summary();
-            let replicas: Vec<u64> = summary
-                .members
-                .iter()
-                .filter(|(_, host, _)| *host == broker)
-                .map(|(replica, _, _)| replica.0)
-                .filter(|replica| window.is_zero() || !running.acked_within(*replica, window))
-                .collect();
-            if summary.is_leader && !replicas.is_empty() {
-                led.push((running, replicas));
-            }
-        }
-        let announced = led.len();
-        run_in_batches(led, |(running, replicas)| async move {
-            running.reset_backoff(replicas).await;
-            running.send_heartbeat().await;
-        })
-        .await;
-        announced
-    }
-
     /// Repeats the heartbeats that newly connected brokers have not acknowledged.
     async fn repeat_announcements(&mut self) {
-        for (broker, link) in std::mem::take(&mut self.new_links) {
-            if link.unacked == 0
-                || link.last_progress.elapsed() > ANNOUNCE_TIMEOUT
-                || self.links.is_dead(broker)
-            {
-                continue;
-            }
-            let unacked = self.announce_leaders(broker, link.opened_at.elapsed()).await;
-            let last_progress = if unacked < link.unacked { Instant::now() } else { link.last_progress };
-            self.new_links.insert(broker, PeerLeaderAnnounceProgress { unacked, last_progress, ..link });
+        self.announcements.retain(|broker, announcement| {
+            !self.links.is_dead(*broker) && announcement.update(&self.links.groups, Instant::now())
+        });
+        for announcement in self.announcements.values() {
+            announce(&self.links.groups, announcement).await;
         }
     }
 
@@ -474,6 +429,15 @@ impl ElectionScheduler {
             .count();
         alive > total / 2
     }
+}
+
+/// Sends a heartbeat and resumes replication to each replica that has not responded.
+async fn announce(groups: &RunningGroupTable, announcement: &LeaderAnnouncement) {
+    run_in_batches(announcement.recipients(groups), |(running, replica)| async move {
+        running.reset_backoff(vec![replica]).await;
+        running.send_heartbeat().await;
+    })
+    .await;
 }
 
 async fn run_in_batches<T, F: Future<Output = ()>>(work: Vec<T>, start: impl Fn(T) -> F) {

@@ -10,6 +10,7 @@ mod fenced_replicas;
 mod follower_apply_batching;
 mod group_manager;
 mod group_status;
+mod leader_announcement;
 mod leader_claim;
 mod leadership_confirmation;
 mod log_conflicts;

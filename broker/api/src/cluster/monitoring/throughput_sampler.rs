@@ -152,8 +152,7 @@ impl Api {
                     continue;
                 };
                 // Records behind an open transaction have been written, and count as lag.
-                let (end, size) =
-                    (replica.readable_end(Isolation::Uncommitted).0, replica.status().size_bytes);
+                let (end, size) = (replica.readable_end(Isolation::Uncommitted).0, replica.size_bytes());
                 let previous_end = previous_ends
                     .get(&partition.group)
                     .copied()

@@ -24,7 +24,7 @@ impl Api {
                 leaderless += i64::from(partition.leader.is_none());
                 under_replicated += i64::from(describe_brokers::is_under_replicated(topic, partition));
                 if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {
-                    *size_bytes.get_or_insert(0) += replica.status().size_bytes;
+                    *size_bytes.get_or_insert(0) += replica.size_bytes();
                     compacted = compacted.map(|sum| sum.add_replica(&replica.compaction_status()));
                 }
             }

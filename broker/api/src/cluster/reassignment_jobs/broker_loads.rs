@@ -73,8 +73,7 @@ impl Api {
             partitions.disk_guard().space_for_new_replicas().map(|bytes| (self.access.broker_id, bytes)),
         );
         for replica in partitions.all().into_iter().filter(|replica| replica.is_leader()) {
-            let (bytes, rate) =
-                (replica.status().size_bytes, self.0.traffic.bytes_per_second(replica.group()));
+            let (bytes, rate) = (replica.size_bytes(), self.0.traffic.bytes_per_second(replica.group()));
             loads.partitions.insert(replica.group(), PartitionLoad { bytes, rate });
         }
         loads

@@ -165,7 +165,7 @@ struct MedianTime {
 }
 
 impl MedianTime {
-    fn from_clocks(mut clocks: Vec<i64>, local_ms: i64) -> Self {
+    fn from_clocks(clocks: &mut [i64], local_ms: i64) -> Self {
         clocks.sort_unstable();
         let clock_at = |index: usize| clocks.get(index).copied().unwrap_or(local_ms);
         Self { earlier: clock_at(clocks.len().saturating_sub(1) / 2), later: clock_at(clocks.len() / 2) }
@@ -435,9 +435,9 @@ impl ClockTable {
                 || peer.clock.extrapolate(now).abs_diff(expected) <= MAX_SKEW_MS
         });
         let mut clocks = self.clocks(local_ms, now);
-        let current = MedianTime::from_clocks(clocks.clone(), local_ms);
+        let current = MedianTime::from_clocks(&mut clocks, local_ms);
         clocks.push(expected);
-        let with_tiebreaker = MedianTime::from_clocks(clocks, local_ms);
+        let with_tiebreaker = MedianTime::from_clocks(&mut clocks, local_ms);
         self.detect_startup_sync(current, expected, now);
         let fallback = Some(with_tiebreaker).filter(|median| self.is_undisputed(*median, now));
         let accepted = [Some(current), fallback]
@@ -457,7 +457,10 @@ impl ClockTable {
     }
 
     fn clocks(&self, local_ms: i64, now: Instant) -> Vec<i64> {
-        self.peers.values().map(|peer| peer.clock.extrapolate(now)).chain([local_ms]).collect()
+        // Every produce request reads the time, and adds one more clock as a tiebreaker.
+        let mut clocks = Vec::with_capacity(self.peers.len() + 2);
+        clocks.extend(self.peers.values().map(|peer| peer.clock.extrapolate(now)).chain([local_ms]));
+        clocks
     }
 
     /// Sets the first trusted time from the peers with correct clocks. Without such peers, the median of all
@@ -465,7 +468,7 @@ impl ClockTable {
     fn adopt_time(&mut self, local_ms: i64, now: Instant) -> Option<WallClockSample> {
         self.peers.retain(|_, peer| now - peer.last_heartbeat <= PEER_CLOCK_TIMEOUT);
         let confirmed = self.peer_median(|status| status == OwnClockAssessment::Correct, now);
-        let current = MedianTime::from_clocks(self.clocks(local_ms, now), local_ms);
+        let current = MedianTime::from_clocks(&mut self.clocks(local_ms, now), local_ms);
         let confirmed = confirmed.filter(|median| median.is_unambiguous());
         let median = confirmed.or_else(|| self.accept_after_grace_period(current, now))?;
         self.trusted = Some(WallClockSample { ms: median.later, at: now });
@@ -476,8 +479,8 @@ impl ClockTable {
     /// Returns the median of the peers with a matching assessment, or `None` if there are no such peers.
     fn peer_median(&self, matches: fn(OwnClockAssessment) -> bool, now: Instant) -> Option<MedianTime> {
         let peers = self.peers.values().filter(|peer| matches(peer.status));
-        let clocks: Vec<i64> = peers.map(|peer| peer.clock.extrapolate(now)).collect();
-        clocks.first().copied().map(|first| MedianTime::from_clocks(clocks, first))
+        let mut clocks: Vec<i64> = peers.map(|peer| peer.clock.extrapolate(now)).collect();
+        clocks.first().copied().map(|first| MedianTime::from_clocks(&mut clocks, first))
     }
 
     /// Returns the reason why `current` is not trusted.

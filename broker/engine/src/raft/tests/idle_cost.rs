@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::raft::group_manager::monitor_new_group;
+use crate::raft::leader_announcement::LeaderAnnouncement;
 use crate::raft::peer::state::SLOW_HEARTBEATS_LEVEL;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,4 +83,28 @@ async fn idle_leader_of_a_new_group_is_not_deposed() {
         monitor_new_group(GROUP.0, running.clone(), follower.links().clone()).await;
         assert!(!follower.links().is_leader_lost(GROUP.0, term));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removing_a_lost_replica_does_not_prolong_the_heartbeats_to_the_others() {
+    let mut brokers = start_three_brokers().await;
+    for group in [7, 8] {
+        create_group(&mut brokers, group, RaftTimingProfile::Partition).await;
+        write_with_retry(&[&brokers[0]], group, "first").await;
+    }
+    brokers[2].kill();
+    let groups = &brokers[0].groups.links().groups;
+    let mut announcement = LeaderAnnouncement::new(groups, BrokerId(3));
+    let recipients = |announcement: &LeaderAnnouncement| {
+        Vec::from_iter(announcement.recipients(groups).into_iter().map(|(_, replica)| replica))
+    };
+    assert_eq!(recipients(&announcement), [replica(7, 3), replica(8, 3)]);
+
+    brokers[0].raft(7).change_membership([replica(7, 1), replica(7, 2)], false).await.unwrap();
+    wait_until("the replica is removed", || brokers[0].groups.status(GROUP).unwrap().members.len() == 2)
+        .await;
+    let after = |seconds| tokio::time::Instant::now() + Duration::from_secs(seconds);
+    announcement.update(groups, after(5));
+    assert_eq!(recipients(&announcement), [replica(8, 3)]);
+    assert!(!announcement.update(groups, after(11)));
 }

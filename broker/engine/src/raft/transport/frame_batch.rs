@@ -33,6 +33,7 @@ impl OutgoingFrameBatch {
 
     pub(crate) fn push(&mut self, frame: Frame) {
         self.len += frame.len();
+        self.tail.reserve(frame.len().min(COPY_THRESHOLD));
         self.tail.put_slice(&frame.header());
         for buffer in frame.body {
             if buffer.len() < COPY_THRESHOLD {

@@ -145,7 +145,7 @@ impl Api {
         let image = parts.metadata.image();
         let (mut topics, mut deleted) = (BTreeMap::<String, u64>::new(), 0);
         for replica in parts.partitions.all() {
-            let bytes = replica.status().size_bytes;
+            let bytes = replica.size_bytes();
             match image
                 .topic_by_id(replica.topic_partition().topic)
                 .filter(|topic| topic.deleted_ms.is_none())

@@ -36,7 +36,7 @@ impl StorageSample {
         StorageSample {
             space: Some(disk.space(dir).map_err(|error| error.to_string())),
             quarantine_entries: quarantined.into_iter().flatten().map(|entry| entry.name).collect(),
-            log_bytes: deps.partitions.all().iter().map(|replica| replica.status().size_bytes).sum(),
+            log_bytes: deps.partitions.all().iter().map(|replica| replica.size_bytes()).sum(),
             limits: LimitSample::read(deps),
             tiering: TieringReport::collect(deps),
         }
