@@ -407,11 +407,12 @@ pub(super) fn describe_automatic_moves(
         .flat_map(|spec| pending_partitions(image, spec).map(|(_, partition)| partition.group))
         .collect();
     let partitions = image.live_topics().flat_map(|topic| &topic.partitions);
-    let moving: Vec<RaftGroupId> = partitions
-        .filter(|entry| entry.is_moving())
-        .map(|entry| entry.group)
-        .filter(|group| !in_jobs.contains(group))
+    // Only some lost replicas are rebuilt at a time, but all of them remain to be copied.
+    let has_lost_replica = |entry: &Partition| entry.replicas.iter().any(|replica| image.is_lost(*replica));
+    let remaining: Vec<_> = partitions
+        .filter(|entry| (entry.is_moving() || has_lost_replica(entry)) && !in_jobs.contains(&entry.group))
         .collect();
+    let moving = Vec::from_iter(remaining.iter().filter(|entry| entry.is_moving()).map(|entry| entry.group));
     (!moving.is_empty()).then(|| JobDescription {
         number: 0,
         summary: "automatic replica reassignments".to_owned(),
@@ -420,8 +421,8 @@ pub(super) fn describe_automatic_moves(
         started_by: String::new(),
         started_ms: now_ms,
         ended_ms: None,
-        remaining_replicas: moving.len() as u64,
-        remaining_bytes: moving.iter().map(|group| loads.partition_load(*group).bytes).sum(),
+        remaining_replicas: remaining.len() as u64,
+        remaining_bytes: remaining.iter().map(|entry| loads.partition_load(entry.group).bytes).sum(),
         blocked_on: moving
             .iter()
             .find_map(|group| {
@@ -485,6 +486,18 @@ mod tests {
             assert_eq!(blocked_on(&cluster, spec, 99, &[]), "", "space for the copy is already reserved");
             assert_eq!(blocked_on(&cluster, spec, 99, &[to]), disk, "the disk filled during the copy");
         }
+    }
+
+    #[test]
+    fn automatic_moves_include_the_lost_replicas_that_wait_for_their_rebuild() {
+        let (mut cluster, group) = (MetadataFixture::with_brokers(3), RaftGroupId(1));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 5, 3)));
+        let old = cluster.state.image().group(group).unwrap().1.replicas[1];
+        cluster.replace_disk(old.broker);
+        cluster.apply_ok(Command::ReplaceReplica { group, old: old.id, to: old.broker });
+        let (image, loads) = (cluster.state.image(), ClusterLoad::default());
+        let job = describe_automatic_moves(image, &loads, &BTreeSet::new(), &MoveFailures::new(), 0);
+        assert_eq!(job.unwrap().remaining_replicas, 5);
     }
 
     #[test]
