@@ -2,7 +2,8 @@
 //!
 //! openraft reads committed entries ahead without a limit in bytes, and they can be most of the WAL, for example while
 //! the disk is full. It therefore gets placeholders, and the state machine reads each entry when it applies it.
-//! A placeholder has the log ID of its entry and an empty body. An entry that looks the same is only read again.
+//! A placeholder has the log ID of its entry and an empty body. A real entry with an empty body is treated as a
+//! placeholder, which only costs a second read.
 
 use std::io;
 
@@ -31,13 +32,13 @@ impl<'a, C: SupportedRaftTypeConfig> PlaceholderLoader<'a, C> {
         if !matches!(&entry.payload, Payload::Normal(data) if data.body.is_empty()) {
             return Ok(entry);
         }
-        let is_wanted = |stored: &Entry| stored.log_id == entry.log_id;
-        if let Some(stored) = self.read_ahead.find(is_wanted) {
+        let has_same_log_id = |stored: &Entry| stored.log_id == entry.log_id;
+        if let Some(stored) = self.read_ahead.find(has_same_log_id) {
             return Ok(stored);
         }
         let index = entry.log_id.index;
         self.read_ahead = Box::pin(self.log.read_committed_from(index)).await?.into_iter();
         let missing = WalError::MissingEntry { group: self.log.group(), index };
-        Ok(self.read_ahead.find(is_wanted).ok_or(missing)?)
+        Ok(self.read_ahead.find(has_same_log_id).ok_or(missing)?)
     }
 }

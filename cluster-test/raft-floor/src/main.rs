@@ -1,5 +1,6 @@
 //! Replicates entries with openraft alone: groups of three replicas in one process, with logs in memory and no
-//! sockets. `just perf --suite counts` runs it as the lower bound for the cost of a record.
+//! sockets. `just perf --suite counts` compares the cost of a record with it. It uses openraft's default runtime,
+//! whose channels cost more than the broker's.
 //!
 //! Usage: `raft-floor GROUPS IN_FLIGHT ENTRIES`
 

@@ -16,13 +16,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The replicas on one broker that have not responded to their local leaders since its link opened.
 pub(super) struct LeaderAnnouncement {
     started_at: Instant,
-    /// The group ID and the replica ID of each.
+    /// Pairs of a group ID and a replica ID.
     silent_replicas: Vec<(u64, u64)>,
     last_response: Instant,
 }
 
 impl LeaderAnnouncement {
-    /// Starts an announcement to all replicas on `broker` whose groups this broker leads.
+    /// Starts an announcement to all replicas on `broker` whose groups this broker leads. A later leader needs
+    /// none, because it retries its first entry until every replica has it.
     pub(super) fn new(groups: &RunningGroupTable, broker: BrokerId) -> Self {
         let mut silent_replicas = Vec::new();
         for (group, running) in groups.all() {
@@ -40,7 +41,7 @@ impl LeaderAnnouncement {
         self.silent_replicas.iter().filter_map(with_group).collect()
     }
 
-    /// Forgets the replicas that need no further heartbeat. Returns true if the announcement continues.
+    /// Forgets the replicas that need no further heartbeat. Returns true if the announcement continues at `now`.
     ///
     /// Only a response prolongs it. A broker that lost its disk has its replicas removed one by one, and
     /// heartbeats to all remaining ones would make the time for that quadratic in their number.

@@ -31,7 +31,7 @@ struct QueueState<T> {
     messages: VecDeque<T>,
     receiver: Option<Waker>,
     /// Once a sender has found the queue full, all senders wait until it is half empty. A new one would otherwise
-    /// take each free slot before those that have waited.
+    /// take each free slot before those that have waited. Concurrent sends still have no defined order.
     is_blocked: bool,
     /// Whether the receiver or all senders are gone.
     is_closed: bool,

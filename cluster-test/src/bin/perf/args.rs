@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
-use cluster_test::harness::find_executable;
+use cluster_test::harness::{find_executable, print_err};
 
 use super::benchmark_framework::{Benchmark, RunOptions};
 use super::requests::{RequestSuite, injected_latency};
@@ -55,8 +55,19 @@ enum PeerSystem {
 
 impl Suite {
     pub(super) fn benchmarks(self, plan: RunOptions, args: &Args) -> Vec<Benchmark> {
-        let with_kafka = !args.without.contains(&PeerSystem::Kafka) && kafka_perf_tools::is_available();
-        let with_nats = !args.without.contains(&PeerSystem::Nats) && find_executable("nats-server").is_some();
+        let includes = |system: PeerSystem, is_installed: fn() -> bool, programs: &str| {
+            if args.without.contains(&system) {
+                return false;
+            }
+            let is_installed = is_installed();
+            if !is_installed {
+                print_err(&format!("comparisons with {system:?} are skipped, because they need {programs}"));
+            }
+            is_installed
+        };
+        let with_kafka = includes(PeerSystem::Kafka, kafka_perf_tools::is_available, "kcat, a JDK and Maven");
+        let with_nats =
+            includes(PeerSystem::Nats, || find_executable("nats-server").is_some(), "nats-server");
         let max_kafka_warmup = Duration::from_secs(args.kafka_warmup_secs);
         let mut benchmarks = match self {
             Self::Core => core_suite::benchmarks(plan),
@@ -127,8 +138,8 @@ pub(super) struct Args {
     /// Another `altair` binary that the `requests` and `counts` suites compare this build with
     #[arg(long, value_name = "PATH")]
     pub(super) baseline: Option<PathBuf>,
-    /// Maximum time for which the `requests` suite warms up Kafka, in seconds
-    #[arg(long, value_name = "S", default_value_t = 120)]
+    /// Maximum time for which the `requests` and `latency` suites warm up Kafka, in seconds
+    #[arg(long, value_name = "S", default_value_t = 240)]
     kafka_warmup_secs: u64,
     /// Number of keys in the `keys` suite; its comparison with NATS uses at most 100,000
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(100..))]

@@ -253,7 +253,7 @@ pub(super) fn select_by_name(benchmarks: Vec<Benchmark>, names: &[String]) -> Re
     for name in names {
         if !benchmarks.iter().any(|benchmark| benchmark.name == name) {
             let available: Vec<_> = benchmarks.iter().map(|benchmark| benchmark.name).collect();
-            bail!("unknown benchmark {name:?}; available benchmarks: {}", available.join(", "));
+            bail!("unknown benchmark {name:?}; this --suite has only these: {}", available.join(", "));
         }
     }
     Ok(benchmarks
@@ -332,6 +332,6 @@ mod tests {
     fn unknown_benchmark_error_lists_the_available_names() {
         let benchmarks = vec![Benchmark::new("one", "", Vec::new(), Vec::new())];
         let message = select_by_name(benchmarks, &["two".to_owned()]).err().map(|error| error.to_string());
-        assert_eq!(message.as_deref(), Some("unknown benchmark \"two\"; available benchmarks: one"));
+        assert_eq!(message.as_deref(), Some("unknown benchmark \"two\"; this --suite has only these: one"));
     }
 }

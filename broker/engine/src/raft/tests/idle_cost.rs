@@ -95,6 +95,7 @@ async fn removing_a_lost_replica_does_not_prolong_the_heartbeats_to_the_others()
     brokers[2].kill();
     let groups = &brokers[0].groups.links().groups;
     let mut announcement = LeaderAnnouncement::new(groups, BrokerId(3));
+    let started_at = tokio::time::Instant::now();
     let recipients = |announcement: &LeaderAnnouncement| {
         Vec::from_iter(announcement.recipients(groups).into_iter().map(|(_, replica)| replica))
     };
@@ -103,8 +104,8 @@ async fn removing_a_lost_replica_does_not_prolong_the_heartbeats_to_the_others()
     brokers[0].raft(7).change_membership([replica(7, 1), replica(7, 2)], false).await.unwrap();
     wait_until("the replica is removed", || brokers[0].groups.status(GROUP).unwrap().members.len() == 2)
         .await;
-    let after = |seconds| tokio::time::Instant::now() + Duration::from_secs(seconds);
-    announcement.update(groups, after(5));
+    let after = |seconds| started_at + Duration::from_secs(seconds);
+    assert!(announcement.update(groups, after(5)));
     assert_eq!(recipients(&announcement), [replica(8, 3)]);
     assert!(!announcement.update(groups, after(11)));
 }

@@ -9,7 +9,7 @@ mod slow_clock;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair};
 
 use self::callgrind::Callgrind;
@@ -19,9 +19,11 @@ use super::kafka_comparison::cluster::BenchmarkCluster;
 use super::requests::{BASELINE, run_load};
 
 /// The counts of the current code. The suite fails at [`MAX_INCREASE`] times as many. Lower them with every gain.
-const INSTRUCTIONS_PER_RECORD: f64 = 345_000.0;
-const ALLOCATIONS_PER_RECORD: f64 = 241.0;
+const INSTRUCTIONS_PER_RECORD: f64 = 340_000.0;
+const ALLOCATIONS_PER_RECORD: f64 = 221.0;
 const MAX_INCREASE: f64 = 1.1;
+/// A much lower count is either a gain that must be recorded above, or a measurement that misses something.
+const MAX_DECREASE: f64 = 0.8;
 
 const FLOOR: &str = "openraft alone";
 const PARTITIONS: u32 = 96;
@@ -68,6 +70,8 @@ fn instructions(binaries: &[(&'static str, PathBuf)]) -> Benchmark {
     let mut rows = vec![
         instructions.at_most(MAX_INCREASE * INSTRUCTIONS_PER_RECORD),
         allocations.at_most(MAX_INCREASE * ALLOCATIONS_PER_RECORD),
+        instructions.at_least(MAX_DECREASE * INSTRUCTIONS_PER_RECORD),
+        allocations.at_least(MAX_DECREASE * ALLOCATIONS_PER_RECORD),
         instructions.relative_to(BASELINE),
     ];
     rows.extend(callgrind::ROWS.map(|row| row.relative_to(FLOOR)));
@@ -119,6 +123,7 @@ fn per_record(
 ) -> Result<Measurements> {
     run(SHORT_LOAD).context("warming up")?;
     let ((short_records, short), (long_records, long)) = (run(SHORT_LOAD)?, run(SHORT_LOAD + duration)?);
+    ensure!(long_records > short_records, "the long load wrote no more records than the short one");
     let difference =
         |(name, total)| (name, (total - short.get(name).unwrap_or(&0.0)) / (long_records - short_records));
     Ok(long.into_iter().map(difference).collect())

@@ -17,7 +17,7 @@ use super::load_client::run_load;
 use super::warm_cluster::{BULK_FLAGS, WarmCluster};
 use crate::benchmark_framework::{ALTAIR, Benchmark, Measurements, ResultTableRowSpec, SystemUnderTest};
 use crate::kafka_comparison::cluster::BenchmarkCluster;
-use crate::kafka_comparison::{KAFKA, KAFKA_SYNC};
+use crate::kafka_comparison::{KAFKA, KAFKA_SYNC, jit};
 
 const UNDELAYED: &str = "Altair, without delays";
 /// Names the file that slows down fsyncs while it exists.
@@ -61,13 +61,13 @@ pub(crate) fn benchmarks(duration: Duration, max_kafka_warmup: Duration) -> Vec<
             "delayed-write",
             "one write at a time, with slow fsyncs and links",
             lone_writes,
-            latency_rows.into(),
+            [&latency_rows[..], &[jit::table_row(KAFKA)]].concat(),
         ),
         Benchmark::new(
             "delayed-bulk",
             "bulk writes, with slow fsyncs and links",
             systems("bulk", BULK_FLAGS),
-            rate_rows.into(),
+            [&rate_rows[..], &[jit::table_row(KAFKA)]].concat(),
         ),
     ]
 }
