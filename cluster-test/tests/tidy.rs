@@ -10,6 +10,8 @@ mod api;
 mod ci;
 #[path = "tidy/cycles.rs"]
 mod cycles;
+#[path = "tidy/figures.rs"]
+mod figures;
 #[path = "tidy/limits.rs"]
 mod limits;
 #[path = "tidy/tree.rs"]
