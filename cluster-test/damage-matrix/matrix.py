@@ -83,6 +83,9 @@ def main() -> int:
         if options.list:
             print(*cells, sep="\n")
             return 0
+        # These cells need fresh fixtures. After ten minutes of downtime, brokers do not trust the time,
+        # and do not rewrite `last-time` for an hour.
+        cells.sort(key=lambda cell: cell.kind != "last-time")
         outcomes = Counter(pool.map(partial(run_cell, options), cells))
     print(", ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common()))
     return int("FAILED" in outcomes)
