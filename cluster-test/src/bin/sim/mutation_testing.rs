@@ -129,13 +129,14 @@ const fn requires_mirror(mutant: Mutant) -> bool {
 /// did with `--secs 15`. If a change to the code makes that seed pass, the search only takes longer.
 const fn first_seed(mutant: Mutant) -> u64 {
     match mutant {
-        Mutant::SkipFsync => 158,
+        Mutant::SkipFsync => 164,
+        Mutant::UnconfirmedLookup => 40,
+        Mutant::RetryFailsCondition => 35,
+        Mutant::TombstoneEarly => 19,
         Mutant::SharedFileRecycled => 17,
-        Mutant::UnconfirmedLookup => 15,
-        Mutant::ConflictIgnored => 12,
-        Mutant::TombstoneEarly => 11,
+        Mutant::ConflictIgnored | Mutant::WalEndUnchecked => 12,
         Mutant::RevertedLogIgnored => 10,
-        Mutant::BadCrcAccepted | Mutant::StaleRemoteSegmentAccepted | Mutant::WalEndUnchecked => 6,
+        Mutant::BadCrcAccepted | Mutant::StaleRemoteSegmentAccepted => 6,
         Mutant::LostRecordsUncounted => 3,
         _ => 0,
     }
