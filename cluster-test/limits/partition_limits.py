@@ -102,9 +102,12 @@ def unacknowledged_records(cluster: LimitCluster) -> Steps:
         eventually(attempt)
         return leases
 
-    lease(limit)
+    held = list(lease(limit).values())
     yield
-    # A new leader delivers the unacknowledged records again.
+    # The leases survive if every leader stepped down in time. Once they are released, the records are
+    # delivered again in either case.
+    for start in range(0, limit, 1000):
+        cluster.rest("POST", "queues/workers/settle", release=held[start : start + 1000])
     leases = lease(limit)
     assert_equal(sorted(leases), list(range(limit)))
     if cluster.scale == 1:
