@@ -1,11 +1,11 @@
-"""Rewrites the table of protocol differences in docs/kafka.md from differences.toml."""
+"""Rewrites the table of protocol differences in docs/kafka-differences.md from differences.toml."""
 
 import re
 from pathlib import Path
 
 from comparison import Rule, load_rules
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/kafka.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/kafka-differences.md"
 TABLE_HEADER = "| Requests | Behavior in Altair |\n|---|---|\n"
 
 
