@@ -130,6 +130,12 @@ deploy-check:
 deny:
     bash .ci/run only tools licenses
 
+# Build the manual as a searchable site in target/docs/site, and check its links.
+[group('submission')]
+docs:
+    bash .ci/run only tools docs
+    @echo "Open ${CARGO_TARGET_DIR:-target}/docs/site/index.html"
+
 # Test backup and restore against an S3-compatible server.
 [group('submission')]
 backup-s3:
