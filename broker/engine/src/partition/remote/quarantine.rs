@@ -26,7 +26,7 @@ use crate::metadata::feature_level;
 use crate::partition::replica::Replica;
 
 const MARK_CONTENT: &[u8] =
-    b"This object stops the deletion of remote segments. See docs/tiered-storage.md.\n";
+    b"This object stops the deletion of remote segments. See docs/tiered-storage-recovery.md.\n";
 
 /// Identifies a remote segment within the cluster. Its text form is `<topic id>_<partition>_<segment>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
