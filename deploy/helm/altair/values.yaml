@@ -34,6 +34,9 @@ updateStrategy:
   type: RollingUpdate
 # Lets `helm upgrade` proceed while a broker is down, although the rolling update can then lose the quorum.
 allowUnreadyUpgrade: false
+# Lets `helm upgrade` turn off TLS, authentication, encryption at rest or `networkPolicy.clients`, or accept
+# plaintext connections again. Remove it after that upgrade, because saved values keep the check disabled.
+allowSecurityDowngrade: false
 
 podDisruptionBudget:
   enabled: true

@@ -19,6 +19,20 @@ def stop(process):
     process.wait()
 
 
+def extract_previous_chart():
+    run(
+        "git -C",
+        CHART.parents[2],
+        "archive",
+        "-o",
+        Path("previous.tar").resolve(),
+        PREVIOUS_RELEASE,
+        "deploy",
+    )
+    run("tar -xf previous.tar")
+    return "deploy/helm/altair"
+
+
 def setUpModule():
     directory = tempfile.TemporaryDirectory()
     unittest.addModuleCleanup(directory.cleanup)
@@ -67,21 +81,12 @@ class Installation(ChartTest):
             release.kubectl("apply -f -", release.helm("template altair", CHART, SWITCHES))
 
     def test_previous_chart_upgrades_with_the_same_configuration(self):
-        run(
-            "git -C",
-            CHART.parents[2],
-            "archive",
-            "-o",
-            Path("previous.tar").resolve(),
-            PREVIOUS_RELEASE,
-            "deploy",
-        )
-        run("tar -xf previous.tar")
+        chart = extract_previous_chart()
         for name, option in {
             "secured": "--values=deploy/helm/values/secured.yaml",
             "password": "--set=security.secret=mine",
         }.items():
-            release = self.install(name, option, chart="deploy/helm/altair")
+            release = self.install(name, option, chart=chart)
             before = release.get("configmap/altair")["data"]
             release.upgrade("--reuse-values")
             self.assertEqual(release.get("statefulset/altair")["spec"]["minReadySeconds"], 10)
@@ -130,6 +135,62 @@ class Installation(ChartTest):
         for ready in [(1, 2), (), (1, 2, 3)]:
             set_ready(*ready)
             release.upgrade()
+
+    def assert_downgrade_fails(self, release, features, *args):
+        message = f"would turn off {features}\\. (?s:.*)helm -n {release.namespace} get values altair"
+        with self.assertRaisesRegex(AssertionError, message):
+            release.upgrade(*args)
+
+    def test_security_downgrade_fails_unless_allowed(self):
+        secured = "--set=security.enabled=true,encryption.secret=keys"
+        features = "TLS, authentication, encryption at rest"
+        for namespace, chart in {"current": CHART, "previous": extract_previous_chart()}.items():
+            with self.subTest(namespace):
+                release = self.install(namespace, secured, chart=chart)
+                self.assert_downgrade_fails(release, features, "--set=replicas=5")
+                # The procedure for expanding volumes deletes the StatefulSet while its pods keep running.
+                release.kubectl("delete statefulset altair")
+                self.assert_downgrade_fails(release, features, "--set=storage.size=200Gi")
+                Path("saved.yaml").write_text(release.helm("get values altair -o yaml"))
+                release.upgrade("--values=saved.yaml", "--set=replicas=5")
+                release.upgrade("--reuse-values", "--set=replicas=4")
+                release.helm("template altair --is-upgrade", CHART)
+                release.upgrade("--set=allowSecurityDowngrade=true")
+                self.assertNotIn("tls:", release.get("configmap/altair")["data"]["altair.yaml"])
+                release.upgrade("--set=replicas=5")
+
+    def test_security_downgrade_is_detected_in_every_source_of_settings(self):
+        release = self.install("sources")
+        key = {"name": "ALTAIR_ENCRYPTION__KEYS", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}
+        secured = {"security": {"enabled": True}}
+        disabled = {"name": "ALTAIR_SECURITY__ENABLED", "value": "false"}
+        for features, before, after in [
+            ("TLS", secured, {"security": {"secret": "mine"}}),
+            ("TLS", secured, {**secured, "config": {"tls": {"mode": False}}}),
+            ("TLS", {"config": {"tls": {"mode": "both"}}}, {}),
+            ("the rejection of plaintext connections", secured, {**secured, "config": {"tls.mode": "both"}}),
+            ("authentication", secured, {"tls": {"certManager": {"enabled": True}}}),
+            ("authentication", secured, {**secured, "config": {"security.enabled": False}}),
+            ("authentication", secured, {**secured, "extraEnv": [disabled]}),
+            ("encryption at rest", {"config": {"Encryption": {"keys-command": ["/keys"]}}}, {}),
+            ("encryption at rest", {"extraEnv": [key]}, {}),
+            ("networkPolicy.clients", {"networkPolicy": {"clients": [{"podSelector": {}}]}}, {}),
+        ]:
+            with self.subTest(before=before, after=after):
+                Path("before.json").write_text(json.dumps(before))
+                Path("after.json").write_text(json.dumps(after))
+                release.upgrade("--values=before.json", "--set=allowSecurityDowngrade=true")
+                self.assert_downgrade_fails(release, features, "--values=after.json", "--set=replicas=3")
+                release.upgrade("--values=before.json")
+
+    def test_security_downgrade_check_accepts_migrations(self):
+        release = self.install("migrations")
+        for values in [
+            "security.enabled=true,config.tls.mode=both,config.security.enabled=false",
+            "security.enabled=true,encryption.secret=keys,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8",
+            "security.secret=a,tls.secret=b,config.encryption.keys_command={/keys},networkPolicy.enabled=false",
+        ]:
+            release.upgrade("--set", values)
 
     def test_invalid_values_are_rejected(self):
         for values, message in [

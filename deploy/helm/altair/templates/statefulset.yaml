@@ -1,7 +1,9 @@
-{{- /* Kubernetes rejects a new volume size in an existing StatefulSet, so fail early with instructions. */ -}}
 {{- $name := include "altair.name" . }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $existing := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- include "altair.checkSecurityDowngrade" (list . $existing) }}
+{{- with $existing }}
 {{- include "altair.checkPodsReady" (list $ .) }}
+{{- /* Kubernetes rejects a new volume size in an existing StatefulSet, so fail early with instructions. */}}
 {{- $size := (index .spec.volumeClaimTemplates 0).spec.resources.requests.storage }}
 {{- if ne (include "altair.bytes" $size) (include "altair.bytes" $.Values.storage.size) }}
 {{- $patch := printf "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"%s\"}}}}" $.Values.storage.size }}
