@@ -17,18 +17,23 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.arguments && 350 || 120 }}
+    timeout-minutes: ${{ inputs.arguments && 350 || 150 }}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The compatibility checks build the released versions from the history.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
+      - uses: actions/cache@v4
+        if: inputs.arguments == '' || inputs.arguments == 'all'
+        with:
+          path: target/releases/altair-*
+          key: released-brokers-${{ runner.arch }}-${{ hashFiles('cluster-test/releases', 'cluster-test/released-broker') }}
       - name: Run the checks
         run: xargs .ci/hosted root bash .ci/run <<<"$ARGUMENTS"
         env:
           ARGUMENTS: ${{ inputs.arguments }}
-          # The fixtures of the released versions are not in the repository. See docs/testing.md.
-          ALTAIR_COMPAT_FIXTURES: none
       - uses: actions/upload-artifact@v4
         if: failure() || cancelled()
         with:
