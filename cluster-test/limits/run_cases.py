@@ -1,4 +1,4 @@
-"""Tests the size limits of docs/limits.md at their values. See "Limit tests" in docs/testing.md."""
+"""Tests the size limits of docs/limits.md at their values. See "Limit tests" in docs/test-suites.md."""
 
 import argparse
 import shutil

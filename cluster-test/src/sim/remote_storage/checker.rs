@@ -1,5 +1,5 @@
 //! The invariants of tiered storage, checked whenever a replica applies an entry or the bucket changes. The first
-//! replica that applies an entry defines the partition's committed state. `docs/testing.md` lists the invariants.
+//! replica that applies an entry defines the partition's committed state. `docs/simulator.md` lists the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
