@@ -10,8 +10,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 use wire::topic_name;
 
-use crate::topics::TopicLayer;
-use crate::topics::{TopicDescription, not_yet_visible_error, reject_internal_topic};
+use crate::topics::create::not_yet_visible_error;
+use crate::topics::{TopicDescription, TopicLayer, reject_internal_topic};
 use crate::{Operation, RequestContext};
 
 /// A deleted topic whose data has not been purged yet.
