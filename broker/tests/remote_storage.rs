@@ -118,6 +118,7 @@ async fn labels_become_settings_and_an_outage_blocks_only_enabling() {
         update(&broker, json!({ "local_retention_ms": "6h", "remote_storage_enable": "false" })).await;
     let labels = json!({ "kafka/local.retention.ms": "21600000", "kafka/remote.storage.enable": "false" });
     assert_eq!((&topic["labels"], &topic["overridden"]), (&labels, &json!([])), "{topic}");
+    assert_eq!(topic["config"]["local_retention_ms"], "21600000", "{topic}");
     assert_mentions(&enable(&broker).await, "ALT-6006");
 
     std::fs::create_dir(&dir).unwrap();

@@ -12,6 +12,8 @@ mod ci;
 mod cycles;
 #[path = "tidy/figures.rs"]
 mod figures;
+#[path = "tidy/label_settings.rs"]
+mod label_settings;
 #[path = "tidy/limits.rs"]
 mod limits;
 #[path = "tidy/tree.rs"]

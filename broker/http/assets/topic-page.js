@@ -311,7 +311,9 @@ function partitionAndSettingsSections(topic, cluster, refresh) {
                 ? { content: "no effect with this cleanup policy", className: "muted" }
                 : topic.overridden.includes(key)
                   ? "topic override"
-                  : { content: "default", className: "muted" },
+                  : /^(local_retention|remote_log)_/.test(key) && ![SAME_AS_TOTAL, "false"].includes(value)
+                    ? { content: "no effect without tiered storage", className: "muted" }
+                    : { content: "default", className: "muted" },
             ],
           };
         }),

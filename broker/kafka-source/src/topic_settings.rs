@@ -1,6 +1,8 @@
 //! Translates the configs of a Kafka topic to the settings of its copy.
 
-use engine::metadata::topic::config::{kafka_only_settings, parse_setting};
+use engine::metadata::topic::config::parse_setting;
+use engine::metadata::topic::label_settings::{find_by_kafka_name, label_key};
+use engine::metadata::topic::setting_table::SettingEffect;
 use mirror::SourceTopicSettings;
 use wire::limits::BATCH_BYTES_MAX;
 
@@ -40,10 +42,8 @@ pub(super) fn convert_configs(configs: &[ConfigEntry]) -> SourceTopicSettings {
                 converted.settings.insert(key, value);
             }
             // These configs are stored in labels. Inherited values matter only if they have an effect.
-            Ok(None) if *config_source == SOURCE_TOPIC || kafka_only_settings::has_effect(name) => {
-                converted
-                    .labels
-                    .extend(kafka_only_settings::label_key(name).map(|key| (key, value.to_owned())));
+            Ok(None) if *config_source == SOURCE_TOPIC || has_effect(name) => {
+                converted.labels.extend(label_key(name).map(|key| (key, value.to_owned())));
             }
             _ if (*config_source == SOURCE_TOPIC || is_always_copied)
                 && converted.unsupported.len() < UNSUPPORTED_MAX =>
@@ -55,4 +55,8 @@ pub(super) fn convert_configs(configs: &[ConfigEntry]) -> SourceTopicSettings {
     }
     converted.unsupported.sort();
     converted
+}
+
+fn has_effect(name: &str) -> bool {
+    find_by_kafka_name(name).is_some_and(|setting| setting.effect == SettingEffect::Always)
 }

@@ -1,12 +1,11 @@
 //! Translates Kafka topic config changes into changes of native settings and of configs that are only [stored
-//! in labels](kafka).
+//! in labels](label_settings).
 
 use std::collections::BTreeMap;
 
 use api::TopicDescription;
-use engine::metadata::topic::config::kafka_only_settings;
-use engine::metadata::topic::config::kafka_only_settings::{LABEL_PREFIX, TIERING_ENABLED};
-use engine::metadata::topic::setting_table::{REMOTE_STORAGE_ENABLE, find_setting};
+use engine::metadata::topic::label_settings;
+use engine::metadata::topic::setting_table::{REMOTE_STORAGE_ENABLE, TIERING_ENABLED, find_setting};
 use wire::api_error::ApiError;
 use wire::limits::BATCH_BYTES_MAX;
 
@@ -66,7 +65,7 @@ impl TopicConfigChanges {
                 value.filter(|value| *value == DEFAULT_TIMESTAMP_CONFIG.1 || exceeds_batch_limit(name, value))
             }
         };
-        if let Some(label) = kafka_only_settings::label_key(name) {
+        if let Some(label) = label_settings::label_key(name) {
             self.labels.insert(label, label_value.map(str::to_owned));
         }
         Ok(())
@@ -86,8 +85,8 @@ impl TopicConfigChanges {
 
     /// Removes every config stored in the topic's labels that these changes do not mention.
     pub(crate) fn remove_unlisted_labels(&mut self, topic: &TopicDescription) {
-        for (name, _) in kafka_only_settings::settings_in_labels(&topic.labels) {
-            self.labels.entry(format!("{LABEL_PREFIX}{name}")).or_insert(None);
+        for label in topic.labels.keys().filter(|label| label_settings::kafka_name(label).is_some()) {
+            self.labels.entry(label.clone()).or_insert(None);
         }
     }
 }

@@ -3,10 +3,9 @@
 use std::sync::LazyLock;
 
 use api::TopicDescription;
-use engine::metadata::topic::config::kafka_only_settings::{self, KafkaSettingType, TIERING_ENABLED};
-use engine::metadata::topic::setting_table::{self, MAX_COMPACTION_LAG_MS, TopicSettingDefinition};
+use engine::metadata::topic::label_settings;
+use engine::metadata::topic::setting_table::{self, NO_EFFECT, TOPIC_SETTINGS, TopicSettingDefinition};
 use engine::metadata::topic::setting_type::{NO_LIMIT, SettingType, SettingUnit, join_alternatives};
-use engine::metadata::topic::tiering::TIERING_SETTINGS;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_MAX;
@@ -50,73 +49,35 @@ pub(crate) enum ConfigType {
     List = 7,
 }
 
-/// Definition of a Kafka topic config that the broker reports.
-#[derive(Debug)]
-struct ConfigDef {
-    /// The config's name in Kafka.
-    name: &'static str,
-    config_type: ConfigType,
-    mapping: ConfigStorage,
-    /// Describes the config's effect in Altair.
-    documentation: &'static str,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum ConfigStorage {
-    /// Backed by this native setting.
-    Native(&'static TopicSettingDefinition),
-    /// Stored in a label, with this default.
-    Label(&'static str),
-}
-
-const NO_EFFECT: &str = "Accepted for compatibility with Kafka. Has no effect.";
-
 /// The configs that are reported for every topic, sorted by name.
-static TOPIC_CONFIGS: LazyLock<Vec<ConfigDef>> = LazyLock::new(|| {
-    let mut configs = Vec::new();
-    for setting in setting_table::TOPIC_SETTINGS.iter().filter(|setting| !setting.kafka_name.is_empty()) {
-        let (name, documentation) = (setting.kafka_name, setting.description);
-        let (config_type, mapping) = (kafka_type(setting.value_type), ConfigStorage::Native(setting));
-        configs.push(ConfigDef { name, config_type, mapping, documentation });
-    }
-    for (name, value_type, default) in kafka_only_settings::SETTINGS {
-        let Some(default) = default else { continue };
-        let config_type = match value_type {
-            KafkaSettingType::Boolean | KafkaSettingType::False(_) => ConfigType::Boolean,
-            KafkaSettingType::Int(..) | KafkaSettingType::GzipLevel => ConfigType::Int,
-            KafkaSettingType::Long(_) => ConfigType::Long,
-            KafkaSettingType::Replicas => ConfigType::List,
-            KafkaSettingType::Version | KafkaSettingType::OneOf(_) => ConfigType::String,
-        };
-        let documentation = match value_type {
-            KafkaSettingType::False(reason) => reason,
-            _ if kafka_only_settings::has_effect(name) => "Has the same meaning as in Kafka.",
-            _ => NO_EFFECT,
-        };
-        if configs.iter().all(|native| native.name != name) {
-            configs.push(ConfigDef {
-                name,
-                config_type,
-                mapping: ConfigStorage::Label(default),
-                documentation,
-            });
-        }
-    }
-    configs.sort_by_key(|definition| definition.name);
+static TOPIC_CONFIGS: LazyLock<Vec<&TopicSettingDefinition>> = LazyLock::new(|| {
+    let mut configs: Vec<_> = TOPIC_SETTINGS
+        .iter()
+        .filter(|setting| !setting.kafka_name.is_empty() && !setting.is_obsolete)
+        .collect();
+    configs.sort_by_key(|setting| setting.kafka_name);
     configs
 });
+
+fn find_config(name: &str) -> Option<&'static TopicSettingDefinition> {
+    TOPIC_CONFIGS.iter().copied().find(|setting| setting.kafka_name == name)
+}
 
 fn kafka_type(value_type: SettingType) -> ConfigType {
     match value_type {
         SettingType::Range(unit, _, max) if unit.parse(max) < Some(1 << 31) => ConfigType::Int,
+        SettingType::Int(..) | SettingType::GzipLevel => ConfigType::Int,
         SettingType::Range(..)
         | SettingType::AtLeast(..)
         | SettingType::Limit(_)
-        | SettingType::LocalLimit(_) => ConfigType::Long,
+        | SettingType::LocalLimit(_)
+        | SettingType::Long(_) => ConfigType::Long,
         SettingType::Fraction => ConfigType::Double,
-        SettingType::Choice([(_, "true" | "false"), ..]) => ConfigType::Boolean,
-        SettingType::Choice(_) | SettingType::Text(_) => ConfigType::String,
-        SettingType::List(_) => ConfigType::List,
+        SettingType::Choice([(_, "true" | "false"), ..]) | SettingType::False(_) => ConfigType::Boolean,
+        SettingType::Choice(_) | SettingType::Text(_) | SettingType::Version | SettingType::OneOf(_) => {
+            ConfigType::String
+        }
+        SettingType::List(_) | SettingType::Replicas => ConfigType::List,
     }
 }
 
@@ -181,8 +142,6 @@ const MAX_QUOTED_NAME_CHARS: usize = 60;
 const MIN_SUGGESTION_SIMILARITY: f64 = 0.7;
 /// Kafka's value for "no limit".
 const UNLIMITED: &str = "-1";
-/// [`kafka_only_settings::UNLIMITED_LAG_MS`] as a string.
-const UNLIMITED_LAG: &str = "9223372036854775807";
 
 /// Translates a Kafka config entry to the key and value of a native setting. Returns `None` if the config is
 /// valid but has no native setting.
@@ -193,47 +152,39 @@ pub fn translate_config(
     name: &str,
     value: Option<&str>,
 ) -> Result<Option<(String, Option<String>)>, ApiError> {
-    if kafka_only_settings::canonical_name(name) == Some(name) {
-        return value
-            .map_or(Ok(()), |value| kafka_only_settings::validate_setting(name, value))
-            .map(|()| None);
+    if label_settings::find_by_kafka_name(name).is_some() {
+        return value.map_or(Ok(()), |value| label_settings::validate_setting(name, value)).map(|()| None);
     }
-    match TOPIC_CONFIGS.iter().find(|definition| definition.name == name).map(|definition| definition.mapping)
-    {
-        Some(ConfigStorage::Native(setting)) => {
-            Ok(Some((setting.key.to_owned(), value.map(|value| native_value(setting, value)))))
-        }
-        Some(ConfigStorage::Label(_)) | None => Err(unknown_config_error(name)),
-    }
+    let setting = find_config(name).ok_or_else(|| unknown_config_error(name))?;
+    Ok(Some((setting.key.to_owned(), value.map(|value| native_value(setting, value)))))
 }
 
 fn unknown_config_error(name: &str) -> ApiError {
     let truncated: String = name.chars().take(MAX_QUOTED_NAME_CHARS).collect();
     // The broker config `log.retention.ms` corresponds to `retention.ms`, not to `local.retention.ms`.
     let unprefixed = truncated.trim_start_matches("log.").trim_start_matches("cleaner.");
-    let similarity =
-        |definition: &ConfigDef| strsim::normalized_damerau_levenshtein(definition.name, unprefixed);
-    let nearest = TOPIC_CONFIGS.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
-    let hint = match nearest.filter(|definition| similarity(definition) >= MIN_SUGGESTION_SIMILARITY) {
+    let similarity = |known: &str| strsim::normalized_damerau_levenshtein(known, unprefixed);
+    let names: Vec<&str> = TOPIC_CONFIGS.iter().map(|setting| setting.kafka_name).collect();
+    let nearest = names.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    let hint = match nearest.filter(|known| similarity(known) >= MIN_SUGGESTION_SIMILARITY) {
         _ if ["retention.hours", "retention.minutes"].contains(&unprefixed) => {
             "retention.ms, with the value converted to milliseconds".to_owned()
         }
-        Some(definition) => format!("{}, the most similar config name", definition.name),
-        None => TOPIC_CONFIGS.iter().map(|definition| definition.name).collect::<Vec<_>>().join(", "),
+        Some(known) => format!("{known}, the most similar config name"),
+        None => names.join(", "),
     };
     ApiError::new(ErrorCode::InvalidConfig, format!("unknown topic config {truncated:?}")).hint(hint)
 }
 
 /// Rewrites an error about a native setting so that it uses the Kafka config name and values.
 pub(crate) fn translate_config_error(mut error: ApiError) -> ApiError {
-    for definition in &*TOPIC_CONFIGS {
-        let ConfigStorage::Native(setting) = definition.mapping else { continue };
+    for setting in TOPIC_CONFIGS.iter().filter(|setting| setting.is_native) {
         if let Some(value) = rejected_value(&error.message, setting.key) {
-            let message = format!("invalid value \"{value}\" for {}", definition.name);
+            let message = format!("invalid value \"{value}\" for {}", setting.kafka_name);
             return ApiError { message, ..error }.hint(valid_values(setting.value_type));
         }
-        error.message = error.message.replace(setting.key, definition.name);
-        error.hint = error.hint.replace(setting.key, definition.name);
+        error.message = error.message.replace(setting.key, setting.kafka_name);
+        error.hint = error.hint.replace(setting.key, setting.kafka_name);
     }
     error
 }
@@ -256,47 +207,30 @@ pub(crate) fn has_kafka_equivalent(key: &str) -> bool {
 
 /// Returns true if the config's value is a comma-separated list.
 pub(crate) fn is_list_config(name: &str) -> bool {
-    TOPIC_CONFIGS
-        .iter()
-        .any(|definition| definition.name == name && definition.config_type == ConfigType::List)
+    find_config(name).is_some_and(|setting| kafka_type(setting.value_type) == ConfigType::List)
 }
 
 /// Returns the topic's configs as `DescribeConfigs` reports them.
 pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntry> {
-    let is_listed = |name: &str| TOPIC_CONFIGS.iter().any(|definition| definition.name == name);
-    let ignored = kafka_only_settings::settings_in_labels(&topic.labels)
-        .filter(|(name, _)| !is_listed(name))
-        .map(|(name, value)| {
-            config_entry(name, ConfigType::String, value.to_owned(), SOURCE_TOPIC, false, NO_EFFECT)
-        });
-    TOPIC_CONFIGS.iter().map(|definition| effective_config(definition, topic)).chain(ignored).collect()
+    let ignored = topic.labels.iter().filter_map(|(label, value)| {
+        let name = label_settings::kafka_name(label).filter(|name| find_config(name).is_none())?;
+        Some(config_entry(name, ConfigType::String, value.clone(), SOURCE_TOPIC, false, NO_EFFECT))
+    });
+    TOPIC_CONFIGS.iter().map(|setting| effective_config(setting, topic)).chain(ignored).collect()
 }
 
-fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigEntry {
-    let ConfigDef { name, config_type, mapping, documentation } = *definition;
-    let label_value = kafka_only_settings::stored_value(&topic.labels, name);
-    let (value, is_overridden) = match mapping {
-        ConfigStorage::Label(default) => (label_value.unwrap_or(default).to_ascii_lowercase(), false),
-        ConfigStorage::Native(setting) if setting.key == MAX_COMPACTION_LAG_MS => {
-            (label_value.unwrap_or(UNLIMITED_LAG).to_owned(), false)
-        }
-        // A topic that is not tiered keeps these settings in its labels.
-        ConfigStorage::Native(setting)
-            if label_value.is_some()
-                && name != TIERING_ENABLED
-                && TIERING_SETTINGS.contains(&setting.key) =>
-        {
-            (label_value.unwrap_or_default().to_ascii_lowercase(), false)
-        }
-        ConfigStorage::Native(&TopicSettingDefinition { key, value_type, default, .. }) => {
-            let value = kafka_value(value_type, topic.config.get(key).map_or(default, String::as_str));
-            let requested = label_value
-                .filter(|label| exceeds_batch_limit(name, label) && value.parse() == Ok(BATCH_BYTES_MAX));
-            (requested.unwrap_or(value).to_owned(), topic.overridden.iter().any(|native| native == key))
-        }
-    };
-    let source = if is_overridden || label_value.is_some() { SOURCE_TOPIC } else { SOURCE_DEFAULT };
-    config_entry(name, config_type, value, source, false, documentation)
+fn effective_config(setting: &TopicSettingDefinition, topic: &TopicDescription) -> ConfigEntry {
+    let TopicSettingDefinition { key, kafka_name: name, value_type, default, description, .. } = *setting;
+    let label_value = label_settings::stored_value(&topic.labels, name);
+    let value = label_settings::reported_kafka_value(&topic.labels, setting).unwrap_or_else(|| {
+        let value = kafka_value(value_type, topic.config.get(key).map_or(default, String::as_str));
+        let requested = label_value
+            .filter(|label| exceeds_batch_limit(name, label) && value.parse() == Ok(BATCH_BYTES_MAX));
+        requested.unwrap_or(value).to_owned()
+    });
+    let is_set = label_value.is_some() || topic.overridden.iter().any(|native| native == key);
+    let source = if is_set { SOURCE_TOPIC } else { SOURCE_DEFAULT };
+    config_entry(name, kafka_type(value_type), value, source, false, description)
 }
 
 pub(crate) fn config_entry(

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::topic::config::kafka_only_settings::TIERING_ENABLED;
+use engine::metadata::topic::label_settings::is_tiering_label;
 use engine::metadata::topic::setting_table::{
     CLEANUP_POLICY, KEY_INDEX, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_LOG_COPY_DISABLE,
-    REMOTE_STORAGE_ENABLE, RETENTION_BYTES, RETENTION_MS,
+    REMOTE_STORAGE_ENABLE, RETENTION_BYTES, RETENTION_MS, TIERING_ENABLED,
 };
 use engine::metadata::topic::setting_type::SAME_AS_TOTAL;
-use engine::metadata::topic::tiering::{TIERING_SETTINGS, is_tiering_label};
+use engine::metadata::topic::tiering::is_tiering_setting;
 
 use crate::source::SourceTopicSettings;
 
@@ -23,7 +23,7 @@ pub(crate) fn adapt_settings(
     if is_true(&source.settings, REMOTE_STORAGE_ENABLE) {
         source.unsupported.push(REMOTE_STORAGE_ENABLE.to_owned());
     }
-    source.settings.retain(|key, _| !TIERING_SETTINGS.contains(&key.as_str()));
+    source.settings.retain(|key, _| !is_tiering_setting(key));
     source.labels.retain(|label, _| !is_tiering_label(label));
     let Some(copy) = tiered_copy else { return };
     source.unsupported.retain(|key| key != REMOTE_STORAGE_ENABLE && key != TIERING_ENABLED);

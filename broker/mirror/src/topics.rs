@@ -11,8 +11,8 @@ use engine::metadata::feature_level::WIDER_TOPIC_SETTINGS;
 use engine::metadata::topic::config::{
     BASELINE_BATCH_BYTES_MAX, RESTORING, TopicConfig, TopicSetting, parse_setting,
 };
+use engine::metadata::topic::label_settings::is_tiering_label;
 use engine::metadata::topic::setting_table::{CLEANUP_POLICY, RETENTION_BYTES, RETENTION_MS};
-use engine::metadata::topic::tiering::is_tiering_label;
 use futures::FutureExt as _;
 use mutant::Mutant;
 use wire::api_error::ApiError;

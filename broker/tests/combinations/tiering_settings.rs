@@ -141,6 +141,9 @@ async fn apply_needs_confirmation_only_to_disable_tiering() {
     let output = run(broker, &format!("topic update t -c {}", changes.join(" -c ")), "").await;
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(changes.iter().all(|change| text.contains(&change.replace('=', " is now "))), "{text}");
+    let text = run_ok(broker, "topic describe t").await;
+    assert!(text.contains(" (no effect without tiered storage)\n  local_retention_ms: "), "{text}");
+    assert!(text.contains("remote_log_copy_disable: false (default)"), "{text}");
     assert_reports(
         broker,
         "topic update t -c remote_storage_enable=true",

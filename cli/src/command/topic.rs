@@ -246,7 +246,7 @@ fn format_topic(
         let _ = write!(text, "\nlabels: {}", labels_text(topic));
     }
     for (key, value) in &topic.config {
-        let origin = if topic.overridden.contains(key) { "" } else { " (default)" };
+        let origin = if topic.overridden.contains(key) { "" } else { not_overridden_note(key, value) };
         let display_value =
             if human_readable { value_syntax::format_setting(key, value) } else { value.clone() };
         let _ = write!(text, "\n  {key}: {display_value}{origin}");
@@ -255,6 +255,16 @@ fn format_topic(
         topic.partitions.iter().map(|p| Row::from_json(&PARTITIONS, partition_json(p))).collect();
     let _ = write!(text, "\n\n{}", crate::output::render(&PARTITIONS, &rows, false));
     text
+}
+
+/// A tiering setting is listed as overridden only while it has an effect, so its value may not be the default.
+fn not_overridden_note(key: &str, value: &str) -> &'static str {
+    let is_tiering = key.starts_with("local_retention_") || key.starts_with("remote_log_");
+    if is_tiering && !matches!(value, "-2" | "false") {
+        " (no effect without tiered storage)"
+    } else {
+        " (default)"
+    }
 }
 
 async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), CommandFailure> {
@@ -325,12 +335,7 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
 }
 
 fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
-    let effective = topic.config.get(key)?;
-    // A topic that is not tiered reports the defaults of its tiering settings, and keeps their values in labels.
-    let label = topic.labels.get(&format!("kafka/{}", key.replace('_', ".")));
-    let stored = label.filter(|_| key.starts_with("local_retention_") || key.starts_with("remote_log_"));
-    let value =
-        stored.map_or(effective.as_str(), |value| if value == "-1" { "none" } else { value.as_str() });
+    let value = topic.config.get(key)?;
     Some(format!("{key} is now {}", value_syntax::format_setting(key, value)))
 }
 

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use engine::metadata::image::Topic;
-use engine::metadata::topic::config::kafka_only_settings::{
-    DECOMPRESSED_RECORD_BYTES_MAX, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX, stored_value,
+use engine::metadata::topic::label_settings::stored_value;
+use engine::metadata::topic::setting_table::{
+    DECOMPRESSED_RECORD_BYTES_MAX, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX,
 };
 use engine::partition::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_place};
 use wire::api_error::ApiError;

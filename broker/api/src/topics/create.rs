@@ -21,6 +21,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicId};
 use wire::{limits, topic_name};
 
+use super::compaction_lag_checks::check_compaction_lags;
 use super::feature_level_checks::{APPEND_TIME_UNSUPPORTED, COMPACTION_IGNORED_WARNING};
 use super::leader_wait::NO_LEADER_WARNING;
 use super::replica_assignment::with_assignment;
@@ -172,7 +173,7 @@ impl TopicLayer {
         }
         value_checks::check_min_insync(image, &config, rf, request.accepts_kafka_values)?;
         check_cleanup_policy(&overridden)?;
-        settings_stored_in_labels::check_compaction_lags(&overridden, &request.labels)?;
+        check_compaction_lags(&overridden, &request.labels)?;
         Ok(CreateTopic {
             id: TopicId(self.access.deps().env.random.uuid()),
             name: request.name.clone(),
@@ -227,13 +228,9 @@ fn dry_run_result(
         id: None,
         replication_factor: create.replication_factor,
         partitions: (0..create.partitions).map(planned).collect(),
-        config: create.config.all_entries(&create.overridden),
-        overridden: create.overridden.iter().map(|entry| override_key(entry).to_owned()).collect(),
-        labels: attrs.labels,
         protected: attrs.protected,
-        ..TopicDescription::default()
-    }
-    .with_label_settings();
+        ..TopicDescription::from_settings(&create.config, &create.overridden, attrs.labels)
+    };
     warnings.extend(replication_warnings(create.replication_factor, create.config.min_insync_replicas));
     warnings.extend(offline_brokers_warning(image, create.replication_factor));
     let total_partitions = image.partition_count() + topic.partitions.len();

@@ -1,11 +1,12 @@
 //! Describes topics and their partitions to clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engine::metadata::image::{MetadataImage, Partition, Topic};
 use engine::metadata::mirror::TopicRole;
-use engine::metadata::topic::config::override_key;
+use engine::metadata::topic::config::{TopicConfig, override_key};
+use engine::metadata::topic::label_settings;
 use engine::security::ResourceKind;
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -30,9 +31,10 @@ pub struct TopicDescription {
     pub replication_factor: u32,
     /// The partitions, ordered by index.
     pub partitions: Vec<PartitionDescription>,
-    /// The effective value of every setting, as text.
+    /// The value of every native setting, as text.
     pub config: BTreeMap<String, String>,
-    /// The names of the settings that were set for this topic. The others have their default values.
+    /// The names of the settings that were set for this topic. The others have their default values,
+    /// except for the tiering settings of a topic that is not tiered, which are never listed.
     pub overridden: Vec<String>,
     /// The user-defined labels.
     pub labels: BTreeMap<String, String>,
@@ -97,13 +99,23 @@ impl From<&Topic> for TopicDescription {
             id: Some(topic.id),
             replication_factor: topic.replication_factor,
             partitions: topic.partitions.iter().map(|partition| (&**partition).into()).collect(),
-            config: topic.config.all_entries(&topic.overridden),
-            overridden: topic.overridden.iter().map(|entry| override_key(entry).to_owned()).collect(),
-            labels: topic.attributes.labels.clone(),
             protected: topic.attributes.protected,
-            ..Self::default()
+            ..Self::from_settings(&topic.config, &topic.overridden, topic.attributes.labels.clone())
         }
-        .with_label_settings()
+    }
+}
+
+impl TopicDescription {
+    /// Describes only the settings and labels of a topic.
+    pub(super) fn from_settings(
+        config: &TopicConfig,
+        overridden: &BTreeSet<String>,
+        mut labels: BTreeMap<String, String>,
+    ) -> Self {
+        let mut config = config.all_entries(overridden);
+        let mut overridden = overridden.iter().map(|entry| override_key(entry).to_owned()).collect();
+        label_settings::add_to_description(&mut config, &mut overridden, &mut labels);
+        Self { config, overridden, labels, ..Self::default() }
     }
 }
 
@@ -169,7 +181,7 @@ impl TopicLayer {
 
     /// Returns true if the topic exists and uses tiered storage. No permission is checked.
     #[must_use]
-    pub fn is_tiered(&self, name: &str) -> bool {
+    pub(crate) fn is_tiered(&self, name: &str) -> bool {
         self.access.deps().metadata.image().topic(name).is_some_and(|topic| topic.is_tiered())
     }
 

@@ -1,6 +1,7 @@
 //! Topic management: create, delete, update and describe.
 
 mod attributes;
+mod compaction_lag_checks;
 mod create;
 pub(crate) mod data_loss_estimate;
 mod delete;

@@ -5,7 +5,8 @@ use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::TopicRole;
 use engine::metadata::state::topics::compute_topic_change;
 use engine::metadata::topic::config::TopicSetting;
-use engine::metadata::topic::tiering::{TIERING_SETTINGS, is_tiering_label};
+use engine::metadata::topic::label_settings::is_tiering_label;
+use engine::metadata::topic::tiering::is_tiering_setting;
 use wire::api_error::ApiError;
 
 /// Fails unless clients may write to the topic.
@@ -30,9 +31,9 @@ pub(crate) fn check_update_allowed(
     let mut copied = change.clone();
     for settings in [&mut copied.set, &mut copied.reset] {
         settings.retain(|setting| !matches!(setting, TopicSetting::MinInsyncReplicas(_)));
-        settings.retain(|setting| !TIERING_SETTINGS.contains(&setting.key()));
+        settings.retain(|setting| !is_tiering_setting(setting.key()));
     }
-    if topic.is_tiered() || change.set.iter().any(|setting| TIERING_SETTINGS.contains(&setting.key())) {
+    if topic.is_tiered() || change.set.iter().any(|setting| is_tiering_setting(setting.key())) {
         copied.attributes.labels.retain(|label, _| !is_tiering_label(label));
     }
     // Kafka's AlterConfigs restates every setting, so only actual changes count.

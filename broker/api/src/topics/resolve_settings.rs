@@ -1,6 +1,6 @@
 //! Converts declared topic settings to the form in which topics are described.
 
-use engine::metadata::topic::config::{RESTORING, override_key};
+use engine::metadata::topic::config::RESTORING;
 use wire::api_error::ApiError;
 use wire::topic_name;
 
@@ -18,13 +18,7 @@ impl TopicLayer {
         if overridden.contains(RESTORING) {
             return Err(invalid("only a restore can set restoring", "remove the setting"));
         }
-        let description = TopicDescription {
-            config: config.all_entries(&overridden),
-            overridden: overridden.iter().map(|entry| override_key(entry).to_owned()).collect(),
-            labels: attributes::for_new_topic(&name, labels, protected)?.labels,
-            name,
-            ..TopicDescription::default()
-        };
-        Ok(description.with_label_settings())
+        let labels = attributes::for_new_topic(&name, labels, protected)?.labels;
+        Ok(TopicDescription { name, ..TopicDescription::from_settings(&config, &overridden, labels) })
     }
 }

@@ -11,7 +11,10 @@ use engine::metadata::state::topics::{check_partition_growth, compute_topic_chan
 use engine::metadata::topic::attributes::TopicAttributesChange;
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::{TopicSetting, canonical_key, override_key, parse_setting};
-use engine::metadata::topic::setting_table::TIMESTAMP_TYPE;
+use engine::metadata::topic::label_settings::label_value;
+use engine::metadata::topic::setting_table::{
+    REMOTE_LOG_COPY_DISABLE, REMOTE_LOG_DELETE_ON_DISABLE, TIMESTAMP_TYPE,
+};
 use engine::queue::QueueDefinition;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -20,6 +23,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicId};
 use wire::{limits, topic_name};
 
+use super::compaction_lag_checks::check_changed_compaction_lags;
 use super::feature_level_checks::{APPEND_TIME_UNSUPPORTED, COMPACTION_IGNORED_WARNING};
 use super::leader_wait::NO_LEADER_WARNING;
 use super::read_only_checks::check_update_allowed;
@@ -83,7 +87,7 @@ impl TopicLayer {
                 if !is_broker {
                     check_update_allowed(&image, &before, &change, request.partitions)?;
                 }
-                settings_stored_in_labels::check_changed_compaction_lags(&before, &change)?;
+                check_changed_compaction_lags(&before, &change)?;
                 reject_dlq_compaction(&image, &before, &change)?;
                 if !change.attributes.is_empty() {
                     self.require_attributes(deadline).await?;
@@ -100,7 +104,7 @@ impl TopicLayer {
                         .hint("create a topic with more partitions and copy the records to it")
                 })?;
                 if after.is_tiered() && !before.is_tiered() {
-                    warnings.extend(settings_stored_in_labels::tiering_warnings(&after));
+                    warnings.extend(tiering_warnings(&after));
                     self.prepare_remote_storage(request.dry_run, deadline).await?;
                 }
                 warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
@@ -201,6 +205,18 @@ fn parse_updated_settings(request: &UpdateTopicRequest) -> Result<Vec<TopicSetti
         return Err(invalid("the audit log cannot be compacted: its entries have no keys".to_owned()));
     }
     Ok(set)
+}
+
+/// Warns about the settings that remain from switching tiered storage off, for a topic that is being tiered.
+fn tiering_warnings(topic: &Topic) -> impl Iterator<Item = String> {
+    let effects = [
+        (REMOTE_LOG_DELETE_ON_DISABLE, "disabling tiered storage will delete the remote records"),
+        (REMOTE_LOG_COPY_DISABLE, "no segments are uploaded"),
+    ];
+    effects
+        .into_iter()
+        .filter(|(key, _)| label_value(&topic.attributes.labels, key).as_deref() == Some("true"))
+        .map(|(key, effect)| format!("{key} is true, so {effect}; set it to false unless you intend that"))
 }
 
 /// Rejects enabling compaction on a dead-letter topic, because only one dead letter per key would be kept.

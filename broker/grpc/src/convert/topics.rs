@@ -69,11 +69,13 @@ pub(crate) fn topics_to_proto(topics: Vec<DescribeTopicResult>) -> Vec<pb::Topic
     topics.into_iter().map(to_proto).collect()
 }
 
-/// Removes the settings that are newer than mirrors and have their default value. The first release with mirrors
-/// reads settings from `GetMetadata`, and cannot copy a topic with a setting that it does not know.
+/// Removes the settings that are newer than mirrors, unless the topic overrides their default value. The first release
+/// with mirrors reads settings from `GetMetadata`, and cannot copy a topic with a setting that it does not know.
 pub(crate) fn omit_newer_defaults(topic: &mut pb::TopicInfo) {
     topic.config.retain(|key, value| {
-        find_setting(key).is_none_or(|setting| setting.level <= MIRRORS || setting.default != value.as_str())
+        find_setting(key).is_none_or(|setting| {
+            setting.level <= MIRRORS || setting.default != value.as_str() && topic.overridden.contains(key)
+        })
     });
 }
 
@@ -118,5 +120,18 @@ fn partition(partition: &PartitionDescription) -> pb::PartitionInfo {
         replicas: broker_ids(&partition.replicas),
         isr: broker_ids(&partition.isr),
         raft_group: partition.raft_group.0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tiering_settings_without_effect_are_hidden_from_older_mirrors() {
+        let config = [("local_retention_ms".to_owned(), "5".to_owned())].into();
+        let mut topic = pb::TopicInfo { config, ..Default::default() };
+        omit_newer_defaults(&mut topic);
+        assert!(topic.config.is_empty());
     }
 }

@@ -10,13 +10,13 @@ use crate::metadata::remote_storage::RemoteStorageCommand;
 use crate::metadata::topic::attributes::TopicAttributes;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
 use crate::metadata::topic::config::TopicConfig;
-use crate::metadata::topic::config::kafka_only_settings::settings_in_labels;
+use crate::metadata::topic::label_settings::{find_by_label, label_value};
 use crate::metadata::topic::setting_table::{
     LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_LOG_DELETE_ON_DISABLE, REMOTE_STORAGE_ENABLE,
     RETENTION_BYTES, RETENTION_MS, override_value,
 };
 use crate::metadata::topic::setting_type::NO_LIMIT;
-use crate::metadata::topic::tiering::{self, TieringPolicy};
+use crate::metadata::topic::tiering::TieringPolicy;
 
 impl MetadataState {
     pub(super) fn apply_remote_storage_command(
@@ -74,7 +74,7 @@ pub fn apply_tiering_settings(
     if is_tiered {
         check_tiered_topic(config, overridden, &attributes)?;
     } else if was_tiered
-        && tiering::label_value(&attributes.labels, REMOTE_LOG_DELETE_ON_DISABLE).as_deref() != Some("true")
+        && label_value(&attributes.labels, REMOTE_LOG_DELETE_ON_DISABLE).as_deref() != Some("true")
     {
         let rule = "this deletes the records that are only in remote storage; confirm it with \
                     remote_log_delete_on_disable=true, or only stop the uploads with remote_log_copy_disable=true";
@@ -96,8 +96,9 @@ fn check_tiered_topic(
         ));
     }
     // Users can also write the labels directly.
-    for (name, value) in settings_in_labels(&attributes.labels) {
-        if let Some(setting) = tiering::find_by_kafka_name(name)
+    for (label, value) in &attributes.labels {
+        if let Some(setting) = find_by_label(label)
+            && setting.is_tiering()
             && setting.value_type.canonical_value(value).is_none()
         {
             return Err(invalid_setting(

@@ -24,7 +24,8 @@ use crate::metadata::replica_limit::ReplicaCountsByBroker;
 use crate::metadata::topic::attributes::TopicAttributes;
 use crate::metadata::topic::auto_partitions::AutoPartitionPolicy;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
-use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, RESTORING, TopicConfig, kafka_only_settings};
+use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, RESTORING, TopicConfig};
+use crate::metadata::topic::label_settings;
 use crate::metadata::topic::setting_table::{AUTO_PARTITIONS_MAX, KEY_INDEX};
 
 /// Maximum number of partitions in a topic.
@@ -529,7 +530,7 @@ pub fn compute_topic_change(
 pub fn check_labels(topic: &str, attributes: &TopicAttributes) -> Result<(), MetadataCommandError> {
     check_label_count(
         topic,
-        attributes.labels.keys().filter(|key| !kafka_only_settings::is_setting_label(key)).count(),
+        attributes.labels.keys().filter(|key| label_settings::find_by_label(key).is_none()).count(),
     )
 }
 

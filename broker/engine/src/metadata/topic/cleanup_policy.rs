@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::config::kafka_only_settings::{SEGMENT_MS, max_compaction_lag_ms, stored_value};
+use super::label_settings::{max_compaction_lag_ms, stored_value};
 use super::setting_table::{
-    CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO, KEY_INDEX, effective_value,
-    override_value,
+    CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO, KEY_INDEX, SEGMENT_MS,
+    effective_value, override_value,
 };
 
 /// The parsed cleanup settings of a topic.

@@ -1,13 +1,11 @@
 //! The stored and replicated forms of the topic settings that [`table`] declares.
 
-pub mod kafka_only_settings;
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::schema_validation::{RecordPart, SchemaValidation, SubjectNameStrategy};
-use super::setting_table::{self as table, TIMESTAMP_TYPE, TOPIC_SETTINGS};
+use super::setting_table::{self as table, TIMESTAMP_TYPE, native_settings};
 use super::setting_type::{NO_LIMIT, SettingType};
 
 /// The largest `max_batch_bytes` that every feature level supports.
@@ -134,7 +132,7 @@ pub fn canonical_key(key: &str) -> Result<&'static str, TopicSettingParseError> 
         return Ok(RESTORING);
     }
     let is_match = |name: &&str| !name.is_empty() && name.replace('.', "_") == normalized;
-    for setting in TOPIC_SETTINGS {
+    for setting in native_settings() {
         if [setting.key, setting.kafka_name].iter().chain(setting.aliases).any(is_match) {
             return Ok(setting.key);
         }
@@ -142,8 +140,7 @@ pub fn canonical_key(key: &str) -> Result<&'static str, TopicSettingParseError> 
     // Truncate the name first, because it is untrusted input and the cost of the comparison grows with its
     // length. Kafka's broker setting `log.retention.ms` corresponds to `retention.ms`, not to `local.retention.ms`.
     let truncated = truncate_for_error(normalized.trim_start_matches("log_").trim_start_matches("cleaner_"));
-    let nearest = TOPIC_SETTINGS
-        .iter()
+    let nearest = native_settings()
         .map(|setting| setting.key)
         .max_by(|a, b| strsim::jaro_winkler(&truncated, a).total_cmp(&strsim::jaro_winkler(&truncated, b)))
         .unwrap_or(table::RETENTION_MS);
@@ -310,7 +307,7 @@ impl TopicConfig {
     /// Like [`Self::entries`], but also includes the settings that are stored only in a topic's `overridden`
     /// set.
     pub fn all_entries(&self, overridden: &BTreeSet<String>) -> BTreeMap<String, String> {
-        let values = TOPIC_SETTINGS.iter().map(|setting| match setting.key {
+        let values = native_settings().map(|setting| match setting.key {
             TIMESTAMP_TYPE if overridden.contains(TIMESTAMP_TYPE) => (TIMESTAMP_TYPE, APPEND_TIME),
             key => (key, table::effective_value(overridden, key)),
         });
@@ -378,7 +375,7 @@ mod tests {
         );
         let config = TopicConfig::default();
         assert_eq!(config.all_entries(&overridden)[CLEANUP_POLICY], "delete");
-        assert_eq!(config.all_entries(&overridden).len(), TOPIC_SETTINGS.len());
+        assert_eq!(config.all_entries(&overridden).len(), native_settings().count());
         config.get(CLEANUP_POLICY).unwrap().remove_override(&mut overridden);
         assert_eq!(overridden, BTreeSet::from(["retention_ms".to_owned()]));
     }

@@ -6,6 +6,7 @@ pub mod cleanup_policy;
 pub mod config;
 pub(crate) mod create_topic;
 pub mod indexed_names;
+pub mod label_settings;
 pub mod schema_validation;
 pub mod setting_table;
 pub mod setting_type;

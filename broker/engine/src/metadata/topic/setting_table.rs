@@ -3,11 +3,17 @@
 //! To add a setting, add a row with a `level` that no released broker supports. Then regenerate the lists in the
 //! manual, the console and the CLI with `ALTAIR_BLESS=1 cargo test -p engine --lib setting_table`.
 //! Code reads the setting with [`effective_value`].
+//!
+//! The metadata state machine exempts the labels of all rows whose `storage` is not [`SettingStorage::Override`] from
+//! the label limit. Released brokers must agree on that set, so a new setting is stored as an override.
 
 use std::collections::BTreeSet;
 
+use self::SettingEffect::{Always, Never, WhileTiered};
+use self::SettingStorage::{Discarded, Label, Override, OverrideOrLabel};
 use super::setting_type::SettingType::{
-    self, AtLeast, Choice, Fraction, Limit, List, LocalLimit, Range, Text,
+    self, AtLeast, Choice, False, Fraction, GzipLevel, Int, Limit, List, LocalLimit, Long, OneOf, Range,
+    Replicas, Text, Version,
 };
 use super::setting_type::SettingUnit::{Bytes, Count, Millis};
 
@@ -35,25 +41,126 @@ pub struct TopicSettingDefinition {
     pub ignores_case: bool,
     /// A link to the details, relative to `docs/topics.md`, or empty.
     pub link: &'static str,
+    /// Where a topic stores the value.
+    pub storage: SettingStorage,
+    /// When the broker enforces the value.
+    pub effect: SettingEffect,
+    /// False for a Kafka-only setting, whose key is its name in Kafka. Every API accepts it, but only Kafka's config
+    /// APIs list it.
+    pub is_native: bool,
+    /// Whether Kafka 4 has removed the setting. It has no default, and is listed only for the topics that set it.
+    pub is_obsolete: bool,
 }
 
-/// Declares [`TOPIC_SETTINGS`] and a constant for each key. A row has the key, label, type, default and description,
-/// followed by any optional fields.
+/// Where a topic stores the value of a setting. See [`label_settings`](super::label_settings).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SettingStorage {
+    /// In the topic's configuration or its overridden settings.
+    Override,
+    /// In a label, in Kafka's notation.
+    Label,
+    /// The default `false` in a label, which every feature level supports, and `true` as an override.
+    OverrideOrLabel,
+    /// Nowhere. The value is only validated.
+    Discarded,
+}
+
+/// When the broker enforces a setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SettingEffect {
+    /// On every topic.
+    Always,
+    /// Only while the topic is tiered. Kafka accepts the setting on any topic.
+    WhileTiered,
+    /// The setting is only accepted so that Kafka's tools can read back the value that they set.
+    Never,
+}
+
+impl TopicSettingDefinition {
+    /// True for the settings of tiered storage, including the one that enables it.
+    pub fn is_tiering(&self) -> bool {
+        self.effect == WhileTiered || self.key == REMOTE_STORAGE_ENABLE
+    }
+}
+
+/// Declares [`TOPIC_SETTINGS`] and a constant for each native key. A native row has the key, label, type, default and
+/// description, and a Kafka-only row has the name, type and default. Any optional fields follow.
 macro_rules! topic_settings {
     ($($name:ident = $key:literal, $label:literal, $type:expr, $default:literal, $description:literal
-        $(, $field:ident: $value:expr)*;)*) => {
+        $(, $field:ident: $value:expr)*;)*
+     @kafka_only
+     $($kafka_name:expr, $kafka_type:expr, $kafka_default:expr $(, $kafka_field:ident: $kafka_value:expr)*;)*) => {
         $(#[doc = $description] pub const $name: &str = $key;)*
-        /// All topic settings, in display order.
-        pub static TOPIC_SETTINGS: &[TopicSettingDefinition] = &[$(TopicSettingDefinition {
-            $($field: $value,)*
-            ..TopicSettingDefinition {
-                key: $key, label: $label, value_type: $type, default: $default, description: $description,
-                kafka_name: $key, aliases: &[], level: 0, ignores_case: false, link: "",
-            }
-        }),*];
+        /// All topic settings. The native ones come first, in display order.
+        pub static TOPIC_SETTINGS: &[TopicSettingDefinition] = &[
+            $(TopicSettingDefinition {
+                label: $label, description: $description, $($field: $value,)*
+                ..native_row($key, $type, $default)
+            },)*
+            $(TopicSettingDefinition {
+                $($kafka_field: $kafka_value,)*
+                ..kafka_only_row($kafka_name, $kafka_type, $kafka_default)
+            },)*
+        ];
     };
 }
 
+const fn native_row(
+    key: &'static str,
+    value_type: SettingType,
+    default: &'static str,
+) -> TopicSettingDefinition {
+    TopicSettingDefinition {
+        storage: Override,
+        effect: Always,
+        is_native: true,
+        ..kafka_only_row(key, value_type, default)
+    }
+}
+
+const fn kafka_only_row(
+    key: &'static str,
+    value_type: SettingType,
+    default: &'static str,
+) -> TopicSettingDefinition {
+    TopicSettingDefinition {
+        key,
+        label: "",
+        value_type,
+        default,
+        description: NO_EFFECT,
+        kafka_name: key,
+        aliases: &[],
+        level: 0,
+        ignores_case: false,
+        link: "",
+        storage: Label,
+        effect: Never,
+        is_native: false,
+        is_obsolete: false,
+    }
+}
+
+/// How far a record's timestamp can be ahead of the broker's clock.
+pub const TIMESTAMP_AFTER_MAX: &str = "message.timestamp.after.max.ms";
+/// How far a record's timestamp can be behind the broker's clock.
+pub const TIMESTAMP_BEFORE_MAX: &str = "message.timestamp.before.max.ms";
+/// The maximum size of a record in a compressed batch.
+pub const DECOMPRESSED_RECORD_BYTES_MAX: &str = "max.decompressed.message.bytes";
+/// Whether a share group can select the topic as its dead-letter topic.
+pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
+/// Kafka's name for [`REMOTE_STORAGE_ENABLE`].
+pub const TIERING_ENABLED: &str = "remote.storage.enable";
+/// How long automatic compaction leaves the newest segment alone.
+pub const SEGMENT_MS: &str = "segment.ms";
+
+/// The description of a setting that the broker does not enforce.
+pub const NO_EFFECT: &str = "Accepted for compatibility with Kafka. Has no effect.";
+const AS_IN_KAFKA: &str = "Has the same meaning as in Kafka.";
+const ONLY_CLEAN_ELECTIONS: &str = "only a replica with all committed records can become leader";
+pub(super) const LONG_MAX: &str = "9223372036854775807";
+
+const COMPRESSION: SettingType = OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]);
 const BOOLEAN: SettingType = Choice(&[("true", "true"), ("false", "false")]);
 const TIMESTAMP_SOURCE: SettingType = Choice(&[("create", "CreateTime"), ("append", "LogAppendTime")]);
 const VALIDATION: SettingType = Choice(&[("none", "false"), ("id", "true"), ("full", "true")]);
@@ -112,7 +219,7 @@ topic_settings! {
     MAX_COMPACTION_LAG_MS = "max_compaction_lag_ms", "Maximum compaction lag", Limit(Millis), "none",
         "Age at which a record is compacted regardless of the dirty ratio. Cannot be below the minimum compaction \
          lag. Stored in the label `kafka/max.compaction.lag.ms`.",
-        kafka_name: "max.compaction.lag.ms", ignores_case: true;
+        kafka_name: "max.compaction.lag.ms", ignores_case: true, storage: Label;
     KEY_INDEX = "key_index", "Key index", BOOLEAN, "false",
         "Whether a compacted topic serves key lookups and conditional writes. Such a topic cannot gain partitions.",
         level: 12, link: "key-lookup.md";
@@ -130,35 +237,67 @@ topic_settings! {
         level: 12;
     REMOTE_STORAGE_ENABLE = "remote_storage_enable", "Tiered storage", BOOLEAN, "false",
         "Whether closed segments are uploaded to remote storage. A compacted topic cannot be tiered.",
-        kafka_name: "remote.storage.enable", level: 13, link: "tiered-storage.md";
+        kafka_name: TIERING_ENABLED, level: 13, link: "tiered-storage.md", storage: OverrideOrLabel;
     LOCAL_RETENTION_MS = "local_retention_ms", "Local retention time", LocalLimit(Millis), "-2",
         "Age at which a tiered topic's uploaded records are deleted from the brokers' disks. Cannot exceed the \
          retention time. `-2` means the retention time.",
-        kafka_name: "local.retention.ms", level: 13;
+        kafka_name: "local.retention.ms", level: 13, storage: Label, effect: WhileTiered;
     LOCAL_RETENTION_BYTES = "local_retention_bytes", "Local retention size", LocalLimit(Bytes), "-2",
         "Local size of a tiered partition above which uploaded records are deleted from the brokers' disks. Cannot \
          exceed the retention size. `-2` means the retention size.",
-        kafka_name: "local.retention.bytes", level: 13;
+        kafka_name: "local.retention.bytes", level: 13, storage: Label, effect: WhileTiered;
     REMOTE_LOG_COPY_DISABLE = "remote_log_copy_disable", "Stop uploads", BOOLEAN, "false",
         "Whether a tiered topic stops uploading. Its remote records stay readable. Requires local retention limits \
          that are `-2` or equal to the total limits.",
-        kafka_name: "remote.log.copy.disable", level: 13;
+        kafka_name: "remote.log.copy.disable", level: 13, storage: Label, effect: WhileTiered;
     REMOTE_LOG_DELETE_ON_DISABLE = "remote_log_delete_on_disable", "Delete remote records on disable", BOOLEAN, "false",
         "Whether tiered storage can be switched off, which deletes the records that are only in remote storage.",
-        kafka_name: "remote.log.delete.on.disable", level: 13;
+        kafka_name: "remote.log.delete.on.disable", level: 13, storage: Label, effect: WhileTiered;
     DESCRIPTION = "description", "Description", Text(1000), "",
         "Free text that describes the topic.",
         kafka_name: "", aliases: &["desc", "comment"];
+
+    @kafka_only
+    "compression.gzip.level", GzipLevel, "-1";
+    "compression.lz4.level", Int(1, 17), "9";
+    "compression.type", COMPRESSION, "producer";
+    "compression.zstd.level", Int(-131_072, 22), "3";
+    DEAD_LETTERS_ENABLED, BOOLEAN, "true", effect: Always, description: AS_IN_KAFKA;
+    "file.delete.delay.ms", Long(0), "60000";
+    "flush.messages", Long(1), LONG_MAX;
+    "flush.ms", Long(0), LONG_MAX;
+    // Tools set the lists of throttled replicas, which can have any length, only for the time of a reassignment.
+    "follower.replication.throttled.replicas", Replicas, "", storage: Discarded;
+    "index.interval.bytes", Int(0, i32::MAX), "4096";
+    "leader.replication.throttled.replicas", Replicas, "", storage: Discarded;
+    DECOMPRESSED_RECORD_BYTES_MAX, Int(1, 2_147_483_639), "2147483639", effect: Always, description: AS_IN_KAFKA;
+    "message.downconversion.enable", BOOLEAN, "", is_obsolete: true;
+    "message.format.version", Version, "", is_obsolete: true;
+    TIMESTAMP_AFTER_MAX, Long(0), LONG_MAX, effect: Always, description: AS_IN_KAFKA;
+    TIMESTAMP_BEFORE_MAX, Long(0), LONG_MAX, effect: Always, description: AS_IN_KAFKA;
+    "message.timestamp.difference.max.ms", Long(0), "", is_obsolete: true;
+    "preallocate", BOOLEAN, "false";
+    "remote.copy.lag.bytes", Long(-1), "-1";
+    "remote.copy.lag.ms", Long(-1), "0";
+    "segment.index.bytes", Int(4, i32::MAX), "10485760";
+    "segment.jitter.ms", Long(0), "0";
+    SEGMENT_MS, Long(1), "604800000", effect: Always, description: AS_IN_KAFKA;
+    "unclean.leader.election.enable", False(ONLY_CLEAN_ELECTIONS), "false", description: ONLY_CLEAN_ELECTIONS;
 }
 
-/// Returns the setting with this canonical name.
+/// Returns the settings that every API lists, in display order.
+pub fn native_settings() -> impl Iterator<Item = &'static TopicSettingDefinition> {
+    TOPIC_SETTINGS.iter().filter(|setting| setting.is_native)
+}
+
+/// Returns the native setting with this canonical name.
 pub fn find_setting(key: &str) -> Option<&'static TopicSettingDefinition> {
-    TOPIC_SETTINGS.iter().find(|setting| setting.key == key)
+    native_settings().find(|setting| setting.key == key)
 }
 
-/// Returns the canonical names of all settings, separated by commas.
+/// Returns the canonical names of all native settings, separated by commas.
 pub fn setting_key_list() -> String {
-    TOPIC_SETTINGS.iter().map(|setting| setting.key).collect::<Vec<_>>().join(", ")
+    native_settings().map(|setting| setting.key).collect::<Vec<_>>().join(", ")
 }
 
 /// Looks up the `key=value` entry of a setting in a topic's overridden settings.

@@ -56,6 +56,20 @@ pub enum SettingType {
     List(&'static [&'static str]),
     /// A single line with at most this many bytes.
     Text(usize),
+    /// A 32-bit integer without a unit, with a minimum and a maximum.
+    Int(i32, i32),
+    /// A 64-bit integer without a unit, with a minimum.
+    Long(i64),
+    /// 1 to 9, or -1 for the default.
+    GzipLevel,
+    /// A Kafka version.
+    Version,
+    /// A list of `partition:broker` pairs, or `*`.
+    Replicas,
+    /// One of these strings, which are case-sensitive.
+    OneOf(&'static [&'static str]),
+    /// Only `false`. The string explains why.
+    False(&'static str),
 }
 
 impl SettingType {
@@ -65,6 +79,7 @@ impl SettingType {
         let in_range = |unit: SettingUnit, min: u64, max: u64| {
             unit.parse(text).filter(|number| (min..=max).contains(number)).map(|number| number.to_string())
         };
+        let text_if = |is_valid: bool| is_valid.then(|| text.to_owned());
         match self {
             Self::Range(unit, min, max) => in_range(unit, unit.parse(min)?, unit.parse(max)?),
             Self::AtLeast(unit, min) => in_range(unit, unit.parse(min)?, u64::MAX),
@@ -97,6 +112,13 @@ impl SettingType {
             Self::Text(max) => {
                 (value.len() <= max && !value.contains(char::is_control)).then(|| value.into())
             }
+            Self::Int(min, max) => text_if((min..=max).contains(&text.parse::<i32>().ok()?)),
+            Self::Long(min) => text_if(text.parse::<i64>().ok()? >= min),
+            Self::GzipLevel => text_if(matches!(text.parse::<i32>(), Ok(-1 | 1..=9))),
+            Self::Version => text_if(is_version(text)),
+            Self::Replicas => text_if(matches!(text, "*" | "") || text.split(',').all(is_replica)),
+            Self::OneOf(choices) => text_if(choices.contains(&text)),
+            Self::False(_) => text_if(text.eq_ignore_ascii_case("false")),
         }
     }
 
@@ -117,8 +139,25 @@ impl SettingType {
             Self::Choice(choices) => join_alternatives(choices.iter().map(|(name, _)| *name).collect()),
             Self::List(items) => format!("{}, {}, or none", items.join(", "), items.join(",")),
             Self::Text(max) => format!("a single line of at most {max} bytes"),
+            Self::Int(min, max) => format!("an integer from {min} to {max}"),
+            Self::GzipLevel => "an integer from 1 to 9, or -1".to_owned(),
+            Self::Long(min) => format!("an integer of at least {min}"),
+            Self::Version => "a version such as 3.0".to_owned(),
+            Self::Replicas => "* or a list of partition:broker pairs, such as 0:1,1:2".to_owned(),
+            Self::OneOf(choices) => choices.join(", "),
+            Self::False(reason) => format!("omit the setting or set it to false: {reason}"),
         }
     }
+}
+
+fn is_version(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('.')
+}
+
+/// True for a `partition:broker` pair.
+fn is_replica(text: &str) -> bool {
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    text.trim().split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
 }
 
 /// Formats names as `a, b or c`, without consecutive duplicates.

@@ -3,25 +3,13 @@
 //! Only the override `remote_storage_enable=true` makes a topic tiered. Kafka accepts the other settings on any topic,
 //! so they are stored in labels, which every feature level supports, and take effect while the topic is tiered.
 
-use std::collections::BTreeMap;
-
 use super::attributes::TopicAttributes;
 use super::config::TopicConfig;
-use super::config::kafka_only_settings::{LABEL_PREFIX, stored_value};
+use super::label_settings::label_value;
 use super::setting_table::{
-    LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_LOG_COPY_DISABLE, REMOTE_LOG_DELETE_ON_DISABLE,
-    REMOTE_STORAGE_ENABLE, TopicSettingDefinition, find_setting,
+    LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, REMOTE_LOG_COPY_DISABLE, TopicSettingDefinition, find_setting,
 };
 use super::setting_type::SAME_AS_TOTAL;
-
-/// The keys of all settings for tiered storage.
-pub const TIERING_SETTINGS: [&str; 5] = [
-    REMOTE_STORAGE_ENABLE,
-    LOCAL_RETENTION_MS,
-    LOCAL_RETENTION_BYTES,
-    REMOTE_LOG_COPY_DISABLE,
-    REMOTE_LOG_DELETE_ON_DISABLE,
-];
 
 /// The parsed tiering settings of a topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,18 +52,7 @@ impl TieringPolicy {
     }
 }
 
-/// Returns the tiering setting that has this name in Kafka.
-pub fn find_by_kafka_name(name: &str) -> Option<&'static TopicSettingDefinition> {
-    TIERING_SETTINGS.into_iter().filter_map(find_setting).find(|setting| setting.kafka_name == name)
-}
-
-/// Returns true if the label stores a tiering setting.
-pub fn is_tiering_label(label: &str) -> bool {
-    label.strip_prefix(LABEL_PREFIX).and_then(find_by_kafka_name).is_some()
-}
-
-/// Returns the canonical value that the labels have for a tiering setting, if it is valid.
-pub fn label_value(labels: &BTreeMap<String, String>, key: &str) -> Option<String> {
-    let setting = find_setting(key)?;
-    setting.value_type.canonical_value(stored_value(labels, setting.kafka_name)?)
+/// True if `key` is the canonical name of a setting of tiered storage.
+pub fn is_tiering_setting(key: &str) -> bool {
+    find_setting(key).is_some_and(TopicSettingDefinition::is_tiering)
 }

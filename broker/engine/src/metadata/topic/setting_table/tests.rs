@@ -4,9 +4,7 @@ use std::path::Path;
 
 use super::*;
 use crate::metadata::feature_level;
-use crate::metadata::topic::config::{
-    REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, kafka_only_settings, parse_setting,
-};
+use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig, canonical_key, parse_setting};
 
 /// A key, a value, the replicated bytes, and whether the topic's overridden settings also store the value.
 const GOLDEN: [(&str, &str, &[u8], bool); 21] = [
@@ -51,7 +49,7 @@ fn stored_form_is_stable() {
 #[test]
 fn names_are_unique_and_defaults_are_canonical() {
     let config = TopicConfig::default();
-    for &TopicSettingDefinition { key, kafka_name, aliases, default, value_type, .. } in TOPIC_SETTINGS {
+    for &TopicSettingDefinition { key, kafka_name, aliases, default, value_type, .. } in native_settings() {
         for name in [key, kafka_name].iter().chain(aliases).filter(|name| !name.is_empty()) {
             assert_eq!(canonical_key(name), Ok(key));
         }
@@ -59,7 +57,7 @@ fn names_are_unique_and_defaults_are_canonical() {
         assert_eq!(config.all_entries(&BTreeSet::new())[key], default);
         assert_eq!(config.get(key), Some(parse_setting(key, default).unwrap()));
     }
-    assert_eq!(config.all_entries(&BTreeSet::new()).len(), TOPIC_SETTINGS.len());
+    assert_eq!(config.all_entries(&BTreeSet::new()).len(), native_settings().count());
     assert!(canonical_key("").is_err());
 }
 
@@ -80,7 +78,7 @@ fn maximums_match_the_limits_of_the_broker() {
 
 #[test]
 fn settings_require_the_level_of_their_feature() {
-    for &TopicSettingDefinition { key, level, .. } in TOPIC_SETTINGS {
+    for &TopicSettingDefinition { key, level, .. } in native_settings() {
         let is_correct = match key {
             KEY_INDEX => level == feature_level::KEY_INDEX,
             REMOTE_STORAGE_ENABLE => level == feature_level::TIERED_STORAGE,
@@ -94,9 +92,9 @@ fn settings_require_the_level_of_their_feature() {
     }
 }
 
-/// Checks that the lines after `header`, up to `end` or the end of the file, are the rows of all settings.
+/// Checks that the lines after `header`, up to `end` or the end of the file, are the rows of all native settings.
 fn check_generated(file: &str, header: &str, end: &str, row: fn(&TopicSettingDefinition) -> String) {
-    check_rows(file, header, end, TOPIC_SETTINGS.iter().map(row));
+    check_rows(file, header, end, native_settings().map(row));
 }
 
 fn check_rows(file: &str, header: &str, end: &str, rows: impl Iterator<Item = String>) {
@@ -149,14 +147,12 @@ fn generated_lists_are_current() {
     check_generated("docs/topics.md", "| name in Kafka |\n|---|---|---|---|---|\n", "\n\n", manual_row);
     check_generated("broker/http/assets/topic-setting-table.js", "= [\n", "\n];", console_row);
     check_generated("cli/src/topic_setting_keys.txt", "", "\n\n", |setting| setting.key.to_owned());
-    let native = TOPIC_SETTINGS.iter().map(|setting| {
+    let names = TOPIC_SETTINGS.iter().map(|setting| {
         let mut names = vec![setting.key, setting.kafka_name];
         names.extend(setting.aliases);
         names.retain(|name| !name.is_empty());
         names.dedup();
         names.join(" ")
     });
-    let kafka_only = kafka_only_settings::SETTINGS.iter().map(|row| row.0.to_owned());
-    let names = native.chain(kafka_only.filter(|name| canonical_key(name).is_err()));
     check_rows("cli/resources/src/file/topic_setting_names.txt", "", "\n\n", names);
 }
