@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::{locked, memory_len};
+use disk::{locked, saturating_usize};
 
 use super::error::WalError;
 use super::file_format::FRAME_HEADER_LEN;
@@ -94,7 +94,7 @@ fn read_slot(
     slot: &EntrySlot,
     location: FrameLocation,
 ) -> Result<Option<Payload>, WalError> {
-    let mut body = vec![0; memory_len(slot.body_len)];
+    let mut body = vec![0; saturating_usize(slot.body_len)];
     match files.read(location.file, location.offset + FRAME_HEADER_LEN as u64, &mut body) {
         Err(error) if error.is_resource_exhausted() => return Err(error.into()),
         Err(_) => return Ok(None),

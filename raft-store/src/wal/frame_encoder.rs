@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{locked, memory_len};
+use disk::{locked, saturating_usize};
 use mutant::Mutant;
 
 use super::file_format::{self, BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
@@ -122,7 +122,7 @@ impl FrameEncoder {
             self.put_op(op, &mut entries, &mut groups);
         }
         self.put_pending_commit_hints(&mut groups);
-        let frames = memory_len(self.next_lsn - first_lsn) - 1;
+        let frames = saturating_usize(self.next_lsn - first_lsn) - 1;
         self.put_pad();
         EncodedRequestBatch { requests, first_lsn, frames, entries, groups }
     }

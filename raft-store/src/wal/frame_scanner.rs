@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use disk::{DiskError, DiskFile, memory_len};
+use disk::{DiskError, DiskFile, saturating_usize};
 use mutant::Mutant;
 
 use super::file_format::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
@@ -33,7 +33,7 @@ impl FileScanner {
     /// Creates a scanner for `file`. The caller passes `buffer` so that its allocation can be reused across
     /// files.
     pub(crate) fn new(file: Arc<dyn DiskFile>, buffer: Vec<u8>) -> Result<Self, DiskError> {
-        let length = memory_len(file.len()?);
+        let length = saturating_usize(file.len()?);
         let mut bytes = buffer;
         if bytes.len() < length.min(READ_CHUNK_BYTES) {
             bytes.resize(length.min(READ_CHUNK_BYTES), 0);
@@ -91,7 +91,7 @@ impl FileScanner {
         // The WAL wrote this header, so its length field can be trusted. The body may still extend past the
         // end of a truncated file.
         let body = self.read_body(position, &header)?;
-        let is_complete = body.len() == memory_len(header.body_len);
+        let is_complete = body.len() == saturating_usize(header.body_len);
         let crc_matches =
             crc32c::crc32c(body) == header.body_crc || mutant::is_active(Mutant::BadCrcAccepted);
         let is_valid = is_complete && crc_matches;
@@ -99,7 +99,7 @@ impl FileScanner {
     }
 
     pub(crate) fn read_body(&mut self, position: usize, header: &FrameHeader) -> Result<&[u8], DiskError> {
-        self.read_bytes(position + FRAME_HEADER_LEN, memory_len(header.body_len))
+        self.read_bytes(position + FRAME_HEADER_LEN, saturating_usize(header.body_len))
     }
 
     /// Tries to repair the frame at `position`, assuming that a single bit of its header was flipped.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
-use disk::{locked, memory_len};
+use disk::{locked, saturating_usize};
 use uuid::Uuid;
 
 use crate::checkpoint_format::ReplicaFlushPosition;
@@ -163,7 +163,7 @@ impl WalGroupState {
 
     /// Removes the entries at and after index `from`. Returns the number of cache bytes freed.
     pub(crate) fn truncate(&mut self, from: u64) -> u64 {
-        let keep = memory_len(from.saturating_sub(self.first_index));
+        let keep = saturating_usize(from.saturating_sub(self.first_index));
         let mut freed = 0;
         while self.slots.len() > keep {
             freed += self.slots.pop_back().map_or(0, |slot| cached_size(&slot));

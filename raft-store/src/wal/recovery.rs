@@ -22,7 +22,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, OpenOptions, memory_len};
+use disk::{Disk, DiskError, OpenOptions, saturating_usize};
 use mutant::Mutant;
 
 use super::config::WalConfig;
@@ -181,7 +181,7 @@ fn check_end(
 fn rewrite_last_write(disk: &dyn Disk, root: &Path, seq: u64, range: Range<u64>) -> Result<(), DiskError> {
     let options = OpenOptions { write: true, ..OpenOptions::default() };
     let file = disk.open(&data_dir_layout::wal_file(root, seq), options)?;
-    let length = memory_len(range.end.saturating_sub(range.start));
+    let length = saturating_usize(range.end.saturating_sub(range.start));
     let mut contents = vec![0; length];
     file.read_exact_at(&mut contents, range.start)?;
     file.write_at(&contents, range.start)?;

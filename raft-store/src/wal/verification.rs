@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use disk::{DiskError, OpenOptions, evict_from_cache, locked, memory_len};
+use disk::{DiskError, OpenOptions, evict_from_cache, locked, saturating_usize};
 
 use super::file_format::{BLOCK_SIZE, FileHeader};
 use super::file_manager::LiveFile;
@@ -120,11 +120,11 @@ impl WalShared {
     fn has_valid_frames(&self, seq: u64, live: &LiveFile) -> Result<bool, DiskError> {
         let file = self.disk.open(&data_dir_layout::wal_file(&self.root, seq), OpenOptions::default())?;
         file.release_cache(0, live.bytes)?;
-        let mut scanner = FileScanner::new(file, Vec::new())?.limited_to(memory_len(live.bytes));
+        let mut scanner = FileScanner::new(file, Vec::new())?.limited_to(saturating_usize(live.bytes));
         let header = FileHeader::decode(scanner.read_bytes(0, BLOCK_SIZE)?);
         let Some(header) = header.filter(|header| header.seq == seq) else { return Ok(false) };
         let (mut position, mut lsn) = (BLOCK_SIZE, live.first_lsn);
-        while position < memory_len(live.bytes) {
+        while position < saturating_usize(live.bytes) {
             match scanner.read_frame(position, header.salt)? {
                 ScannedFrame::Valid(frame) if frame.lsn == lsn => position += frame.total_len(),
                 _ => return Ok(false),

@@ -18,8 +18,8 @@ pub mod framed_file;
 mod free_space_reserve;
 mod kernel_clock;
 mod locked;
-mod memory_len;
 mod os_disk;
+mod saturating_usize;
 mod writeback;
 
 use std::path::{Path, PathBuf};
@@ -33,8 +33,8 @@ pub use filesystem_detection::supports_hard_links;
 pub use free_space_reserve::FreeSpaceReserve;
 pub use kernel_clock::{KernelClockSyncStatus, kernel_clock};
 pub use locked::locked;
-pub use memory_len::memory_len;
 pub use os_disk::OsDisk;
+pub use saturating_usize::saturating_usize;
 
 /// Options for opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

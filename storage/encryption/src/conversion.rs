@@ -170,7 +170,7 @@ impl TreeCopier<'_> {
         output.set_len(len)?;
         let mut position = 0;
         while position < len {
-            let chunk = &mut self.buffer[..COPY_BUFFER_BYTES.min(disk::memory_len(len - position))];
+            let chunk = &mut self.buffer[..COPY_BUFFER_BYTES.min(disk::saturating_usize(len - position))];
             input.read_exact_at(chunk, position)?;
             let units: Vec<&[u8]> = chunk.chunks(UNIT_BYTES).collect();
             let is_hole = |unit: &[u8]| *unit == [0; UNIT_BYTES][..unit.len()];

@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 
-use disk::{AlignedBuf, DiskError, DiskFile, Result, locked, memory_len};
+use disk::{AlignedBuf, DiskError, DiskFile, Result, locked, saturating_usize};
 use mutant::Mutant;
 
 use crate::file_header::FileHeader;
@@ -115,19 +115,19 @@ impl EncryptedFile {
             // Reading one block more than requested shows whether the last bytes are content or padding.
             let end = with_ciphertext_buffer(chunk.end - base + BLOCK, |ciphertext| {
                 let read = read_stored(
-                    &mut ciphertext[memory_len(first_block - base)..],
+                    &mut ciphertext[saturating_usize(first_block - base)..],
                     state.header.content_start() + first_block,
                 )?;
                 let end = (first_block + read as u64).saturating_sub(BLOCK).max(chunk.start);
                 state.cipher.with_context(CipherDirection::Decrypt, |context| {
                     for part in split_into_chunks(chunk.start..end, UNIT) {
-                        let unit = &ciphertext[memory_len(round_down(part.start, UNIT) - base)..];
+                        let unit = &ciphertext[saturating_usize(round_down(part.start, UNIT) - base)..];
                         decrypt(context, unit, part.start, &mut buf[relative_to(offset, &part)]);
                     }
                 });
                 Ok::<_, DiskError>(end)
             })?;
-            done = memory_len(end - offset);
+            done = saturating_usize(end - offset);
             if end < chunk.end {
                 break;
             }
@@ -138,7 +138,7 @@ impl EncryptedFile {
     /// Returns the plaintext of the block at `position`, including any bytes after the end of the content.
     fn read_block(&self, state: &SharedFileState, position: u64) -> Result<[u8; BLOCK_BYTES]> {
         let (mut unit, mut block) = ([0; UNIT_BYTES], [0; BLOCK_BYTES]);
-        let stored = &mut unit[memory_len(position % UNIT)..][..BLOCK_BYTES];
+        let stored = &mut unit[saturating_usize(position % UNIT)..][..BLOCK_BYTES];
         self.buffered.read_exact_at(stored, state.header.content_start() + position)?;
         state
             .cipher
@@ -175,21 +175,21 @@ impl EncryptedFile {
                     context.process_unit(
                         unit_start / UNIT,
                         plaintext,
-                        &mut ciphertext[memory_len(unit_start - base)..],
+                        &mut ciphertext[saturating_usize(unit_start - base)..],
                     );
                 }
             });
             let end = range.end.next_multiple_of(BLOCK);
-            let padding = &mut ciphertext[memory_len(end - base)..];
+            let padding = &mut ciphertext[saturating_usize(end - base)..];
             padding.fill(0);
             if mutant::is_active(Mutant::LastBlockPlain) && range.end < end {
-                padding.copy_from_slice(&staged[memory_len((end - BLOCK) % UNIT)..][..padding.len()]);
+                padding.copy_from_slice(&staged[saturating_usize((end - BLOCK) % UNIT)..][..padding.len()]);
             }
         };
         with_ciphertext_buffer(stored_end - base, |ciphertext| {
             if direct.is_some() && range.end - range.start >= 2 * PARALLEL_PART_BYTES {
                 let parts = split_into_chunks(range.clone(), PARALLEL_PART_BYTES)
-                    .zip(ciphertext.chunks_mut(memory_len(PARALLEL_PART_BYTES)))
+                    .zip(ciphertext.chunks_mut(saturating_usize(PARALLEL_PART_BYTES)))
                     .map(|(part, output)| (source.split_off(output.len()), part, output));
                 for_each_in_parallel(parts.collect(), |(mut source, part, output)| {
                     encrypt(&mut source, part, output)
@@ -197,7 +197,7 @@ impl EncryptedFile {
             } else {
                 encrypt(source, range.clone(), ciphertext);
             }
-            let stored = &ciphertext[memory_len(blocks.start - base)..];
+            let stored = &ciphertext[saturating_usize(blocks.start - base)..];
             let write = || {
                 direct
                     .unwrap_or(&*self.buffered)
@@ -210,7 +210,7 @@ impl EncryptedFile {
     /// Zeroes the rest of the last block and the padding of a file whose content has `len` bytes. The caller
     /// holds the write lock.
     fn zero_after_end(&self, state: &SharedFileState, len: u64) -> Result<()> {
-        let (last_block, used) = (round_down(len, BLOCK), memory_len(len % BLOCK));
+        let (last_block, used) = (round_down(len, BLOCK), saturating_usize(len % BLOCK));
         let mut stored = [0; 2 * BLOCK_BYTES];
         let stored = &mut stored[..used + BLOCK_BYTES];
         // The padding is missing if something else has emptied the open file.
@@ -338,8 +338,8 @@ impl DiskFile for EncryptedFile {
             let file = self.direct_for(&blocks).unwrap_or(&*self.buffered);
             file.zero_range(state.header.content_start() + blocks.start, blocks.end - blocks.start)?;
         }
-        self.write_at(&ZEROS[..memory_len(blocks.start - offset)], offset)?;
-        self.write_at(&ZEROS[..memory_len(end - blocks.end)], blocks.end)
+        self.write_at(&ZEROS[..saturating_usize(blocks.start - offset)], offset)?;
+        self.write_at(&ZEROS[..saturating_usize(end - blocks.end)], blocks.end)
     }
 
     fn preallocate(&self, len: u64) -> Result<()> {
@@ -455,7 +455,7 @@ fn decrypt(context: &mut XtsContext, unit: &[u8], position: u64, output: &mut [u
             index += 1;
         }
     };
-    let (start, len) = (memory_len(position % UNIT), output.len());
+    let (start, len) = (saturating_usize(position % UNIT), output.len());
     if start == 0 && len.is_multiple_of(BLOCK_BYTES) {
         return decrypt_blocks(&unit[..len], output);
     }
@@ -486,7 +486,7 @@ fn read_between_rewrites<T>(state: &SharedFileState, read: impl FnOnce() -> Resu
 
 /// Runs `work` with an aligned buffer of `len` arbitrary bytes.
 fn with_ciphertext_buffer<T>(len: u64, work: impl FnOnce(&mut [u8]) -> T) -> T {
-    let len = memory_len(len);
+    let len = saturating_usize(len);
     let buffer = CIPHERTEXT.take().filter(|buffer| buffer.len() >= len);
     let mut buffer = buffer.unwrap_or_else(|| AlignedBuf::zeroed(len.next_power_of_two()));
     let result = work(&mut buffer.as_mut_slice()[..len]);
@@ -509,5 +509,5 @@ fn round_down(position: u64, multiple: u64) -> u64 {
 }
 
 fn relative_to(base: u64, range: &Range<u64>) -> Range<usize> {
-    memory_len(range.start - base)..memory_len(range.end - base)
+    saturating_usize(range.start - base)..saturating_usize(range.end - base)
 }

@@ -47,7 +47,7 @@ impl FileHeader {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let copy =
             framed_file::encode(MAGIC, self.blocks, &[&self.data_key.to_le_bytes()[..], &self.salt].concat());
-        let mut bytes = vec![0; disk::memory_len(self.overhead())];
+        let mut bytes = vec![0; disk::saturating_usize(self.overhead())];
         for slot in bytes.as_chunks_mut::<COPY_STRIDE>().0 {
             slot[..COPY_BYTES].copy_from_slice(&copy);
         }
@@ -81,7 +81,7 @@ impl FileHeader {
         file.release_cache(0, 2 * HEADER_BYTES as u64).ok()?;
         let header = Self::read(file).ok()??;
         let mut intact = header.encode();
-        intact.truncate(disk::memory_len(header.content_start()));
+        intact.truncate(disk::saturating_usize(header.content_start()));
         let mut stored = vec![0; intact.len()];
         (file.read_exact_at(&mut stored, 0).is_err() || stored != intact).then_some(intact)
     }

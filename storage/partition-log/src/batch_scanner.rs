@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{DiskFile, memory_len};
+use disk::{DiskFile, saturating_usize};
 use wire::ids::Offset;
 use wire::record::{BATCH_HEADER_LEN, BatchHeader};
 
@@ -216,11 +216,11 @@ impl BatchScanner {
         if self.chunk.len() >= needed {
             return Ok(true);
         }
-        let remaining = memory_len(self.limit - self.position);
+        let remaining = saturating_usize(self.limit - self.position);
         if remaining < needed {
             return Err(self.corrupt("segment ends in the middle of a batch"));
         }
-        let read_size = match memory_len(self.read_boundary.saturating_sub(self.position)) {
+        let read_size = match saturating_usize(self.read_boundary.saturating_sub(self.position)) {
             0 => self.read_size,
             before_boundary => self.read_size.min(before_boundary + READ_OVERHEAD_BYTES),
         };

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use disk::{locked, memory_len};
+use disk::{locked, saturating_usize};
 use wire::ids::Offset;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, RecordError, decode_records};
@@ -470,7 +470,7 @@ impl LogReader {
         let segment = self.segment_at(base).ok_or(LogError::NoSuchRange { segment: base })?;
         let (info, mut crc, mut position) = (segment.info(), 0, 0);
         while position < info.len {
-            let remaining = memory_len(info.len - position);
+            let remaining = saturating_usize(info.len - position);
             let bytes = segment.read_range(position, remaining.min(VERIFY_CHUNK_BYTES))?;
             let bytes = bytes.ok_or(LogError::NoSuchRange { segment: base })?;
             crc = crc32c::crc32c_append(crc, &bytes);

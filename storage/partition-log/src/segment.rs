@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
+use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, saturating_usize};
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
@@ -462,7 +462,7 @@ impl Segment {
         let opened = if growing.is_none() { self.open_sealed(BlockingIoMode::Allowed)? } else { None };
         let file = growing.or_else(|| opened.map(|open| open.file.clone()));
         let (Some(file), Some(remaining)) = (file, limit.checked_sub(position)) else { return Ok(None) };
-        let mut buf = vec![0; memory_len(remaining).min(len)];
+        let mut buf = vec![0; saturating_usize(remaining).min(len)];
         file.read_exact_at(&mut buf, position).map_err(|error| self.to_read_error(error))?;
         Ok(Some(Bytes::from(buf)))
     }
@@ -596,7 +596,7 @@ pub(crate) fn load_index(
     log_dir: &LogDirContext,
     info: &SegmentInfo,
 ) -> Result<Option<SegmentIndex>, DiskError> {
-    let entries = memory_len(info.index_entries);
+    let entries = saturating_usize(info.index_entries);
     let read = |suffix, entry_len: usize| {
         let file = match log_dir.open(info.base.0, suffix, OpenOptions::default()) {
             Err(DiskError::NotFound { .. }) => return Ok(None),

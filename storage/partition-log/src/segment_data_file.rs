@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
+use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, saturating_usize};
 use mutant::Mutant;
 use wire::ids::Offset;
 
@@ -277,7 +277,7 @@ impl SegmentDataFile {
     /// Copies an extent into the local log file. Returns false if that is not possible; no data is lost in
     /// that case.
     fn copy_extent(&self, extent: &WalBackedExtent) -> Result<bool, DiskError> {
-        let mut bytes = vec![0; memory_len(extent.len)];
+        let mut bytes = vec![0; saturating_usize(extent.len)];
         let error = match self.read_exact_at(&mut bytes, extent.position.into()) {
             Ok(()) => match self.local.write_at(&bytes, extent.position.into()) {
                 Err(error @ (DiskError::Full { .. } | DiskError::ShortRead { .. })) => error,
@@ -398,7 +398,7 @@ impl SegmentDataFile {
                 SegmentByteLocation::Local { end } | SegmentByteLocation::InWal { end, .. } => end,
             };
             assert!(end > position, "each source must cover at least one byte, or the loop would not end");
-            let read_len = memory_len(end - position).min(rest.len());
+            let read_len = saturating_usize(end - position).min(rest.len());
             let (file, from) = match (source, blocking) {
                 (SegmentByteLocation::InWal { file, offset, .. }, BlockingIoMode::Allowed) => {
                     match self.wal_file(file)? {
@@ -563,7 +563,7 @@ fn load_extents(disk: &dyn Disk, dir: &Path) -> Result<WalExtentState, DiskError
     let mut bytes = Vec::new();
     match disk.open(&dir.join(TABLE_FILE), OpenOptions::default()) {
         Ok(table) => {
-            bytes.resize(memory_len(table.len()?), 0);
+            bytes.resize(saturating_usize(table.len()?), 0);
             let read = table.read_at(&mut bytes, 0)?;
             bytes.truncate(read);
         }

@@ -57,7 +57,7 @@ impl LogReader {
             return false;
         }
         for position in (len..info.len).step_by(MAX_READ_BYTES) {
-            let read_len = disk::memory_len(info.len - position).min(MAX_READ_BYTES);
+            let read_len = disk::saturating_usize(info.len - position).min(MAX_READ_BYTES);
             let Ok(Some(bytes)) = segment.read_range(position, read_len) else { return false };
             crc = crc32c::crc32c_append(crc, &bytes);
         }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use disk::{Disk, DiskError, OpenOptions, memory_len};
+use disk::{Disk, DiskError, OpenOptions, saturating_usize};
 use mutant::Mutant;
 use twox_hash::XxHash3_128;
 
@@ -28,19 +28,19 @@ pub(crate) struct RecordBitmap(Vec<u64>);
 
 impl RecordBitmap {
     fn new(count: u64) -> Self {
-        Self(vec![0; memory_len(count / 64 + 1)])
+        Self(vec![0; saturating_usize(count / 64 + 1)])
     }
 
     fn insert(&mut self, record: u64) {
-        self.0[memory_len(record / 64)] |= 1 << (record % 64);
+        self.0[saturating_usize(record / 64)] |= 1 << (record % 64);
     }
 
     fn remove(&mut self, record: u64) {
-        self.0[memory_len(record / 64)] &= !(1 << (record % 64));
+        self.0[saturating_usize(record / 64)] &= !(1 << (record % 64));
     }
 
     pub(crate) fn contains(&self, record: u64) -> bool {
-        self.0[memory_len(record / 64)] >> (record % 64) & 1 == 1
+        self.0[saturating_usize(record / 64)] >> (record % 64) & 1 == 1
     }
 
     /// Counts the records in the set with ordinals in `from..to`.
@@ -49,7 +49,7 @@ impl RecordBitmap {
         while ordinal < to {
             let full_word = ordinal.is_multiple_of(64) && to - ordinal >= 64;
             count += if full_word {
-                self.0[memory_len(ordinal / 64)].count_ones().into()
+                self.0[saturating_usize(ordinal / 64)].count_ones().into()
             } else {
                 u64::from(self.contains(ordinal))
             };
@@ -100,7 +100,7 @@ impl KeyHashCollector {
             self.file_lens = vec![0; SPILL_FILES];
         }
         self.entries.sort_unstable();
-        let shard_of = |entry: &KeyHashEntry| memory_len(entry.0 >> (64 - SPILL_FILES.ilog2()));
+        let shard_of = |entry: &KeyHashEntry| saturating_usize(entry.0 >> (64 - SPILL_FILES.ilog2()));
         for shard in self.entries.chunk_by(|a, b| shard_of(a) == shard_of(b)) {
             let shard_index = shard.first().map_or(0, shard_of);
             let fields = shard.iter().flat_map(|entry| [entry.0, entry.1, entry.2]);
@@ -120,7 +120,7 @@ impl KeyHashCollector {
     }
 
     fn read_shard(&self, shard: usize) -> Result<Vec<KeyHashEntry>, DiskError> {
-        let mut bytes = vec![0; memory_len(self.file_lens[shard])];
+        let mut bytes = vec![0; saturating_usize(self.file_lens[shard])];
         if !bytes.is_empty() {
             self.disk.open(&self.spill_path(shard), OpenOptions::default())?.read_exact_at(&mut bytes, 0)?;
         }

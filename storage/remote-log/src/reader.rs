@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::memory_len;
+use disk::saturating_usize;
 use encryption::RootKeys;
 use object_storage::{ObjectStore, StoreError};
 use partition_log::{BufferBackedBatches, RemoteSegment};
@@ -112,7 +112,7 @@ impl RemoteLogReader {
     /// Remembers where a read ended. Returns true if it began where an earlier read ended.
     fn record_position(&self, partition: &RemotePartition, from: Offset, next: Offset) -> bool {
         let seed = u64::from(crc32c::crc32c(partition.dir.as_bytes())) << 32;
-        let slot = |offset: Offset| &self.read_ends[memory_len((seed ^ offset.0) % POSITION_SLOTS)];
+        let slot = |offset: Offset| &self.read_ends[saturating_usize((seed ^ offset.0) % POSITION_SLOTS)];
         let is_sequential = slot(from).load(Ordering::Relaxed) == (seed ^ from.0);
         slot(next).store(seed ^ next.0, Ordering::Relaxed);
         is_sequential

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
-use disk::{DiskError, OpenOptions, memory_len};
+use disk::{DiskError, OpenOptions, saturating_usize};
 use raft_store::inspect::{self, FrameContent};
 use raft_store::{ReplicaFlushPosition, WalError, data_dir_layout};
 use wire::record::{BatchHeader, split_batches, validate_batch};
@@ -120,7 +120,7 @@ impl DataDirDumper<'_> {
 
     fn read_file(&self, path: &Path) -> Result<Bytes, DiskError> {
         let file = self.disk.open(path, OpenOptions::default())?;
-        let mut bytes = vec![0; memory_len(file.len()?)];
+        let mut bytes = vec![0; saturating_usize(file.len()?)];
         file.read_exact_at(&mut bytes, 0).map(|()| bytes.into())
     }
 }
@@ -129,7 +129,7 @@ impl DataDirDumper<'_> {
 fn command_batches(mut body: Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> {
     body.advance(COMMAND_HEADER_LEN.min(body.len()));
     let items = std::iter::from_fn(move || {
-        let len = memory_len(body.try_get_u32_le().ok()?);
+        let len = saturating_usize(body.try_get_u32_le().ok()?);
         (len <= body.len()).then(|| body.split_to(len))
     });
     items.filter_map(|item| Some((validate_batch(&item).ok()?, item)))

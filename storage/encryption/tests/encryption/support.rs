@@ -66,7 +66,7 @@ pub(crate) fn write(disk: &dyn Disk, name: &str, content: &[u8]) {
 }
 
 pub(crate) fn content(file: &dyn DiskFile) -> Vec<u8> {
-    let mut bytes = vec![0xee; disk::memory_len(file.len().unwrap()) + 40];
+    let mut bytes = vec![0xee; disk::saturating_usize(file.len().unwrap()) + 40];
     let read = file.read_at(&mut bytes, 0).unwrap();
     assert_eq!(read + 40, bytes.len(), "a read must stop at the file's length");
     bytes.truncate(read);

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::BufMut;
 use disk::framed_file::{FramedFileError, read_framed, write_framed};
-use disk::{Disk, DiskError, memory_len};
+use disk::{Disk, DiskError, saturating_usize};
 use wire::ids::Offset;
 
 use crate::LogError;
@@ -89,7 +89,7 @@ impl InstallJournal {
 /// Splits a length-prefixed field from the bytes that follow it.
 fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = bytes.split_first_chunk()?;
-    rest.split_at_checked(memory_len(u32::from_le_bytes(*len)))
+    rest.split_at_checked(saturating_usize(u32::from_le_bytes(*len)))
 }
 
 fn journal_file(dir: &Path) -> PathBuf {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use disk::{DiskError, OpenOptions, memory_len};
+use disk::{DiskError, OpenOptions, saturating_usize};
 
 use super::{REBUILD_INDEX_INTERVAL, Segment, SegmentKind, rebuild_index};
 use crate::batch_scanner::{BlockingIoMode, ScanStepOutcome};
@@ -91,7 +91,7 @@ impl Segment {
                 ]
             }
             SegmentKind::Sealed(info) => {
-                let entries = memory_len(info.index_entries);
+                let entries = saturating_usize(info.index_entries);
                 let footer = sealed_segment_footer::encode(info);
                 vec![
                     ("index", entries * OFFSET_ENTRY_LEN, info.index_crc),

@@ -110,7 +110,7 @@ impl TestLog {
         end: Offset,
         max_bytes: usize,
     ) -> Result<(Vec<Bytes>, u64), RemoteReadError> {
-        let segments = &self.segments[memory_len(from / 16)..];
+        let segments = &self.segments[saturating_usize(from / 16)..];
         let (batches, next) = self.reader.read(&self.partition, segments, Offset(from)..end, max_bytes)?;
         Ok((batches.into(), next.0))
     }

@@ -48,7 +48,7 @@ impl BrokerWriteLimits {
         let chunks = (bytes_per_second / 2 / CHUNK_BYTES as u64).clamp(4, 64);
         Self {
             segments: Semaphore::new(MAX_CONCURRENT_SEGMENTS),
-            chunks: Arc::new(Semaphore::new(disk::memory_len(chunks))),
+            chunks: Arc::new(Semaphore::new(disk::saturating_usize(chunks))),
             cleanup_requests: Semaphore::new(MAX_CONCURRENT_CLEANUP_REQUESTS),
             verifications: Semaphore::new(MAX_CONCURRENT_VERIFICATIONS),
             throttle: SegmentCopyThrottle::new(bytes_per_second),
