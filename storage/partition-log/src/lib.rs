@@ -52,6 +52,7 @@ mod install;
 mod leader_epochs;
 mod log;
 mod log_start_floor_file;
+mod log_state_accessors;
 mod offset_assigned_batch;
 mod open_segment_cache;
 mod partition_name_file;

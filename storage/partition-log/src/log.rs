@@ -13,6 +13,7 @@ use wire::record::{BatchHeader, RecordError};
 use crate::append_time_index::AppendTimeIndex;
 use crate::flush::FlushPlan;
 use crate::leader_epochs::LeaderEpochs;
+use crate::log_state_accessors::log_state_accessors;
 use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::producer_state::ProducerStateTable;
 use crate::reader::LogReader;
@@ -167,35 +168,7 @@ impl PartitionLog {
         &mut self.producers
     }
 
-    /// Returns the leader epoch history.
-    #[must_use]
-    pub fn epochs(&self) -> Arc<LeaderEpochs> {
-        self.shared.view().epochs.clone()
-    }
-
-    /// Returns the log start offset: the first readable offset.
-    #[must_use]
-    pub fn log_start(&self) -> Offset {
-        Offset(self.shared.view().log_start)
-    }
-
-    /// Returns the local start offset: the first offset that is readable without remote storage.
-    #[must_use]
-    pub fn local_start(&self) -> Offset {
-        Offset(self.shared.view().local_start)
-    }
-
-    /// Returns the remote segments, without copying them.
-    #[must_use]
-    pub fn remote_segments(&self) -> Arc<RemoteSegmentList> {
-        self.shared.view().remote.clone()
-    }
-
-    /// Returns the log end offset: the offset that the next record will get.
-    #[must_use]
-    pub fn next_offset(&self) -> Offset {
-        Offset(self.shared.view().next_offset)
-    }
+    log_state_accessors!();
 
     /// Returns the total size of the local segments in bytes.
     #[must_use]

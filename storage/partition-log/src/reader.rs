@@ -15,6 +15,7 @@ use crate::LogError;
 use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::buffer_backed_batches::BufferBackedBatches;
 use crate::leader_epochs::LeaderEpochs;
+use crate::log_state_accessors::log_state_accessors;
 use crate::offset_assigned_batch::concat_batches;
 use crate::paths::segment_file;
 use crate::remote_segment_list::RemoteSegmentList;
@@ -137,35 +138,7 @@ impl LogReader {
         Self { shared }
     }
 
-    /// Returns the log start offset: the first readable offset.
-    #[must_use]
-    pub fn log_start(&self) -> Offset {
-        Offset(self.shared.view().log_start)
-    }
-
-    /// Returns the local start offset: the first offset that is readable without remote storage.
-    #[must_use]
-    pub fn local_start(&self) -> Offset {
-        Offset(self.shared.view().local_start)
-    }
-
-    /// Returns the remote segments, without copying them.
-    #[must_use]
-    pub fn remote_segments(&self) -> Arc<RemoteSegmentList> {
-        self.shared.view().remote.clone()
-    }
-
-    /// Returns the log end offset: the offset that the next record will get.
-    #[must_use]
-    pub fn next_offset(&self) -> Offset {
-        Offset(self.shared.view().next_offset)
-    }
-
-    /// Returns the leader epoch history.
-    #[must_use]
-    pub fn epochs(&self) -> Arc<LeaderEpochs> {
-        self.shared.view().epochs.clone()
-    }
+    log_state_accessors!();
 
     /// Returns the size of the local log from `offset` to its end, measured from the preceding entry of the
     /// offset index. With `nowait`, returns `None` if that index is not in memory.
