@@ -29,6 +29,7 @@ pub mod error_code_mapping;
 mod fetch_session;
 mod fetch_session_cache;
 mod group_configs;
+mod group_description;
 mod in_flight_requests;
 mod leader_epoch_mapping;
 #[doc(hidden)]

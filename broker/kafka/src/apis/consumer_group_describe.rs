@@ -10,34 +10,14 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::authorized_operations;
 use crate::error_code_mapping::{self, GROUP_ID_NOT_FOUND};
+use crate::group_description::{
+    Assignment, DescribedGroup, GroupDescribeRequest, GroupDescribeResponse, TopicPartitions,
+};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::topic_id_mapping;
 
 messages! {
-    struct Request {
-        group_ids: Vec<String> = ..;
-        include_authorized_operations: bool = ..;
-    }
-
-    struct Response {
-        throttle_time_ms: i32 = ..;
-        groups: Vec<DescribedGroup> = ..;
-    }
-
-    struct DescribedGroup {
-        error_code: i16 = ..;
-        error_message: Option<String> = ..;
-        group_id: String = ..;
-        group_state: String = ..;
-        group_epoch: i32 = ..;
-        assignment_epoch: i32 = ..;
-        assignor_name: String = ..;
-        members: Vec<Member> = ..;
-        authorized_operations: i32 = .. => -2_147_483_648;
-    }
-
     struct Member {
         member_id: String = ..;
         instance_id: Option<String> = ..;
@@ -51,16 +31,6 @@ messages! {
         target_assignment: Assignment = ..;
         member_type: i8 = 1.. => -1;
     }
-
-    struct Assignment {
-        topic_partitions: Vec<TopicPartitions> = ..;
-    }
-
-    struct TopicPartitions {
-        topic_id: Uuid = ..;
-        topic_name: String = ..;
-        partitions: Vec<i32> = ..;
-    }
 }
 
 /// The `member_type` of a member that uses the consumer group protocol.
@@ -70,7 +40,10 @@ const MEMBER_TYPE_CLASSIC: i8 = 0;
 /// The `member_epoch` of a static member that has left temporarily.
 const AWAY_EPOCH: i32 = -2;
 
-pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+pub(super) async fn handle(
+    call: KafkaRequestContext,
+    request: GroupDescribeRequest,
+) -> GroupDescribeResponse<Member> {
     let groups = deduplicate(request.group_ids).into_iter().map(async |group_id: String| {
         let described = describe(&call, &group_id).await;
         let error_result = |error: ApiError| DescribedGroup {
@@ -84,15 +57,11 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         };
         DescribedGroup { group_id, ..described.unwrap_or_else(error_result) }
     });
-    let mut groups: Vec<DescribedGroup> = run_concurrently(groups).await;
-    for group in groups.iter_mut().filter(|group| group.error_code == error_code_mapping::NONE) {
-        group.authorized_operations =
-            authorized_operations::for_group(&call, request.include_authorized_operations, &group.group_id);
-    }
-    Response { groups, ..Default::default() }
+    let groups = run_concurrently(groups).await;
+    GroupDescribeResponse::new(&call, groups, request.include_authorized_operations)
 }
 
-async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGroup, ApiError> {
+async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGroup<Member>, ApiError> {
     match call.api.groups.describe_kafka_group(&call.context, group.to_owned()).await {
         Err(error) if error.code == ErrorCode::OtherGroupProtocol => {}
         Err(error) => return Err(error),

@@ -1,36 +1,15 @@
 //! `ShareGroupDescribe`: describes the members of share groups.
 
 use api::{AssignedTopic, ShareGroupMember};
-use uuid::Uuid;
 
-use crate::authorized_operations;
 use crate::error_code_mapping;
+use crate::group_description::{
+    Assignment, DescribedGroup, GroupDescribeRequest, GroupDescribeResponse, TopicPartitions,
+};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::topic_id_mapping;
 
 messages! {
-    struct Request {
-        group_ids: Vec<String> = ..;
-        include_authorized_operations: bool = ..;
-    }
-
-    struct Response {
-        throttle_time_ms: i32 = ..;
-        groups: Vec<DescribedGroup> = ..;
-    }
-
-    struct DescribedGroup {
-        error_code: i16 = ..;
-        error_message: Option<String> = ..;
-        group_id: String = ..;
-        group_state: String = ..;
-        group_epoch: i32 = ..;
-        assignment_epoch: i32 = ..;
-        assignor_name: String = ..;
-        members: Vec<Member> = ..;
-        authorized_operations: i32 = .. => i32::MIN;
-    }
-
     struct Member {
         member_id: String = ..;
         rack_id: Option<String> = ..;
@@ -40,19 +19,12 @@ messages! {
         subscribed_topic_names: Vec<String> = ..;
         assignment: Assignment = ..;
     }
-
-    struct Assignment {
-        topic_partitions: Vec<TopicPartitions> = ..;
-    }
-
-    struct TopicPartitions {
-        topic_id: Uuid = ..;
-        topic_name: String = ..;
-        partitions: Vec<i32> = ..;
-    }
 }
 
-pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+pub(super) async fn handle(
+    call: KafkaRequestContext,
+    request: GroupDescribeRequest,
+) -> GroupDescribeResponse<Member> {
     let groups = deduplicate(request.group_ids).into_iter().map(async |group_id: String| {
         match call.api.queues.list_queue_members(&call.context, group_id.clone()).await {
             Ok((epoch, members)) => DescribedGroup {
@@ -70,12 +42,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             }
         }
     });
-    let mut groups: Vec<DescribedGroup> = run_concurrently(groups).await;
-    for group in groups.iter_mut().filter(|group| group.error_code == error_code_mapping::NONE) {
-        group.authorized_operations =
-            authorized_operations::for_group(&call, request.include_authorized_operations, &group.group_id);
-    }
-    Response { groups, ..Default::default() }
+    let groups = run_concurrently(groups).await;
+    GroupDescribeResponse::new(&call, groups, request.include_authorized_operations)
 }
 
 /// The state of a share group. Share groups never rebalance.
