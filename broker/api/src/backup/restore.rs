@@ -92,7 +92,7 @@ impl BackupLayer {
     ///
     /// # Errors
     /// `Conflict` if the topic is not being restored; otherwise the same as
-    /// [`QueueLayer::produce`](crate::ProduceHandler::produce).
+    /// [`ProduceHandler::produce`](crate::ProduceHandler::produce).
     ///
     /// # Cancel safety
     /// Batches that were already submitted are written even if the future is dropped.
