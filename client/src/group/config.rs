@@ -9,7 +9,7 @@ use crate::config::{ConfigValidator, ConsumerConfig, settings};
 use crate::error::ConfigProblems;
 
 /// Maximum length in bytes of a group ID or a static member's instance ID.
-const NAME_BYTES_MAX: usize = 249;
+const NAME_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// The delivery guarantee: when a record counts as processed, and therefore whether records can be lost or
 /// redelivered if a consumer fails.

@@ -22,7 +22,7 @@ use crate::invalid;
 use crate::{Operation, Principal, RequestContext};
 
 /// Maximum length of the name that a quota applies to, in bytes.
-const NAME_BYTES_MAX: usize = 249;
+const NAME_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 const LIMIT_NAMES: [&str; 4] = ["produce_bytes", "fetch_bytes", "requests", "connections"];
 

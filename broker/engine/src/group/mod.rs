@@ -56,7 +56,7 @@ pub const SUBSCRIPTIONS_MAX: usize = 1_000;
 /// Maximum length of the metadata string of a committed offset, in bytes.
 pub const COMMIT_METADATA_BYTES_MAX: usize = 4_096;
 /// Maximum length of a group id, instance id, client id or host, in bytes.
-pub const NAME_BYTES_MAX: usize = 249;
+pub const NAME_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 /// Maximum size of all names and patterns in a subscription, in bytes.
 pub const SUBSCRIPTION_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of one group's members and assignment, in bytes. A group can exceed it, because the

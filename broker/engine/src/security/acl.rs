@@ -22,7 +22,7 @@ pub const ADMIN_ROLE: &str = "admin";
 /// The resource name of the cluster in ACL checks.
 pub const CLUSTER_RESOURCE: &str = "cluster";
 /// Maximum length of a user name, in bytes.
-const NAME_BYTES_MAX: usize = 249;
+const NAME_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 /// Maximum length of a role name, in bytes. A directory can name a group by its whole path.
 const ROLE_BYTES_MAX: usize = 1_024;
 

@@ -11,10 +11,10 @@ use wire::topic_pattern::TopicPattern;
 use crate::invalid;
 
 /// Maximum length of a resource name, in bytes.
-const NAME_BYTES_MAX: usize = 249;
+const NAME_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// Maximum length of a user or role name, in bytes.
-const USER_BYTES_MAX: usize = 249;
+const USER_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// Validates a stored user's name or role: it must be printable and must not contain ACL syntax.
 pub(crate) fn validate_principal_name(name: &str) -> Result<(), ApiError> {

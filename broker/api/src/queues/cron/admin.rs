@@ -23,7 +23,7 @@ use crate::topics::read_only_checks::reject_if_read_only;
 use crate::topics::reject_internal_topic;
 use crate::{ClaimKind, Operation, RequestContext, invalid};
 
-const NAME_BYTES_MAX: usize = 249;
+const NAME_BYTES_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 const DESCRIBED_TICKS: usize = 5;
 /// A page of the largest schedules has less than 2 MiB.
 const CRONS_PER_PAGE: usize = 100;

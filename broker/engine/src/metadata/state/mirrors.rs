@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};
+use wire::limits::TOPIC_NAME_LEN_MAX;
 
 use super::MetadataState;
 use super::topic_roles::conflict;
-use super::topics::NAME_BYTES_MAX;
 use crate::metadata::claim::ClaimKind;
 use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
@@ -219,8 +219,9 @@ impl MetadataState {
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(u64::try_from(time_ms).unwrap_or(0));
         let time = humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "");
         let suffix = format!(".diverged-{}", time.get(..13).unwrap_or_default());
-        let with_suffix =
-            |suffix: String| format!("{}{suffix}", name.get(..NAME_BYTES_MAX - suffix.len()).unwrap_or(name));
+        let with_suffix = |suffix: String| {
+            format!("{}{suffix}", name.get(..TOPIC_NAME_LEN_MAX - suffix.len()).unwrap_or(name))
+        };
         let mut new_name = with_suffix(suffix.clone());
         let mut number = 1;
         while self.image.topic(&new_name).is_some() {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
+use wire::limits::TOPIC_NAME_LEN_MAX;
 use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
@@ -30,8 +31,6 @@ use crate::metadata::topic::setting_table::{AUTO_PARTITIONS_MAX, KEY_INDEX};
 
 /// Maximum number of partitions in a topic.
 pub const PARTITIONS_MAX: u32 = 10_000;
-/// Maximum length of a topic name, in bytes.
-pub const NAME_BYTES_MAX: usize = 249;
 /// Maximum number of tombstones kept for purged topics. The oldest is dropped first. A broker that returns
 /// after the tombstone was dropped keeps that topic's data on its disk.
 const MAX_PURGED_TOMBSTONES: usize = 100_000;
@@ -425,8 +424,8 @@ pub fn validate_topic_name(name: &str) -> Result<(), MetadataCommandError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let reason = if name.is_empty() {
         "the name is empty".to_owned()
-    } else if name.len() > NAME_BYTES_MAX {
-        format!("the name is longer than {NAME_BYTES_MAX} bytes")
+    } else if name.len() > TOPIC_NAME_LEN_MAX {
+        format!("the name is longer than {TOPIC_NAME_LEN_MAX} bytes")
     } else if name == "." || name == ".." {
         "the names \".\" and \"..\" are reserved".to_owned()
     } else if let Some(bad) = name.chars().find(|c| !is_allowed(*c)) {
