@@ -26,7 +26,7 @@ use crate::queues::request_response_types::{
     LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement,
 };
 use crate::queues::runtime::actor::command::{PendingReceive, QueueCommand};
-use crate::queues::runtime::actor::partition_delivery::PartitionDelivery;
+use crate::queues::runtime::actor::delivered_records::DeliveredPartitionRecords;
 use crate::queues::runtime::actor::partition_leader_state::not_leader_error;
 use crate::queues::{QueueLayer, validate_settings};
 use crate::routing::replica_lookup;
@@ -299,7 +299,12 @@ impl QueueLayer {
             }
             let wait = if no_wait { NO_WAIT_TIMEOUT } else { request.wait };
             let delivered = timeout_at(Instant::now() + wait, response).await.ok().and_then(Result::ok);
-            Ok(delivered.transpose()?.iter().flatten().flat_map(PartitionDelivery::leased_records).collect())
+            Ok(delivered
+                .transpose()?
+                .iter()
+                .flatten()
+                .flat_map(DeliveredPartitionRecords::leased_records)
+                .collect())
         })
     }
 

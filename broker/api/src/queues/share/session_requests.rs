@@ -24,7 +24,7 @@ use crate::queues::lease_token::LeaseToken;
 use crate::queues::receive_settle::{MAX_BYTES, MAX_RECORDS, MAX_WAIT, NO_WAIT_TIMEOUT, record_size};
 use crate::queues::request_response_types::RequestedSettlement;
 use crate::queues::runtime::actor::command::{PendingReceive, QueueCommand};
-use crate::queues::runtime::actor::partition_delivery::{DeliveredRecord, PartitionDelivery};
+use crate::queues::runtime::actor::delivered_records::{DeliveredPartitionRecords, DeliveredRecord};
 use crate::queues::runtime::actor::settle::cannot_reject_error;
 use crate::queues::share::held_leases::HeldLeases;
 use crate::routing::replica_lookup;
@@ -244,7 +244,7 @@ impl QueueLayer {
         queue: &QueueDefinition,
         partitions: BTreeSet<TopicIdPartition>,
         request: &ShareFetchRequest,
-    ) -> Vec<PartitionDelivery> {
+    ) -> Vec<DeliveredPartitionRecords> {
         let (reply, mut response) = oneshot::channel();
         let is_served = Arc::new(AtomicBool::new(false));
         let waiter = PendingReceive {
@@ -265,7 +265,7 @@ impl QueueLayer {
         let until = Instant::now() + if waiter.no_wait { NO_WAIT_TIMEOUT } else { request.wait };
         task.send(QueueCommand::Receive(waiter)).await;
         // A share consumer keeps polling, so it needs no error while remote storage is unavailable.
-        let records = |reply: Option<Result<Vec<PartitionDelivery>, ApiError>>| {
+        let records = |reply: Option<Result<Vec<DeliveredPartitionRecords>, ApiError>>| {
             reply.and_then(Result::ok).unwrap_or_default()
         };
         tokio::select! {
@@ -292,7 +292,7 @@ impl QueueLayer {
         context: &RequestContext,
         image: &MetadataImage,
         session: &ShareSessionLeases,
-        mut delivery: PartitionDelivery,
+        mut delivery: DeliveredPartitionRecords,
     ) -> Result<Vec<AcquiredBatch>, ApiError> {
         // The permission may have been revoked during the long poll.
         self.access.authorize(context, Operation::Fetch, &delivery.topic)?;

@@ -12,7 +12,7 @@ use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
-use crate::queues::runtime::actor::partition_delivery::PartitionDelivery;
+use crate::queues::runtime::actor::delivered_records::DeliveredPartitionRecords;
 use crate::queues::runtime::actor::partition_leader_state::ItemResultsSender;
 
 /// A partition that this broker leads.
@@ -79,7 +79,7 @@ pub(crate) struct PendingReceive {
     /// Set once records are leased for this request. The reply follows when they are loaded.
     pub(crate) is_served: Arc<AtomicBool>,
     /// Fails only with `no_wait`, if remote storage does not return the remaining records.
-    pub(crate) reply: oneshot::Sender<Result<Vec<PartitionDelivery>, ApiError>>,
+    pub(crate) reply: oneshot::Sender<Result<Vec<DeliveredPartitionRecords>, ApiError>>,
 }
 
 impl PendingReceive {

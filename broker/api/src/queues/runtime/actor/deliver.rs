@@ -15,10 +15,10 @@ use wire::limits::BATCH_BYTES_MAX;
 use wire::record::OwnedRecord;
 
 use crate::queues::runtime::actor::command::PendingReceive;
+use crate::queues::runtime::actor::delivered_records::{DeliveredPartitionRecords, DeliveredRecord};
 use crate::queues::runtime::actor::io_completion::{
     QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
-use crate::queues::runtime::actor::partition_delivery::{DeliveredRecord, PartitionDelivery};
 use crate::queues::runtime::actor::partition_leader_state::{
     QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
 };
@@ -42,7 +42,7 @@ pub(crate) struct PendingLeasedDelivery {
 
 /// The records that can be sent to the worker, and the offsets of those that cannot.
 struct DeliveryLoadResult {
-    ready: PartitionDelivery,
+    ready: DeliveredPartitionRecords,
     bytes: usize,
     /// Offsets that were removed from the log after they were leased.
     removed: BTreeSet<u64>,
@@ -115,7 +115,7 @@ impl PendingLeasedDelivery {
         let Self { partition_id, queue, checksum_topic, includes_offsets, epoch, .. } = *self;
         let (topic, records) = (self.topic.clone(), sent.collect());
         Ok(DeliveryLoadResult {
-            ready: PartitionDelivery {
+            ready: DeliveredPartitionRecords {
                 partition_id,
                 topic,
                 epoch,

@@ -12,7 +12,7 @@ use crate::queues::request_response_types::LeasedRecord;
 
 /// The records that a worker receives from one partition. The receiver builds their leases, which keeps that
 /// work out of the queue task.
-pub(crate) struct PartitionDelivery {
+pub(crate) struct DeliveredPartitionRecords {
     pub(crate) partition_id: TopicIdPartition,
     pub(crate) topic: Arc<str>,
     pub(crate) epoch: LeaderEpoch,
@@ -31,7 +31,7 @@ pub(crate) struct DeliveredRecord {
     pub(super) lease: u64,
 }
 
-impl PartitionDelivery {
+impl DeliveredPartitionRecords {
     /// The lease of one record, which is part of this run of delivered offsets.
     pub(crate) fn lease_token(&self, delivered: &DeliveredRecord, run: OffsetRun) -> LeaseToken {
         let tp = TopicPartition { topic: self.topic.to_string(), partition: self.partition_id.partition };
