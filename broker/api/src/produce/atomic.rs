@@ -19,7 +19,7 @@ use crate::produce::ProduceHandler;
 use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
 use crate::produce::{add_trace_headers, produce_span_facts};
 use crate::queues::runtime::delayed_record_delivery;
-use crate::records::append::ValidatedBatches;
+use crate::records::batch_preparation::ValidatedBatches;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::topics::reject_internal_topic;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use wire::api_error::ApiError;
 
 use crate::records::RecordsLayer;
-use crate::records::append::ValidatedBatches;
+use crate::records::batch_preparation::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::validate_batches::RequestBudget;
 use crate::{ProduceItem, ProducePayload, UnencodedRecord, invalid};

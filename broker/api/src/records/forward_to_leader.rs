@@ -19,7 +19,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
 
 use crate::records::RecordsLayer;
-use crate::records::append::ValidatedBatches;
+use crate::records::batch_preparation::ValidatedBatches;
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::{
     FetchRequest, FetchResult, ListOffsetsRequest, OffsetQuery, OffsetQueryResult, PartitionFetchRequest,

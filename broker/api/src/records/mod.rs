@@ -1,9 +1,10 @@
 //! The records layer: appends, fetches, and lookups of offsets and keys.
 
-pub(crate) mod append;
+mod append;
 mod atomic_batches;
 mod audit_spool;
 pub(crate) mod audit_writer;
+pub(crate) mod batch_preparation;
 mod coalesce;
 mod coalesce_queue;
 pub(crate) mod epoch_end;

@@ -19,7 +19,7 @@ use wire::murmur2::partition_for_key;
 use crate::queues::QueueLayer;
 use crate::queues::request_response_types::LeasedRecord;
 use crate::queues::runtime::actor::partition_leader_state::not_leader_error;
-use crate::records::append::ValidatedBatches;
+use crate::records::batch_preparation::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::validate_batches::RequestBudget;
