@@ -141,6 +141,7 @@ pub use records::RecordsLayer;
 pub use records::epoch_end::{EpochEndOffsetQuery, PositionEpoch};
 pub use records::fetch_filter::parse_filter;
 pub use records::fetch_types::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
+pub use records::gap_skipping_fetch::GapSkippingFetch;
 pub use records::invalid_records::InvalidRecordBudget;
 pub use records::key_listing::cursor::fuzz_key_cursor;
 pub use records::key_types::{
@@ -154,6 +155,7 @@ pub use records::produce_types::{
 };
 pub use records::producer_id_authorization::is_producer_denial;
 pub use records::read_replica::ReadReplicaSelection;
+pub use records::remote_offsets::RemoteOffsetSpec;
 pub use records::rpc::{
     acks_from_proto, found_offset_to_proto, key_condition_from_proto, list_offsets_from_proto,
     receipt_to_proto,

@@ -13,15 +13,15 @@ use wire::ids::Offset;
 use wire::limits::FETCH_WAIT_MS_MAX;
 use wire::pb;
 use wire::pb::broker_server::Broker;
-use wire::record::{BatchHeader, split_batches};
+use wire::record::split_batches;
 
 use super::convert::fetch::FetchResponseByteBudget;
 use super::request_context::{idempotency_key, request_context};
 use super::shared_service_impl::calls;
 use super::{convert, produce_stream};
 use api::{
-    Api, DEFAULT_METADATA_TIMEOUT, FetchRequest, Isolation, PartitionFetchRequest, PartitionFetchResult,
-    ProduceRequest, RequestContext, parse_filter,
+    Api, DEFAULT_METADATA_TIMEOUT, FetchRequest, GapSkippingFetch, Isolation, PartitionFetchRequest,
+    PartitionFetchResult, ProduceRequest, RequestContext, parse_filter,
 };
 
 /// Response size limit if the client sets none. Most gRPC clients reject messages larger than 4 MiB by
@@ -187,69 +187,49 @@ impl FetchSession {
     async fn read(&self, context: &RequestContext, wait: Duration) -> Result<pb::FetchResponse, ApiError> {
         let mut items = self.items.clone();
         items.rotate_left(self.first_index);
-        let wait_until = context.deadline.min(Instant::now() + wait);
-        loop {
-            let remaining = wait_until.saturating_duration_since(Instant::now());
-            let response = self.read_once(context, &items, remaining).await?;
-            let is_empty = |partition: &pb::PartitionFetched| {
-                partition.error.is_none() && partition.records.is_empty() && partition.batches.is_empty()
-            };
-            let (next_offsets, mut response) = response;
-            let handles_gaps = self.supports_gaps && !self.plain_records;
-            // A read of remote records can stop after aborted ones. The client would take that for the end of the log.
-            let positions = || items.iter().zip(&next_offsets);
-            let has_stopped_early = self.filter.is_none()
-                && positions().any(|(item, next)| *next > item.offset)
-                && positions()
-                    .zip(&response.partitions)
-                    .any(|((item, next), partition)| next.0.max(item.offset.0) < partition.high_watermark);
-            let until = if has_stopped_early { context.deadline } else { wait_until };
-            if handles_gaps || Instant::now() >= until || !response.partitions.iter().all(is_empty) {
-                response.partitions.rotate_right(self.first_index);
-                return Ok(response);
-            }
-            // These clients resume after the last record they received. Given an empty response they would
-            // retry immediately, so skip the gap here.
-            items.iter_mut().zip(next_offsets).for_each(|(item, next)| item.offset = next.max(item.offset));
-        }
-    }
-
-    /// Fetches from `items` once. Returns the next offset of each partition along with the response.
-    async fn read_once(
-        &self,
-        context: &RequestContext,
-        items: &[PartitionFetchRequest],
-        wait: Duration,
-    ) -> Result<(Vec<Offset>, pb::FetchResponse), ApiError> {
         let request = FetchRequest {
-            items: items.to_vec(),
+            items,
             min_bytes: self.min_bytes,
             max_bytes: self.max_bytes,
             wait,
             isolation: Isolation::Committed,
             filter: self.filter.clone(),
         };
-        let fetched = self.api.records.fetch(context, request).await?;
-        let mut budget = FetchResponseByteBudget::new(self.max_bytes);
-        let next = |fetched: &PartitionFetchResult| {
-            let last = fetched.result.as_ref().ok()?.batches.last()?;
-            BatchHeader::parse(last).ok().map(|header| header.next_offset())
+        let mut fetch = GapSkippingFetch::new(context, request);
+        let handles_gaps = self.supports_gaps && !self.plain_records;
+        let is_empty = |partition: &pb::PartitionFetched| {
+            partition.error.is_none() && partition.records.is_empty() && partition.batches.is_empty()
         };
-        let next_offsets = fetched.iter().map(|fetched| next(fetched).unwrap_or_default()).collect();
-        let partitions: Vec<_> = fetched
-            .into_iter()
-            .zip(items)
-            .map(|(fetched, item)| {
-                convert::fetch::partition_to_proto(
-                    fetched,
-                    item.offset,
-                    self.plain_records,
-                    self.supports_gaps,
-                    &mut budget,
-                )
-            })
-            .collect();
-        Ok((next_offsets, pb::FetchResponse { partitions }))
+        loop {
+            let request = fetch.next_request();
+            let offsets: Vec<Offset> = request.items.iter().map(|item| item.offset).collect();
+            let fetched = self.api.records.fetch(context, request).await?;
+            let retry_until = fetch.advance(&fetched);
+            let mut partitions = self.partitions_to_proto(fetched, offsets);
+            if handles_gaps || Instant::now() >= retry_until || !partitions.iter().all(is_empty) {
+                partitions.rotate_right(self.first_index);
+                return Ok(pb::FetchResponse { partitions });
+            }
+        }
+    }
+
+    /// Converts the results of one read. `offsets` has the requested offset of each partition.
+    fn partitions_to_proto(
+        &self,
+        fetched: Vec<PartitionFetchResult>,
+        offsets: Vec<Offset>,
+    ) -> Vec<pb::PartitionFetched> {
+        let mut budget = FetchResponseByteBudget::new(self.max_bytes);
+        let to_proto = |(fetched, offset)| {
+            convert::fetch::partition_to_proto(
+                fetched,
+                offset,
+                self.plain_records,
+                self.supports_gaps,
+                &mut budget,
+            )
+        };
+        fetched.into_iter().zip(offsets).map(to_proto).collect()
     }
 
     /// Advances each partition's offset past the records in `response`. Returns `false` if a partition

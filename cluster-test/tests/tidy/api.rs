@@ -33,7 +33,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "new_member_id",
     "watch_topics",
     "topic_created_ms",
-    "is_tiered",
+    "resolve_remote_offset",
     "has_topic_record_epochs",
     "convert_kafka_topic_id",
     "check_request_time",

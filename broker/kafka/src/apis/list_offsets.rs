@@ -1,8 +1,8 @@
 //! `ListOffsets`: looks up the earliest offset, the latest offset, or the offset for a timestamp.
 
-use api::{FoundOffset, Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
+use api::{FoundOffset, Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec, RemoteOffsetSpec};
 use wire::api_error::ApiError;
-use wire::ids::{Offset, TopicPartition};
+use wire::ids::TopicPartition;
 
 use crate::error_code_mapping::{self, UNSUPPORTED_VERSION};
 use crate::leader_epoch_mapping;
@@ -93,13 +93,21 @@ async fn list_partition_offset(
     let leader_epoch =
         leader_epoch_mapping::to_record_epoch(&call.api, &topic_partition.topic, found.leader_epoch);
     let record = match timestamp {
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD if !call.api.topics.is_tiered(&topic_partition.topic) => None,
-        LATEST_TIERED => match find_offset(call, topic_partition, OffsetSpec::Earliest).await {
-            Ok(start) => start
-                .filter(|start| start.offset < found.offset)
-                .map(|_| (Offset(found.offset.0 - 1), -1, leader_epoch)),
-            Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
-        },
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
+            let spec = match timestamp {
+                LATEST_TIERED => RemoteOffsetSpec::LastUploaded,
+                _ => RemoteOffsetSpec::FirstPendingUpload,
+            };
+            match call
+                .api
+                .records
+                .resolve_remote_offset(&call.context, topic_partition, spec, found.offset)
+                .await
+            {
+                Ok(offset) => offset.map(|offset| (offset, -1, leader_epoch)),
+                Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
+            }
+        }
         MAX_TIMESTAMP => {
             match call.api.records.newest_record(&call.context, topic_partition, isolation).await {
                 Ok(newest) => newest.map(|(offset, timestamp_ms)| (offset, timestamp_ms, -1)),
