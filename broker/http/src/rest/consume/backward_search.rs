@@ -16,7 +16,8 @@ use wire::ids::{BrokerId, TopicPartition};
 use wire::place::LogPosition;
 
 use super::cursor::ResumeCursor;
-use super::multi_partition_reader::{MultiPartitionReader, ReadEvent, StartPosition, unavailable_partitions};
+use super::multi_partition_reader::{MultiPartitionReader, ReadEvent, StartPosition};
+use super::partition_bounds::unavailable_partitions;
 use super::read_or_stream::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
 use super::read_session::{
     CONTAINS, FILTER, HEADER, KEY, PARTITION, RecordFilter, TEXT, partitions_of, retain_requested_partitions,

@@ -4,6 +4,7 @@ pub(crate) mod backward_search;
 pub(crate) mod cursor;
 pub(crate) mod filtered_record_commits;
 pub(crate) mod multi_partition_reader;
+mod partition_bounds;
 pub(crate) mod partition_read_state;
 pub(crate) mod pending_timestamp_lookups;
 pub(crate) mod read_or_stream;
