@@ -12,12 +12,10 @@ use super::framework::operation_definition::{BodySchema, JsonResponse, RestReque
 use super::framework::preconditions::is_not_modified;
 use super::framework::query_params::{ParameterSpec, quote_input};
 use super::framework::time_format::HumanDuration;
-use super::produce::{
-    IDEMPOTENCY_KEY, ProduceRecordResult, idempotency_key, parse_time_header, record_headers,
-    stored_timestamp,
-};
+use super::produce::{ProduceRecordResult, stored_timestamp};
 use super::record_json::RecordDocument;
 use super::schema_conversion::{DECODE, RecordDecoder};
+use super::write_request_headers::{IDEMPOTENCY_KEY, idempotency_key, parse_time_header, record_headers};
 use crate::problem_json::HttpProblem;
 use crate::response::{HttpResponse, OCTET_STREAM, not_modified_response, untrusted_response};
 

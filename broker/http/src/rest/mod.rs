@@ -36,6 +36,7 @@ mod upgrade;
 mod users;
 mod webhook_subscriptions;
 mod websocket;
+mod write_request_headers;
 
 use api::Api;
 
