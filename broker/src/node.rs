@@ -4,41 +4,43 @@
 //! and peers → metadata → partitions → API → webhook delivery → frontends. Shutdown first transfers the
 //! broker's leaderships and then runs in reverse order, under a single overall deadline.
 
+mod listeners;
+mod start_error;
+mod storage;
+
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::{Disk, DiskError, DiskLock, FreeSpaceReserve};
-use encryption::{EncryptionError, KeySource, unlock_data_dir};
+use disk::DiskLock;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use mirror::{MirrorMetrics, MirrorService};
-use mutant::Mutant;
 use prometheus_client::registry::Registry;
 use push::{PushDependencies, PushMetrics, PushService};
-use raft_store::{
-    IdentityFileError, NodeIdentity, Wal, WalConfig, WalRecoveryResult, WalThread, WalWriter, data_dir_layout,
-};
+use raft_store::{NodeIdentity, WalThread};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, ReplicaId};
 
-use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode, open_remote_store};
-use crate::disk_encryption::{self, EncryptedDataDir};
+use crate::config::{AdvertisedAddresses, BrokerConfig};
 use crate::frontends::frontends;
 use crate::sso_client::SsoClient;
-use crate::tls_cert_reloading;
-use crate::{jwks_refresh, trace_export};
+use crate::{disk_encryption, jwks_refresh, tls_cert_reloading, trace_export};
 use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, RunningFrontend, UnboundFrontend};
-use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, MetadataStartError, feature_level};
+use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, feature_level};
 use engine::partition::{PartitionManager, PartitionManagerArgs, RemoteStorage};
-use engine::raft::{ClusterTime, LocalIdentity, PeerHeartbeatConfig, RaftGroups, read_last_time};
+use engine::raft::{ClusterTime, LocalIdentity, PeerHeartbeatConfig, RaftGroups};
 use engine::runtime::{
-    BrokerEventReporter, BrokerTlsContext, Env, Listener, Net, TaskScope, TlsPeerNetwork, WalDriver,
-    check_open_files, memory_limit,
+    BrokerTlsContext, Env, Net, TaskScope, TlsPeerNetwork, WalDriver, check_open_files, memory_limit,
 };
+
+use listeners::{BoundListeners, bind_listeners};
+use storage::{OpenedStorage, open_storage};
+
+pub use listeners::ListenAddresses;
+pub use start_error::BrokerStartError;
 
 /// Leadership transfer may use at most the shutdown timeout divided by this number.
 const TRANSFER_TIMEOUT_DIVISOR: u32 = 4;
@@ -56,89 +58,6 @@ const AUDIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// knows which of its records are in flight.
 const PUSH_DRAIN_DIVISOR: u32 = 8;
 const PUSH_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// With `storage.mode: memory`, WAL files occupy RAM, so the broker uses fewer and smaller files.
-const MEMORY_WAL_FILE_BYTES: u64 = 32 << 20;
-const MEMORY_WAL_POOL_FILES: usize = 1;
-/// WAL capacity reserved for votes and internal entries.
-const WAL_RESERVE_BYTES: u64 = 64 << 20;
-
-/// An error that prevented the broker from starting.
-#[derive(Debug, thiserror::Error)]
-#[error("{message}")]
-pub struct BrokerStartError {
-    /// The error code, or `None` for a local failure that has no entry in the error table.
-    pub code: Option<ErrorCode>,
-    message: String,
-    source: Option<Box<dyn std::error::Error + Send + Sync>>,
-}
-
-impl BrokerStartError {
-    /// Creates an error without a source.
-    pub fn new(code: Option<ErrorCode>, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), source: None }
-    }
-
-    /// Returns a closure for `map_err` that wraps its argument as the source of a new error.
-    fn wrap<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
-        code: Option<ErrorCode>,
-        message: impl Into<String>,
-    ) -> impl FnOnce(E) -> Self {
-        move |cause| Self { source: Some(cause.into()), ..Self::new(code, message) }
-    }
-}
-
-impl From<MetadataStartError> for BrokerStartError {
-    fn from(error: MetadataStartError) -> Self {
-        let is_storage_fault =
-            matches!(error, MetadataStartError::Snapshot(_) | MetadataStartError::MissingSnapshot { .. });
-        Self::wrap(is_storage_fault.then_some(ErrorCode::StorageFault), "cannot start the metadata group")(
-            error,
-        )
-    }
-}
-
-impl From<DiskError> for BrokerStartError {
-    fn from(error: DiskError) -> Self {
-        let code = match error {
-            DiskError::NotFound { .. } => ErrorCode::InvalidDataDirectory,
-            _ => ErrorCode::StorageFault,
-        };
-        Self::wrap(Some(code), "cannot use the data directory")(error)
-    }
-}
-
-impl From<IdentityFileError> for BrokerStartError {
-    fn from(error: IdentityFileError) -> Self {
-        let message = "cannot use the node identity in the data directory";
-        Self::wrap(Some(ErrorCode::InvalidDataDirectory), message)(error)
-    }
-}
-
-impl From<EncryptionError> for BrokerStartError {
-    fn from(error: EncryptionError) -> Self {
-        match error {
-            EncryptionError::Key(message) => Self::new(Some(ErrorCode::EncryptionKey), message),
-            EncryptionError::InvalidDirectory(message) => {
-                Self::new(Some(ErrorCode::InvalidDataDirectory), message)
-            }
-            EncryptionError::Disk(error) => error.into(),
-        }
-    }
-}
-
-/// The addresses that a running broker is bound to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ListenAddresses {
-    /// The gRPC listener for clients and tools.
-    pub grpc: SocketAddr,
-    /// The HTTP listener for health checks, metrics and REST.
-    pub http: SocketAddr,
-    /// The listener for Kafka clients. `None` if its port was in use by another process.
-    pub kafka: Option<SocketAddr>,
-    /// The listener for other brokers.
-    pub peer: SocketAddr,
-}
-
 /// A running broker.
 pub struct Node {
     api: Api,
@@ -162,35 +81,6 @@ impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Node({:?})", self.addresses)
     }
-}
-
-/// The broker's bound listeners.
-struct BoundListeners {
-    frontends: Vec<BoundFrontend>,
-    peer: Box<dyn Listener>,
-    addresses: ListenAddresses,
-}
-
-/// A data directory that belongs to this broker and that its keys fit. Its data has not been opened yet.
-struct LockedDataDir {
-    lock: Box<dyn DiskLock>,
-    /// `None` if the directory is new.
-    identity: Option<NodeIdentity>,
-    /// `None` if the directory is unencrypted.
-    encryption: Option<Arc<EncryptedDataDir>>,
-}
-
-/// The opened data directory: its lock, identity and recovered WAL.
-struct OpenedStorage {
-    lock: Box<dyn DiskLock>,
-    encryption: Option<Arc<EncryptedDataDir>>,
-    identity: NodeIdentity,
-    wal: Wal,
-    /// The WAL writer thread. `None` if the writer runs as a task.
-    thread: Option<WalThread>,
-    recovery: WalRecoveryResult,
-    /// The last cluster time persisted in this data directory. `None` if there is none, or no Raft group.
-    last_time: Option<i64>,
 }
 
 impl Node {
@@ -431,113 +321,6 @@ impl Node {
     }
 }
 
-/// Opens the data directory and remote storage. If the directory is encrypted, replaces the disk of `env` with the
-/// encrypting one.
-async fn open_storage(config: &BrokerConfig, env: &mut Env) -> Result<OpenedStorage, BrokerStartError> {
-    if env.remote_store.is_none() {
-        let invalid = BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot use remote_storage.url");
-        env.remote_store =
-            open_remote_store(&config.remote_storage).map_err(|error| invalid(error.message))?;
-    }
-    let (root, broker, wal_config) =
-        (config.storage.data_dir.clone(), config.node.id, wal_config(config, &env.probe));
-    let key_source = config.encryption.sources().next().filter(|_| config.storage.mode == StorageMode::Disk);
-    let raw = env.clone();
-    let open = move || {
-        if mutant::is_active(Mutant::WalBeforeKeyCheck) && key_source.is_some() && has_wal(&*raw.disk, &root)?
-        {
-            drop(Wal::open(raw.disk.clone(), raw.io.clone(), &root, wal_config.clone(), || 1));
-        }
-        let LockedDataDir { lock, identity, encryption } = lock_data_dir(&raw, &root, broker, key_source)?;
-        let Env { disk, io, random, tasks, wal: driver, .. } = raw;
-        let disk = encryption.as_ref().map_or(disk, |encryption| encryption.disk.clone());
-        let identity = NodeIdentity::record_start(identity, disk.as_ref(), &root, broker, || random.u64())?;
-        let last_time = read_last_time(disk.as_ref(), &root)?;
-        let (wal, writer, recovery) = Wal::open(disk, io, &root, wal_config, move || random.u64()).map_err(
-            BrokerStartError::wrap(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
-        )?;
-        let last_time = last_time.filter(|_| !recovery.groups.is_empty());
-        log_recovery(&recovery);
-        let thread = start_wal_writer(&tasks, driver, writer)?;
-        Ok::<_, BrokerStartError>(OpenedStorage {
-            lock,
-            encryption,
-            identity,
-            wal,
-            thread,
-            recovery,
-            last_time,
-        })
-    };
-    let storage = env.io.run(open).await?;
-    if let Some(encryption) = &storage.encryption {
-        env.disk = encryption.disk.clone();
-    }
-    Ok(storage)
-}
-
-/// Locks the data directory and checks its identity and keys. This call blocks.
-fn lock_data_dir(
-    env: &Env,
-    root: &Path,
-    broker: u32,
-    key_source: Option<KeySource>,
-) -> Result<LockedDataDir, BrokerStartError> {
-    let (disk, random) = (&env.disk, env.random.clone());
-    let keys = key_source.as_ref().map(KeySource::load).transpose()?;
-    disk::create_dir_durably(disk.as_ref(), root, 1)?;
-    if let Some(peculiarity) = disk.filesystem_warning(root) {
-        tracing::warn!(data_dir = %root.display(), reason = peculiarity, "data directory is not on a recommended file system; use ext4 or xfs");
-    }
-    let lock = match disk.lock(&data_dir_layout::lock_file(root)) {
-        Err(DiskError::Locked { .. }) => {
-            let message = format!(
-                "another broker is running in {}: each broker needs its own storage.data_dir",
-                root.display()
-            );
-            return Err(BrokerStartError::new(Some(ErrorCode::DirectoryLocked), message));
-        }
-        other => other?,
-    };
-    let stored = match NodeIdentity::load(disk.as_ref(), root)? {
-        Some(stored) if stored.broker_id != broker => {
-            let message = format!(
-                "{} belongs to broker {}, but node.id is {broker}: correct node.id or \
-                     storage.data_dir",
-                root.display(),
-                stored.broker_id
-            );
-            return Err(BrokerStartError::new(Some(ErrorCode::InvalidDataDirectory), message));
-        }
-        // `unlock_data_dir` reports an interrupted conversion.
-        None if has_wal(disk.as_ref(), root)? && !disk.exists(&data_dir_layout::conversion_marker(root)) => {
-            let message = format!(
-                "{} has a write-ahead log but no meta.properties, which identifies the broker. Restore \
-                 meta.properties. Alternatively, if other brokers hold replicas of all of this broker's \
-                 data, move its contents aside so that this broker replicates the data again",
-                root.display()
-            );
-            return Err(BrokerStartError::new(Some(ErrorCode::InvalidDataDirectory), message));
-        }
-        Some(stored) if stored.cluster_id.is_some() && !stored.outdated && !has_wal(disk.as_ref(), root)? => {
-            let message = format!(
-                "the write-ahead log in {} is missing, so this broker may have lost writes that it acknowledged. \
-                 Restore it, or see \"Recover a damaged broker\" in docs/durability.md",
-                root.display()
-            );
-            return Err(BrokerStartError::new(Some(ErrorCode::StorageFault), message));
-        }
-        stored => stored,
-    };
-    let encrypted =
-        unlock_data_dir(disk, root, keys.as_ref(), Arc::new(move || random.bytes()), env.clock.now_ms())?;
-    let encryption = encrypted.zip(key_source).map(|(disk, source)| {
-        tracing::info!(root_key = %disk.key_status().root_key, "the data directory is encrypted");
-        Arc::new(EncryptedDataDir::new(disk, source, env.clone()))
-    });
-    Ok(LockedDataDir { lock, identity: stored, encryption })
-}
-
 fn load_tls(config: &BrokerConfig) -> Result<Option<Arc<BrokerTlsContext>>, BrokerStartError> {
     tls_cert_reloading::load(&config.tls)
         .map_err(BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration"))
@@ -606,78 +389,6 @@ fn log_startup(config: &BrokerConfig, addresses: &ListenAddresses, started_at: I
     );
 }
 
-/// Returns true if the data directory contains any WAL files.
-fn has_wal(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
-    match disk.list(&data_dir_layout::wal_dir(root)) {
-        Ok(files) => Ok(files.iter().any(|file| data_dir_layout::parse_wal_name(&file.name).is_some())),
-        Err(DiskError::NotFound { .. }) => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
-/// Starts the WAL writer on a dedicated thread or as a task.
-fn start_wal_writer(
-    tasks: &TaskScope,
-    driver: WalDriver,
-    writer: WalWriter,
-) -> Result<Option<WalThread>, BrokerStartError> {
-    match driver {
-        WalDriver::Thread => {
-            let message = "cannot spawn the write-ahead log thread";
-            raft_store::drive_in_thread(writer).map(Some).map_err(BrokerStartError::wrap(None, message))
-        }
-        WalDriver::Task => {
-            tasks.spawn("wal", 0, raft_store::drive_in_task(writer));
-            Ok(None)
-        }
-    }
-}
-
-fn log_recovery(recovery: &WalRecoveryResult) {
-    let report = &recovery.report;
-    tracing::info!(
-        groups = recovery.groups.len(),
-        files = report.files,
-        frames = report.frames,
-        bytes = report.bytes,
-        torn_tail = report.torn_tail,
-        repaired_frames = report.repaired_frames,
-        "recovered the write-ahead log"
-    );
-    if !report.lost_ranges.is_empty() || report.corrupt_checkpoints > 0 {
-        tracing::error!(
-            lost = ?report.lost_ranges,
-            corrupt_groups = ?report.corrupt_groups,
-            corrupt_checkpoints = report.corrupt_checkpoints,
-            "synced parts of the write-ahead log are corrupt; the affected replicas will be rebuilt \
-                 from other brokers"
-        );
-    }
-}
-
-fn wal_config(config: &BrokerConfig, probe: &BrokerEventReporter) -> WalConfig {
-    let storage = &config.storage;
-    let (file_bytes, pool_files) = match storage.mode {
-        StorageMode::Disk => {
-            (storage.wal_file_bytes, usize::try_from(storage.wal_pool_files).unwrap_or(usize::MAX))
-        }
-        StorageMode::Memory => (MEMORY_WAL_FILE_BYTES, MEMORY_WAL_POOL_FILES),
-    };
-    WalConfig {
-        file_bytes,
-        pool_files,
-        max_outstanding_bytes: storage.wal_outstanding_max,
-        reserved_bytes: WAL_RESERVE_BYTES.min(storage.wal_outstanding_max / 2),
-        fsync: storage.fsync,
-        disk_reserve: FreeSpaceReserve {
-            bytes: storage.reject_free_bytes,
-            percent: u64::from(storage.reject_free_percent),
-        },
-        observer: probe.wal_observer(),
-        ..WalConfig::default()
-    }
-}
-
 fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
     MetadataConfig {
         cluster_name: config.cluster.name.clone(),
@@ -719,49 +430,6 @@ fn open_frontends(
         frontend.open(api, tls.clone(), tasks.child(name)).map_err(open_error)
     };
     frontends.into_iter().map(open).collect()
-}
-
-async fn bind_listeners(
-    mut frontends: Vec<UnboundFrontend>,
-    config: &BrokerConfig,
-    env: &Env,
-    peer_env: &Env,
-) -> Result<BoundListeners, BrokerStartError> {
-    let bind_error = |setting: &str, address: SocketAddr| {
-        BrokerStartError::wrap(None, format!("cannot listen on {address} ({setting})"))
-    };
-    let mut bound = Vec::new();
-    // Bind explicitly configured listeners first, so that an optional listener on a default port cannot take
-    // one of their ports.
-    frontends.sort_by_key(UnboundFrontend::is_optional);
-    for frontend in frontends {
-        let (listener, address, is_optional) = (frontend.name(), frontend.address(), frontend.is_optional());
-        // In messages, a frontend without an address setting is identified by its name.
-        let setting = config
-            .listeners()
-            .iter()
-            .find(|entry| entry.name == listener)
-            .map_or(listener, |entry| entry.addr_key);
-        match frontend.bind(env.net.as_ref()).await {
-            Ok(frontend) => bound.push(frontend),
-            Err(error) if is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {
-                tracing::warn!(%address, "port is in use by another process; starting without the {listener} listener (set \
-                     {setting} to use another port)");
-            }
-            Err(error) => return Err(bind_error(setting, address)(error)),
-        }
-    }
-    let bind_error = || bind_error("peer.addr", config.peer.addr);
-    let peer = peer_env.net.listen(config.peer.addr).await.map_err(bind_error())?;
-    let bound_address =
-        |name: &str| bound.iter().find(|frontend| frontend.name() == name).map(BoundFrontend::address);
-    let addresses = ListenAddresses {
-        grpc: bound_address("grpc").unwrap_or(config.grpc.addr),
-        http: bound_address("http").unwrap_or(config.http.addr),
-        kafka: bound_address("kafka"),
-        peer: peer.local_addr().map_err(bind_error())?,
-    };
-    Ok(BoundListeners { frontends: bound, peer, addresses })
 }
 
 /// Builds the identity that this broker announces to its peers.
