@@ -27,6 +27,7 @@ mod request_response_types;
 pub(crate) mod rpc;
 pub(crate) mod runtime;
 mod share;
+mod unacked_reads;
 mod unfinished_records;
 pub(crate) mod validate_settings;
 mod validate_target_topics;

@@ -1,0 +1,16 @@
+//! Dead letters: writes records to a dead-letter topic (DLQ), and lists, redrives and drops them.
+
+mod internal_queue;
+mod letter;
+mod listing;
+mod lookup;
+mod redrive;
+mod writer;
+
+pub(super) use internal_queue::{dlq_queue, dlq_queue_by_name, dlq_queues, queue_id};
+pub use letter::DeadLetter;
+pub(super) use letter::is_dead_letter;
+pub use listing::{DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary};
+pub(super) use lookup::DeadLetterState;
+pub use redrive::RedriveOrDropRequest;
+pub(super) use writer::write_dead_letters;

@@ -1,0 +1,59 @@
+//! Reads the unacknowledged records of a partition from its leader, for requests that inspect a queue's records.
+
+use engine::queue::OffsetRanges;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::ids::{Offset, TopicPartition};
+use wire::record::{BatchHeader, OwnedRecord, decode_records};
+
+use crate::queues::QueueLayer;
+use crate::queues::runtime::actor::partition_leader_state::not_leader_error;
+use crate::{FetchRequest, Isolation, PartitionFetchRequest};
+
+/// Maximum number of bytes per fetch.
+const MAX_FETCH_BYTES: usize = 1 << 20;
+
+impl QueueLayer {
+    /// Fetches one chunk of records, skipping the offsets in `acked`. Also returns the offset to read from
+    /// next.
+    pub(crate) async fn read_unacked(
+        &self,
+        tp: &TopicPartition,
+        from: u64,
+        acked: &OffsetRanges,
+        deadline: Instant,
+    ) -> Result<(Vec<OwnedRecord>, u64), ApiError> {
+        let from = acked.range_end(from).unwrap_or(from);
+        let item = PartitionFetchRequest {
+            topic: tp.topic.clone(),
+            partition: tp.partition,
+            offset: Offset(from),
+            max_bytes: MAX_FETCH_BYTES,
+            leader_epoch: None,
+        };
+        let wait = std::time::Duration::ZERO;
+        let request = FetchRequest {
+            items: vec![item],
+            min_bytes: 0,
+            max_bytes: MAX_FETCH_BYTES,
+            wait,
+            isolation: Isolation::Committed,
+            filter: None,
+        };
+        let fetched = self.records.fetch_at_leaders(&request, deadline.min(Instant::now())).await.pop();
+        let fetched = fetched.map_or_else(|| Err(not_leader_error()), |item| item.result)?;
+        let (mut unacked, mut next) = (Vec::new(), from.max(fetched.log_start.0));
+        for batch in &fetched.batches {
+            for record in decode_records(batch, wire::limits::INFLATED_BYTES_MAX)? {
+                if record.offset.0 >= from {
+                    next = record.offset.0 + 1;
+                    if !acked.contains(record.offset.0) {
+                        unacked.push(record);
+                    }
+                }
+            }
+            next = next.max(BatchHeader::parse(batch)?.next_offset().0);
+        }
+        Ok((unacked, next))
+    }
+}
