@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metadata::feature_level;
 use crate::partition::apply::command::Command;
-use crate::partition::apply::state_machine::PRODUCER_EXPIRY_MS;
+use crate::partition::apply::command_effects::PRODUCER_EXPIRY_MS;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::runtime::{MemoryLimit, memory_limit};

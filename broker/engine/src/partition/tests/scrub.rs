@@ -20,7 +20,7 @@ use crate::metadata::feature_level;
 use crate::metadata::image::Replica as AssignedReplica;
 use crate::metadata::topic::config::TopicConfig;
 use crate::partition::FindingState::{self, Diverged, Lost, Repaired, Skipped, Waiting};
-use crate::partition::apply::state_machine::with_other_timestamp;
+use crate::partition::apply::command_effects::with_other_timestamp;
 use crate::partition::{OffsetSpan, ScrubFinding, ScrubOptions};
 
 /// A partition with the offsets 0 to 119, in four segments of three batches. No record is cached.
