@@ -5,11 +5,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_name;
 
-use crate::args::{Cli, Command, PartitionCommand, TopicCommand, TopicUndeleteArgs};
+use crate::args::{Cli, Command};
 use crate::command::backup::args::BackupCommand;
 use crate::command::group::args::GroupSubcommand;
+use crate::command::partition::args::PartitionCommand;
 use crate::command::queue::args::QueueSubcommand;
 use crate::command::sub::args::SubscriptionCommand;
+use crate::command::topic::args::{TopicCommand, TopicUndeleteArgs};
 use crate::value_syntax::parse_partition_name;
 
 /// The parts of the user's command line that are needed to suggest a follow-up command.

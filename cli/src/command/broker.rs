@@ -1,12 +1,14 @@
 //! The `broker` command: list, describe, drain, undrain and remove brokers.
 
+pub(crate) mod args;
+
 use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
+use self::args::BrokerCommand;
 use super::format_helpers::{broker_state, format_partitions, partitions_json, warn_if_stale};
 use super::job;
-use crate::args::BrokerCommand;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, kind};

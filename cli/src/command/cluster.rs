@@ -1,5 +1,6 @@
 //! The `cluster` command: status, health, rebalance, scrub, upgrade and recover.
 
+pub(crate) mod args;
 mod fetch_status;
 mod quorum_recovery;
 
@@ -11,12 +12,12 @@ use tokio::time::Instant;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
+use self::args::ClusterCommand;
 use super::broker::{BROKERS, row as broker_row};
 use super::format_helpers::{
     format_partitions, or_dash, partitions_json, warn_if_stale, with_recovery_command,
 };
 use super::job;
-use crate::args::ClusterCommand;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, Row, kind};

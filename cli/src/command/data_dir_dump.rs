@@ -3,6 +3,7 @@
 //!
 //! This is the only module in the crate that opens a broker's files.
 
+pub(crate) mod args;
 mod raft_storage;
 mod records;
 mod segment_scanner;
@@ -21,9 +22,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::BatchHeader;
 
+use self::args::DataDirDumpCommand;
 use self::segment_scanner::{SegmentScanner, segment_base};
 use super::format_helpers;
-use crate::args::DataDirDumpCommand;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};

@@ -1,5 +1,7 @@
 //! The `partition` command: list, transfer-leader, recover and move.
 
+pub(crate) mod args;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt as _;
@@ -8,9 +10,9 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
+use self::args::PartitionCommand;
 use super::format_helpers::{check_item_error, format_brokers, or_dash};
 use super::job;
-use crate::args::PartitionCommand;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
@@ -353,7 +355,7 @@ async fn remote_records_warning(
         Some(stored_end) => Some(format!(
             "remote storage has offsets {end} to {} of {name}; segments that the recovered partition lacks are \
              kept in quarantine, and `altair-cli backup restore-tiered --from URL --prefer-quarantined` \
-             copies them into a new topic (see docs/tiered-storage.md)",
+             copies them into a new topic (see docs/tiered-storage-recovery.md)",
             stored_end - 1
         )),
         None => {

@@ -1,5 +1,6 @@
 //! The `produce` command: writes a single record, or a stream of records from a file or standard input.
 
+pub(crate) mod args;
 mod atomic;
 pub(super) mod conditional;
 pub(super) mod delivery_report;
@@ -19,11 +20,11 @@ use wire::error_code::ErrorCode;
 use wire::limits::{BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX};
 use wire::pb;
 
+use self::args::ProduceArgs;
 use self::delivery_report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
 use self::record_args::DelayAndTtlArgs;
 use self::record_factory::{ProducerRecordFactory, key_rule};
 use super::schema_conversion::RecordEncoder;
-use crate::args::ProduceArgs;
 use crate::context::{CommandContext, millis};
 use crate::exit_codes::CommandFailure;
 use crate::output::CommandOutput;

@@ -1,5 +1,6 @@
 //! The `topic` command: create, list, describe, update, compact, delete and undelete.
 
+pub(crate) mod args;
 mod data_loss_confirmation;
 mod output_format;
 mod tiered_partitions;
@@ -17,10 +18,10 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 use wire::topic_label::Selector;
 
+use self::args::{TopicCommand, TopicConfigArgs, TopicCreateArgs, TopicUpdateArgs};
 use super::format_helpers::{check_item_error, topic_status, warn_if_stale};
 use super::job;
 use super::job::args::CommonJobFlags;
-use crate::args::{TopicCommand, TopicConfigArgs, TopicCreateArgs, TopicUpdateArgs};
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;

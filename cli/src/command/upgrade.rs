@@ -1,13 +1,15 @@
 //! The `cluster upgrade` command: shows the status of a rolling upgrade and finalizes it.
 
+pub(super) mod args;
+
 use std::fmt::Write;
 
 use serde_json::{Value, json};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
+use self::args::UpgradeCommand;
 use super::format_helpers::warn_if_stale;
-use crate::args::UpgradeCommand;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, render};

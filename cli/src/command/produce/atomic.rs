@@ -5,10 +5,10 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::args::ProduceArgs;
 use super::delivery_report::{ProduceReport, SUMMARY, delivery_failure};
 use super::parser_selection::InputLocationFormatter;
 use super::record_factory::{ProducerRecordFactory, payload_bytes};
-use crate::args::ProduceArgs;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::input::{BackgroundInputReader, InputParser};

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use client::{Acks, ClientError, Condition, DeliveryError, ProducerRecord, RecordMetadata};
 use wire::api_error::ApiError;
 
+use super::args::ProduceArgs;
 use super::delivery_report::{RECEIPT, delivery_failure, receipt};
 use super::parser_selection::{InputLocationFormatter, build_parser};
 use super::record_factory::ProducerRecordFactory;
-use crate::args::ProduceArgs;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::input::BackgroundInputReader;

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use text_encoding::CharsetDecoder;
 
+use super::args::ProduceArgs;
 use super::record_args::{InputFormat, InputFormatArgs};
-use crate::args::ProduceArgs;
 use crate::exit_codes::CommandFailure;
 use crate::input::charset_reader::CharsetDecodingReader;
 use crate::input::csv::CsvParser;

@@ -8,8 +8,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::Compression;
 
+use super::args::ProduceArgs;
 use super::record_size_check;
-use crate::args::ProduceArgs;
 use crate::command::schema_conversion::RecordEncoder;
 use crate::input::input_record::{RecordContent, StructuredRecordFields};
 use crate::input::key_extractor::KeyExtractor;

@@ -13,12 +13,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 
+use super::args::ProduceArgs;
 use super::delivery_report::{InputPosition, ProduceReport, SUMMARY};
 use super::parser_selection::{self, InputLocationFormatter};
 use super::record_args::InputFormat;
 use super::record_factory::{ProducerRecordFactory, payload_bytes};
 use super::stall_notice;
-use crate::args::ProduceArgs;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::input::input_record::InputRecord;

@@ -4,8 +4,8 @@ use serde_json::json;
 use wire::pb;
 use wire::topic_label::Selector;
 
+use super::args::TopicUndeleteArgs;
 use super::output_format::{TOPICS, description, matches_filter, topic_row};
-use crate::args::TopicUndeleteArgs;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputSchema, Row, columns};
