@@ -41,14 +41,31 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(out.join("altair.v1.bin"), encode_without_comments(public.clone()))?;
     generate(public, &out)?;
     generate(protox::compile(INTERNAL_PROTOS, ["proto"])?, &out)?;
-    share_unary_code(&out.join("altair.v1.rs"))
+    let file = out.join("altair.v1.rs");
+    let code = add_default_methods(&share_unary_code(&std::fs::read_to_string(&file)?));
+    Ok(std::fs::write(file, code)?)
+}
+
+/// Gives every method of the server traits a body that returns `UNIMPLEMENTED`, so that an implementation still
+/// compiles after its service has gained a method. tonic's `generate_default_stubs` would also remove the
+/// associated types of streaming methods, which existing implementations define.
+fn add_default_methods(generated: &str) -> String {
+    // The methods of clients are `pub`, so only those of the traits start like this.
+    const METHOD_START: &str = "\n        async fn ";
+    const BODY: &str = r#" { drop(request); Err(tonic::Status::unimplemented("this server does not implement the method")) }"#;
+    let mut methods = generated.split(METHOD_START);
+    let mut code = methods.next().unwrap_or_default().to_owned();
+    for method in methods {
+        code += METHOD_START;
+        code += &method.replacen(';', BODY, 1);
+    }
+    code
 }
 
 /// Redirects the generated unary methods to `src/unary_call.rs`. If a later tonic generates different text, the
 /// code still works, and the compiler reports that module as unused.
-fn share_unary_code(file: &Path) -> Result<(), Box<dyn Error>> {
+fn share_unary_code(generated: &str) -> String {
     const TYPED_CODEC: &str = "crate::codec::GrpcCodec::default()";
-    let generated = std::fs::read_to_string(file)?;
     // Every method creates its codec, and then makes its call.
     let mut methods = generated.split(TYPED_CODEC);
     let mut code = methods.next().unwrap_or_default().to_owned();
@@ -61,7 +78,7 @@ fn share_unary_code(file: &Path) -> Result<(), Box<dyn Error>> {
         code += if redirected == method { TYPED_CODEC } else { "crate::unary_call::UntypedCodec" };
         code += &redirected;
     }
-    Ok(std::fs::write(file, code)?)
+    code
 }
 
 fn generate(files: prost_types::FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {

@@ -1,4 +1,15 @@
 //! The public gRPC schema, generated from `proto/altair/v1`. `bytes` fields are [`bytes::Bytes`], maps are ordered.
+//!
+//! Later versions add fields to messages, so end every struct literal with `..Default::default()`, and every
+//! struct pattern with `..`:
+//!
+//! ```
+//! let request = altair_wire::pb::CreateTopicRequest { name: "orders".to_owned(), ..Default::default() };
+//! # assert_eq!(request.name, "orders");
+//! ```
+//!
+//! Later versions also add methods to services. Every method of a server trait has a default that returns
+//! `UNIMPLEMENTED`.
 
 // These are `allow` rather than `expect` because the lints fire only in some builds of the generated code.
 #![allow(

@@ -5,3 +5,5 @@
 mod errors_page;
 mod garbage;
 mod golden;
+#[cfg(feature = "grpc")]
+mod server_traits;

@@ -24,6 +24,7 @@ const MAX_OPERATIONS: usize = 100;
 /// A result, which counts as an in-flight request until it is sent.
 type UnsentResult = (pb::KeyOperationResult, Option<InFlightRequestPermit>);
 
+#[warn(clippy::missing_trait_methods)]
 #[tonic::async_trait]
 impl KeyBatches for GrpcService {
     type RunKeyBatchStream = ResponseStream<pb::KeyOperationResult>;

@@ -24,6 +24,8 @@ macro_rules! calls {
         )*
         $(-- $($methods:tt)*)?
     ) => {
+        // The methods of the generated traits have defaults, but a broker must implement all of them.
+        #[warn(clippy::missing_trait_methods)]
         #[tonic::async_trait]
         impl $service for $crate::shared_service_impl::GrpcService {
             $(

@@ -488,10 +488,6 @@ impl pb::broker_server::Broker for FakeBroker {
         }))
     }
 
-    async fn put_key(&self, _: Request<pb::PutKeyRequest>) -> Result<Response<pb::PutKeyResponse>, Status> {
-        Err(Status::unimplemented("the fake broker has no key index"))
-    }
-
     type ProduceStreamStream = ResponseStream<pb::ProduceResponse>;
 
     async fn produce_stream(
@@ -527,13 +523,6 @@ impl pb::broker_server::Broker for FakeBroker {
     }
 
     type FetchStreamStream = ResponseStream<pb::FetchResponse>;
-
-    async fn fetch_stream(
-        &self,
-        _request: Request<pb::FetchRequest>,
-    ) -> Result<Response<Self::FetchStreamStream>, Status> {
-        Err(Status::unimplemented("not implemented by the fake broker"))
-    }
 
     async fn list_offsets(
         &self,

@@ -73,10 +73,6 @@ impl FakeGroupsService {
     }
 }
 
-fn unsupported<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("not implemented by the fake broker"))
-}
-
 #[tonic::async_trait]
 impl pb::groups_server::Groups for FakeGroupsService {
     async fn join_group(
@@ -148,27 +144,6 @@ impl pb::groups_server::Groups for FakeGroupsService {
         Ok(Response::new(pb::CommitOffsetsResponse::default()))
     }
 
-    async fn fetch_offsets(
-        &self,
-        _request: Request<pb::FetchOffsetsRequest>,
-    ) -> Result<Response<pb::FetchOffsetsResponse>, Status> {
-        unsupported()
-    }
-
-    async fn delete_offsets(
-        &self,
-        _request: Request<pb::DeleteOffsetsRequest>,
-    ) -> Result<Response<pb::DeleteOffsetsResponse>, Status> {
-        unsupported()
-    }
-
-    async fn reset_offsets(
-        &self,
-        _request: Request<pb::ResetOffsetsRequest>,
-    ) -> Result<Response<pb::ResetOffsetsResponse>, Status> {
-        unsupported()
-    }
-
     async fn list_groups(
         &self,
         _request: Request<pb::ListGroupsRequest>,
@@ -176,24 +151,10 @@ impl pb::groups_server::Groups for FakeGroupsService {
         Ok(Response::new(pb::ListGroupsResponse::default()))
     }
 
-    async fn describe_groups(
-        &self,
-        _request: Request<pb::DescribeGroupsRequest>,
-    ) -> Result<Response<pb::DescribeGroupsResponse>, Status> {
-        unsupported()
-    }
-
     async fn delete_group(
         &self,
         _request: Request<pb::DeleteGroupRequest>,
     ) -> Result<Response<pb::DeleteGroupResponse>, Status> {
         Ok(Response::new(pb::DeleteGroupResponse::default()))
-    }
-
-    async fn pause_group(
-        &self,
-        _request: Request<pb::PauseGroupRequest>,
-    ) -> Result<Response<pb::PauseGroupResponse>, Status> {
-        unsupported()
     }
 }
