@@ -273,6 +273,21 @@ impl GroupConfig {
         queue
     }
 
+    /// Resets the share group settings that a queue cannot store, and returns the names of those that differed from
+    /// their defaults.
+    pub fn reset_share_settings_outside_queue(&mut self) -> Vec<&'static str> {
+        let mut names = Vec::new();
+        for setting in GROUP_SETTINGS {
+            if setting.queue_field.is_none()
+                && setting.name.starts_with("share.")
+                && self.0.remove(setting.name).is_some_and(|value| value != setting.default)
+            {
+                names.push(setting.name);
+            }
+        }
+        names
+    }
+
     /// True if a queue can store all values that differ from their defaults.
     pub fn fits_in_queue(&self, broker: &GroupsConfig) -> bool {
         let (config, defaults) =

@@ -107,6 +107,11 @@ impl QueueLayer {
                 let (stored, previous) = (image.group_config(&queue.name), queue.settings.clone());
                 let mut config = stored.clone();
                 let altered = config.alter(&mut queue.settings, &changes);
+                // Below this level, only a queue can store settings. Brokers of the level before it accept the other
+                // share group settings without effect, and programs that set them must keep working.
+                let has_level = image.feature_level >= GROUP_CONFIGS;
+                let ignored =
+                    if has_level { Vec::new() } else { config.reset_share_settings_outside_queue() };
                 let altered =
                     altered.and_then(|()| config.check_heartbeat_intervals(&self.group_defaults(&group)));
                 altered.map_err(|message| ApiError::new(ErrorCode::InvalidConfig, message))?;
@@ -119,8 +124,6 @@ impl QueueLayer {
                 }
                 validate_settings::check_dlq_topic(&image, &queue.settings)?;
                 validate_target_topics::check_targets(&image, &group, &queue.settings)?;
-                // Below this level, only a queue can store settings.
-                let has_level = image.feature_level >= GROUP_CONFIGS;
                 if !has_level && !config.fits_in_queue(&self.group_defaults(&group)) {
                     let message = "this group config is not available until the cluster upgrade is finalized";
                     return Err(ApiError::new(ErrorCode::InvalidConfig, message));
@@ -129,6 +132,13 @@ impl QueueLayer {
                 // A consumer group can have a name that a queue cannot have.
                 if put.is_some() {
                     validate_settings::new_queue_name(&group)?;
+                }
+                if !dry_run && !ignored.is_empty() {
+                    tracing::warn!(
+                        ?group,
+                        ?ignored,
+                        "group configs have no effect; set them again after the cluster upgrade is finalized"
+                    );
                 }
                 if dry_run || (queue.settings == previous && (!has_level || config == *stored)) {
                     return Ok(());

@@ -1,7 +1,8 @@
-//! Tests commits of a negative offset at feature level 12, whose brokers would store one as a position.
+//! Tests Kafka requests in a cluster that is still at feature level 12.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
 
@@ -17,6 +18,10 @@ const CREATE_TOPICS: i16 = 19;
 const ADD_OFFSETS_TO_TXN: i16 = 25;
 const END_TXN: i16 = 26;
 const TXN_OFFSET_COMMIT: i16 = 28;
+const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
+
+const INVALID_CONFIG: i16 = 40;
+const GROUP_RESOURCE: &[u8] = &[32];
 
 const ZERO: &[u8] = &0_i32.to_be_bytes();
 const ONE: &[u8] = &1_i32.to_be_bytes();
@@ -24,6 +29,17 @@ const TIMEOUT_MS: &[u8] = &300_000_i32.to_be_bytes();
 const EMPTY_STRING: &[u8] = &[0, 0];
 /// The name of the topic, the group, its protocol and the transaction.
 const NAME: &[u8] = &[0, 1, b'n'];
+
+async fn start_broker(data_dir: &Path) -> (BrokerProcess, RawKafkaClient) {
+    let mut command = serve_command(data_dir);
+    command.env("ALTAIR_FEATURE_LEVEL", "12").args(["--set", "groups.initial_rebalance_delay_ms=0"]);
+    let (child, _log, started) = spawn_broker(&mut command);
+    let broker = BrokerProcess(child);
+    let started: serde_json::Value = serde_json::from_str(&started).unwrap();
+    let address = |listener: &str| started[listener].as_str().unwrap().parse::<SocketAddr>().unwrap();
+    wait_for("the broker to become ready", || check_ready(address("http")));
+    (broker, RawKafkaClient::connect_to(address("kafka")).await)
+}
 
 fn check_ready(http: SocketAddr) -> Option<()> {
     let (mut stream, mut status) = (TcpStream::connect(http).ok()?, [0; 12]);
@@ -68,16 +84,30 @@ async fn join(client: &mut RawKafkaClient) -> (i32, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn negative_commit_at_level_12_deletes_the_offset_or_leaves_it_unchanged() {
+async fn share_group_configs_that_level_12_accepted_are_still_accepted() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = serve_command(dir.path());
-    command.env("ALTAIR_FEATURE_LEVEL", "12").args(["--set", "groups.initial_rebalance_delay_ms=0"]);
-    let (child, _log, started) = spawn_broker(&mut command);
-    let _broker = BrokerProcess(child);
-    let started: serde_json::Value = serde_json::from_str(&started).unwrap();
-    let address = |listener: &str| started[listener].as_str().unwrap().parse::<SocketAddr>().unwrap();
-    wait_for("the broker to become ready", || check_ready(address("http")));
-    let client = &mut RawKafkaClient::connect_to(address("kafka")).await;
+    let (_broker, mut client) = start_broker(dir.path()).await;
+    for (name, value, error) in [
+        ("share.heartbeat.interval.ms", "500", 0),
+        // This is less than the default interval, which is still in effect.
+        ("share.session.timeout.ms", "1000", 0),
+        ("share.partition.max.record.locks", "200", 0),
+        ("share.renew.acknowledge.enable", "false", 0),
+        ("share.session.timeout.ms", "soon", INVALID_CONFIG),
+        ("consumer.session.timeout.ms", "60000", INVALID_CONFIG),
+    ] {
+        let set = [&encode_string(name)[..], &[0], &encode_string(value)].concat();
+        let request = [ONE, GROUP_RESOURCE, NAME, ONE, &set, &[0]].concat();
+        let response = client.call(INCREMENTAL_ALTER_CONFIGS, 0, &request).await;
+        assert_eq!(response.slice(8..).get_i16(), error, "{name}={value}: {response:?}");
+    }
+}
+
+/// Brokers of level 12 would store a negative offset as a position.
+#[tokio::test]
+async fn negative_commit_deletes_the_offset_or_leaves_it_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_broker, client) = &mut start_broker(dir.path()).await;
     let topic = [ONE, NAME, ONE, &1_i16.to_be_bytes(), ZERO, ZERO, TIMEOUT_MS, &[0]].concat();
     client.call(CREATE_TOPICS, 2, &topic).await;
     commit(client, -1, EMPTY_STRING, 5).await;
