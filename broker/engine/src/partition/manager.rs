@@ -19,7 +19,7 @@ use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
 use super::remote::connection::RemoteStorage;
-use super::remote::{leader_tasks, purged_topics};
+use super::remote::{leader_tasks, purged_topics, read_retry};
 use super::replica::Replica;
 use super::replica_status::ReplicaStatus;
 use super::replication::{group_reconfiguration, isr_report, leader_report, leader_transfer};
@@ -62,6 +62,7 @@ impl PartitionManager {
         if shared.remote.is_configured() {
             tasks.spawn_until_stopped("remote-probe", shared.remote.clone().run_probes());
             tasks.spawn_until_stopped("remote-leaders", leader_tasks::run(shared.clone()));
+            tasks.spawn_until_stopped("remote-read-retry", read_retry::run(shared.clone()));
             tasks.spawn_until_stopped("remote-purge", purged_topics::run(shared.remote.clone()));
         }
         Self(shared)

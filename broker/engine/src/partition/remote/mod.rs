@@ -11,6 +11,7 @@ mod process_marker;
 pub(crate) mod purged_topics;
 pub(crate) mod quarantine;
 pub(crate) mod read_failure;
+pub(crate) mod read_retry;
 pub(crate) mod reads;
 mod repair;
 mod skipped_offsets;

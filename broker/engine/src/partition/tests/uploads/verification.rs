@@ -93,6 +93,22 @@ async fn periodic_listing_rebuilds_an_index_and_reports_a_lost_chunk_until_it_ex
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_read_is_reported_only_until_its_object_is_restored() {
+    let (cluster, replica, names) = uploaded(NEVER).await;
+    cluster.delete_local_records(&replica).await;
+    let chunk = names[0].chunk_object(&cluster.dir, 3);
+    cluster.flip_bit(chunk.clone()).await;
+    wait_until("the read fails", || replica.read_remote(Offset(3)..Offset(4), 1).is_err()).await;
+    let downloads = || cluster.store.requests("get", &chunk).len();
+    let before = downloads();
+    wait_until("the broker repeats the read", || downloads() > before).await;
+    assert!(replica.remote_read_failure().is_some_and(|failure| failure.is_damaged));
+    cluster.flip_bit(chunk.clone()).await;
+    wait_until("the failure is forgotten", || replica.remote_read_failure().is_none()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiry_lagging_listings_and_outages_are_no_damage() {
     let (cluster, replica, names) = uploaded(NEVER).await;
     let store = &cluster.store;
