@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engine::runtime::{Clock, FatalShutdown, TaskScope};
+use engine::security::{AclOperation, AclRule, ResourceKind};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use rcgen::KeyPair;
@@ -13,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::{secure_config, wait_for_admin};
+use super::{allow_acl, broker_context, secure_config, wait_for_admin};
 use crate::support::rest::{call, http};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 
@@ -69,10 +70,12 @@ impl MockIssuer {
 
     /// Returns a token for `user`, signed with the key at `key_index`.
     fn token(&self, key_index: usize, user: &str, lifetime_s: i64) -> String {
-        let expires_at = Clock::system().now_ms() / 1_000 + lifetime_s;
-        let claims = json!({
-            "iss": self.address, "aud": "altair", "sub": user, "exp": expires_at, "groups": ["admin"],
-        });
+        self.sign(key_index, lifetime_s, json!({ "sub": user, "groups": ["admin"] }))
+    }
+
+    fn sign(&self, key_index: usize, lifetime_s: i64, mut claims: Value) -> String {
+        claims["exp"] = json!(Clock::system().now_ms() / 1_000 + lifetime_s);
+        (claims["iss"], claims["aud"]) = (json!(self.address), json!("altair"));
         let header = Header { kid: Some(key_index.to_string()), ..Header::new(Algorithm::ES256) };
         encode(&header, &claims, &self.keys[key_index]).unwrap()
     }
@@ -111,4 +114,32 @@ async fn oidc_tokens_authenticate_and_rotated_keys_are_fetched() {
         200,
         "the request should wait for the JWKS refresh"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deny_acls_of_all_roles_apply_to_a_token_whose_roles_are_unknown() {
+    let issuer = MockIssuer::start().await;
+    issuer.responding.send_replace(true);
+    let mut config = secure_config();
+    config.oidc.issuer.clone_from(&issuer.address);
+    config.oidc.roles_claim = "groups".into();
+    let broker = start_with(config).await;
+    wait_for_admin(&broker).await;
+    let acl = |principal| allow_acl(principal, AclOperation::Describe, ResourceKind::Cluster, "cluster");
+    let deny = || vec![AclRule { allow: false, ..acl("role:contractors") }];
+    let (access, context) = (&broker.node.api().access, broker_context());
+    access.alter_acls(&context, vec![acl("erin")], true).await.unwrap();
+    let known = issuer.sign(0, 300, json!({ "sub": "erin", "groups": ["staff"] }));
+    wait_until_accepted(&broker, &known).await;
+    for claims in [
+        json!({ "sub": "erin", "_claim_names": { "groups": "src1" } }),
+        json!({ "sub": "erin", "groups": [{ "name": "contractors" }] }),
+    ] {
+        let unknown = issuer.sign(0, 300, claims);
+        assert_eq!(status_with_token(&broker, &unknown).await, 200, "no role has a deny ACL");
+        access.alter_acls(&context, deny(), true).await.unwrap();
+        assert_eq!(status_with_token(&broker, &unknown).await, 403);
+        assert_eq!(status_with_token(&broker, &known).await, 200);
+        access.alter_acls(&context, deny(), false).await.unwrap();
+    }
 }

@@ -19,6 +19,9 @@ pub const WILDCARD: &str = "*";
 pub const ROLE_PREFIX: &str = "role:";
 /// The role that has all permissions.
 pub const ADMIN_ROLE: &str = "admin";
+/// The role of a credential whose real roles cannot be determined. The deny ACLs of all roles apply to it, and no
+/// ACL can name it directly.
+pub(super) const UNKNOWN_ROLES: &str = "\0unknown roles";
 /// The resource name of the cluster in ACL checks.
 pub const CLUSTER_RESOURCE: &str = "cluster";
 /// Maximum length of a user name, in bytes.
@@ -54,6 +57,15 @@ fn normalize_subject(name: &str) -> Option<String> {
     let mut attributes = Vec::from_iter(lowercase.split(',').map(trim));
     attributes.sort_unstable();
     Some(format!("\0{}", attributes.join(",")))
+}
+
+/// The principals to which a deny ACL applies besides the one that it names.
+fn deny_aliases(rule: &AclRule) -> Vec<String> {
+    if rule.allow {
+        return Vec::new();
+    }
+    let unknown_roles = rule.principal.starts_with(ROLE_PREFIX).then(|| UNKNOWN_ROLES.to_owned());
+    normalize_subject(&rule.principal).into_iter().chain(unknown_roles).collect()
 }
 
 /// The operation that an ACL allows or denies on a resource.
@@ -328,8 +340,8 @@ impl PrincipalAcls {
 impl AclIndex {
     /// Adds an ACL.
     pub fn add(&mut self, rule: Arc<AclRule>) {
-        if let Some(subject) = normalize_subject(&rule.principal).filter(|_| !rule.allow) {
-            self.add_for(&subject, rule.clone());
+        for alias in deny_aliases(&rule) {
+            self.add_for(&alias, rule.clone());
         }
         self.add_for(&rule.principal.clone(), rule);
     }
@@ -352,9 +364,10 @@ impl AclIndex {
 
     /// Removes an ACL that was passed to [`Self::add`].
     pub(super) fn remove(&mut self, rule: &Arc<AclRule>) {
-        for principal in subject_principals(&rule.principal) {
-            self.remove_for(&principal, rule);
+        for alias in deny_aliases(rule) {
+            self.remove_for(&alias, rule);
         }
+        self.remove_for(&rule.principal, rule);
     }
 
     fn remove_for(&mut self, principal: &str, rule: &Arc<AclRule>) {

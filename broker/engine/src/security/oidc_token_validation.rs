@@ -7,11 +7,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::acl::{ADMIN_ROLE, ROLE_PREFIX, is_valid_role_name, is_valid_user_name};
+use super::acl::{ADMIN_ROLE, ROLE_PREFIX, UNKNOWN_ROLES, is_valid_role_name, is_valid_user_name};
 use super::jws::{PublicJwk, parse_jwks};
 
-const MALFORMED_ROLES: &str =
-    "the roles claim is not a list of strings, so deny ACLs for its roles cannot apply";
+const MALFORMED_ROLES: &str = "the roles claim is not a list of strings";
 /// Allowed clock skew between the issuer and the brokers, in seconds.
 const MAX_CLOCK_SKEW_S: i64 = 60;
 
@@ -109,24 +108,28 @@ impl OidcIssuer {
     }
 
     /// Validates a client's token and returns the identity in it. A roles claim that is a string is split at
-    /// whitespace, like the `scope` claim.
+    /// whitespace, like the `scope` claim. If the token omits its roles or they are not strings, the deny ACLs of
+    /// all roles apply to it.
     ///
     /// # Errors
     /// A [`TokenError`] that says why the token was rejected.
     pub fn validate(&self, token: &str, now_ms: i64) -> Result<TokenIdentity, TokenError> {
         let (identity, claims) = self.verify(token, now_ms)?;
-        let (names, warning) = match self.find_roles_claim(&claims) {
+        let claim = self.find_roles_claim(&claims);
+        let (names, warning) = match claim {
             Some(Value::String(text)) => {
                 let names: Vec<&str> = text.split_whitespace().collect();
                 let warning = (names.len() > 1)
                     .then_some("the roles claim is a string, so each of its words is a role");
                 (names, warning)
             }
-            claim => (list_strings(claim), (!has_only_strings(claim)).then_some(MALFORMED_ROLES)),
+            claim => (list_strings(claim), None),
         };
-        let omitted = "the issuer left the roles out of the token, so their deny ACLs do not apply";
-        let roles_warning = self.omits_roles(&claims).then_some(omitted).or(warning);
-        Ok(TokenIdentity { roles: self.map_roles(names), roles_warning, ..identity })
+        let omitted = self.omits_roles(&claims).then_some("the issuer left the roles out of the token");
+        let unknown = omitted.or((!has_only_strings(claim)).then_some(MALFORMED_ROLES));
+        let mut roles = self.map_roles(names);
+        roles.extend(unknown.map(|_| UNKNOWN_ROLES.to_owned()));
+        Ok(TokenIdentity { roles, roles_warning: unknown.or(warning), ..identity })
     }
 
     /// Validates the ID token of a single sign-on. A roles claim that is a string is one role.
@@ -408,10 +411,10 @@ mod tests {
         };
         assert_eq!(validate("realm", json!({ "roles": "Wiki Admins" })), (2, true, Some(1)));
         for roles in [json!({ "ops": {} }), json!([{ "name": "ops" }]), json!([1001])] {
-            assert_eq!(validate("realm", json!({ "roles": roles })), (0, true, None));
+            assert_eq!(validate("realm", json!({ "roles": roles })), (1, true, None));
         }
         assert_eq!(validate("realm", json!({ "roles": "ops" })), (1, false, Some(1)));
-        assert_eq!(validate("_claim_names", json!({ "realm": "src1" })), (2, true, None));
+        assert_eq!(validate("_claim_names", json!({ "realm": "src1" })), (3, true, None));
         assert_eq!(validate("_claim_names", json!({ "address": "src1" })), (2, false, Some(2)));
     }
 

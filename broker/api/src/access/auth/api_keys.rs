@@ -69,7 +69,7 @@ impl AccessLayer {
         else {
             return admit(&[]);
         };
-        let restricted = login.certificate_subject().unwrap_or(restricted);
+        let restricted = login.certificate_subject().unwrap_or(restricted).trim_start_matches('\0');
         as_administrator().map_err(|error| match error.code {
             ErrorCode::Denied => ApiError::new(
                 error.code,
