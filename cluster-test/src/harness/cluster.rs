@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -12,7 +11,6 @@ use local_cluster::supervise::{
     LocalBrokerOverrides, LocalCluster, LocalClusterSpec, PortAllocationMode, ProcessState,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use wire::pb;
 
@@ -24,11 +22,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for brokers to shut down gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Allows only one cluster at a time. Two cores are enough for one cluster, and a second one would distort
-/// its measurements.
-static CLUSTER_SEMAPHORE: std::sync::LazyLock<Arc<Semaphore>> =
-    std::sync::LazyLock::new(|| Arc::new(Semaphore::new(1)));
-
 /// A cluster of broker processes for tests. Dropping it kills the brokers and removes their data.
 ///
 /// If `LLVM_PROFILE_FILE` is set, the brokers shut down gracefully instead, because an instrumented binary
@@ -38,7 +31,6 @@ pub struct TestCluster {
     /// The broker processes.
     pub brokers: LocalCluster,
     dir: tempfile::TempDir,
-    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl TestCluster {
@@ -46,8 +38,8 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if the files cannot be created or no ports are free.
-    pub async fn prepare(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
-        Self::prepare_with_specs(brokers, settings, false, |_| BTreeMap::new()).await
+    pub fn prepare(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
+        Self::prepare_binary(&altair(), brokers, settings, false, |_| BTreeMap::new())
     }
 
     /// Like [`TestCluster::prepare`], but each broker's binary can be replaced with
@@ -55,7 +47,7 @@ impl TestCluster {
     ///
     /// # Errors
     /// Fails if the files cannot be created or no ports are free.
-    pub async fn prepare_upgradable(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
+    pub fn prepare_upgradable(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
         let broker_specs = |dir: &Path| {
             let spec = |id| {
                 let binary = binary_link(dir, id).display().to_string();
@@ -65,7 +57,7 @@ impl TestCluster {
             };
             (1..=brokers).map(spec).collect()
         };
-        let cluster = Self::prepare_with_specs(brokers, settings, false, broker_specs).await?;
+        let cluster = Self::prepare_binary(&altair(), brokers, settings, false, broker_specs)?;
         cluster.brokers.ids().try_for_each(|id| cluster.set_binary(id, &altair()))?;
         Ok(cluster)
     }
@@ -83,23 +75,12 @@ impl TestCluster {
         Ok(std::os::unix::fs::symlink(binary, link)?)
     }
 
-    async fn prepare_with_specs(
-        brokers: u32,
-        settings: &[(&str, &str)],
-        kafka: bool,
-        broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, LocalBrokerOverrides>,
-    ) -> Result<Self> {
-        let permit = CLUSTER_SEMAPHORE.clone().acquire_owned().await?;
-        Self::prepare_binary(&altair(), brokers, settings, kafka, broker_specs, Some(permit))
-    }
-
     fn prepare_binary(
         binary: &Path,
         brokers: u32,
         settings: &[(&str, &str)],
         kafka: bool,
         broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, LocalBrokerOverrides>,
-        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("altair-test-").tempdir()?;
         let settings: BTreeMap<String, String> =
@@ -113,7 +94,7 @@ impl TestCluster {
             settings,
             overrides: broker_specs(dir.path()),
         })?;
-        Ok(Self { brokers, dir, _permit: permit })
+        Ok(Self { brokers, dir })
     }
 
     /// Starts a cluster with default settings and waits until every broker is ready.
@@ -129,13 +110,12 @@ impl TestCluster {
     /// # Errors
     /// Fails if a broker does not become ready.
     pub async fn start_with_kafka(brokers: u32) -> Result<Self> {
-        let mut cluster = Self::prepare_with_specs(brokers, &[], true, |_| BTreeMap::new()).await?;
+        let mut cluster = Self::prepare_binary(&altair(), brokers, &[], true, |_| BTreeMap::new())?;
         cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }
 
-    /// Like [`TestCluster::start_with_kafka`], with the given broker binary. It does not wait for other
-    /// clusters to stop, so that a benchmark can alternate between two.
+    /// Like [`TestCluster::start_with_kafka`], with the given broker binary.
     ///
     /// # Errors
     /// Fails if a broker does not become ready.
@@ -156,7 +136,7 @@ impl TestCluster {
         let spec =
             |id| (id, LocalBrokerOverrides { wrapper: wrapper.to_vec(), ..LocalBrokerOverrides::default() });
         let specs = |_: &Path| (1..=brokers).map(spec).collect();
-        let mut cluster = Self::prepare_binary(binary, brokers, settings, true, specs, None)?;
+        let mut cluster = Self::prepare_binary(binary, brokers, settings, true, specs)?;
         cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }
@@ -166,7 +146,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if a broker does not become ready.
     pub async fn start_with(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
-        let mut cluster = Self::prepare(brokers, settings).await?;
+        let mut cluster = Self::prepare(brokers, settings)?;
         cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }

@@ -37,7 +37,7 @@ impl Drop for TempFilesystemMount {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
-    let mut cluster = TestCluster::prepare(1, &[]).await?;
+    let mut cluster = TestCluster::prepare(1, &[])?;
     let data = cluster.brokers.dir(1)?.join("data");
     let Some(_mount) = TempFilesystemMount::tmpfs(&data, "2500m")? else {
         test_support::skip("this test needs permission to mount a tmpfs");

@@ -17,7 +17,7 @@ const REASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Prepares a cluster of `brokers` brokers and starts the first three.
 async fn start_first_three(brokers: u32) -> Result<TestCluster> {
     let settings = [("cluster.bootstrap_expect", "3"), ("cluster.replace_after", "3s")];
-    let mut cluster = TestCluster::prepare(brokers, &settings).await?;
+    let mut cluster = TestCluster::prepare(brokers, &settings)?;
     (1..=3).try_for_each(|id| cluster.brokers.start(id))?;
     for id in 1..=3 {
         cluster.brokers.wait_ready(id, REASSIGNMENT_TIMEOUT).await?;

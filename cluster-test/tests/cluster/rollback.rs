@@ -21,7 +21,7 @@ use verify::workload::{
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::upgrade::{OLDEST_RELEASE, unpack_release};
+use crate::upgrade::{OLDEST_RELEASE, released_binary};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 3;
@@ -156,11 +156,9 @@ async fn rollback_to_the_previous_release_loses_and_duplicates_no_records() -> R
 }
 
 async fn run_rollback(release: &Release) -> Result<()> {
+    let old = released_binary(release.commit)?;
     // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
-    let mut cluster = TestCluster::prepare_upgradable(BROKERS, &[("peer.dead_ms", "5000")]).await?;
-    let Some(old) = unpack_release(release.commit, cluster.dir())? else {
-        return Ok(());
-    };
+    let mut cluster = TestCluster::prepare_upgradable(BROKERS, &[("peer.dead_ms", "5000")])?;
     cluster.brokers.ids().try_for_each(|id| cluster.set_binary(id, &old))?;
     cluster.brokers.start_all(TIMEOUT).await?;
     let client = cluster.client().await?;

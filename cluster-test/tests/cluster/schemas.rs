@@ -97,7 +97,7 @@ async fn ids_keep_their_meaning_through_failover_deletion_and_restart() -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registry_acls_and_validation_need_the_finalized_upgrade() -> Result<()> {
-    let mut cluster = TestCluster::prepare_upgradable(1, &[]).await?;
+    let mut cluster = TestCluster::prepare_upgradable(1, &[])?;
     cluster.set_binary(1, &binary_at_feature_level(cluster.dir(), SCHEMAS - 1)?)?;
     cluster.brokers.start_all(TIMEOUT).await?;
     let client = cluster.client().await?;
@@ -129,7 +129,7 @@ async fn registry_acls_and_validation_need_the_finalized_upgrade() -> Result<()>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schemas_that_older_brokers_cannot_read_are_rejected_before_any_write() -> Result<()> {
-    let mut target = TestCluster::prepare_upgradable(1, &[]).await?;
+    let mut target = TestCluster::prepare_upgradable(1, &[])?;
     target.set_binary(1, &binary_at_feature_level(target.dir(), SCHEMAS)?)?;
     target.brokers.start_all(TIMEOUT).await?;
     let registry = target.client().await?.schemas();

@@ -18,8 +18,6 @@ use wire::pb;
 
 use crate::security::{PASSWORD, cli};
 
-/// Directory of the released binaries, next to the repository checkout.
-const RELEASES_DIR: &str = "../../shared/compat";
 /// The oldest released version.
 pub(crate) const OLDEST_RELEASE: &str = "3974dc9";
 const PARTITIONS: u32 = 6;
@@ -29,19 +27,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// `admin` and [`PASSWORD`], encoded for HTTP Basic authentication.
 const BASIC_CREDENTIALS: &str = "YWRtaW46cGxhbnRlZC1wYXNzd29yZC1vZi1hZG1pbg==";
 
-/// Decompresses the binary of a released version into `dir`. If that release is not available, reports a
-/// skip and returns `None`.
-pub(crate) fn unpack_release(version: &str, dir: &Path) -> Result<Option<PathBuf>> {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(RELEASES_DIR).join(version).join("altair.zst");
-    let binary = dir.join("released");
-    if !archive.is_file() {
-        test_support::skip(format!("the released binary {} was not found", archive.display()));
-        return Ok(None);
-    }
-    let status = Command::new("zstd").args(["-dq", "-o"]).args([&binary, &archive]).status()?;
-    ensure!(status.success(), "zstd failed to decompress {}", archive.display());
-    std::fs::set_permissions(&binary, PermissionsExt::from_mode(0o755))?;
-    Ok(Some(binary))
+/// Returns the path of a released broker. The first call for a commit can take minutes, to build it.
+pub(crate) fn released_binary(commit: &str) -> Result<PathBuf> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("released-broker");
+    let output = Command::new(&script).arg(commit).output().context("failed to run released-broker")?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?.trim_end().into())
 }
 
 /// Writes a wrapper script that runs the current build limited to a lower feature level.
@@ -105,11 +96,9 @@ async fn rolling_upgrade_from_a_release_with_tiering_keeps_clients_running() -> 
 
 /// Runs a rolling upgrade from the released `version`, whose feature level is `level`.
 async fn run_rolling_upgrade(version: &str, level: u32) -> Result<()> {
+    let (old, new) = (released_binary(version)?, altair());
     // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
-    let mut cluster = TestCluster::prepare_upgradable(3, &[("peer.dead_ms", "5000")]).await?;
-    let old = unpack_release(version, cluster.dir())?
-        .map_or_else(|| binary_at_feature_level(cluster.dir(), level), Ok)?;
-    let new = altair();
+    let mut cluster = TestCluster::prepare_upgradable(3, &[("peer.dead_ms", "5000")])?;
     for id in [1, 2] {
         cluster.set_binary(id, &old)?;
     }
@@ -241,7 +230,7 @@ async fn produce_is_duplicate(cluster: &TestCluster, key: &str) -> Result<bool> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_retried_after_an_upgrade_is_deduplicated() -> Result<()> {
     let settings = [("security.enabled", "true"), ("security.admin.password", PASSWORD)];
-    let mut cluster = TestCluster::prepare_upgradable(1, &settings).await?;
+    let mut cluster = TestCluster::prepare_upgradable(1, &settings)?;
     cluster.set_binary(1, &binary_at_feature_level(cluster.dir(), 10)?)?;
     cluster.brokers.start_all(TIMEOUT).await?;
     let run_until_success = async |cluster: &TestCluster, command: &str| {
@@ -268,7 +257,7 @@ async fn request_retried_after_an_upgrade_is_deduplicated() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_index_is_rejected_below_its_feature_level() -> Result<()> {
-    let mut cluster = TestCluster::prepare_upgradable(1, &[]).await?;
+    let mut cluster = TestCluster::prepare_upgradable(1, &[])?;
     cluster.set_binary(1, &binary_at_feature_level(cluster.dir(), 11)?)?;
     cluster.restart(1).await?;
     let admin = cluster.client().await?.admin();

@@ -10,7 +10,6 @@ use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result};
 use cluster_test::chaos::namespace_sandbox;
@@ -55,9 +54,6 @@ run_in_background() { "$@"; }"#;
 /// Timeout for a script in seconds, far longer than any page needs.
 const SCRIPT_TIMEOUT_SECS: &str = "900";
 
-/// Ensures that only one script runs at a time, because two CPU cores can only sustain one cluster.
-static SCRIPT_LOCK: Mutex<()> = Mutex::new(());
-
 /// Runs the shell commands in `prelude`, followed by the blocks of one page.
 fn run_page(page: &ManualPage, prelude: &str) -> Result<()> {
     run_pages(std::slice::from_ref(page), prelude)
@@ -69,7 +65,6 @@ fn run_pages(pages: &[ManualPage], prelude: &str) -> Result<()> {
         test_support::skip("this test needs its own network namespace (requires unshare, ip and root)");
         return Ok(());
     }
-    let _guard = SCRIPT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let dir = tempfile::Builder::new().prefix("altair-test-").tempdir()?;
     for (name, target) in [
         ("altair", altair()),

@@ -74,7 +74,7 @@ pub(super) fn failover_benchmark() -> Benchmark {
 }
 
 async fn measure_startup(brokers: u32) -> Result<Measurements> {
-    let mut cluster = TestCluster::prepare(brokers, &[]).await?;
+    let mut cluster = TestCluster::prepare(brokers, &[])?;
     let started_at = Instant::now();
     cluster.brokers.start_all(READY_TIMEOUT).await?;
     let ready_ms = elapsed_ms(started_at);

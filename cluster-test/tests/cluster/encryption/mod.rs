@@ -60,7 +60,7 @@ async fn json(cluster: &TestCluster, command: &str) -> Result<Value> {
 /// Prepares brokers that are not started yet, and the key files `a.keys`, `b.keys` and `c.keys`. Each broker in
 /// `encrypted` reads its keys from `broker-N/disk.keys`, a copy of `a.keys`.
 async fn prepare(brokers: u32, encrypted: &[u32], settings: &[(&str, &str)]) -> Result<TestCluster> {
-    let cluster = TestCluster::prepare(brokers, &[&SMALL_FILES, settings].concat()).await?;
+    let cluster = TestCluster::prepare(brokers, &[&SMALL_FILES, settings].concat())?;
     succeed(&cluster, "for name in a b c; do altair encryption create-key > $name.keys; done").await?;
     for id in encrypted {
         enable_encryption(&cluster, *id).await?;
