@@ -55,6 +55,12 @@ sim *ARGS:
 chaos *ARGS:
     cargo run --release --locked -p cluster-test --bin chaos -- {{ARGS}}
 
+# Test tiered storage against MinIO: `just tiered-storage-test outage`. Every submission runs all scenarios.
+[group('develop')]
+tiered-storage-test *SCENARIOS:
+    cargo build --locked --bin altair --bin altair-cli
+    bash .ci/tiered-storage "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" scenarios {{SCENARIOS}}
+
 # Build a static binary and the `altair:dev` image FROM scratch. Needs Docker, but no registry.
 [group('develop')]
 image:
@@ -141,11 +147,6 @@ docs:
 backup-s3:
     bash .ci/run only tools backup
 
-# Build the API documentation, with warnings as errors.
-[group('full')]
-doc:
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
-
 # Run 80 simulator seeds derived from the commit hash. CI runs only the first few.
 [group('full')]
 sim-many:
@@ -221,12 +222,6 @@ kafka-migration SIZE="all":
 [group('full')]
 s3-client-test:
     cargo test --locked -p object-storage --lib -- --ignored
-
-# Test tiered storage against MinIO, with faults in brokers and the store: `just tiered-storage-test outage`.
-[group('full')]
-tiered-storage-test *SCENARIOS:
-    cargo build --locked --bin altair --bin altair-cli
-    bash .ci/tiered-storage "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" scenarios {{SCENARIOS}}
 
 # Damage every kind of file of a broker in every way: `just damage-matrix`, `just damage-matrix plain:behind:wal`.
 [group('full')]

@@ -311,7 +311,7 @@ function partitionAndSettingsSections(topic, cluster, refresh) {
                 ? { content: "no effect with this cleanup policy", className: "muted" }
                 : topic.overridden.includes(key)
                   ? "topic override"
-                  : /^(local_retention|remote_log)_/.test(key) && ![SAME_AS_TOTAL, "false"].includes(value)
+                  : isInactiveTieringValue(key, value)
                     ? { content: "no effect without tiered storage", className: "muted" }
                     : { content: "default", className: "muted" },
             ],
@@ -396,6 +396,15 @@ function partitionTable(topic, cluster) {
 }
 
 /**
+ * True if a setting that is not listed as overridden still has a stored value, which tiered storage would use.
+ * @param {string} key
+ * @param {string} value
+ */
+function isInactiveTieringValue(key, value) {
+  return /^(local_retention|remote_log)_/.test(key) && ![SAME_AS_TOTAL, "false"].includes(value);
+}
+
+/**
  * @param {Topic} topic
  * @param {() => void} refresh
  */
@@ -404,7 +413,9 @@ function openSettingsDialog(topic, refresh) {
   const initialValues = Object.fromEntries(
     settings.map(([key, setting]) => [
       key,
-      topic.overridden.includes(key) ? setting.format(topic.config[key] ?? "") : "",
+      topic.overridden.includes(key) || isInactiveTieringValue(key, topic.config[key] ?? "")
+        ? setting.format(topic.config[key] ?? "")
+        : "",
     ]),
   );
   const changedSettings = (/** @type {Record<string, string>} */ values) =>
@@ -437,7 +448,7 @@ function openSettingsDialog(topic, refresh) {
           h("input", {
             name: key,
             value: initialValues[key],
-            placeholder: topic.overridden.includes(key) ? "" : setting.format(topic.config[key] ?? ""),
+            placeholder: initialValues[key] ? "" : setting.format(topic.config[key] ?? ""),
             spellcheck: "false",
             autocomplete: "off",
           }),

@@ -138,7 +138,9 @@ async fn deny_acls_of_all_roles_apply_to_a_token_whose_roles_are_unknown() {
         let unknown = issuer.sign(0, 300, claims);
         assert_eq!(status_with_token(&broker, &unknown).await, 200, "no role has a deny ACL");
         access.alter_acls(&context, deny(), true).await.unwrap();
-        assert_eq!(status_with_token(&broker, &unknown).await, 403);
+        let header = format!("authorization: Bearer {unknown}\r\n");
+        let (status, _, body) = call(http(&broker), "GET /api/v1/cluster", &header, "").await;
+        assert!(status == 403 && body.contains("roles are unknown"), "{body}");
         assert_eq!(status_with_token(&broker, &known).await, 200);
         access.alter_acls(&context, deny(), false).await.unwrap();
     }

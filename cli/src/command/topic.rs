@@ -313,7 +313,8 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
         response.topic.unwrap_or_else(|| pb::TopicInfo { name: request.name.clone(), ..Default::default() });
     let mut row = topic_row(&topic);
     let changed = request.set.keys().chain(&request.reset);
-    let mut changed: Vec<String> = changed.filter_map(|key| format_changed_setting(&topic, key)).collect();
+    let mut changed: Vec<String> =
+        changed.filter_map(|key| format_changed_setting(&topic, key, request.set.get(key))).collect();
     if !request.labels.is_empty() || !request.remove_labels.is_empty() {
         changed.push(format!("labels are now {}", labels_text(&topic)));
     }
@@ -335,8 +336,10 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
     }
 }
 
-fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
-    let value = topic.config.get(key)?;
+fn format_changed_setting(topic: &pb::TopicInfo, key: &String, requested: Option<&String>) -> Option<String> {
+    let reported = topic.config.get(key)?;
+    // An older broker reports the default of a setting that it stores but does not apply yet.
+    let value = requested.filter(|_| !topic.overridden.contains(key)).unwrap_or(reported);
     Some(format!("{key} is now {}", value_syntax::format_setting(key, value)))
 }
 

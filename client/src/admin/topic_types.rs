@@ -209,7 +209,7 @@ response_types! {
         partitions: Vec<PartitionDescription> = convert_all(topic.partitions),
         /// The effective values of all settings.
         config: BTreeMap<String, String> = topic.config,
-        /// Settings that differ from the brokers' defaults.
+        /// Settings that differ from the brokers' defaults. Tiering settings are listed only while the topic is tiered.
         overridden: Vec<String> = topic.overridden,
         /// Labels, such as `team` = `shop`.
         labels: BTreeMap<String, String> = topic.labels,

@@ -21,7 +21,7 @@ pub const ROLE_PREFIX: &str = "role:";
 pub const ADMIN_ROLE: &str = "admin";
 /// The role of a credential whose real roles cannot be determined. The deny ACLs of all roles apply to it, and no
 /// ACL can name it directly.
-pub(super) const UNKNOWN_ROLES: &str = "\0unknown roles";
+pub const UNKNOWN_ROLES: &str = "\0unknown roles";
 /// The resource name of the cluster in ACL checks.
 pub const CLUSTER_RESOURCE: &str = "cluster";
 /// Maximum length of a user name, in bytes.

@@ -9,7 +9,7 @@ mod stored_state;
 
 pub use acl::{
     ADMIN_ROLE, AclIndex, AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest,
-    CLUSTER_RESOURCE, HostPattern, InvalidHostPattern, ROLE_PREFIX, ResourceKind, WILDCARD,
+    CLUSTER_RESOURCE, HostPattern, InvalidHostPattern, ROLE_PREFIX, ResourceKind, UNKNOWN_ROLES, WILDCARD,
     is_valid_role_name, is_valid_user_name, subject_principals,
 };
 pub use oidc_token_validation::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_like_jwt};

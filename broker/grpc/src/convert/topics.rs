@@ -74,7 +74,7 @@ pub(crate) fn topics_to_proto(topics: Vec<DescribeTopicResult>) -> Vec<pb::Topic
 pub(crate) fn omit_newer_defaults(topic: &mut pb::TopicInfo) {
     topic.config.retain(|key, value| {
         find_setting(key).is_none_or(|setting| {
-            setting.level <= MIRRORS || setting.default != value.as_str() && topic.overridden.contains(key)
+            setting.level <= MIRRORS || (setting.default != value.as_str() && topic.overridden.contains(key))
         })
     });
 }

@@ -92,7 +92,8 @@ document! {
         status: String = status,
         /// The effective value of every setting, as a string.
         config: BTreeMap<String, String> = topic.config,
-        /// The settings that were set explicitly for this topic. The others have their default values.
+        /// The settings that were set explicitly for this topic. The others have their default values, except
+        /// that the tiering settings are listed only while the topic is tiered.
         overridden: Vec<String> = topic.overridden,
         /// User-defined labels, such as `team`: `shop`.
         labels: BTreeMap<String, String> = topic.labels,

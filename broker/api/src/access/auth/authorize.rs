@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use engine::security::{
-    AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, ResourceKind, SecurityState, acl_id,
-    revocation_cutoff_id,
+    AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, ROLE_PREFIX, ResourceKind,
+    SecurityState, UNKNOWN_ROLES, acl_id, revocation_cutoff_id,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -343,6 +343,12 @@ fn denied_error(
                     .map(|subject| format!("the subject of the client certificate is {subject}"));
                 return error.reason(subject.unwrap_or_default());
             };
+            if rule.principal.starts_with(ROLE_PREFIX) && login.roles.iter().any(|role| role == UNKNOWN_ROLES)
+            {
+                return error
+                    .reason(format!("the token's roles are unknown, so ACL {} applies: {rule}", acl_id(rule)))
+                    .hint("have the issuer put the roles into the token, as a list of strings");
+            }
             // Clients read the ID from the reason.
             error
                 .reason(format!("denied by ACL {}: {rule}", acl_id(rule)))

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use disk::locked;
 use wire::ids::Offset;
 
 use super::reads::RemoteReadOutcome;
@@ -20,11 +19,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
     loop {
         tokio::time::sleep(shared.env.remote_tuning.probe_interval).await;
         for replica in shared.replicas.all_by_group() {
-            let failure = locked(&replica.read_failure).clone();
-            if let Some(failure) = failure
-                && failure.is_damaged
-                && failure.offset >= replica.log_start()
-            {
+            if let Some(failure) = replica.last_failed_remote_read().filter(|failure| failure.is_damaged) {
                 repeat_read(&replica, failure.offset).await;
             }
         }

@@ -96,11 +96,7 @@ impl Replica {
     /// damage that a verification has found counts as a failed read.
     #[must_use]
     pub fn remote_read_failure(&self) -> Option<RemoteReadFailure> {
-        let failure = locked(&self.read_failure).clone();
-        let failure = failure.filter(|failure| {
-            failure.offset >= self.log_start()
-                && self.remote_segments().skipped_until(failure.offset).is_none()
-        });
+        let failure = self.last_failed_remote_read();
         if failure.as_ref().is_some_and(|failure| failure.is_damaged) || !self.is_leader() {
             return failure;
         }
@@ -110,6 +106,14 @@ impl Replica {
             RemoteReadFailure { offset: last, message, is_damaged: true, failed_at: Instant::now() }
         });
         found.or(failure)
+    }
+
+    pub(super) fn last_failed_remote_read(&self) -> Option<RemoteReadFailure> {
+        let failure = locked(&self.read_failure).clone();
+        failure.filter(|failure| {
+            failure.offset >= self.log_start()
+                && self.remote_segments().skipped_until(failure.offset).is_none()
+        })
     }
 
     /// Reads from the cache, or starts the download.
