@@ -228,7 +228,9 @@ impl Write for StderrAndBufferLogWriter {
         let text = String::from_utf8_lossy(event);
         let text = sanitize_event(&text);
         locked(&RECENT_EVENTS).push(&text);
-        self.0.write_all(text.as_bytes())?;
+        // The subscriber would report a failure with `eprintln!`, which panics if standard error is a closed pipe or
+        // a file on a full disk. The event remains available in the buffer.
+        drop(self.0.write_all(text.as_bytes()));
         Ok(event.len())
     }
 

@@ -143,6 +143,15 @@ fn broker_stops_cleanly_on_sigterm_and_data_dir_is_reusable() {
 }
 
 #[test]
+fn broker_keeps_working_when_its_log_cannot_be_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut child, log, _) = serve(dir.path());
+    drop(log);
+    signal(&child, Signal::TERM);
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
+}
+
+#[test]
 fn second_broker_on_same_data_dir_fails_without_affecting_first() {
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, _) = serve(dir.path());
