@@ -874,6 +874,45 @@ async fn garbage_on_grpc_port_only_closes_that_connection() {
     broker.stop().await;
 }
 
+/// A client cancels many calls at once when a broker has stalled. Its other calls share the connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancelling_many_calls_at_once_keeps_the_connection_open() {
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GOAWAY: u8 = 7;
+    const END_HEADERS: u8 = 4;
+    const CANCEL: u32 = 8;
+    /// `POST http /` in HPACK's static table.
+    const REQUEST: &[u8] = &[0x83, 0x86, 0x84];
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let mut bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(SETTINGS, 0, 0, &[])].concat();
+    for stream in (1..200).step_by(2) {
+        bytes.extend(frame(HEADERS, END_HEADERS, stream, REQUEST));
+        bytes.extend(frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes()));
+    }
+    bytes.extend(frame(PING, 0, 0, &[0; 8]));
+    let broker = start().await;
+    let mut connection = tokio::net::TcpStream::connect(broker.node.addresses().grpc).await.unwrap();
+    connection.write_all(&bytes).await.unwrap();
+    let read_until_ping = async {
+        let mut header = [0; 9];
+        while header[3] != PING {
+            connection.read_exact(&mut header).await.unwrap();
+            let mut payload = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
+            connection.read_exact(&mut payload).await.unwrap();
+            assert_ne!(header[3], GOAWAY, "{}", String::from_utf8_lossy(&payload));
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, read_until_ping).await.expect("the broker should answer the ping");
+    drop(connection);
+    broker.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_and_reflection_services_respond() {
     let broker = start().await;

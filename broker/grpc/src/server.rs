@@ -168,6 +168,8 @@ async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConn
     let connection = http2::Builder::new(HttpExecutor::new(tasks, "grpc-call"))
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
+        // By default, the connection is closed when more than 20 calls are cancelled before the broker accepts them.
+        .max_pending_accept_reset_streams(MAX_CONCURRENT_STREAMS as usize)
         .max_header_list_size(HEADER_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
