@@ -119,7 +119,12 @@ fn build_script(pages: &[ManualPage], prelude: &str, dir: &Path) -> Result<Strin
                 )?;
             }
             write!(script, "\nroot='{}'\n", machine_dir.display())?;
-            writeln!(script, "echo '== {path}:{} {}'", block.line_number, block.intro)?;
+            writeln!(
+                script,
+                "echo '== {path}:{} {}'",
+                block.line_number,
+                block.intro.replace('\'', r"'\''")
+            )?;
             for line in &block.lines {
                 let is_long_running = line.contains(" --follow") || line.starts_with("altair dev --brokers");
                 let line = line.replace(" /etc/", " \"$root\"/etc/").replace(" /var/", " \"$root\"/var/");
