@@ -37,8 +37,11 @@ impl Invariant for DurabilityInvariant {
                 }
             }
             // A broker continues if it cannot write `partition.name`, so a full disk can leave that file missing.
+            // A simulated broker also runs for a moment after its disk has lost power.
             InternalBrokerEvent::DamageFound { file, reason, .. }
-                if observed.disk_intact && !file.ends_with("partition.name") =>
+                if observed.disk_intact
+                    && !file.ends_with("partition.name")
+                    && !reason.contains("power is off") =>
             {
                 Err(format!("a scrub reports {file:?} although the disk is intact: {reason}"))
             }

@@ -233,9 +233,12 @@ impl Disk for EncryptedDisk {
         let guard = locked(&self.rotation_lock);
         let mut repaired = self.keys.keyring().repair_copies(&*self.inner, &self.root)?;
         drop(guard);
+        // No recovery has run on quarantined files, so a power loss may have torn their headers.
+        let quarantine = raft_store::data_dir_layout::quarantine_dir(&self.root);
         for_each_file(&*self.inner, &self.root, &mut |path, _| {
             // The header of a file that is already in use never changes.
             if path.extension().is_none_or(|extension| extension != "tmp")
+                && !path.starts_with(&quarantine)
                 && let Ok(file) =
                     self.inner.open(&path, OpenOptions { write: true, ..OpenOptions::default() })
                 && let Some(intact) = FileHeader::find_damaged_copy(&*file)

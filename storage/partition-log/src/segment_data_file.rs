@@ -495,10 +495,10 @@ impl DiskFile for SegmentDataFile {
 
     /// Truncates the file; never extends it. The truncation of the extent table is durable when this returns.
     fn set_len(&self, len: u64) -> Result<(), DiskError> {
-        if self.local.len()? > len {
-            self.lock().pending_sync.local = true;
-            self.local.set_len(len)?;
-        }
+        let local_len = self.local.len()?;
+        self.lock().pending_sync.local |= local_len > len;
+        // An encrypted file restores a torn header in this call, even if its length stays the same.
+        self.local.set_len(local_len.min(len))?;
         let (kept, is_truncated) = {
             let mut state = self.lock();
             let kept = state.extents.partition_point(|extent| u64::from(extent.position) < len);

@@ -10,6 +10,7 @@ mod conversion;
 mod file_model;
 mod keys;
 mod support;
+mod torn_headers;
 
 use std::sync::Arc;
 
