@@ -92,11 +92,17 @@ async fn periodic_listing_rebuilds_an_index_and_reports_a_lost_chunk_until_it_ex
     cluster.stop().await;
 }
 
+/// Only leaders verify objects, so a follower must find this out by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_read_is_reported_only_until_its_object_is_restored() {
-    let (cluster, replica, names) = uploaded(NEVER).await;
+async fn follower_reports_a_failed_read_only_until_its_object_is_restored() {
+    let cluster = UploadTestCluster::start(3, NEVER, NEVER).await;
+    cluster.fill(1).await;
+    cluster.set_tiered(true).await;
+    let name = SegmentName::from(&cluster.wait_for_segments(1).await[0]);
+    let replica =
+        cluster.brokers.iter().filter_map(TestBroker::replica).find(|replica| !replica.is_leader()).unwrap();
     cluster.delete_local_records(&replica).await;
-    let chunk = names[0].chunk_object(&cluster.dir, 3);
+    let chunk = name.chunk_object(&cluster.dir, 3);
     cluster.flip_bit(chunk.clone()).await;
     wait_until("the read fails", || replica.read_remote(Offset(3)..Offset(4), 1).is_err()).await;
     let downloads = || cluster.store.requests("get", &chunk).len();
