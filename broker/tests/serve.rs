@@ -1,6 +1,7 @@
 //! Tests the `altair` binary as an operator runs it: exit codes, signals and error output.
 
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -140,6 +141,27 @@ fn broker_stops_cleanly_on_sigterm_and_data_dir_is_reusable() {
         log.read_to_string(&mut rest).expect("log should be readable");
         assert!(rest.contains("the broker has stopped"), "{rest}");
     }
+}
+
+#[test]
+fn second_signal_ends_a_shutdown_that_waits_for_a_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut child, mut log, started) = serve(dir.path());
+    let started: serde_json::Value = serde_json::from_str(&started).unwrap();
+    let mut request = TcpStream::connect(started["http"].as_str().unwrap()).unwrap();
+    let head = "POST /api/v1/topics HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n\
+                Content-Length: 9\r\nExpect: 100-continue\r\n\r\n";
+    request.write_all(head.as_bytes()).unwrap();
+    let mut response = String::new();
+    BufReader::new(&request).read_line(&mut response).unwrap();
+    assert!(response.contains("100 Continue"), "{response}");
+
+    signal(&child, Signal::TERM);
+    assert!(log.by_ref().lines().any(|line| line.unwrap().contains("shutting down")));
+    signal(&child, Signal::TERM);
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
+    let rest = std::io::read_to_string(log).unwrap();
+    assert_eq!(rest.lines().last(), Some("received SIGTERM again: stopping immediately"), "{rest}");
 }
 
 #[test]

@@ -117,11 +117,11 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         remote_store: None,
         remote_tuning: Default::default(),
     };
+    let mut startup = Node::start(config, env);
     let node = tokio::select! {
-        started = Node::start(config, env) => started?,
+        started = &mut startup => started?,
         signal_name = signals.next() => {
-            tracing::info!(signal = signal_name, "received a stop signal during startup");
-            return Ok(());
+            exit_immediately(&format!("received {signal_name} during startup: stopping immediately"));
         }
     };
     node.api().set_process_info(process_info);
@@ -145,8 +145,9 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
             tracing::info!(signal = signal_name, "shutting down; send the signal again to stop immediately");
         }
     }
+    let mut shutdown = node.shutdown(SHUTDOWN_TIMEOUT);
     tokio::select! {
-        clean = node.shutdown(SHUTDOWN_TIMEOUT) => {
+        clean = &mut shutdown => {
             if let Some(reason) = fatal.reason() {
                 anyhow::bail!("the broker stopped: {reason}");
             }
@@ -154,10 +155,18 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
             Ok(())
         }
         signal_name = signals.next() => {
-            let _ = writeln!(std::io::stderr(), "received {signal_name} again: stopping immediately");
-            Ok(())
+            exit_immediately(&format!("received {signal_name} again: stopping immediately"));
         }
     }
+}
+
+/// Ends the process without dropping the broker. Dropping it would wait for a disk that may hang, and would close the
+/// WAL and unlock the data directory while tasks still write.
+fn exit_immediately(message: &str) -> ! {
+    // The lock makes the message the last line of output.
+    let mut stderr = io::stderr().lock();
+    let _ = writeln!(stderr, "{message}");
+    std::process::exit(0);
 }
 
 /// Collects the effective settings and the source of recent logs for diagnostics. Secrets are redacted.

@@ -139,6 +139,8 @@ async fn health_wait_returns_only_when_every_broker_reports_healthy() -> Result<
         let log = std::fs::read_to_string(cluster.brokers.dir(id)?.join("broker.log"))?;
         let errors: Vec<&str> = log.lines().filter(|line| line.contains(" ERROR ")).collect();
         ensure!(errors.is_empty(), "broker {id}: {errors:#?}");
+        let graceful_stops = log.matches("the broker has stopped").count();
+        ensure!(graceful_stops == 3, "broker {id} stopped gracefully {graceful_stops} times: {log}");
     }
     let too_few_brokers = cli(&cluster, &[1, 2, 3], "cluster health --brokers 4").await?;
     ensure!(too_few_brokers.status.code() == Some(EXIT_UNHEALTHY), "{}", combined_output(&too_few_brokers));

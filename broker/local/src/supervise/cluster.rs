@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::http_probe::http_get;
@@ -232,28 +233,14 @@ impl LocalCluster {
     /// # Errors
     /// Fails if the broker does not exist.
     pub async fn stop(&mut self, id: u32, grace: Duration) -> Result<bool, LocalClusterError> {
-        let member = self.member_mut(id)?;
-        let Some(process) = member.process.take() else { return Ok(true) };
-        process.signal(Signal::TERM);
-        let graceful = process.wait_for_exit(grace).await;
-        if !graceful {
-            process.signal(Signal::KILL);
-            process.wait_for_exit(grace).await;
-        }
-        Ok(graceful)
+        let Some(process) = self.member_mut(id)?.process.take() else { return Ok(true) };
+        Ok(process.stop(grace).await)
     }
 
     /// Stops all brokers concurrently.
     pub async fn stop_all(&mut self, grace: Duration) {
-        for member in self.members.values() {
-            if let Some(process) = &member.process {
-                process.signal(Signal::TERM);
-            }
-        }
-        for id in self.ids() {
-            // This cannot fail, because the ID comes from `self.ids()`.
-            let _ = self.stop(id, grace).await;
-        }
+        let processes = self.members.values_mut().filter_map(|member| member.process.take());
+        processes.map(|process| process.stop(grace)).collect::<JoinSet<_>>().join_all().await;
     }
 
     /// Freezes a broker (SIGSTOP).

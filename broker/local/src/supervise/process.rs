@@ -85,6 +85,18 @@ impl BrokerProcess {
         }
     }
 
+    /// Sends SIGTERM once, because a second signal would end the graceful shutdown. Kills the process if it has not
+    /// exited within `grace`. Returns true if it stopped gracefully.
+    pub(super) async fn stop(self, grace: Duration) -> bool {
+        self.signal(Signal::TERM);
+        let graceful = self.wait_for_exit(grace).await;
+        if !graceful {
+            self.signal(Signal::KILL);
+            self.wait_for_exit(grace).await;
+        }
+        graceful
+    }
+
     /// Waits for the process to exit. Returns false if it is still running after `timeout`.
     pub(super) async fn wait_for_exit(&self, timeout: Duration) -> bool {
         let mut exit_status = self.exit_status.clone();
