@@ -545,6 +545,53 @@ async fn offset_reset_supports_dry_run_and_repositions_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_is_rejected_while_a_kafka_consumer_reads_the_topic() {
+    let mut settings = config();
+    settings.groups.session_timeout_ms = 900_000;
+    let broker = start_with(settings).await;
+    broker.topic("orders", 1).await;
+    broker.topic("refunds", 1).await;
+    let channel = broker.channel().await;
+    let reset = async |topic: &str| {
+        let request = pb::ResetOffsetsRequest {
+            group_id: "g".into(),
+            scope: vec![pb::ResetScope { topic: topic.into(), partitions: Vec::new() }],
+            to: Some(pb::reset_offsets_request::To::Earliest(true)),
+            dry_run: false,
+        };
+        GroupsClient::new(channel.clone()).reset_offsets(request).await
+    };
+    let heartbeat = async |member: &str, epoch: i32| {
+        let request = api::ConsumerHeartbeatRequest {
+            group: "g".into(),
+            member: member.into(),
+            instance: Some("i".into()),
+            epoch,
+            topics: Some(vec!["orders".into()]),
+            ..Default::default()
+        };
+        let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+        broker.node.api().groups.consumer_group_heartbeat(&context, request).await.unwrap();
+    };
+
+    heartbeat("first", 0).await;
+    assert_eq!(error_name(reset("orders").await), "group_not_empty");
+    assert_eq!(committed(&broker, "g").await, []);
+
+    let _native = TestGroupMember::join(&broker, join_request("g", &["refunds"])).await;
+    reset("refunds").await.expect("only the native member reads this topic");
+    assert_eq!(error_name(reset("orders").await), "group_not_empty");
+
+    heartbeat("first", -2).await;
+    reset("orders").await.expect("a stopped static member fetches its offsets when it returns");
+    heartbeat("second", 0).await;
+    assert_eq!(error_name(reset("orders").await), "group_not_empty");
+    heartbeat("second", -1).await;
+    reset("orders").await.expect("the Kafka consumer has left");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_session_timeout_applies_to_a_running_kafka_consumer() {
     let mut settings = config();
     (settings.groups.session_timeout_ms, settings.groups.heartbeat_interval_ms) = (900_000, 300_000);
