@@ -14,9 +14,10 @@ use wire::ids::{PartitionIndex, TopicIdPartition};
 use super::authorization_matrix::create_topic;
 use super::producer_id_authorization::log_in;
 use super::sample_requests::{GROUP, TOPIC, call_operation, generous_quota};
+use super::user_transfer::start_with_admin;
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 use crate::kafka::share_consumer::{ShareConsumer, put_string};
-use crate::support::TEST_TIMEOUT;
+use crate::support::{TEST_TIMEOUT, poll_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_acquire() {
@@ -139,4 +140,73 @@ async fn invalid_topic_name_needs_no_permission_and_does_not_stop_a_consumer() {
         let joined = api.groups.consumer_group_heartbeat(&context_for(cert_principal("carol")), join).await;
         assert_eq!(joined.unwrap().assignment.unwrap().len(), assigned);
     }
+}
+
+/// The name of a queue that an operator created.
+const OPERATOR_QUEUE: &str = "shipping";
+
+/// Creates a topic with one record, the share group `GROUP` and the queue `OPERATOR_QUEUE`.
+async fn create_share_group_and_queue(api: &api::Api) {
+    create_topic(api).await;
+    let topics = Some(vec![TOPIC.to_owned()]);
+    let join =
+        ShareHeartbeatRequest { group: GROUP.into(), member: "m".into(), topics, ..Default::default() };
+    api.queues.share_group_heartbeat(&broker_context(), join).await.unwrap();
+    let update = api::QueueSettingsUpdate { topics: vec![TOPIC.to_owned()], ..Default::default() };
+    let queue = api::PutQueueRequest { name: OPERATOR_QUEUE.into(), update, dry_run: false };
+    api.queues.create_queue(&broker_context(), queue).await.unwrap();
+    call_operation(api, &broker_context(), api::Operation::Produce).await.unwrap();
+}
+
+/// Checks that both copied queues run, and that only the share group's workers need `read` on the topic.
+async fn check_copied_permissions(api: &api::Api) {
+    let grant = async |kind, name: &str| {
+        let acls = vec![allow_acl("eve", AclOperation::Read, kind, name)];
+        api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    };
+    let receive = async |queue: &str| {
+        let (queue, wait) = (queue.to_owned(), Duration::ZERO);
+        let request =
+            ReceiveRequest { queue, max_records: 1, max_bytes: 0, lease: None, wait, in_order: false };
+        let received = api.queues.receive(&context_for(cert_principal("eve")), request).await;
+        received.map(|records| records.len()).map_err(|error| error.code)
+    };
+    grant(ResourceKind::Group, GROUP).await;
+    grant(ResourceKind::Group, OPERATOR_QUEUE).await;
+    poll_until(async || receive(OPERATOR_QUEUE).await, |received| *received == Ok(1)).await;
+    assert_eq!(receive(GROUP).await, Err(ErrorCode::Denied));
+    grant(ResourceKind::Topic, TOPIC).await;
+    poll_until(async || receive(GROUP).await, |received| *received == Ok(1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_share_group_needs_read_on_the_topic_after_each_restore() {
+    let ((original, admin, _), (first, first_admin, _), (second, second_admin, _)) =
+        tokio::join!(start_with_admin(), start_with_admin(), start_with_admin());
+    create_share_group_and_queue(original.node.api()).await;
+    for (source, target) in [(&admin, &first_admin), (&first_admin, &second_admin)] {
+        let dir = tempfile::tempdir().unwrap();
+        source.run(&format!("backup create b --to {}", dir.path().display()));
+        target.run(&format!("backup restore b --from {}", dir.path().display()));
+    }
+    check_copied_permissions(first.node.api()).await;
+    check_copied_permissions(second.node.api()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_share_group_needs_read_on_the_topic_after_a_switchover() {
+    let ((source, _, token), (target, admin, _)) = tokio::join!(start_with_admin(), start_with_admin());
+    create_share_group_and_queue(source.node.api()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("token");
+    std::fs::write(&file, token).unwrap();
+    admin.run(&format!(
+        "mirror create m --topic {TOPIC} --from {} --source-token-file {}",
+        source.node.addresses().grpc,
+        file.display()
+    ));
+    let has_queues = |groups: &String| groups.contains(GROUP) && groups.contains(OPERATOR_QUEUE);
+    poll_until(async || admin.run("group list -q"), has_queues).await;
+    admin.run("mirror switchover m --yes");
+    check_copied_permissions(target.node.api()).await;
 }
