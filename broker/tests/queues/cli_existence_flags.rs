@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::cli::{run_err, run_json, run_ok};
+use super::cli::{run, run_err, run_json, run_ok};
 use crate::support::{TestBroker, start};
 
 /// Checks that the command changes something on its first run, and nothing on its second.
@@ -69,6 +69,23 @@ async fn setup_and_teardown_scripts_can_be_repeated() {
     for command in ["broker remove 9 --yes --if-exists", "job cancel 9 --if-exists"] {
         assert!(is_skipped(&broker, command).await, "{command}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipped_backup_warns_even_if_quiet() {
+    let (broker, dir) = (start().await, tempfile::tempdir().unwrap());
+    broker.topic("t", 1).await;
+    let create = format!("backup create b --to {} --if-not-exists", dir.path().display());
+    for (flags, is_skipped) in [("", false), ("", true), (" -q", true), (" -o json", true)] {
+        let output = run(&broker, &format!("{create}{flags}"), "").await;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{flags}: {stderr}");
+        for part in ["warning: no backup was made", "latest restore point is from 2", "omit --if-not-exists"]
+        {
+            assert_eq!(stderr.contains(part), is_skipped, "{flags}: {stderr}");
+        }
+    }
+    broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
