@@ -443,6 +443,30 @@ async fn misplaced_keys_are_reported_until_tombstones_delete_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn misplaced_tombstone_is_still_reported_after_another_topic_is_created() {
+    let broker = start().await;
+    let client = client(&broker).await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    let causes = async |name: &str| {
+        get(http(&broker), &format!("/api/v1/explain/topic/{name}")).await.1["causes"].to_string()
+    };
+    for name in ["first", "second"] {
+        let topic = NewTopic::new(name).partitions(2).ready_within(TEST_TIMEOUT);
+        let topic = topic.config("cleanup_policy", "compact").config("key_index", true);
+        client.admin().create_topic(topic).await.unwrap();
+        for partition in 0..2 {
+            let tombstone = ProducerRecord::tombstone(name, "k").partition(partition);
+            producer.send(tombstone).await.unwrap().await.unwrap();
+        }
+        poll_until(async || causes(name).await, |found| found.contains("the tombstone deleted nothing"))
+            .await;
+    }
+    let found = causes("first").await;
+    assert!(found.contains("the tombstone deleted nothing"), "{found}");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_of_an_open_transaction_are_reported_as_unchecked() {
     let broker = start().await;
     let client = client(&broker).await;
