@@ -188,6 +188,31 @@ async fn mirror_follows_credentials_through_failover_failback_and_switchover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_update_does_not_send_stored_credentials_to_another_cluster() {
+    let ((source_broker, source, token), (_target_broker, target, _), (_other_broker, other, _)) =
+        tokio::join!(start_with_admin(), start_with_admin(), start_with_admin());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), token).unwrap();
+    source.run("topic create t --partitions 1");
+    let login = format!("--source-token-file {}", file.path().display());
+    target.run(&format!("mirror create m --topic t --from {} {login}", source.address));
+
+    // The other cluster rejects the token if it receives it.
+    let rejection = "invalid API token";
+    target.check(&format!("mirror update m --from {} {login}", other.address), 2, rejection);
+    for from in [other.address.clone(), format!("{},{}", source.address, other.address)] {
+        let output = target.check(&format!("mirror update m --from {from}"), 2, "");
+        assert!(!output.contains(rejection) && output.contains("another cluster"), "{output}");
+    }
+
+    // A socket that does not listen refuses connections, like a broker that is down.
+    let down = tokio::net::TcpSocket::new_v4().unwrap();
+    down.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let alias = format!("localhost:{}", source_broker.node.addresses().grpc.port());
+    target.check(&format!("mirror update m --from {alias},{}", down.local_addr().unwrap()), 0, &alias);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_12_rejects_unsupported_restores_mirrors_and_owners_before_any_change() {
     let (broker, data, store) =
         (support::start().await, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
