@@ -213,6 +213,52 @@ async fn mirror_update_does_not_send_stored_credentials_to_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failback_names_the_revocations_that_it_would_undo() {
+    let ((eu_broker, eu, eu_token), (_us_broker, us, us_token)) =
+        tokio::join!(start_with_admin(), start_with_admin());
+    let dir = tempfile::tempdir().unwrap();
+    let create = |name: &str, source: &CliSession, token: &str| {
+        let file = dir.path().join(name);
+        std::fs::write(&file, token).unwrap();
+        let login = format!("--source-token-file {}", file.display());
+        format!("mirror create {name} --topic t --from {} {login}", source.address)
+    };
+    eu.run("topic create t --partitions 1");
+    eu.run("user create app --no-password");
+    eu.run("user create fired --no-password");
+    eu.run("acl add --principal app --allow read --topic t");
+    let token = eu.run("token create app -o value");
+    let token_id = token.split('_').nth(2).unwrap();
+    us.run(&format!("{} --users", create("eu", &eu, &eu_token)));
+    // Tokens are copied last.
+    poll_until(async || us.run("token list -q"), |ids: &String| ids.contains(token_id)).await;
+    us.run("mirror failover eu --yes");
+    us.run("mirror delete eu --yes");
+
+    let revoke = |cluster: &CliSession| {
+        cluster.run("user delete fired --yes");
+        cluster.run(&format!("token delete {token_id} --yes"));
+        cluster.run("acl remove --principal app --allow read --topic t");
+    };
+    revoke(&eu);
+    us.run("user create hired --no-password");
+    let expect_rejection = |command: &str| {
+        let output = eu.check(command, 2, "user/fired");
+        assert!(output.contains(&format!("key/{token_id}")) && output.contains("rule/"), "{output}");
+        assert!(!output.contains("hired"), "{output}");
+    };
+    let failback = format!("{} --failback", create("us", &us, &us_token));
+    expect_rejection(&format!("{failback} --users"));
+    eu.run(&failback);
+    expect_rejection("mirror update us --users");
+
+    revoke(&us);
+    eu.run("mirror update us --users");
+    wait_for_users(&eu, "admin app hired").await;
+    CliSession::with_token(&eu_broker, &token).check("user whoami", 5, "invalid API token");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_12_rejects_unsupported_restores_mirrors_and_owners_before_any_change() {
     let (broker, data, store) =
         (support::start().await, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
