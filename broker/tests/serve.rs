@@ -1,12 +1,18 @@
 //! Tests the `altair` binary as an operator runs it: exit codes, signals and error output.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::net::TcpStream;
+
+use crate::support::poll_until;
+use crate::support::rest::get;
 
 /// Together with `POLL_INTERVAL`, this gives a timeout of 30 seconds.
 const MAX_POLLS: u32 = 3_000;
@@ -48,15 +54,12 @@ pub(crate) fn spawn_broker(command: &mut Command) -> (Child, BufReader<std::proc
 }
 
 pub(crate) fn serve_command(dir: &Path) -> Command {
-    let mut command = altair(&[
-        "serve",
-        "--grpc-addr",
-        "127.0.0.1:0",
-        "--http-addr",
-        "127.0.0.1:0",
-        "--peer-addr",
-        "127.0.0.1:0",
-    ]);
+    serve_command_with_http(dir, "127.0.0.1:0")
+}
+
+fn serve_command_with_http(dir: &Path, http: &str) -> Command {
+    let mut command =
+        altair(&["serve", "--grpc-addr", "127.0.0.1:0", "--http-addr", http, "--peer-addr", "127.0.0.1:0"]);
     command.arg("--data-dir").arg(dir);
     command.args(["--set", "telemetry.log_format=json", "--set", "kafka.addr=127.0.0.1:0"]);
     command
@@ -148,7 +151,7 @@ fn second_signal_ends_a_shutdown_that_waits_for_a_request() {
     let dir = tempfile::tempdir().unwrap();
     let (mut child, mut log, started) = serve(dir.path());
     let started: serde_json::Value = serde_json::from_str(&started).unwrap();
-    let mut request = TcpStream::connect(started["http"].as_str().unwrap()).unwrap();
+    let mut request = std::net::TcpStream::connect(started["http"].as_str().unwrap()).unwrap();
     let head = "POST /api/v1/topics HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n\
                 Content-Length: 9\r\nExpect: 100-continue\r\n\r\n";
     request.write_all(head.as_bytes()).unwrap();
@@ -171,6 +174,55 @@ fn broker_keeps_working_when_its_log_cannot_be_written() {
     drop(log);
     signal(&child, Signal::TERM);
     assert_eq!(wait_for_exit(&mut child).code(), Some(0));
+}
+
+fn open_fd(path: &Path, access: OFlags) -> OwnedFd {
+    rustix::fs::open(path, access | OFlags::CLOEXEC, Mode::empty()).expect("file should open")
+}
+
+/// Starts a broker that logs to `log`, and waits until its health warns of `error`. Returns the process and its
+/// HTTP address.
+async fn serve_until_log_warning(dir: &Path, log: OwnedFd, error: &str) -> (BrokerProcess, SocketAddr) {
+    let http = test_support::free_address();
+    let child = serve_command_with_http(dir, &http.to_string()).stderr(log).spawn();
+    let process = BrokerProcess(child.expect("altair should start"));
+    poll_until(async || TcpStream::connect(http).await.is_ok(), |is_listening| *is_listening).await;
+    poll_until(async || get(http, "/health/ready").await.0, |status| *status == 200).await;
+    let condition = poll_until(async || find_log_condition(http).await, Option::is_some).await.unwrap();
+    assert!(condition["kind"] == "task-failing" && condition["scope"] == "warning", "{condition}");
+    assert!(condition["error"].to_string().contains(error), "{condition}");
+    for path in ["/health", "/health/live", "/health/ready"] {
+        assert_eq!(get(http, path).await.0, 200, "{path}");
+    }
+    (process, http)
+}
+
+async fn find_log_condition(http: SocketAddr) -> Option<serde_json::Value> {
+    let (_, health) = get(http, "/health").await;
+    let conditions = health["conditions"].as_array().expect("conditions should be an array");
+    conditions.iter().find(|condition| condition["message"].to_string().contains("writing the log")).cloned()
+}
+
+#[tokio::test]
+async fn health_warns_of_a_log_on_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open_fd(Path::new("/dev/full"), OFlags::WRONLY);
+    serve_until_log_warning(dir.path(), log, "No space left on device").await;
+}
+
+#[tokio::test]
+async fn health_warns_of_a_log_on_a_closed_pipe_until_it_is_reopened() {
+    let (dir, pipe_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let pipe = pipe_dir.path().join("log");
+    mkfifoat(CWD, pipe.as_path(), Mode::RUSR | Mode::WUSR).unwrap();
+    // Opening a named pipe for writing blocks unless it has a reader.
+    let reader = open_fd(&pipe, OFlags::RDONLY | OFlags::NONBLOCK);
+    let log = open_fd(&pipe, OFlags::WRONLY);
+    drop(reader);
+    let (_process, http) = serve_until_log_warning(dir.path(), log, "Broken pipe").await;
+    // The broker is idle, so the warning must end without a new log event.
+    let _reader = open_fd(&pipe, OFlags::RDONLY | OFlags::NONBLOCK);
+    poll_until(async || find_log_condition(http).await, Option::is_none).await;
 }
 
 #[test]
