@@ -582,6 +582,12 @@ async fn reset_is_rejected_while_a_kafka_consumer_reads_the_topic() {
     reset("refunds").await.expect("only the native member reads this topic");
     assert_eq!(error_name(reset("orders").await), "group_not_empty");
 
+    for paused in [true, false] {
+        let request = pb::PauseGroupRequest { group_id: "g".into(), paused };
+        GroupsClient::new(channel.clone()).pause_group(request).await.unwrap();
+        assert_eq!(reset("orders").await.is_ok(), paused, "a paused Kafka consumer has no partitions");
+    }
+
     heartbeat("first", -2).await;
     reset("orders").await.expect("a stopped static member fetches its offsets when it returns");
     heartbeat("second", 0).await;
