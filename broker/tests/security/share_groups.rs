@@ -173,10 +173,10 @@ async fn check_copied_permissions(api: &api::Api) {
     };
     grant(ResourceKind::Group, GROUP).await;
     grant(ResourceKind::Group, OPERATOR_QUEUE).await;
-    poll_until(async || receive(OPERATOR_QUEUE).await, |received| *received == Ok(1)).await;
+    poll_until(async || receive(OPERATOR_QUEUE).await, |received| *received == Ok(1)).await.unwrap();
     assert_eq!(receive(GROUP).await, Err(ErrorCode::Denied));
     grant(ResourceKind::Topic, TOPIC).await;
-    poll_until(async || receive(GROUP).await, |received| *received == Ok(1)).await;
+    poll_until(async || receive(GROUP).await, |received| *received == Ok(1)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
