@@ -159,7 +159,8 @@ impl OffsetRestorer<'_> {
         if !is_rejected {
             return Ok(());
         }
-        // The group has active members, and only they may commit. An offset reset is still allowed.
+        // The group has active members, and only they may commit. A reset is allowed unless Kafka
+        // members would overwrite it.
         for (partition, offset, _) in offsets {
             let scope = pb::ResetScope { topic: self.target_topic.to_owned(), partitions: vec![partition] };
             let request = pb::ResetOffsetsRequest {

@@ -77,7 +77,8 @@ impl ConsumerGroupLayer {
     ///
     /// # Errors
     /// `UnknownGroup`, `UnknownTopic`, `UnknownPartition` or `OutcomeUnknown`. If a partition leader does not
-    /// respond, that partition's error is returned and no offset is changed.
+    /// respond, that partition's error is returned and no offset is changed. `GroupNotEmpty` if a Kafka
+    /// member would overwrite the reset.
     pub fn reset_offsets(
         &self,
         context: &RequestContext,

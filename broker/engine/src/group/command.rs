@@ -136,7 +136,7 @@ pub enum GroupCommand {
     /// Commits offsets.
     Commit(OffsetCommitCommand),
     /// Resets offsets to arbitrary values, including earlier ones. The partitions' owners resume from the new
-    /// offsets.
+    /// offsets. Rejected if a Kafka member would overwrite them.
     Reset {
         /// The partitions, each with the offset of the next record to read.
         offsets: Vec<(TopicIdPartition, Offset)>,
@@ -207,6 +207,8 @@ pub enum GroupCommand {
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
+    /// Like [`GroupCommand::Join`], for a Kafka client with `group.protocol=consumer`. Requires feature level 14.
+    JoinAsKafka(JoinCommand),
 }
 
 /// An offset that was rejected from a commit.
@@ -273,6 +275,7 @@ impl GroupCommand {
         matches!(
             self,
             Self::Join(_)
+                | Self::JoinAsKafka(_)
                 | Self::Release { .. }
                 | Self::Leave { .. }
                 | Self::Expire { .. }

@@ -130,7 +130,11 @@ impl Group {
     }
 
     /// Adds a member or changes its subscription. Returns the reason for a rebalance if one is needed.
-    pub(super) fn join(&mut self, join: &JoinCommand) -> Result<Option<RebalanceReason>, GroupError> {
+    pub(super) fn join(
+        &mut self,
+        join: &JoinCommand,
+        uses_consumer_protocol: bool,
+    ) -> Result<Option<RebalanceReason>, GroupError> {
         if join.subscription.len() > SUBSCRIPTIONS_MAX {
             return Err(limit_error("topics and patterns per subscription", SUBSCRIPTIONS_MAX));
         }
@@ -174,6 +178,7 @@ impl Group {
             joined_ms: existing.as_ref().map_or(join.time_ms, |existing| existing.joined_ms),
             is_away: false,
             classic: None,
+            uses_consumer_protocol,
         };
         self.members.insert(join.member, member);
         let client_id = join.client_id.clone();
@@ -253,6 +258,23 @@ impl Group {
             let all_members = self.members.keys().copied().collect();
             self.notify_members(&all_members, MemberEpoch(self.epoch.0 + 1));
         }
+    }
+
+    /// True if a running member with `group.protocol=consumer` owns one of the partitions or subscribes to its
+    /// topic.
+    pub(super) fn has_consumer_protocol_reader(
+        &self,
+        mut partitions: impl Iterator<Item = TopicIdPartition>,
+        catalog: &dyn TopicCatalog,
+    ) -> bool {
+        let is_reader = |member: &Member| member.uses_consumer_protocol && !member.is_away;
+        let readers = self.members.values().filter(|member| is_reader(member));
+        let topics: BTreeSet<TopicId> =
+            readers.flat_map(|member| member.subscription.resolve(catalog)).collect();
+        partitions.any(|tp| {
+            let owner = self.assignment.owner(tp).and_then(|owner| self.members.get(&owner.member));
+            topics.contains(&tp.topic) || owner.is_some_and(is_reader)
+        })
     }
 
     /// Reassigns the partitions to their current owners at a new epoch, which makes in-flight commits stale.

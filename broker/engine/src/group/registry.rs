@@ -198,14 +198,17 @@ impl ConsumerGroupRegistry {
         self.check_no_classic_members(id, command)?;
         let mut group = match (self.get(id), command) {
             (Some(entry), _) => Group::clone(&entry.group),
-            (None, GroupCommand::Join(join)) => self.try_new_group(join.time_ms)?,
+            (None, GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join)) => {
+                self.try_new_group(join.time_ms)?
+            }
             (None, _) => return Err(GroupError::UnknownGroup { group: id.clone() }),
         };
         let to_pending = |reason: Option<RebalanceReason>, time_ms| {
             reason.map(|reason| PendingRebalance { reason, time_ms })
         };
         let pending = match command {
-            GroupCommand::Join(join) => to_pending(group.join(join)?, join.time_ms),
+            GroupCommand::Join(join) => to_pending(group.join(join, false)?, join.time_ms),
+            GroupCommand::JoinAsKafka(join) => to_pending(group.join(join, true)?, join.time_ms),
             GroupCommand::Release { member, epoch, partitions } => {
                 group.release(*member, *epoch, partitions)?;
                 None
@@ -237,7 +240,7 @@ impl ConsumerGroupRegistry {
             None => RebalanceStatus::NotNeeded,
         };
         let reply = match command {
-            GroupCommand::Join(join) => {
+            GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) => {
                 self.check_size_limits(id, &group)?;
                 group.join_reply(join.member)
             }
@@ -398,8 +401,11 @@ impl ConsumerGroupRegistry {
         if let Some((tp, _)) = offsets.iter().find(|(tp, _)| !catalog.has_partition(*tp)) {
             return Err(GroupError::UnknownPartition { topic_partition: *tp });
         }
-        if let Some(entry) = self.get(id).filter(|entry| entry.has_classic_members()) {
-            // Classic members would not notice the reset and would overwrite it with their next commit.
+        if let Some(entry) = self.get(id)
+            && (entry.has_classic_members()
+                || entry.group.has_consumer_protocol_reader(offsets.iter().map(|(tp, _)| *tp), catalog))
+        {
+            // Kafka members would not notice the reset and would overwrite it with their next commit.
             entry.check_empty()?;
         }
         let mut group = match self.get(id) {
@@ -547,7 +553,9 @@ struct CommitRequest<'a> {
 /// only the rebalance shows whether their partitions fit within the group's size limit.
 fn can_defer_rebalance(group: &Group, command: &GroupCommand, catalog: &dyn TopicCatalog) -> bool {
     match command {
-        GroupCommand::Join(join) => group.has_all_topics_assigned(&join.subscription, catalog),
+        GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) => {
+            group.has_all_topics_assigned(&join.subscription, catalog)
+        }
         _ => true,
     }
 }

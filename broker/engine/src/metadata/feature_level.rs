@@ -159,6 +159,8 @@ features! {
     RENAMED_TOPIC_IDS = 14, "a renamed topic has a new ID for Kafka clients";
     /// Adds [`crate::group::CommitterIdentity::KafkaMember`], and group fields for subscriptions and negative offsets.
     KAFKA_GROUP_RULES = 14, "commits, offset resets and the session timeout of consumer groups follow Kafka's rules";
+    /// Adds [`crate::group::GroupCommand::JoinAsKafka`] and a snapshot section.
+    CONSUMER_PROTOCOL_MEMBERS = 14, "an offset reset is rejected while Kafka consumers with `group.protocol=consumer` would overwrite it";
     /// Adds [`Command::Cron`], a snapshot section, and [`super::claim::ClaimKind::Cron`].
     CRONS = 14, "cron schedules";
     /// Adds [`Command::WithReplicaAssignment`].

@@ -192,10 +192,13 @@ impl ConsumerGroupLayer {
             Some(other) => Some(other.parse()?),
         };
         let (session_timeout_ms, _) = self.member_timing(&image, group);
+        let records_protocol = image.feature_level >= feature_level::CONSUMER_PROTOCOL_MEMBERS;
         let is_same = |existing: &Member| {
             existing.subscription == subscription
                 && existing.assignor == assignor
                 && existing.session_timeout_ms == session_timeout_ms
+                // A member that joined before the upgrade was finalized joins again, without a rebalance.
+                && existing.uses_consumer_protocol == records_protocol
         };
         if request.epoch > 0 && existing.is_some_and(is_same) {
             return Ok(());
@@ -213,7 +216,9 @@ impl ConsumerGroupLayer {
             time_ms: self.access.now_ms(),
         };
         let can_convert = image.feature_level >= feature_level::MIXED_GROUPS;
-        match self.change_group(group, GroupCommand::Join(join), context.deadline).await {
+        let command =
+            if records_protocol { GroupCommand::JoinAsKafka(join) } else { GroupCommand::Join(join) };
+        match self.change_group(group, command, context.deadline).await {
             // In Kafka's terms, there is no consumer group with this ID.
             Err(error) if can_convert && error.code == ErrorCode::OtherGroupProtocol => {
                 Err(ApiError { code: ErrorCode::UnknownGroup, ..error })

@@ -72,7 +72,7 @@ impl GroupWithOffsets {
 }
 
 impl ConsumerGroupRegistry {
-    /// Like [`ConsumerGroupRegistry::apply`], except that a [`GroupCommand::Join`] converts a classic group.
+    /// Like [`ConsumerGroupRegistry::apply`], except that a join converts a classic group.
     pub(crate) fn apply_with_upgrade(
         &mut self,
         id: &GroupId,
@@ -81,14 +81,15 @@ impl ConsumerGroupRegistry {
         timing: RebalanceTiming,
     ) -> Result<(GroupReply, RebalanceStatus), GroupError> {
         let entry = self.get(id).filter(|entry| entry.classic.is_some() && entry.group.members.is_empty());
-        let (GroupCommand::Join(join), Some(entry)) = (command, entry) else {
+        let (GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join), Some(entry)) = (command, entry)
+        else {
             return self.apply(id, command, catalog, timing);
         };
         let mut group = Group::clone(&entry.group);
         if let Some(classic) = entry.classic.as_deref().filter(|classic| !classic.members.is_empty()) {
             group.upgrade(classic, catalog)?;
         }
-        group.join(join)?;
+        group.join(join, matches!(command, GroupCommand::JoinAsKafka(_)))?;
         group.rebalance(
             catalog,
             RebalanceReason::Joined { client_id: join.client_id.clone() },
@@ -133,7 +134,7 @@ impl ConsumerGroupRegistry {
         let classic = self.get(id).and_then(|entry| entry.classic.as_ref());
         let Some(classic) = classic.filter(|classic| !classic.members.is_empty()) else { return Ok(()) };
         match command {
-            GroupCommand::Join(_) | GroupCommand::SetPaused { .. } => {
+            GroupCommand::Join(_) | GroupCommand::JoinAsKafka(_) | GroupCommand::SetPaused { .. } => {
                 Err(GroupError::InconsistentProtocol { protocol_type: classic.protocol_type.clone() })
             }
             _ => Ok(()),

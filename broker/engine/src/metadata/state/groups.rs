@@ -135,7 +135,11 @@ impl MetadataState {
             groups.run_pending_rebalance(&id, pending, &self.image);
         }
         for (command, reply) in commands.iter().zip(replies) {
-            let Command::Group { id, command: GroupCommand::Join(join) } = command else { continue };
+            let Command::Group { id, command: GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) } =
+                command
+            else {
+                continue;
+            };
             if ids.contains(id)
                 && reply.is_ok()
                 && let Some(joined) = groups.join_reply(id, join.member)

@@ -58,6 +58,8 @@ pub(crate) const TERM_HISTORY: u8 = 23;
 pub(crate) const INDEXED_NAMES: u8 = 24;
 /// Envelope kind of a snapshot section with cron schedules.
 pub(crate) const CRONS: u8 = 25;
+/// Envelope kind of a snapshot section with the IDs of the members that use `group.protocol=consumer`.
+pub(crate) const CONSUMER_PROTOCOL_MEMBERS: u8 = 26;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

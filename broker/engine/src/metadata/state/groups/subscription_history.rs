@@ -88,7 +88,7 @@ pub(super) struct JoiningMembers {
 impl JoiningMembers {
     pub(super) fn from_command(command: &GroupCommand, before: Option<&GroupWithOffsets>) -> Option<Self> {
         let (ids, time_ms) = match command {
-            GroupCommand::Join(join) => (vec![join.member], join.time_ms),
+            GroupCommand::Join(join) | GroupCommand::JoinAsKafka(join) => (vec![join.member], join.time_ms),
             GroupCommand::JoinMixed { member, details, .. } => (vec![*member], details.joined_ms),
             GroupCommand::StoreClassic { group, time_ms }
             | GroupCommand::StoreClassicAtEpoch { group, time_ms, .. } => {

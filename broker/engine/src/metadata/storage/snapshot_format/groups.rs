@@ -74,6 +74,19 @@ pub(super) fn append_classic(
     Ok(())
 }
 
+/// Appends the IDs of the members that use `group.protocol=consumer`, with several groups per part.
+pub(super) fn append_consumer_protocol(
+    groups: &ConsumerGroupRegistry,
+    snapshot: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    let by_group = groups.all().iter().filter_map(|(id, entry)| {
+        let members = entry.group.members.iter().filter(|(_, member)| member.uses_consumer_protocol);
+        let members: Vec<MemberId> = members.map(|(member_id, _)| *member_id).collect();
+        (!members.is_empty()).then_some((id, members))
+    });
+    codec::append_list(codec::CONSUMER_PROTOCOL_MEMBERS, by_group, snapshot)
+}
+
 /// Packs groups and offset blocks into snapshot parts.
 struct GroupsSnapshotWriter<'a> {
     part: GroupsSnapshotPart,
@@ -144,6 +157,22 @@ impl GroupsSnapshotDecoder {
             let member =
                 member.ok_or(MetadataDecodeError::Inconsistent("unknown member of a mixed group"))?;
             member.classic = Some(Arc::new(classic));
+        }
+        Ok(())
+    }
+
+    /// Decodes the IDs of the members that use `group.protocol=consumer`, which an earlier part contains.
+    pub(super) fn decode_consumer_protocol_part(
+        &mut self,
+        envelope: Envelope<'_>,
+    ) -> Result<(), MetadataDecodeError> {
+        for (group, members) in envelope.decode::<Vec<(GroupId, Vec<MemberId>)>>()? {
+            for id in members {
+                let member = self.groups.get_mut(&group).and_then(|group| group.members.get_mut(&id));
+                let member =
+                    member.ok_or(MetadataDecodeError::Inconsistent("unknown consumer protocol member"))?;
+                member.uses_consumer_protocol = true;
+            }
         }
         Ok(())
     }

@@ -346,6 +346,28 @@ fn classic_group_members_are_stored_and_share_offsets_with_native_members() {
 }
 
 #[test]
+fn member_protocol_survives_a_snapshot() {
+    let id = GroupId("g".into());
+    let group_command = |command| Command::Group { id: id.clone(), command };
+    let mut cluster = MetadataFixture::with_brokers(1);
+    cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 2, 1)));
+    cluster.apply_ok(group_command(GroupCommand::Join(join(1))));
+    cluster.apply_ok(group_command(GroupCommand::Join(join(2))));
+    // A member that joined below feature level 14 joins again with its next heartbeat.
+    let rejoin = group_command(GroupCommand::JoinAsKafka(join(2)));
+    assert_eq!(encode_commands(std::slice::from_ref(&rejoin)).unwrap()[16], 16, "variant index");
+    cluster.apply_ok(rejoin);
+    let last = Some(LogPosition { term: 1, index: cluster.state.image().version });
+    let applied = AppliedMetadataState { state: cluster.state, last, ..AppliedMetadataState::default() };
+    let restored = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
+    assert_same_state(&restored, &applied);
+    let image = restored.state.image();
+    let flags =
+        [1, 2].map(|n| image.consumer_groups.member(&id, member(n)).unwrap().1.uses_consumer_protocol);
+    assert_eq!(flags, [false, true]);
+}
+
+#[test]
 fn mixed_group_encoding_is_stable() {
     fn payload<T: serde::Serialize>(value: &T) -> Vec<u8> {
         codec::encode(codec::FIELD, value).unwrap().split_off(12)
