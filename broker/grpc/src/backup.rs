@@ -11,8 +11,8 @@ use super::convert::{invalid, queues, topic_partition};
 use super::shared_service_impl::calls;
 use api::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, DEFAULT_METADATA_TIMEOUT,
-    ImportUsersRequest, PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest, SecretText,
-    SetAckProgressRequest, SetStartOffsetRequest, UserExport, UserImportResult,
+    ImportUsersRequest, ListQueuesRequest, PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest,
+    SecretText, SetAckProgressRequest, SetStartOffsetRequest, UserExport, UserImportResult,
 };
 
 /// Timeout for restored records to be persisted on a majority of replicas.
@@ -64,6 +64,19 @@ calls! {
         -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         let created = api.queues.create_paused_queue(&context, queues::put_request(name, settings, dry_run)).await?;
         queues::description_to_proto(created)
+    }
+    export_queues(pb::ExportQueuesRequest {}) -> pb::ExportQueuesResponse within READ_TIMEOUT {
+        let all = ListQueuesRequest { filter: String::new(), push_only: false };
+        let listed = api.queues.list_queues(&context, all).await?;
+        let restricted = listed.iter().filter(|description| description.queue.settings.requires_topic_read());
+        let restricted = restricted.map(|description| description.queue.name.0.clone()).collect();
+        pb::ExportQueuesResponse { queues: listed.into_iter().map(queues::description_to_proto).collect(), restricted }
+    }
+    create_restricted_queue(pb::CreateQueueRequest { name, settings, dry_run })
+        -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
+        let mut put = queues::put_request(name, settings, dry_run);
+        put.update.requires_topic_read = true;
+        queues::description_to_proto(api.queues.create_paused_queue(&context, put).await?)
     }
     set_queue_progress(pb::SetQueueProgressRequest as request)
         -> pb::SetQueueProgressResponse within DEFAULT_METADATA_TIMEOUT {

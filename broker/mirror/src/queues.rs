@@ -1,13 +1,14 @@
 //! Copies the queues and subscriptions of the mirrored topics, with their progress. The copies stay paused
 //! until the promotion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     MirrorChange, PauseQueueRequest, PushSettingsUpdate, PutQueueRequest, QueueDefinition,
     QueueSettingsUpdate, SEALED_PAUSE_REASON,
 };
 use client::{Client, ClientError};
+use engine::metadata::feature_level;
 use engine::queue::{QueueId, QueueOrigin};
 use futures::TryFutureExt as _;
 use wire::api_error::ApiError;
@@ -33,8 +34,8 @@ pub(crate) async fn sync(
 ) -> Result<(), ApiError> {
     let Some(client) = context.source.altair.as_ref().map(|altair| &altair.client) else { return Ok(()) };
     let admin = client.queues();
-    let listed = admin.list_queues(pb::ListQueuesRequest::default()).map_err(ClientError::into_api);
-    let mut queues = call_source(listed).await?.queues;
+    let exported = call_source(admin.export().map_err(ClientError::into_api)).await?;
+    let (mut queues, restricted) = (exported.queues, BTreeSet::from_iter(exported.restricted));
     queues.retain(|queue| !queue.name.starts_with(INTERNAL_PREFIX) && reads_any(queue, topics));
     let (image, mirror) = (context.image(), context.mirror()?);
     queues.retain(|queue| !mirror.excluded_groups.contains(&queue.name));
@@ -67,9 +68,12 @@ pub(crate) async fn sync(
     }
     let mut requests = Vec::new();
     for (queue, copied) in queues.iter().zip(copied.values_mut()) {
+        // Below the feature level, the queue is still copied. It gains the requirement once the level is raised.
+        let requires_topic_read =
+            restricted.contains(&queue.name) && image.feature_level >= feature_level::INHERITED_TOPIC_READ;
         requests.push(async move {
             let copy = async {
-                copy_settings(context, queue, copied).await?;
+                copy_settings(context, queue, requires_topic_read, copied).await?;
                 copy_progress(context, client, queue, states).await
             };
             copy.await.map_err(|error| group_error(&format!("queue {:?}", queue.name), error))
@@ -101,13 +105,14 @@ async fn adopt(context: &MirrorContext, local: &QueueDefinition, topics: &[Strin
 async fn copy_settings(
     context: &MirrorContext,
     queue: &pb::QueueDescription,
+    requires_topic_read: bool,
     copied: &mut Option<pb::QueueSettings>,
 ) -> Result<(), ApiError> {
     let local = context.image().queues.get(&GroupId(queue.name.clone())).cloned();
     let source = QueueSettingsUpdate::from(queue.settings.clone().unwrap_or_default());
     // The source does not reveal header values.
     let push = source.push.map(|push| PushSettingsUpdate { headers: None, ..push });
-    let update = QueueSettingsUpdate { start: None, push, ..source };
+    let update = QueueSettingsUpdate { start: None, push, requires_topic_read, ..source };
     let request = PutQueueRequest { name: queue.name.clone(), update, dry_run: false };
     match local {
         None => drop(context.api.queues.create_paused_queue(&context.local_request()?, request).await?),
@@ -118,7 +123,9 @@ async fn copy_settings(
                  update the queue",
             ));
         }
-        Some(_) if *copied == queue.settings => {}
+        Some(local)
+            if *copied == queue.settings
+                && (local.settings.requires_topic_read() || !requires_topic_read) => {}
         Some(_) => drop(context.api.queues.update_queue(&context.local_request()?, request).await?),
     }
     copied.clone_from(&queue.settings);

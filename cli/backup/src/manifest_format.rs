@@ -109,6 +109,9 @@ pub struct QueueBackup {
     pub name: String,
     /// True if delivery was paused.
     pub paused: bool,
+    /// True if workers need permission to read the queue's topics.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub requires_topic_read: bool,
     /// The queue's configuration.
     pub settings: QueueSettingsBackup,
     /// Delivery progress in each partition of the run's topics.

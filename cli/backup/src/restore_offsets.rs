@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use client::{Client, ClientError};
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use crate::group_positions::{settings_to_proto, subscribes_to};
@@ -59,9 +60,10 @@ impl OffsetRestorer<'_> {
                 continue;
             }
             let is_new = !existing.contains(&queue.name);
+            let mut lost_requirement = false;
             if is_new {
                 match self.create_paused_queue(queue).await {
-                    Ok(()) => {}
+                    Ok(kept_requirement) => lost_requirement = !kept_requirement,
                     Err(error) if !error.retriable() && error.definite() => {
                         notes.push(format!("queue {} was not restored: {error:#}", queue.name));
                         continue;
@@ -95,6 +97,12 @@ impl OffsetRestorer<'_> {
                         queue.name
                     ));
                 }
+                None if lost_requirement => notes.push(format!(
+                    "queue {0} is paused, because this cluster is not fully upgraded and cannot require its \
+                     workers to have permission to read its topics. Check who can read the group, then: \
+                     altair-cli group resume {0}",
+                    queue.name
+                )),
                 None if is_new && !queue.paused => {
                     let request = pb::PauseQueueRequest { name: queue.name.clone(), paused: false };
                     self.client.queues().pause_queue(request).await.map_err(ClientError::into_api)?;
@@ -179,11 +187,21 @@ impl OffsetRestorer<'_> {
         Ok(())
     }
 
-    /// Creates a queue in the paused state.
-    async fn create_paused_queue(&self, queue: &QueueBackup) -> Result<(), ApiError> {
+    /// Creates a queue in the paused state. Returns false if its workers should need permission to read its
+    /// topics, but the cluster is too old to require that.
+    async fn create_paused_queue(&self, queue: &QueueBackup) -> Result<bool, ApiError> {
         let settings = Some(settings_to_proto(&queue.settings));
         let request = pb::CreateQueueRequest { name: queue.name.clone(), settings, dry_run: false };
-        self.client.queues().create_paused(request).await.map(drop).map_err(ClientError::into_api)
+        if queue.requires_topic_read {
+            match self.client.queues().create_restricted(request.clone()).await {
+                Ok(_) => return Ok(true),
+                Err(error)
+                    if [ErrorCode::NotSupported, ErrorCode::UnsupportedVersion].contains(&error.code()) => {}
+                Err(error) => return Err(error.into_api()),
+            }
+        }
+        self.client.queues().create_paused(request).await.map_err(ClientError::into_api)?;
+        Ok(!queue.requires_topic_read)
     }
 
     async fn set_progress(&self, queue: &str, progress: &QueueProgressBackup) -> Result<(), ApiError> {

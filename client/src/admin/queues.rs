@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::rpc_macro::calls;
@@ -66,12 +67,31 @@ calls! {
     /// Creates a paused queue, which delivers nothing until it is resumed with
     /// [`pause_queue`](Self::pause_queue).
     create_paused(CreateQueueRequest) -> QueueDescription, IfDefinite, as backup.create_paused_queue;
+    /// Like [`create_paused`](Self::create_paused), but the queue's workers also need permission to read its
+    /// topics.
+    create_restricted(CreateQueueRequest) -> QueueDescription, IfDefinite, as backup.create_restricted_queue;
+    /// Lists all queues, and names those whose workers need permission to read the queue's topics.
+    export_queues(ExportQueuesRequest) -> ExportQueuesResponse, Always, as backup.export_queues;
     /// Sets which records of a partition count as acknowledged. A failed request may be partially applied.
     /// Retrying the same request applies it completely.
     set_progress(SetQueueProgressRequest) -> SetQueueProgressResponse, Idempotent, as backup.set_queue_progress;
 }
 
 impl QueueAdmin {
+    /// Like [`export_queues`](Self::export_queues), but also works with older brokers, which report no queue as
+    /// restricted.
+    ///
+    /// # Errors
+    /// Same as [`list_queues`](Self::list_queues).
+    pub async fn export(&self) -> Result<pb::ExportQueuesResponse, ClientError> {
+        match self.export_queues(pb::ExportQueuesRequest::default()).await {
+            Err(error) if error.code() == ErrorCode::UnsupportedVersion => {}
+            result => return result,
+        }
+        let queues = self.list_queues(pb::ListQueuesRequest::default()).await?.queues;
+        Ok(pb::ExportQueuesResponse { queues, restricted: Vec::new() })
+    }
+
     /// Creates a queue from a [`NewQueue`](super::NewQueue) or from the raw protocol request. If the queue
     /// has a webhook endpoint, its signing secrets are returned only in this response.
     ///

@@ -398,6 +398,13 @@ impl QueueLayer {
         settings: &QueueSettings,
         deadline: Instant,
     ) -> Result<(), ApiError> {
+        if settings.inherits_topic_read {
+            let unsupported = "a copied queue cannot require permission to read its topics until the cluster \
+                upgrade is finalized";
+            self.access
+                .require_feature_level(feature_level::INHERITED_TOPIC_READ, unsupported, deadline)
+                .await?;
+        }
         if settings.discard {
             let unsupported =
                 "queues that discard records are not available until the cluster upgrade is finalized";

@@ -23,6 +23,7 @@ impl From<pb::QueueSettings> for QueueSettingsUpdate {
             discard: discards.then_some(true),
             filter: settings.filter,
             push: settings.push.map(Into::into),
+            requires_topic_read: false,
         }
     }
 }

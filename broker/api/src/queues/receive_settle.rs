@@ -105,9 +105,7 @@ impl QueueLayer {
                 let image = images.borrow_and_update().clone();
                 let current = image.queues.get(&queue.name).filter(|current| current.id == queue.id);
                 let current = current.ok_or_else(|| validate_settings::queue_not_found(&request.queue))?;
-                // No operator chose the topics of an automatically created queue, so its workers need
-                // permission to read them.
-                if current.settings.auto_created {
+                if current.settings.requires_topic_read() {
                     self.authorize_topics(&context, &image, &current.settings)?;
                 }
                 let mut leaders = self.leaders_of_queue(&image, &queue);
@@ -158,15 +156,15 @@ impl QueueLayer {
         })
     }
 
-    /// Fails if the caller may not read records that an automatically created queue has leased. The partition
-    /// leader may know a topic of the queue that this broker's metadata does not list yet.
+    /// Fails if the caller may not read records that an automatically created queue or its copy has leased. The
+    /// partition leader may know a topic of the queue that this broker's metadata does not list yet.
     fn authorize_delivery(
         &self,
         context: &RequestContext,
         queue: &QueueDefinition,
         records: &[LeasedRecord],
     ) -> Result<(), ApiError> {
-        if !queue.settings.auto_created {
+        if !queue.settings.requires_topic_read() {
             return Ok(());
         }
         let mut topics: Vec<&str> = records.iter().map(|leased| leased.topic.as_str()).collect();

@@ -43,6 +43,9 @@ pub struct QueueSettingsUpdate {
     pub filter: Option<String>,
     /// Settings for pushing the records to a webhook endpoint or another topic.
     pub push: Option<PushSettingsUpdate>,
+    /// True makes workers need permission to read the queue's topics, as in the queue that this one is a copy of.
+    /// False keeps the current requirement.
+    pub requires_topic_read: bool,
 }
 
 /// Push settings to apply to a queue. As in [`QueueSettingsUpdate`], a field that is `None` keeps its current value.

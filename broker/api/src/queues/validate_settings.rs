@@ -90,6 +90,7 @@ pub(crate) fn apply_update(
         settings.topics = parse_subscription(update.topics)?;
     }
     check_has_topics(&settings)?;
+    settings.inherits_topic_read |= update.requires_topic_read;
     let has_mode = update.mode.is_some();
     if let Some(text) = update.mode {
         settings.mode = parse_mode(&text, (!is_new).then_some(settings.mode))?;

@@ -169,6 +169,8 @@ features! {
     LEASE_TRANSFER = 14, "the leases of queue workers stay valid when a leader steps down";
     /// Older brokers cannot parse these security entries.
     KAFKA_SECURITY_ENTRIES = 14, "Kafka's ClusterAction ACLs, request time quotas, and quotas for a user with a client ID";
+    /// Older brokers would ignore and drop [`crate::queue::QueueSettings::inherits_topic_read`].
+    INHERITED_TOPIC_READ = 14, "workers of a restored or mirrored share group need permission to read its topics";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

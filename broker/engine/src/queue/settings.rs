@@ -194,9 +194,19 @@ pub struct QueueSettings {
     /// Set by a mirror. Requires the feature level `QUEUE_ORIGINS`.
     #[serde(skip_serializing_if = "QueueOrigin::is_empty")]
     pub origin: QueueOrigin,
+    /// True in a restored or mirrored copy of a queue for which [`Self::requires_topic_read`] is true. Requires the
+    /// feature level `INHERITED_TOPIC_READ`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub inherits_topic_read: bool,
 }
 
 impl QueueSettings {
+    /// True if workers need permission to read the queue's topics, because no operator chose them.
+    #[must_use]
+    pub fn requires_topic_read(&self) -> bool {
+        self.auto_created || self.inherits_topic_read
+    }
+
     /// Sets the origin, without the expired offsets that do not fit. In their partitions, the TTL counts from
     /// when the records were copied.
     pub fn set_origin(&mut self, origin: QueueOrigin) {
@@ -262,6 +272,7 @@ impl Default for QueueSettings {
             auto_created: false,
             next_group_by_topic: BTreeMap::new(),
             origin: QueueOrigin::default(),
+            inherits_topic_read: false,
         }
     }
 }
@@ -424,6 +435,9 @@ mod tests {
         let json = serde_json::to_string(&gained).unwrap();
         assert!(json.ends_with(r#""auto_created":true,"next_group_by_topic":{"t":7}}"#), "{json}");
         assert_eq!(serde_json::from_str::<QueueSettings>(&json).unwrap(), gained);
+        let copy = QueueSettings { inherits_topic_read: true, ..QueueSettings::default() };
+        let json = serde_json::to_string(&copy).unwrap();
+        assert!(json.ends_with(r#""push":null,"inherits_topic_read":true}"#), "{json}");
     }
 
     #[test]
