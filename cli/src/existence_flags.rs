@@ -61,7 +61,9 @@ pub(crate) fn add_flags(parent: Command) -> Command {
         let help = match (flag, noun.as_str()) {
             (IF_EXISTS, _) => "Succeed if the resource does not exist",
             (_, "token") => "Do nothing if the user has an unexpired token with the same --note",
-            (_, "backup") => "Do nothing if the backup already has a restore point",
+            (_, "backup") => {
+                "Do nothing if the backup already has a restore point; not for scheduled backups"
+            }
             (_, "acl" | "schema") => "Succeed if an identical one exists, which is also the default",
             _ => "Succeed if the name already exists; the settings are neither compared nor changed",
         };

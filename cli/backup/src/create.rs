@@ -8,6 +8,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
+use wire::place::time_text;
 use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
@@ -79,8 +80,10 @@ pub async fn create(
     let latest = manifest_storage::latest_run(store, &options.name).await?;
     if latest.is_none() {
         check_leftover_files(store, &options.name).await?;
-    } else if options.only_first_run {
-        return Err(ApiError::new(ErrorCode::Conflict, format!("backup {:?} already exists", options.name)));
+    } else if let Some(stored) = latest.as_ref().filter(|_| options.only_first_run) {
+        let message = format!("backup {:?} already exists", options.name);
+        let reason = format!("the latest restore point is from {}", time_text(stored.run.moment_ms));
+        return Err(ApiError::new(ErrorCode::Conflict, message).reason(reason));
     }
     // Read first, so that a missing permission stops the run before it copies records.
     let users = if options.users { Some(export_users(cluster).await?) } else { None };

@@ -89,6 +89,19 @@ async fn exposes_encrypted_data(cluster: &ClusterClients, store: &BackupStore) -
     status.is_ok_and(|status| status.brokers.iter().any(|broker| broker.encrypted))
 }
 
+/// Warns if `--if-not-exists` skips the run, even with `--quiet`, because a scheduled job would otherwise appear
+/// to make backups.
+fn warn_if_skipped(context: &CommandContext, failure: &CommandFailure) {
+    if let CommandFailure::Api(error) = failure
+        && context.existence_flag.ignores(error)
+    {
+        stderr_messages::warn(&[format!(
+            "no backup was made, and {}; omit --if-not-exists to add a restore point on every run",
+            error.reason
+        )]);
+    }
+}
+
 async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), CommandFailure> {
     let (cluster, store) = (connect(context)?, open_store(context, &args.to, &args.access)?);
     let progress = CopyProgress::default();
@@ -106,7 +119,8 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
     let work = backup::create(&cluster, &store, &options, &progress);
     let work = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work);
     let is_exposed = async { Ok(exposes_encrypted_data(&cluster, &store).await) };
-    let (created, is_exposed) = tokio::try_join!(work, is_exposed)?;
+    let outcome = tokio::try_join!(work, is_exposed);
+    let (created, is_exposed) = outcome.inspect_err(|failure| warn_if_skipped(context, failure))?;
     if is_exposed {
         stderr_messages::warn(&[
             "the cluster encrypts its data at rest, but this backup is not encrypted; use \
