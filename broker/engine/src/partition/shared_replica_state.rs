@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, RaftIndex, ReplicaId, TopicId};
+use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, RaftIndex, ReplicaId, TopicId};
 
 use super::apply::replica_log::ReplicaLog;
 use super::keys::index_state::IndexedPrefix;
@@ -59,6 +59,9 @@ pub(crate) struct SharedReplicaState {
     pub cleanup: ArcSwap<CleanupPolicy>,
     /// The part of the log that the key index covers; `None` if the replica has no index at the moment.
     pub indexed: watch::Sender<Option<IndexedPrefix>>,
+    /// The newest indexed tombstone that deleted nothing because its key belongs in another partition. Not
+    /// persisted. Separate from `indexed`, which is replaced whenever the index assigns its tables.
+    pub misplaced_tombstone: Mutex<Option<Offset>>,
     /// Orders `SetLogStart` entries and conditional writes on the leader. Held exclusively while a `SetLogStart`
     /// is in flight, and shared from the check of a conditional write until its proposal. `AppendAt` cannot
     /// compare the log start offset itself, because a replica may advance that offset ahead of the Raft log.

@@ -54,6 +54,4 @@ pub(crate) struct IndexedPrefix {
     /// The topic's number of partitions.
     pub partition_count: u32,
     pub misplaced: MisplacedKeys,
-    /// The newest tombstone that deleted nothing because its key belongs in another partition. Not persisted.
-    pub misplaced_tombstone: Option<Offset>,
 }

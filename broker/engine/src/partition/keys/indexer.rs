@@ -223,7 +223,6 @@ async fn assign_tables(
     let mut prefixes = BTreeMap::new();
     for (id, table) in tables {
         let prefix = IndexedPrefix {
-            misplaced_tombstone: None,
             index: index.clone(),
             records: records.clone(),
             table: id,
@@ -286,32 +285,35 @@ async fn index_step(replica: &Replica) -> Result<(), String> {
     let fetched = replica.fetch(from, STEP_BYTES).await.map_err(|error| error.message)?;
     let (partition, had_misplaced) = (core.partition, prefix.misplaced.count_from(0) > 0);
     let compacted_end = core.log.lock().compaction.target.end;
-    let had_misplaced_tombstone = prefix.misplaced_tombstone.is_some();
     let advanced = core.io.run(move || index_batches(prefix, partition, from, &fetched, compacted_end)).await;
-    let advanced = advanced.map_err(|error| error.to_string())?;
+    let (advanced, misplaced_tombstone) = advanced.map_err(|error| error.to_string())?;
     if advanced.end == from {
         return Err("the log returned no records".to_owned());
     }
     if !had_misplaced && advanced.misplaced.count_from(0) > 0 {
         tracing::warn!(partition = %replica.name(), "found keys in the wrong partition for key lookups");
     }
-    if let Some(offset) = advanced.misplaced_tombstone.filter(|_| !had_misplaced_tombstone) {
-        tracing::warn!(partition = %replica.name(), %offset, "a tombstone in the wrong partition deleted nothing");
+    if let Some(offset) = misplaced_tombstone {
+        if replica.misplaced_tombstone().is_none() {
+            tracing::warn!(partition = %replica.name(), %offset, "a tombstone in the wrong partition deleted nothing");
+        }
+        *disk::locked(&core.misplaced_tombstone) = Some(offset);
     }
     core.indexed.send_replace(Some(advanced));
     Ok(())
 }
 
+/// Returns the advanced prefix, and the last misplaced tombstone in `fetched` that deleted nothing.
 fn index_batches(
     prefix: IndexedPrefix,
     partition: PartitionIndex,
     from: Offset,
     fetched: &FetchResult,
     compacted_end: Offset,
-) -> Result<IndexedPrefix, KeySearchError> {
+) -> Result<(IndexedPrefix, Option<Offset>), KeySearchError> {
     let (mut changes, mut end) = (prefix.index.begin_changes(prefix.table), from);
     let mut has_misplaced_values = prefix.misplaced.count_from(fetched.log_start.0) > 0;
-    let mut misplaced_tombstone = prefix.misplaced_tombstone;
+    let mut misplaced_tombstone = None;
     for batch in &fetched.batches {
         keys(batch, |record| {
             if let Some(key) = record.key.filter(|_| record.offset >= from) {
@@ -331,5 +333,5 @@ fn index_batches(
         end = BatchHeader::parse(batch)?.next_offset();
     }
     let misplaced = changes.commit(fetched.log_start.0..end.0)?.misplaced;
-    Ok(IndexedPrefix { end, misplaced, misplaced_tombstone, ..prefix })
+    Ok((IndexedPrefix { end, misplaced, ..prefix }, misplaced_tombstone))
 }

@@ -20,7 +20,8 @@ impl Replica {
     /// Returns the offset of a recent tombstone that deleted nothing because its key belongs in another partition.
     #[must_use]
     pub fn misplaced_tombstone(&self) -> Option<u64> {
-        let offset = self.core().indexed.borrow().as_ref()?.misplaced_tombstone?;
+        let offset = *disk::locked(&self.core().misplaced_tombstone);
+        let offset = offset.filter(|_| self.cleanup_policy().has_key_index)?;
         let written_ms = self.core().log.lock().log.append_time_at(offset)?.last_ms;
         (self.core().now_ms().saturating_sub(written_ms) < TOMBSTONE_REPORT_MS).then_some(offset.0)
     }

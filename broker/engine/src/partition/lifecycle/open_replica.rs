@@ -109,6 +109,7 @@ pub(crate) async fn open(
         config: ArcSwap::from_pointee(local.topic.replica_config()),
         cleanup: ArcSwap::from_pointee(local.topic.cleanup_policy()),
         indexed: watch::Sender::new(None),
+        misplaced_tombstone: Mutex::new(None),
         log_start_lock: Arc::default(),
         base_log_config: shared.base_log_config(),
         in_sync: AtomicUsize::new(1),

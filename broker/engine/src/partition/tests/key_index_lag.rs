@@ -27,7 +27,6 @@ fn stall_index_at(replica: &Replica, end: u64) {
     let replicas = [(ReplicaKey { topic: 1, replica: 1, partition_count: 1 }, 0)].into();
     let (table, state) = index.assign_tables(&replicas).unwrap().pop_first().unwrap();
     let prefix = IndexedPrefix {
-        misplaced_tombstone: None,
         index: Arc::new(index),
         records: Arc::new(RecordCache::new(1 << 20)),
         table,
