@@ -112,12 +112,12 @@ pub use groups::{
 };
 pub use metrics::{ApiMetrics, FetchSessionMetrics};
 pub use mirrors::{
-    CopiedChunk, CopyCheckpoint, CreateMirrorRequest, Mirror, MirrorChange, MirrorId, MirrorLayer,
-    MirrorProgress, MirrorRegistry, MirrorRunner, MirrorSource, MirrorSpec, MirrorState, MirrorStatus,
-    MirrorTopic, MirrorTopicHealth, MirrorTopicState, MirrorTopicStatus, PartitionCopyState,
+    CopiedChunk, CopyCheckpoint, CreateMirrorRequest, MIRROR_CLIENT_ID, Mirror, MirrorChange, MirrorId,
+    MirrorLayer, MirrorProgress, MirrorRegistry, MirrorRunner, MirrorSource, MirrorSpec, MirrorState,
+    MirrorStatus, MirrorTopic, MirrorTopicHealth, MirrorTopicState, MirrorTopicStatus, PartitionCopyState,
     PartitionProgress, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SealTopicsRequest, SourceCheck,
     SourceCredentials, SourceDescription, SourceKind, SourceListing, SourceSecurity, SourceTopic,
-    SourceTopicSummary, TopicMirrorState, TopicOrigin, TopicRole, UpdateMirrorRequest,
+    SourceTopicSummary, TopicMirrorState, TopicOrigin, TopicRole, UpdateMirrorRequest, is_from_other_cluster,
     parse_source_addresses,
 };
 pub use produce::ProduceHandler;

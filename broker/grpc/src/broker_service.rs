@@ -52,7 +52,9 @@ calls! {
         pb::ListOffsetsResponse { partitions: offsets.into_iter().map(convert::list_offsets::offset_to_proto).collect() }
     }
     get_metadata(pb::GetMetadataRequest { topics }) -> pb::GetMetadataResponse within READ_TIMEOUT {
-        let mut response = convert::cluster_status::cluster_map(api.records.metadata(&context, &topics)?);
+        let metadata = api.records.metadata(&context, &topics);
+        let metadata = metadata.map_err(|error| api.mirrors.add_cluster_fingerprint(&context, error))?;
+        let mut response = convert::cluster_status::cluster_map(metadata);
         response.topics.iter_mut().for_each(convert::topics::omit_newer_defaults);
         response
     }

@@ -40,7 +40,7 @@ impl AltairSource {
     pub(crate) fn open(config: &SourceConfig, patterns: Vec<String>, env: &Env) -> Result<Self, ApiError> {
         let clock = env.clock.clone();
         let mut client = ClientConfig {
-            client_id: "altair-mirror".to_owned(),
+            client_id: api::MIRROR_CLIENT_ID.to_owned(),
             connect_timeout_ms: CONNECT_TIMEOUT_MS,
             message_bytes_max: MAX_RESPONSE_BYTES,
             // The mirror retries by itself, and reports the error in the meantime.
@@ -82,6 +82,29 @@ impl AltairSource {
             }
         }
         Ok(described)
+    }
+
+    /// Fails if `address` belongs to another cluster than `cluster_id`, or does not respond like a broker.
+    pub(crate) async fn verify_address(&self, address: &str, cluster_id: &str) -> Result<(), ApiError> {
+        let broker = self.client.pinned(address);
+        let response = broker.metadata(pb::GetMetadataRequest::default()).boxed().await;
+        let is_foreign = match response.map_err(ClientError::into_api) {
+            Ok(metadata) => metadata.cluster_id != cluster_id,
+            Err(error) => match error.code {
+                ErrorCode::LoginRequired => api::is_from_other_cluster(&error, cluster_id),
+                // A broker that is down or starting must not prevent the update.
+                ErrorCode::ConnectionFailed | ErrorCode::NotReady => false,
+                _ => {
+                    let message = format!("cannot verify that {address} belongs to the source cluster");
+                    return Err(ApiError::new(ErrorCode::MirrorSource, message).reason(format!("{error:#}")));
+                }
+            },
+        };
+        if is_foreign {
+            let message = format!("the address {address} belongs to another cluster, not to {cluster_id:?}");
+            return Err(ApiError::new(ErrorCode::MirrorSource, message));
+        }
+        Ok(())
     }
 
     /// No record that was fetched so far has a higher schema ID than this one.

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::{Api, Mirror, MirrorId, MirrorProgress, MirrorRunner, MirrorSpec, MirrorState, SourceCheck};
+use api::{
+    Api, Mirror, MirrorId, MirrorProgress, MirrorRunner, MirrorSpec, MirrorState, SourceCheck,
+    SourceCredentials,
+};
 use engine::runtime::{Env, TaskScope};
 use futures::FutureExt as _;
-use futures::future::{AbortHandle, BoxFuture, abortable, join, join5};
+use futures::future::{AbortHandle, BoxFuture, abortable, join, join5, try_join_all};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -200,6 +203,34 @@ impl MirrorRunner for Supervisor {
             let message =
                 format!("cannot read from the source cluster at {}", spec.source.addresses.join(","));
             Err(ApiError::new(ErrorCode::MirrorSource, message).reason(reason))
+        })
+    }
+
+    fn verify_addresses(
+        &self,
+        mut spec: MirrorSpec,
+        cluster_id: String,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        spec.source.credentials = SourceCredentials::None;
+        Box::pin(async move {
+            // A SASL listener of Kafka reports its cluster ID only after authentication.
+            let Some(altair) = SourceClient::open(&spec, &self.env, self.open_kafka)?.altair else {
+                return Ok(());
+            };
+            let mut checks = Vec::new();
+            for address in &spec.source.addresses {
+                checks.push(altair.verify_address(address, &cluster_id).boxed());
+            }
+            let error = match timeout_at(deadline, try_join_all(checks)).await {
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(error)) => error,
+                Err(_) => {
+                    ApiError::new(ErrorCode::MirrorSource, "a new source address did not respond in time")
+                }
+            };
+            Err(error
+                .hint("check the addresses; to use them without this check, specify the credentials again"))
         })
     }
 

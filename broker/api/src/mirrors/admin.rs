@@ -232,6 +232,8 @@ impl MirrorLayer {
                     .await?;
             }
             let users = request.users.filter(|users| *users != mirror.copies_users);
+            let reuses_credentials =
+                request.credentials.is_none() && mirror.spec.source.credentials != SourceCredentials::None;
             let mut spec = updated_spec(&mirror.spec, request);
             if let Some(other) =
                 self.image().mirrors.schema_owner().filter(|other| spec.schemas && other.id != mirror.id)
@@ -246,6 +248,9 @@ impl MirrorLayer {
             let mut added = Vec::new();
             // In the other states, the state machine rejects the change with a better error than the source would.
             if matches!(mirror.state, MirrorState::Active | MirrorState::Paused) {
+                if reuses_credentials {
+                    self.verify_new_addresses(&mirror, spec.clone(), deadline).await?;
+                }
                 added = self.check_source(&spec, Some(&mirror), users == Some(true), deadline).await?.topics;
                 added.retain(|name| !mirror.spec.covers(name));
                 existing_topics(&self.image(), &mirror, &added, false)?;
@@ -405,6 +410,20 @@ impl MirrorLayer {
     ) -> Result<MirrorStatus, ApiError> {
         let mirror = self.latest(id)?;
         Ok(self.describe(&mirror, deadline).await)
+    }
+
+    /// Keeps the stored credentials of `mirror` from an address that `spec` adds by mistake.
+    async fn verify_new_addresses(
+        &self,
+        mirror: &Mirror,
+        mut spec: MirrorSpec,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        spec.source.addresses.retain(|address| !mirror.spec.source.addresses.contains(address));
+        if spec.source.addresses.is_empty() {
+            return Ok(());
+        }
+        self.runner()?.verify_addresses(spec, mirror.source_cluster.clone(), wait_deadline(deadline)).await
     }
 
     async fn check_source(

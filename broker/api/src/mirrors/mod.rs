@@ -28,7 +28,9 @@ pub use partition_states::PartitionCopyState;
 pub use runner_interface::{
     MirrorProgress, MirrorRunner, PartitionProgress, SourceCheck, SourceListing, SourceTopicSummary,
 };
-pub use source::{SealTopicsRequest, SourceDescription, SourceTopic};
+pub use source::{
+    MIRROR_CLIENT_ID, SealTopicsRequest, SourceDescription, SourceTopic, is_from_other_cluster,
+};
 pub use source_security::SourceSecurity;
 pub use status::{MirrorStatus, MirrorTopicHealth, MirrorTopicStatus};
 pub use validate::parse_source_addresses;

@@ -24,6 +24,18 @@ pub trait MirrorRunner: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<SourceCheck, ApiError>>;
 
+    /// Checks, without sending the credentials, that each address in `spec` belongs to the cluster `cluster_id`.
+    /// Accepts the addresses that cannot be checked: those of Kafka, of older brokers and of brokers that are down.
+    ///
+    /// # Errors
+    /// `MirrorSource` if an address belongs to another cluster, or does not respond like a broker.
+    fn verify_addresses(
+        &self,
+        spec: MirrorSpec,
+        cluster_id: String,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ApiError>>;
+
     /// The progress of the partitions that this broker copies. Must not block.
     fn progress(&self, mirror: MirrorId) -> MirrorProgress;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::{MirrorCommand, MirrorSpec, SealToken, TopicOrigin, TopicRole};
-use engine::security::{CLUSTER_RESOURCE, WILDCARD};
+use engine::security::{CLUSTER_RESOURCE, WILDCARD, key_digest};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -66,7 +66,28 @@ pub struct SealTopicsRequest {
     pub force: bool,
 }
 
+/// The client ID with which a mirror connects to an Altair source.
+pub const MIRROR_CLIENT_ID: &str = "altair-mirror";
+/// Precedes the digest of the cluster ID in the reason of an error. The target of a mirror parses this text.
+const FINGERPRINT_PREFIX: &str = "cluster fingerprint ";
+
+/// True if `error` has the fingerprint of another cluster than `cluster_id`. Older brokers send no fingerprint.
+#[must_use]
+pub fn is_from_other_cluster(error: &ApiError, cluster_id: &str) -> bool {
+    error.reason.strip_prefix(FINGERPRINT_PREFIX).is_some_and(|digest| digest != key_digest(cluster_id))
+}
+
 impl MirrorLayer {
+    /// Adds a digest of the cluster ID to the error that asks a mirror to log in. The mirror can then recognize
+    /// its source before it sends credentials, and an unauthenticated client does not learn the ID.
+    #[must_use]
+    pub fn add_cluster_fingerprint(&self, context: &RequestContext, error: ApiError) -> ApiError {
+        if error.code != ErrorCode::LoginRequired || &*context.client_id != MIRROR_CLIENT_ID {
+            return error;
+        }
+        error.reason(format!("{FINGERPRINT_PREFIX}{}", key_digest(&self.image().cluster_id.to_string())))
+    }
+
     /// Describes the topics that match `patterns` and that the caller may read, from the latest metadata.
     ///
     /// # Errors
