@@ -161,7 +161,8 @@ impl Supervisor {
                 ));
             }
             if with_users {
-                users::read(&altair.client, &cluster, String::new()).await?;
+                let export = users::read(&altair.client, &cluster, String::new()).await?;
+                self.api.mirrors.check_revocations(&export)?;
             }
             // A conflict must not prevent other changes to the mirror that already copies the schemas.
             if spec.schemas && image.mirrors.schema_owner().is_none() {

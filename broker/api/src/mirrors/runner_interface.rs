@@ -15,8 +15,8 @@ pub trait MirrorRunner: Send + Sync + 'static {
     /// the users can be copied.
     ///
     /// # Errors
-    /// `MirrorSource` if the source is unreachable, rejects the credentials, would form a cycle of mirrors, or
-    /// has a schema id that conflicts with a local one.
+    /// `MirrorSource` if the source is unreachable, rejects the credentials, would form a cycle of mirrors,
+    /// would restore revoked access, or has a schema id that conflicts with a local one.
     fn check(
         &self,
         spec: MirrorSpec,

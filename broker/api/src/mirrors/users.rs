@@ -6,7 +6,7 @@ use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::{MirrorId, MirrorSpec, SourceKind};
 use engine::metadata::secret_text::SecretText;
-use engine::security::{ADMIN_ROLE, ROLE_PREFIX, user_path};
+use engine::security::{ADMIN_ROLE, ROLE_PREFIX, SecurityEntry, user_path};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -14,13 +14,15 @@ use wire::error_code::ErrorCode;
 
 use super::MirrorLayer;
 use crate::access::auth::authorize::may_administer;
-use crate::access::auth::user_import_plan::{MARK_PREFIX, ProtectedAdmins, UserImportPlan, write};
+use crate::access::auth::user_import_plan::{MARK_PREFIX, ProtectedAdmins, UserImportPlan, parse, write};
 use crate::access::auth::user_transfer::{MAX_AUDITED_PATHS, UPSTREAM_PATH, UserExport};
 use crate::invalid;
 
 /// The security entry with the id of the last mirror that completed a pass. Only the first pass takes over the
 /// entries that the source once copied from this cluster, so that their names can be reused afterwards.
 const LAST_MIRROR_PATH: &str = "last-user-mirror";
+/// Maximum number of revoked entries that an error names.
+const MAX_NAMED_REVOCATIONS: usize = 30;
 
 impl MirrorLayer {
     /// Makes this cluster's copies match `export`. Returns the reason for each path that is not copied.
@@ -86,6 +88,43 @@ impl MirrorLayer {
         let returned = returned.map(|(path, _)| path.as_str()).collect();
         UserImportPlan::for_mirror(local, &export.entries, &admins, &export.cluster_id, returned)
             .for_level(image.feature_level)
+    }
+
+    /// Checks that a mirror can start to copy `export` without restoring access that this cluster has revoked. An
+    /// entry counts as revoked if the source once copied it from this cluster, and this cluster no longer has it.
+    ///
+    /// # Errors
+    /// `MirrorSource`, which names the revoked entries.
+    pub fn check_revocations(&self, export: &UserExport) -> Result<(), ApiError> {
+        let (image, now_ms) = (self.image(), self.access.now_ms());
+        let cluster = image.cluster_id.to_string();
+        let grants_access = |text: &SecretText| match parse(text) {
+            Some(SecurityEntry::User(_)) => true,
+            Some(SecurityEntry::Key(key)) => key.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms),
+            Some(SecurityEntry::Rule(rule)) => rule.allow,
+            _ => false,
+        };
+        let mut revoked = Vec::new();
+        // In reverse order, users come before their ACLs and keys.
+        for (path, text) in export.entries.iter().rev() {
+            if export.origins.get(path) == Some(&cluster)
+                && !image.security_entries.contains_key(path)
+                && grants_access(text)
+            {
+                revoked.push(path.as_str());
+            }
+        }
+        if revoked.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "copying users would restore users, API tokens or ACLs that were deleted in this cluster ({} in total)",
+            revoked.len()
+        );
+        revoked.truncate(MAX_NAMED_REVOCATIONS);
+        Err(ApiError::new(ErrorCode::MirrorSource, message)
+            .reason(format!("the source cluster still has {}", revoked.join(", ")))
+            .hint("delete them in the source cluster too, or create them again in this cluster"))
     }
 
     /// Fails unless a mirror with these settings can start to copy users.
