@@ -3,11 +3,13 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::io::{self, IsTerminal, Stderr, Write};
+use std::io::{self, IsTerminal, Stderr, StderrLock, Write};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use disk::locked;
+use engine::runtime::{TaskScope, TaskSubject};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -20,6 +22,12 @@ const MAX_BUFFERED_BYTES: usize = 256 << 10;
 /// The most recent log events. The buffer is global because the subscriber is.
 static RECENT_EVENTS: Mutex<RecentLogBuffer> =
     Mutex::new(RecentLogBuffer { events: VecDeque::new(), bytes: 0 });
+
+/// The latest log event, if writing it to standard error failed. It changes only while standard error is locked.
+static UNWRITTEN_EVENT: Mutex<Option<String>> = Mutex::new(None);
+
+/// Interval at which a failed write to standard error is retried and its result is recorded.
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
@@ -192,6 +200,37 @@ pub fn recent_events() -> String {
     locked(&RECENT_EVENTS).events.iter().map(|event| strip_colours(event)).collect()
 }
 
+/// Spawns a task that reports failing writes to standard error to the health checks, until `tasks` is cancelled.
+pub fn spawn_write_monitor(tasks: &TaskScope) {
+    // The log writer cannot record its own results, because `TaskFailures` logs while it holds its lock.
+    let scope = tasks.clone();
+    tasks.spawn_until_stopped("log", async move {
+        loop {
+            let result = retry_unwritten_event();
+            scope.failures().record_until_success("writing the log", TaskSubject::Broker, &result);
+            tokio::time::sleep(WRITE_RETRY_INTERVAL).await;
+        }
+    });
+}
+
+/// Repeats the latest write if it failed. Otherwise an idle broker, which logs nothing, would not detect a recovery.
+fn retry_unwritten_event() -> io::Result<()> {
+    // Avoid waiting for standard error, which another thread may hold while it writes to a slow reader.
+    if locked(&UNWRITTEN_EVENT).is_none() {
+        return Ok(());
+    }
+    let mut stderr = io::stderr().lock();
+    let event = locked(&UNWRITTEN_EVENT).take();
+    event.map_or(Ok(()), |event| write_event(&mut stderr, &event))
+}
+
+/// Writes an event to standard error, and keeps it for a retry if that fails.
+fn write_event(stderr: &mut StderrLock<'_>, event: &str) -> io::Result<()> {
+    let result = stderr.write_all(event.as_bytes());
+    *locked(&UNWRITTEN_EVENT) = result.is_err().then(|| event.to_owned());
+    result
+}
+
 struct RecentLogBuffer {
     events: VecDeque<Box<str>>,
     bytes: usize,
@@ -230,7 +269,7 @@ impl Write for StderrAndBufferLogWriter {
         locked(&RECENT_EVENTS).push(&text);
         // The subscriber would report a failure with `eprintln!`, which panics if standard error is a closed pipe or
         // a file on a full disk. The event remains available in the buffer.
-        drop(self.0.write_all(text.as_bytes()));
+        drop(write_event(&mut self.0.lock(), &text));
         Ok(event.len())
     }
 

@@ -100,6 +100,8 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
     let mut signals = StopSignals::new()?;
     let stop_delay = Duration::from_millis(config.node.stop_delay_ms);
     let fatal = FatalShutdown::new();
+    let tasks = TaskScope::root(fatal.clone());
+    logging::spawn_write_monitor(&tasks);
     let disk: Arc<dyn Disk> = match config.storage.mode {
         StorageMode::Disk => Arc::new(disk::OsDisk::new()),
         StorageMode::Memory => Arc::new(FaultyDisk::without_crashes()),
@@ -110,7 +112,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: Random::from_os().context("seeding the random number generator")?,
-        tasks: TaskScope::root(fatal.clone()),
+        tasks,
         fatal: fatal.clone(),
         wal: WalDriver::Thread,
         probe: BrokerEventReporter::default(),
