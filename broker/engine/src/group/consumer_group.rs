@@ -261,13 +261,13 @@ impl Group {
     }
 
     /// True if a running member with `group.protocol=consumer` owns one of the partitions or subscribes to its
-    /// topic.
+    /// topic. Such members receive an empty assignment while the group is paused.
     pub(super) fn has_consumer_protocol_reader(
         &self,
         mut partitions: impl Iterator<Item = TopicIdPartition>,
         catalog: &dyn TopicCatalog,
     ) -> bool {
-        let is_reader = |member: &Member| member.uses_consumer_protocol && !member.is_away;
+        let is_reader = |member: &Member| member.uses_consumer_protocol && !member.is_away && !self.paused;
         let readers = self.members.values().filter(|member| is_reader(member));
         let topics: BTreeSet<TopicId> =
             readers.flat_map(|member| member.subscription.resolve(catalog)).collect();
