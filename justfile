@@ -3,6 +3,7 @@ set shell := ["bash", "-euo", "pipefail", "-c"]
 
 # .ci/run installs Helm and other tools here.
 export PATH := env("PATH") + ":" + absolute_path(env("CARGO_TARGET_DIR", "target")) + "/tools/bin"
+release_dir := quote(absolute_path(env("CARGO_TARGET_DIR", "target")) / "release")
 # Mutants are inactive until named, so one build serves all recipes.
 simulator := "cargo run --release --locked --features cluster-test/mutants --bin sim --"
 
@@ -171,7 +172,8 @@ mirror-operator SEEDS="1..31":
 [group('full')]
 apply-scale TOPICS="250,500,1000":
     cargo build --release --locked --bins
-    ALTAIR_APPLY_TOPICS={{TOPICS}} cargo test --release --locked -p cluster-test --test integration resource_files::interrupted -- --nocapture
+    ALTAIR_BIN={{release_dir}}/altair ALTAIR_CLI_BIN={{release_dir}}/altair-cli ALTAIR_APPLY_TOPICS={{TOPICS}} \
+      cargo test --locked --workspace --test integration resource_files::interrupted -- --nocapture
 
 # Simulate a cluster of 100 brokers under faults: `just sim-large`, `just sim-large --seeds 3..6`.
 [group('full')]
@@ -227,36 +229,36 @@ s3-client-test:
 [group('full')]
 damage-matrix *ARGS:
     cargo build --release --locked --bin altair
-    bash .ci/damage-matrix "${CARGO_TARGET_DIR:-target}/damage-matrix" "${CARGO_TARGET_DIR:-target}/release" {{ARGS}}
+    bash .ci/damage-matrix "${CARGO_TARGET_DIR:-target}/damage-matrix" {{release_dir}} {{ARGS}}
 
 # Run three brokers with 512 MiB each under churn, and require that their use of resources levels off.
 [group('full')]
 soak SECONDS="3600":
     cargo build --release --locked --bin altair --bin altair-cli
-    bash .ci/soak "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/soak" "${CARGO_TARGET_DIR:-target}/release" {{SECONDS}}
+    bash .ci/soak "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/soak" {{release_dir}} {{SECONDS}}
 
 # Build the largest partition state directly, then restart its broker and move the replica.
 [group('full')]
 limits-direct:
-    cargo test --locked -p engine --lib -- --ignored state_limits
+    cargo test --locked --workspace --lib -- --ignored state_limits
 
 # Test every size limit at its value on real brokers: `just limits`, `just limits producers`, `just limits --scale 0.1`.
 [group('full')]
 limits *ARGS:
     cargo build --release --locked --bin altair
-    bash .ci/limits "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release" {{ARGS}}
+    bash .ci/limits "${CARGO_TARGET_DIR:-target}/kafka" {{release_dir}} {{ARGS}}
 
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
 [group('full')]
 kafka-suites:
     cargo build --release --locked --bin altair
-    bash .ci/kafka "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release/altair" all
+    bash .ci/kafka "${CARGO_TARGET_DIR:-target}/kafka" {{release_dir}}/altair all
 
 # Compare 200 request sequences per area with a running Apache Kafka, and record its responses for CI.
 [group('full')]
 kafka-differential *ARGS="--seeds 200 --record":
     cargo build --release --locked --bin altair
-    bash .ci/kafka-differential "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/release/altair" live {{ARGS}}
+    bash .ci/kafka-differential "${CARGO_TARGET_DIR:-target}/kafka" {{release_dir}}/altair live {{ARGS}}
 
 # Compare the records that four real clients receive from Altair and from Apache Kafka, and record Kafka's for CI.
 [group('full')]
@@ -294,19 +296,19 @@ bench:
 [group('benchmark')]
 perf *ARGS="--suite core":
     cargo build --release --locked --bins
-    cargo run --release --locked -p cluster-test --bin perf -- {{ARGS}}
+    cargo run --release --locked --bin perf -- {{ARGS}}
 
 # Benchmark with 2 ms added to each fsync and 1 ms between brokers, beside Kafka. Needs root.
 [group('benchmark')]
 perf-latency *ARGS:
     cargo build --release --locked --bins
-    cluster-test/with-latency "${CARGO_TARGET_DIR:-target}/release" {{ARGS}}
+    cluster-test/with-latency {{release_dir}} {{ARGS}}
 
 # Measure broker startup time, failover time and idle resource usage.
 [group('benchmark')]
 perf-brokers *ARGS:
     cargo build --release --locked --workspace
-    cargo run --release --locked -p cluster-test --bin perf -- --suite brokers {{ARGS}}
+    cargo run --release --locked --bin perf -- --suite brokers {{ARGS}}
 
 # Compare Python workers with Celery workers. Needs `redis-server`, and release binaries in BINARY_DIR.
 [group('benchmark')]
