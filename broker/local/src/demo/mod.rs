@@ -28,8 +28,6 @@ use workload::{TOPIC, WorkloadControl};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The final read fails if it receives no records for this long.
 const READ_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time that each broker gets to shut down gracefully at the end of the demo.
-const STOP_GRACE: Duration = Duration::from_secs(5);
 /// The producer's delivery timeout, which must cover the failover.
 const DELIVERY_TIMEOUT_MS: u32 = 20_000;
 
@@ -135,7 +133,7 @@ async fn run_scenario(args: &DemoArgs, dir: &std::path::Path) -> Result<DemoRepo
         created.elapsed().as_millis()
     ));
     let report = run_workload(args, &mut cluster, &client).await?;
-    cluster.stop_all(STOP_GRACE).await;
+    cluster.kill_all().await;
     Ok(report)
 }
 

@@ -113,7 +113,7 @@ impl RunningDevCluster {
     pub(super) async fn stop(mut self) {
         self.producer.stop().await;
         self.consumer.stop().await;
-        self.cluster.stop_all(STOP_GRACE).await;
+        self.cluster.kill_all().await;
     }
 
     async fn start_broker(&mut self, id: u32) -> Result<String> {

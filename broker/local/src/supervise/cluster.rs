@@ -237,7 +237,16 @@ impl LocalCluster {
         Ok(process.stop(grace).await)
     }
 
-    /// Stops all brokers concurrently.
+    /// Kills all brokers, which loses no acknowledged record. Brokers that stop gracefully at the same time wait
+    /// seconds for each other to take over their leaderships.
+    pub async fn kill_all(&mut self) {
+        for id in self.ids() {
+            // This cannot fail, because the ID comes from `self.ids()`.
+            let _ = self.kill(id).await;
+        }
+    }
+
+    /// Stops all brokers gracefully and concurrently.
     pub async fn stop_all(&mut self, grace: Duration) {
         let processes = self.members.values_mut().filter_map(|member| member.process.take());
         processes.map(|process| process.stop(grace)).collect::<JoinSet<_>>().join_all().await;
