@@ -568,13 +568,14 @@ async fn reset_is_rejected_while_a_kafka_consumer_reads_the_topic() {
             instance: Some("i".into()),
             epoch,
             topics: Some(vec!["orders".into()]),
+            owned: Some(Vec::new()),
             ..Default::default()
         };
         let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
-        broker.node.api().groups.consumer_group_heartbeat(&context, request).await.unwrap();
+        broker.node.api().groups.consumer_group_heartbeat(&context, request).await.unwrap().epoch
     };
 
-    heartbeat("first", 0).await;
+    let mut epoch = heartbeat("first", 0).await;
     assert_eq!(error_name(reset("orders").await), "group_not_empty");
     assert_eq!(committed(&broker, "g").await, []);
 
@@ -585,6 +586,11 @@ async fn reset_is_rejected_while_a_kafka_consumer_reads_the_topic() {
     for paused in [true, false] {
         let request = pb::PauseGroupRequest { group_id: "g".into(), paused };
         GroupsClient::new(channel.clone()).pause_group(request).await.unwrap();
+        assert_eq!(reset("orders").await.is_ok(), !paused, "the consumer has not seen the change yet");
+        // The first response changes the assignment, and the second request acknowledges it.
+        for _ in 0..2 {
+            epoch = heartbeat("first", epoch).await;
+        }
         assert_eq!(reset("orders").await.is_ok(), paused, "a paused Kafka consumer has no partitions");
     }
 

@@ -599,7 +599,7 @@ errors! {
     GroupNotEmpty: "ALT-8011", "group_not_empty", FAILED_PRECONDITION, http 409, kafka 68, retriable true, definite true,
         "group is not empty",
         "A group can be deleted only when it has no members. A partition's committed offset can be deleted \
-         only when no member owns the partition.",
+         only when no member owns the partition. Offsets cannot be reset while Kafka consumers would overwrite them.",
         "stop the group's consumers, then retry", run "altair-cli group describe <group>";
     GroupLimit: "ALT-8012", "group_limit", RESOURCE_EXHAUSTED, http 409, kafka 81, retriable false, definite true,
         "consumer group limit reached",

@@ -94,6 +94,6 @@ fn to_member(classic: &ClassicGroup, member: &ClassicMember) -> Member {
         joined_ms: member.joined_ms,
         is_away: false,
         classic: None,
-        uses_consumer_protocol: false,
+        is_kafka_reader: false,
     }
 }

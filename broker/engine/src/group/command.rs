@@ -207,7 +207,8 @@ pub enum GroupCommand {
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Like [`GroupCommand::Join`], for a Kafka client with `group.protocol=consumer`. Requires feature level 14.
+    /// Like [`GroupCommand::Join`], for a Kafka client with `group.protocol=consumer` that may read. Sets
+    /// [`super::Member::is_kafka_reader`], which `Join` clears. Requires feature level 14.
     JoinAsKafka(JoinCommand),
 }
 

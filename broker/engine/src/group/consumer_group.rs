@@ -133,7 +133,7 @@ impl Group {
     pub(super) fn join(
         &mut self,
         join: &JoinCommand,
-        uses_consumer_protocol: bool,
+        is_kafka_reader: bool,
     ) -> Result<Option<RebalanceReason>, GroupError> {
         if join.subscription.len() > SUBSCRIPTIONS_MAX {
             return Err(limit_error("topics and patterns per subscription", SUBSCRIPTIONS_MAX));
@@ -178,7 +178,7 @@ impl Group {
             joined_ms: existing.as_ref().map_or(join.time_ms, |existing| existing.joined_ms),
             is_away: false,
             classic: None,
-            uses_consumer_protocol,
+            is_kafka_reader,
         };
         self.members.insert(join.member, member);
         let client_id = join.client_id.clone();
@@ -260,15 +260,15 @@ impl Group {
         }
     }
 
-    /// True if a running member with `group.protocol=consumer` owns one of the partitions or subscribes to its
-    /// topic. Such members receive an empty assignment while the group is paused.
-    pub(super) fn has_consumer_protocol_reader(
+    /// True if a running member with `group.protocol=consumer` owns one of the partitions, or subscribes to its
+    /// topic in a group that is not paused.
+    pub(super) fn has_kafka_reader(
         &self,
         mut partitions: impl Iterator<Item = TopicIdPartition>,
         catalog: &dyn TopicCatalog,
     ) -> bool {
-        let is_reader = |member: &Member| member.uses_consumer_protocol && !member.is_away && !self.paused;
-        let readers = self.members.values().filter(|member| is_reader(member));
+        let is_reader = |member: &Member| member.is_kafka_reader && !member.is_away;
+        let readers = self.members.values().filter(|member| is_reader(member) && !self.paused);
         let topics: BTreeSet<TopicId> =
             readers.flat_map(|member| member.subscription.resolve(catalog)).collect();
         partitions.any(|tp| {

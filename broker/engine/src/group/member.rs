@@ -79,10 +79,10 @@ pub struct Member {
     /// Set for a classic member of a mixed group. Snapshots store it in a separate section.
     #[serde(skip)]
     pub classic: Option<Arc<ClassicMembership>>,
-    /// True for a Kafka client with `group.protocol=consumer`. Always false below feature level 14. Snapshots
-    /// store it in a separate section.
+    /// True for a Kafka client with `group.protocol=consumer`. False once it has given up its partitions in a
+    /// paused group, and below feature level 14. Snapshots store it in a separate section.
     #[serde(skip)]
-    pub uses_consumer_protocol: bool,
+    pub is_kafka_reader: bool,
 }
 
 /// The state of a classic member of a mixed group, as of its last `JoinGroup`. Field order is part of the stored

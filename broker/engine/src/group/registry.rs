@@ -403,7 +403,7 @@ impl ConsumerGroupRegistry {
         }
         if let Some(entry) = self.get(id)
             && (entry.has_classic_members()
-                || entry.group.has_consumer_protocol_reader(offsets.iter().map(|(tp, _)| *tp), catalog))
+                || entry.group.has_kafka_reader(offsets.iter().map(|(tp, _)| *tp), catalog))
         {
             // Kafka members would not notice the reset and would overwrite it with their next commit.
             entry.check_empty()?;

@@ -170,7 +170,8 @@ impl ConsumerGroupLayer {
         (timeout, interval.unwrap_or(to_u32(broker.heartbeat_interval_ms).min(timeout / 3)))
     }
 
-    /// Joins the group if the member is new or its subscription, assignor or session timeout has changed.
+    /// Joins the group if the member is new or its subscription, assignor, session timeout or reading
+    /// state has changed.
     async fn join_if_changed(
         &self,
         context: &RequestContext,
@@ -192,13 +193,14 @@ impl ConsumerGroupLayer {
             Some(other) => Some(other.parse()?),
         };
         let (session_timeout_ms, _) = self.member_timing(&image, group);
-        let records_protocol = image.feature_level >= feature_level::CONSUMER_PROTOCOL_MEMBERS;
+        let is_kafka_reader = image.feature_level >= feature_level::CONSUMER_PROTOCOL_MEMBERS
+            && !has_stopped_reading(&image, group, member, request);
         let is_same = |existing: &Member| {
             existing.subscription == subscription
                 && existing.assignor == assignor
                 && existing.session_timeout_ms == session_timeout_ms
-                // A member that joined before the upgrade was finalized joins again, without a rebalance.
-                && existing.uses_consumer_protocol == records_protocol
+                // If only this changes, the member joins again without a rebalance.
+                && existing.is_kafka_reader == is_kafka_reader
         };
         if request.epoch > 0 && existing.is_some_and(is_same) {
             return Ok(());
@@ -217,7 +219,7 @@ impl ConsumerGroupLayer {
         };
         let can_convert = image.feature_level >= feature_level::MIXED_GROUPS;
         let command =
-            if records_protocol { GroupCommand::JoinAsKafka(join) } else { GroupCommand::Join(join) };
+            if is_kafka_reader { GroupCommand::JoinAsKafka(join) } else { GroupCommand::Join(join) };
         match self.change_group(group, command, context.deadline).await {
             // In Kafka's terms, there is no consumer group with this ID.
             Err(error) if can_convert && error.code == ErrorCode::OtherGroupProtocol => {
@@ -325,6 +327,22 @@ impl ConsumerGroupLayer {
             assignment: send_assignment.then(|| assigned.collect()),
         })
     }
+}
+
+/// True if the member's group is paused and the member has given up its partitions. It commits before it reports
+/// that, and fetches the committed offsets when the group resumes, so it cannot overwrite an offset reset.
+fn has_stopped_reading(
+    image: &MetadataImage,
+    group: &GroupId,
+    member: MemberId,
+    request: &ConsumerHeartbeatRequest,
+) -> bool {
+    image.consumer_groups.member(group, member).is_some_and(|(entry, existing)| {
+        entry.group.paused
+            && request.owned.as_ref().map_or(!existing.is_kafka_reader, |owned| {
+                owned.iter().all(|topic| topic.partitions.is_empty())
+            })
+    })
 }
 
 fn request_epoch(request: &ConsumerHeartbeatRequest) -> MemberEpoch {

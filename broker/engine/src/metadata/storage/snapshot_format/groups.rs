@@ -80,7 +80,7 @@ pub(super) fn append_consumer_protocol(
     snapshot: &mut Vec<u8>,
 ) -> Result<(), CodecError> {
     let by_group = groups.all().iter().filter_map(|(id, entry)| {
-        let members = entry.group.members.iter().filter(|(_, member)| member.uses_consumer_protocol);
+        let members = entry.group.members.iter().filter(|(_, member)| member.is_kafka_reader);
         let members: Vec<MemberId> = members.map(|(member_id, _)| *member_id).collect();
         (!members.is_empty()).then_some((id, members))
     });
@@ -171,7 +171,7 @@ impl GroupsSnapshotDecoder {
                 let member = self.groups.get_mut(&group).and_then(|group| group.members.get_mut(&id));
                 let member =
                     member.ok_or(MetadataDecodeError::Inconsistent("unknown consumer protocol member"))?;
-                member.uses_consumer_protocol = true;
+                member.is_kafka_reader = true;
             }
         }
         Ok(())

@@ -362,8 +362,7 @@ fn member_protocol_survives_a_snapshot() {
     let restored = AppliedMetadataState::decode_snapshot(&applied.encode_snapshot().unwrap()).unwrap();
     assert_same_state(&restored, &applied);
     let image = restored.state.image();
-    let flags =
-        [1, 2].map(|n| image.consumer_groups.member(&id, member(n)).unwrap().1.uses_consumer_protocol);
+    let flags = [1, 2].map(|n| image.consumer_groups.member(&id, member(n)).unwrap().1.is_kafka_reader);
     assert_eq!(flags, [false, true]);
 }
 

@@ -181,7 +181,7 @@ fn largest_classic_and_mixed_groups_decode() {
         epoch,
         joined_ms: 1,
         is_away: false,
-        uses_consumer_protocol: false,
+        is_kafka_reader: false,
         classic: Some(Arc::new(ClassicMembership { details, generation: 1, epoch, is_revoking: false })),
     };
     let mixed = GroupWithOffsets::new(
