@@ -4,13 +4,18 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tonic::{Response, Status};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::pb;
 
 use crate::connection_pool::{CheckedOutConnection, ConnectionPool};
 use crate::error::CallFailure;
+
+/// An invalid topic name, used to request metadata for no topics. An empty list would request all topics.
+pub(crate) const NO_TOPIC: &str = ".";
 
 /// Per-broker timing of a hedged request.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +32,8 @@ pub(crate) struct HedgeDelayAndTimeout {
 ///
 /// # Errors
 /// Returns a broker's permanent rejection, or the last failure if all brokers fail. The failure is definite
-/// only if every attempt failed definitely.
+/// only if every attempt failed definitely. If an older broker lacks the call, its failure takes precedence, so
+/// that the caller can use an older call while another broker is down.
 pub(crate) async fn first_response<T, F, Fut>(
     connections: &ConnectionPool,
     addresses: Vec<String>,
@@ -41,7 +47,8 @@ where
     let call = &call;
     let (mut remaining, mut pending_addresses) = (addresses.into_iter(), Vec::new());
     let mut calls = FuturesUnordered::new();
-    let (mut last_failure, mut all_definite) = (None, true);
+    let (mut last_failure, mut all_definite) = (None::<CallFailure>, true);
+    let mut unsupported = Vec::<(String, CallFailure)>::new();
     loop {
         if let Some(address) = remaining.next() {
             pending_addresses.push(address.clone());
@@ -52,7 +59,15 @@ where
         }
         let Ok(next) = tokio::time::timeout(timing.hedge_delay, calls.next()).await else { continue };
         let Some((address, result)) = next else {
-            return Err(last_failure.unwrap_or_else(|| CallFailure::definite(no_address_error())));
+            let last = last_failure.unwrap_or_else(|| CallFailure::definite(no_address_error()));
+            if last.error.code != ErrorCode::UnsupportedVersion {
+                for (address, failure) in unsupported {
+                    if is_broker(connections, &address, timing.attempt_timeout).await {
+                        return Err(CallFailure { definite: all_definite, ..failure });
+                    }
+                }
+            }
+            return Err(last);
         };
         pending_addresses.retain(|other| *other != address);
         match result {
@@ -66,10 +81,25 @@ where
             }
             Err(failure) => {
                 all_definite &= failure.definite;
+                if failure.error.code == ErrorCode::UnsupportedVersion {
+                    unsupported.push((address, failure.clone()));
+                }
                 last_failure = Some(CallFailure { definite: all_definite, ..failure });
             }
         }
     }
+}
+
+/// Distinguishes an older broker from another service, which also reports every call as unimplemented.
+fn is_broker<'a>(
+    connections: &'a ConnectionPool,
+    address: &'a str,
+    timeout: Duration,
+) -> BoxFuture<'a, bool> {
+    let request = pb::GetMetadataRequest { topics: vec![NO_TOPIC.to_owned()] };
+    let call =
+        |connection: CheckedOutConnection| async move { connection.broker().get_metadata(request).await };
+    Box::pin(async move { connections.call(address, timeout, call).await.is_ok() })
 }
 
 /// Returns true for a rejection that every other broker would also return. An address that speaks a different

@@ -28,7 +28,7 @@ use wire::pb;
 use crate::config::ClientConfig;
 use crate::connection_pool::{CheckedOutConnection, ConnectionPool};
 use crate::error::{CallFailure, ClientError};
-use crate::hedged_requests::{self, HedgeDelayAndTimeout};
+use crate::hedged_requests::{self, HedgeDelayAndTimeout, NO_TOPIC};
 use crate::non_poisoning_locks::Mutex;
 use crate::random::Random;
 use crate::time::ms;
@@ -66,9 +66,6 @@ const MISSING_TOPIC_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const LOOKUP_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How long the client polls for a new leader after losing one. An election normally takes less time.
 const NEW_LEADER_POLL_PERIOD: Duration = Duration::from_secs(1);
-
-/// An invalid topic name, used to request metadata for no topics. An empty list would request all topics.
-const NO_TOPIC: &str = ".";
 
 /// The current metadata view, with the sequence number and error of the last completed fetch.
 #[derive(Debug, Clone, Default)]

@@ -68,11 +68,12 @@ calls! {
     export_queues(pb::ExportQueuesRequest {}) -> pb::ExportQueuesResponse within READ_TIMEOUT {
         let all = ListQueuesRequest { filter: String::new(), push_only: false };
         let listed = api.queues.list_queues(&context, all).await?;
-        let restricted = listed.iter().filter(|description| description.queue.settings.requires_topic_read());
-        let restricted = restricted.map(|description| description.queue.name.0.clone()).collect();
-        pb::ExportQueuesResponse { queues: listed.into_iter().map(queues::description_to_proto).collect(), restricted }
+        let requiring = listed.iter().filter(|description| description.queue.settings.requires_topic_read());
+        let requiring_topic_read = requiring.map(|description| description.queue.name.0.clone()).collect();
+        let queues = listed.into_iter().map(queues::description_to_proto).collect();
+        pb::ExportQueuesResponse { queues, requiring_topic_read }
     }
-    create_restricted_queue(pb::CreateQueueRequest { name, settings, dry_run })
+    create_queue_requiring_topic_read(pb::CreateQueueRequest { name, settings, dry_run })
         -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         let mut put = queues::put_request(name, settings, dry_run);
         put.update.requires_topic_read = true;

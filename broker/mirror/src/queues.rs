@@ -35,7 +35,8 @@ pub(crate) async fn sync(
     let Some(client) = context.source.altair.as_ref().map(|altair| &altair.client) else { return Ok(()) };
     let admin = client.queues();
     let exported = call_source(admin.export().map_err(ClientError::into_api)).await?;
-    let (mut queues, restricted) = (exported.queues, BTreeSet::from_iter(exported.restricted));
+    let (mut queues, requiring_topic_read) =
+        (exported.queues, BTreeSet::from_iter(exported.requiring_topic_read));
     queues.retain(|queue| !queue.name.starts_with(INTERNAL_PREFIX) && reads_any(queue, topics));
     let (image, mirror) = (context.image(), context.mirror()?);
     queues.retain(|queue| !mirror.excluded_groups.contains(&queue.name));
@@ -69,8 +70,8 @@ pub(crate) async fn sync(
     let mut requests = Vec::new();
     for (queue, copied) in queues.iter().zip(copied.values_mut()) {
         // Below the feature level, the queue is still copied. It gains the requirement once the level is raised.
-        let requires_topic_read =
-            restricted.contains(&queue.name) && image.feature_level >= feature_level::INHERITED_TOPIC_READ;
+        let requires_topic_read = requiring_topic_read.contains(&queue.name)
+            && image.feature_level >= feature_level::INHERITED_TOPIC_READ;
         requests.push(async move {
             let copy = async {
                 copy_settings(context, queue, requires_topic_read, copied).await?;

@@ -69,7 +69,7 @@ pub(crate) async fn fetch_queues(
 ) -> Result<Vec<QueueBackup>, ApiError> {
     let admin = client.queues();
     let listed = admin.export().await.map_err(ClientError::into_api)?;
-    let restricted = BTreeSet::from_iter(listed.restricted);
+    let requiring_topic_read = BTreeSet::from_iter(listed.requiring_topic_read);
     let mut backups = Vec::new();
     for queue in listed.queues.into_iter().filter(|queue| !queue.name.starts_with(INTERNAL_PREFIX)) {
         let settings = queue.settings.unwrap_or_default();
@@ -85,7 +85,7 @@ pub(crate) async fn fetch_queues(
         let progress =
             progress.partitions.into_iter().filter(|partition| topics.contains(partition.topic.as_str()));
         backups.push(QueueBackup {
-            requires_topic_read: restricted.contains(&queue.name),
+            requires_topic_read: requiring_topic_read.contains(&queue.name),
             name: queue.name,
             paused: !queue.paused.is_empty(),
             settings: settings_from_proto(settings),

@@ -193,7 +193,7 @@ impl OffsetRestorer<'_> {
         let settings = Some(settings_to_proto(&queue.settings));
         let request = pb::CreateQueueRequest { name: queue.name.clone(), settings, dry_run: false };
         if queue.requires_topic_read {
-            match self.client.queues().create_restricted(request.clone()).await {
+            match self.client.queues().create_requiring_topic_read(request.clone()).await {
                 Ok(_) => return Ok(true),
                 Err(error)
                     if [ErrorCode::NotSupported, ErrorCode::UnsupportedVersion].contains(&error.code()) => {}

@@ -69,7 +69,8 @@ calls! {
     create_paused(CreateQueueRequest) -> QueueDescription, IfDefinite, as backup.create_paused_queue;
     /// Like [`create_paused`](Self::create_paused), but the queue's workers also need permission to read its
     /// topics.
-    create_restricted(CreateQueueRequest) -> QueueDescription, IfDefinite, as backup.create_restricted_queue;
+    create_requiring_topic_read(CreateQueueRequest) -> QueueDescription, IfDefinite,
+        as backup.create_queue_requiring_topic_read;
     /// Lists all queues, and names those whose workers need permission to read the queue's topics.
     export_queues(ExportQueuesRequest) -> ExportQueuesResponse, Always, as backup.export_queues;
     /// Sets which records of a partition count as acknowledged. A failed request may be partially applied.
@@ -78,8 +79,8 @@ calls! {
 }
 
 impl QueueAdmin {
-    /// Like [`export_queues`](Self::export_queues), but also works with older brokers, which report no queue as
-    /// restricted.
+    /// Like [`export_queues`](Self::export_queues), but also works with older brokers, which cannot name the
+    /// queues that require permission to read their topics.
     ///
     /// # Errors
     /// Same as [`list_queues`](Self::list_queues).
@@ -89,7 +90,7 @@ impl QueueAdmin {
             result => return result,
         }
         let queues = self.list_queues(pb::ListQueuesRequest::default()).await?.queues;
-        Ok(pb::ExportQueuesResponse { queues, restricted: Vec::new() })
+        Ok(pb::ExportQueuesResponse { queues, requiring_topic_read: Vec::new() })
     }
 
     /// Creates a queue from a [`NewQueue`](super::NewQueue) or from the raw protocol request. If the queue

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use client::{Client, ClientError, GroupConfig, ProducerConfig, ProducerRecord, Rebalance, Transaction};
-use cluster_test::harness::{BackgroundMember, BackgroundWriter, TestCluster, altair, eventually};
+use cluster_test::harness::{
+    BackgroundMember, BackgroundWriter, TestCluster, altair, altair_cli, eventually,
+};
 use engine::metadata::feature_level::{NEWEST, TRANSACTIONS};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -253,6 +255,41 @@ async fn request_retried_after_an_upgrade_is_deduplicated() -> Result<()> {
         !produce_is_duplicate(&cluster, "since").await? && produce_is_duplicate(&cluster, "since").await?
     );
     Ok(())
+}
+
+/// The release lacks the calls that copy a queue's requirement to read its topics.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queue_is_restored_to_a_release_and_backed_up_again_with_one_broker_down() -> Result<()> {
+    let backup = async |cluster: &TestCluster, command: &str| {
+        let mut cli = tokio::process::Command::new(altair_cli());
+        cli.args(["--addr", &cluster.brokers.bootstrap().join(","), "backup"]).args(command.split(' '));
+        let output = cli.output().await?;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(output.status.success(), "backup {command}: {text}");
+        Ok(text)
+    };
+    let current = TestCluster::start(1).await?;
+    let (client, store) = (current.client().await?, current.dir().join("backups").display().to_string());
+    current.create_topic(&client, "orders", 1, 1).await?;
+    let settings = Some(pb::QueueSettings { topics: vec!["orders".into()], ..Default::default() });
+    let queue = pb::CreateQueueRequest { name: "billing".into(), settings, dry_run: false };
+    client.queues().create_requiring_topic_read(queue).await?;
+    client.queues().pause_queue(pb::PauseQueueRequest { name: "billing".into(), paused: false }).await?;
+    backup(&current, &format!("create first --to {store}")).await?;
+
+    let mut released = TestCluster::start_binary(&released_binary("c17f2893")?, 3).await?;
+    let client = released.client().await?;
+    released.wait_healthy(&client).await?;
+    let restored = backup(&released, &format!("restore first --from {store} --rf 3")).await?;
+    ensure!(restored.contains("queue billing is paused"), "{restored}");
+
+    released.brokers.kill(3).await?;
+    let queues = client.queues().export().await?.queues;
+    ensure!(
+        matches!(&queues[..], [queue] if queue.name == "billing" && !queue.paused.is_empty()),
+        "{queues:?}"
+    );
+    backup(&released, &format!("create second --to {store}")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -95,6 +95,8 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "apply",
     "create_copy",
     "copy_users",
+    "check_revocations",
+    "add_cluster_fingerprint",
     "set_queue_origin",
     "partition_progress",
     "copy_queue_progress",

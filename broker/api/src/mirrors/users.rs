@@ -124,7 +124,9 @@ impl MirrorLayer {
         revoked.truncate(MAX_NAMED_REVOCATIONS);
         Err(ApiError::new(ErrorCode::MirrorSource, message)
             .reason(format!("the source cluster still has {}", revoked.join(", ")))
-            .hint("delete them in the source cluster too, or create them again in this cluster"))
+            .hint(
+                "delete them in the source cluster too, or create the users and ACLs again in this cluster",
+            ))
     }
 
     /// Fails unless a mirror with these settings can start to copy users.

@@ -28,8 +28,8 @@ const AFTER_PROMOTION: &str = "the topics are writable; point the clients at thi
     clients";
 const FAILOVER_WARNING: &str = "if records were not copied, a transaction can be incomplete, and new records \
     reuse their offsets: clients must discard the ETags and fencing tokens of the source cluster";
-const USER_FAILBACK_WARNING: &str = "a failback with --users undoes the changes to this cluster's passwords \
-    and roles that were not copied before a failover: repeat such revocations in the source cluster";
+const USER_FAILBACK_WARNING: &str = "a failback with --users can undo the changes to this cluster's users, API \
+    tokens and ACLs that were not copied before a failover: repeat such revocations in the source cluster";
 
 pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Result<(), CommandFailure> {
     let is_unseal = matches!(command, MirrorCommand::Unseal { .. });
