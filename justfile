@@ -62,6 +62,12 @@ tiered-storage-test *SCENARIOS:
     cargo build --locked --bin altair --bin altair-cli
     bash .ci/tiered-storage "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" scenarios {{SCENARIOS}}
 
+# Test Confluent's Python, Java and JavaScript clients against the schema registry. `kafka-suites` includes this.
+[group('develop')]
+serializer-test:
+    cargo build --locked --bin altair
+    bash .ci/kafka "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug/altair" serializers.coordinator serializers.leader
+
 # Build a static binary and the `altair:dev` image FROM scratch. Needs Docker, but no registry.
 [group('develop')]
 image:
@@ -201,12 +207,6 @@ explain-test *ARGS:
     cargo build --locked --bins
     cluster-test/kafka/install target/kafka python
     cd cluster-test/explain && PATH="$OLDPWD/target/kafka/python/bin:$PATH" python run_scenarios.py {{ARGS}}
-
-# Test Confluent's Python, Java and JavaScript clients against the schema registry, while brokers are killed.
-[group('full')]
-serializer-test:
-    cargo build --locked --bin altair
-    bash .ci/kafka "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug/altair" serializers.coordinator serializers.leader
 
 # Test the queue workers of all SDKs with 10,000 jobs and a job of 60 s, and run the examples in every language.
 [group('full')]
