@@ -23,8 +23,7 @@ await runMain(async (scenario) => {
   });
   await scenario.run(
     (messages) => producer.send({ topic, messages, compression: kafkajs.CompressionTypes.GZIP }),
-    (offsets) =>
-      consumer.commitOffsets([...offsets].map(([partition, offset]) => ({ topic, partition, offset: String(offset) }))),
+    (offsets) => commit(scenario, consumer, offsets),
   );
   const [committed] = await admin.fetchOffsets({ groupId, topics: [topic] });
   scenario.verifyOffsets(
@@ -32,3 +31,23 @@ await runMain(async (scenario) => {
   );
   await Promise.all([consumer.disconnect(), producer.disconnect(), admin.disconnect()]);
 });
+
+/**
+ * Commits until the client succeeds. It sends commits to a dead coordinator until it restarts its consumer, and
+ * leaves that error to the application.
+ * @param {import("./scenario.js").Scenario} scenario
+ * @param {import("kafkajs").Consumer} consumer
+ * @param {Map<number, number>} offsets
+ */
+async function commit(scenario, consumer, offsets) {
+  const { topic } = scenario;
+  const commits = [...offsets].map(([partition, offset]) => ({ topic, partition, offset: String(offset) }));
+  for (;;) {
+    try {
+      return await consumer.commitOffsets(commits);
+    } catch (error) {
+      if (!(error instanceof kafkajs.KafkaJSNumberOfRetriesExceeded)) throw error;
+      scenario.throwUnlessRetriable(error);
+    }
+  }
+}
