@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::{BrokerSetting, ProcessSettingsAndLog};
-use broker::config::{LoadedConfig, SettingWithOrigin, StorageMode};
+use broker::config::{BrokerConfig, LoadedConfig, SettingWithOrigin, StorageMode};
 use broker::logging;
 use broker::node::Node;
 use clap::Args;
@@ -119,13 +119,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         remote_store: None,
         remote_tuning: Default::default(),
     };
-    let mut startup = Node::start(config, env);
-    let node = tokio::select! {
-        started = &mut startup => started?,
-        signal_name = signals.next() => {
-            exit_immediately(&format!("received {signal_name} during startup: stopping immediately"));
-        }
-    };
+    let node = start_node(config, env, &mut signals).await?;
     node.api().set_process_info(process_info);
     tokio::select! {
         reason = fatal.stopped() => {
@@ -157,17 +151,29 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
             Ok(())
         }
         signal_name = signals.next() => {
-            exit_immediately(&format!("received {signal_name} again: stopping immediately"));
+            // The lock makes the message the last line of output.
+            let mut stderr = io::stderr().lock();
+            let _ = writeln!(stderr, "received {signal_name} again: stopping immediately");
+            exit_immediately();
+        }
+    }
+}
+
+/// Starts the broker. A stop signal during startup ends the process.
+async fn start_node(config: BrokerConfig, env: Env, signals: &mut StopSignals) -> anyhow::Result<Node> {
+    let mut startup = Node::start(config, env);
+    tokio::select! {
+        started = &mut startup => Ok(started?),
+        signal_name = signals.next() => {
+            tracing::info!(signal = signal_name, "received a stop signal during startup");
+            exit_immediately();
         }
     }
 }
 
 /// Ends the process without dropping the broker. Dropping it would wait for a disk that may hang, and would close the
 /// WAL and unlock the data directory while tasks still write.
-fn exit_immediately(message: &str) -> ! {
-    // The lock makes the message the last line of output.
-    let mut stderr = io::stderr().lock();
-    let _ = writeln!(stderr, "{message}");
+fn exit_immediately() -> ! {
     std::process::exit(0);
 }
 
