@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use wire::ids::PartitionIndex;
+use wire::ids::{PartitionIndex, RaftGroupId, ReplicaId};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 
 use super::*;
@@ -266,6 +266,18 @@ async fn snapshot_installation_waits_for_disk_space() {
     }
 }
 
+/// Waits until a reassignment has ended, and requires that `old` remains the only replica.
+async fn wait_for_cancellation(leader: &TestBroker, group: RaftGroupId, old: ReplicaId) {
+    let partition = || leader.metadata.image().group(group).unwrap().1.clone();
+    wait_until("the reassignment has ended", || !partition().is_moving()).await;
+    assert_eq!(Vec::from_iter(partition().replicas.iter().map(|replica| replica.id)), [old]);
+    // The status comes from openraft's metrics, which can be published after a membership change has returned.
+    wait_until("the Raft group has no other member", || {
+        leader.groups.status(group).unwrap().members.iter().map(|member| member.replica).eq([old])
+    })
+    .await;
+}
+
 /// A partition's only replica is reassigned to a broker with a full disk, which could never become leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reassignment_to_full_broker_is_cancelled() {
@@ -287,12 +299,7 @@ async fn reassignment_to_full_broker_is_cancelled() {
     let replica = leader_broker.replica().unwrap();
     let (group, old) = (replica.group(), replica.id());
     leader_broker.metadata.propose(Command::ReplaceReplica { group, old, to }, TEST_TIMEOUT).await.unwrap();
-    wait_until("the reassignment is cancelled", || {
-        !leader_broker.metadata.image().group(group).unwrap().1.is_moving()
-    })
-    .await;
-    let members = leader_broker.groups.status(group).unwrap().members;
-    assert_eq!(members.iter().map(|member| member.replica).collect::<Vec<_>>(), [old]);
+    wait_for_cancellation(leader_broker, group, old).await;
     produce(&replica, batch(0, 1, None), Acks::All).await.unwrap();
     for broker in brokers {
         broker.stop().await;
@@ -319,13 +326,8 @@ async fn reassignment_is_cancelled_if_replica_does_not_fit() {
     disk.set_capacity(disk.bytes_used() + 10 * MIB);
     let to = brokers[small].metadata.broker_id();
     leader_broker.metadata.propose(Command::ReplaceReplica { group, old, to }, TEST_TIMEOUT).await.unwrap();
-    wait_until("the reassignment is cancelled", || {
-        !leader_broker.metadata.image().group(group).unwrap().1.is_moving()
-    })
-    .await;
+    wait_for_cancellation(leader_broker, group, old).await;
     assert!(!brokers[small].partitions.disk_guard().rejects_produce());
-    let members = leader_broker.groups.status(group).unwrap().members;
-    assert_eq!(members.iter().map(|member| member.replica).collect::<Vec<_>>(), [old]);
     for broker in brokers {
         broker.stop().await;
     }
