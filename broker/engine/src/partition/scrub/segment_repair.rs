@@ -20,6 +20,8 @@ struct CollectedRanges {
     /// Taken from another copy.
     copied: Vec<OffsetSpan>,
     copied_bytes: u64,
+    /// True if a batch was taken from the damaged segment itself.
+    has_local_batches: bool,
     /// True if a source may have compacted its range.
     is_compacted: bool,
     /// Given up by the operator.
@@ -49,6 +51,7 @@ impl ReplicaScrubber<'_> {
     ) -> Result<ScrubFinding, ScrubError> {
         let finding =
             |state, offsets, reason: String| ScrubFinding { offsets, ..ScrubFinding::new(state, reason) };
+        let mut may_doubt_local_batches = goal == RepairGoal::Restore;
         for _ in 0..sources.len() {
             let (rebuild, ranges) = self.collect(segment, &sources).await?;
             if !ranges.missing.is_empty() {
@@ -72,6 +75,22 @@ impl ReplicaScrubber<'_> {
                 sources.rotate_left(1);
                 continue;
             }
+            // An older version of a compacted segment has valid batches that compaction has since removed. Without an
+            // exact copy, the local batches stay, because the others may only be at another stage of compaction.
+            if is_compacted
+                && matches != Some(true)
+                && ranges.has_local_batches
+                && ranges.skipped.is_empty()
+                && std::mem::take(&mut may_doubt_local_batches)
+            {
+                self.shared.env.io.run(move || drop(rebuild)).await;
+                let others =
+                    Vec::from_iter(sources.iter().copied().filter(|source| *source != RecordSource::Local));
+                if self.has_exact_copy(segment, &others).await? {
+                    sources = others;
+                }
+                continue;
+            }
             let is_changed =
                 matches != Some(true) && (goal == RepairGoal::Overwrite || !ranges.skipped.is_empty());
             let reason = match self.install(rebuild, is_changed).await? {
@@ -87,6 +106,17 @@ impl ReplicaScrubber<'_> {
         }
         let reason = format!("{reason}; no copy has the records that this replica has written");
         Ok(finding(FindingState::Diverged, vec![(segment.base..segment.next).into()], reason))
+    }
+
+    /// Returns true if the sources together have the bytes with which the segment was written.
+    async fn has_exact_copy(
+        &self,
+        segment: &SegmentInfo,
+        sources: &[RecordSource],
+    ) -> Result<bool, ScrubError> {
+        let (rebuild, _) = self.collect(segment, sources).await?;
+        let rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
+        Ok(self.shared.env.io.run(move || rebuild.matches_original() == Some(true)).await)
     }
 
     /// Writes the segment's batches up to the first missing offset, and from there on only finds what else is missing.
@@ -107,7 +137,9 @@ impl ReplicaScrubber<'_> {
                 RangeLookup::Found { end, batches, source, is_compacted, gaps } => {
                     ranges.is_compacted |= is_compacted;
                     gaps.into_iter().for_each(|gap| OffsetSpan::push(&mut ranges.skipped, gap));
-                    if source != RecordSource::Local {
+                    if source == RecordSource::Local {
+                        ranges.has_local_batches |= !batches.is_empty();
+                    } else {
                         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
                         self.pass.wait(self.shared.copy_throttle.acquire(bytes)).await?;
                         ranges.copied_bytes += bytes;

@@ -73,6 +73,15 @@ impl Cluster {
         wait_until("every replica has all records", || self.brokers.iter().all(is_open)).await;
     }
 
+    async fn compact(&self, end: u64) {
+        let leader = wait_for_leader(&self.brokers).await.replica().unwrap();
+        leader.request_compaction(true, Default::default()).await.unwrap();
+        wait_until("the running replicas have compacted", || {
+            self.brokers.iter().all(|broker| has_compacted(broker, end))
+        })
+        .await;
+    }
+
     async fn restart(&mut self, while_stopped: impl FnOnce(&Self)) {
         for broker in std::mem::take(&mut self.brokers) {
             broker.partitions.shutdown(TEST_TIMEOUT).await.unwrap();
@@ -159,6 +168,18 @@ impl Cluster {
             broker.kill().await;
         }
     }
+}
+
+fn has_compacted(broker: &TestBroker, end: u64) -> bool {
+    broker.replica().is_some_and(|replica| replica.core().log.lock().compaction.completed.end.0 >= end)
+}
+
+/// A record with the same key as all others from this function.
+fn keyed(value: &str) -> (BatchHeader, Bytes) {
+    let mut builder = RecordBatchBuilder::new(Compression::None);
+    builder.push(1_000, Some(b"key"), Some(value.as_bytes()), &[]);
+    let bytes = builder.build().unwrap();
+    (BatchHeader::parse(&bytes).unwrap(), bytes)
 }
 
 fn summarize(findings: &[ScrubFinding]) -> Vec<(FindingState, String)> {
@@ -351,12 +372,6 @@ async fn repair_prefers_records_to_the_gap_of_a_replica_that_has_skipped_them() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction_round() {
     let mut cluster = Cluster::start().await;
-    let keyed = |value: &str| {
-        let mut builder = RecordBatchBuilder::new(Compression::None);
-        builder.push(1_000, Some(b"key"), Some(value.as_bytes()), &[]);
-        let bytes = builder.build().unwrap();
-        (BatchHeader::parse(&bytes).unwrap(), bytes)
-    };
     produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("old")).await;
     cluster.wait_until_open(121).await;
     let (before, file, stopped) = (cluster.replicas(), cluster.file(2, 120), cluster.brokers.remove(2));
@@ -365,18 +380,40 @@ async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction
     cluster.disks[2].remove(&file).unwrap();
 
     produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("new")).await;
+    cluster.compact(122).await;
     let leader = wait_for_leader(&cluster.brokers).await.replica().unwrap();
-    leader.request_compaction(true, Default::default()).await.unwrap();
-    let is_compacted = |broker: &TestBroker| {
-        broker.replica().is_some_and(|replica| replica.core().log.lock().compaction.completed.end.0 >= 122)
-    };
-    wait_until("two replicas have compacted", || cluster.brokers.iter().all(is_compacted)).await;
     cluster.brokers.push(start(&cluster.specs[2]).await);
-    wait_until("the third replica has compacted", || is_compacted(&cluster.brokers[2])).await;
+    wait_until("the third replica has compacted", || has_compacted(&cluster.brokers[2], 122)).await;
     let id = cluster.brokers[2].replica().unwrap().id();
     assert!(before.iter().any(|replica| replica.id == id), "the replica was replaced");
     assert_eq!(cluster.quarantine_entries(2), 0);
     cluster.assert_healed(values(&read_all(&leader).await)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_version_of_a_compacted_segment_does_not_bring_a_removed_record_back() {
+    let cluster = Cluster::start().await;
+    let write = OpenOptions { write: true, ..OpenOptions::default() };
+    let open = || cluster.disks[0].open(&cluster.file(0, 120), write).unwrap();
+    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("old")).await;
+    cluster.compact(121).await;
+    let mut older = vec![0; usize::try_from(open().len().unwrap()).unwrap()];
+    open().read_exact_at(&mut older, 0).unwrap();
+    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("new")).await;
+    cluster.compact(122).await;
+    let expected = values(&read_all(&cluster.brokers[0].replica().unwrap()).await);
+
+    open().set_len(0).unwrap();
+    open().write_at(&older, 0).unwrap();
+    let states = Vec::from_iter(cluster.scrub(0).await.into_iter().map(|(state, _)| state));
+    assert_eq!(states, [Repaired]);
+    cluster.assert_healed(expected).await;
+
+    // Other damage in a compacted segment is still repaired by copying only the damaged batch.
+    assert!(cluster.disks[0].flip_bit(&cluster.file(0, 120), open().len().unwrap() - 3, 0));
+    let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
+    assert_eq!(summarize(&findings), one(Repaired, "121-121"));
     cluster.stop().await;
 }
 
