@@ -6,6 +6,7 @@ mod follower_fetch;
 mod foreign_positions;
 mod leadership;
 mod level_12;
+mod member_ids;
 mod moved_applications;
 mod record_errors;
 pub mod share_consumer;

@@ -96,10 +96,10 @@ pub use frontend::{
 };
 pub use groups::kafka::regex_subscriptions::compile_kafka_regex;
 pub use groups::kafka::{
-    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ConsumerHeartbeatRequest,
-    ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult, JoinResultMember,
-    KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest, LeavingMember,
-    SupportedProtocol, SyncClassicReply, SyncClassicRequest, TopicPartitions,
+    ClassicGroup, ClassicMember, ClassicMemberIdFormat, ClassicMemberIdentity, ClassicPhase,
+    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult,
+    JoinResultMember, KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest,
+    LeavingMember, SupportedProtocol, SyncClassicReply, SyncClassicRequest, TopicPartitions,
 };
 pub use groups::{
     AssignedPartition, CommitOffsetsRequest, CommittedOffset, ConsumerGroupLayer, ConsumerLag,

@@ -77,7 +77,9 @@ async fn join(client: &mut RawKafkaClient) -> (i32, Vec<u8>) {
     let generation = joined.get_i32();
     joined.advance(NAME.len());
     let length = usize::from(joined.get_u16());
-    let leader = encode_string(std::str::from_utf8(&joined[..length]).unwrap());
+    let leader = std::str::from_utf8(&joined[..length]).unwrap();
+    assert_eq!(length, 36, "an older coordinator accepts only a UUID, not {leader}");
+    let leader = encode_string(leader);
     let request = [NAME, &generation.to_be_bytes(), &leader, ZERO].concat();
     assert_eq!(client.call(SYNC_GROUP, 0, &request).await.get_i16(), 0);
     (generation, leader)

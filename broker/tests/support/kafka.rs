@@ -26,12 +26,23 @@ pub struct RawKafkaClient(TcpStream);
 
 /// Encodes a request frame for a non-flexible API version (no varint lengths).
 pub fn request(api_key: i16, version: i16, correlation_id: i32, body: &[u8]) -> Vec<u8> {
+    request_from(None, api_key, version, correlation_id, body)
+}
+
+fn request_from(
+    client_id: Option<&str>,
+    api_key: i16,
+    version: i16,
+    correlation_id: i32,
+    body: &[u8],
+) -> Vec<u8> {
+    let client_id = client_id.map_or((-1_i16).to_be_bytes().to_vec(), encode_string);
     let mut frame = BytesMut::new();
-    frame.put_i32(i32::try_from(10 + body.len()).unwrap());
+    frame.put_i32(i32::try_from(8 + client_id.len() + body.len()).unwrap());
     frame.put_i16(api_key);
     frame.put_i16(version);
     frame.put_i32(correlation_id);
-    frame.put_i16(-1);
+    frame.put_slice(&client_id);
     frame.put_slice(body);
     frame.to_vec()
 }
@@ -75,7 +86,15 @@ impl RawKafkaClient {
     }
 
     pub async fn call(&mut self, api_key: i16, version: i16, body: &[u8]) -> Bytes {
-        self.send(&request(api_key, version, 7, body)).await;
+        self.exchange(&request(api_key, version, 7, body)).await
+    }
+
+    pub async fn call_as(&mut self, client_id: &str, api_key: i16, version: i16, body: &[u8]) -> Bytes {
+        self.exchange(&request_from(Some(client_id), api_key, version, 7, body)).await
+    }
+
+    async fn exchange(&mut self, frame: &[u8]) -> Bytes {
+        self.send(frame).await;
         let (correlation_id, response) =
             self.receive().await.expect("the broker closed the connection without responding");
         assert_eq!(correlation_id, 7);

@@ -31,6 +31,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "spawn_health_monitor",
     "is_advertised",
     "new_member_id",
+    "classic_member_id_format",
     "watch_topics",
     "topic_created_ms",
     "resolve_remote_offset",

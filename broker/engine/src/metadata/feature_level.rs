@@ -171,6 +171,8 @@ features! {
     KAFKA_SECURITY_ENTRIES = 14, "Kafka's ClusterAction ACLs, request time quotas, and quotas for a user with a client ID";
     /// Older brokers would ignore and drop [`crate::queue::QueueSettings::inherits_topic_read`].
     INHERITED_TOPIC_READ = 14, "workers of a restored or mirrored share group need permission to read its topics";
+    /// An older coordinator would reject such an ID.
+    MEMBER_ID_PREFIXES = 14, "the member IDs of Kafka's classic protocol begin with the instance ID or the client ID";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

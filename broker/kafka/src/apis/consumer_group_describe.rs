@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::{Assignor, DescribeGroupsRequest, GroupDescription, GroupMember, GroupPartitionDescription};
+use api::{
+    Assignor, ClassicMemberIdFormat, DescribeGroupsRequest, GroupDescription, GroupMember,
+    GroupPartitionDescription,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
@@ -77,6 +80,7 @@ async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGr
     let GroupDescription { summary, epoch, members, partitions, .. } = found.ok_or_else(not_found)?.result?;
     let ids = topic_ids(call, &summary.topics)?;
     let epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
+    let id_format = call.api.groups.classic_member_id_format();
     Ok(DescribedGroup {
         group_state: summary.phase.kafka_name().to_owned(),
         group_epoch: epoch,
@@ -85,7 +89,10 @@ async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGr
             Assignor::Sticky => "uniform".to_owned(),
             other => other.name().to_owned(),
         },
-        members: members.into_iter().map(|entry| describe_member(entry, &partitions, &ids)).collect(),
+        members: members
+            .into_iter()
+            .map(|entry| describe_member(entry, id_format, &partitions, &ids))
+            .collect(),
         ..Default::default()
     })
 }
@@ -104,13 +111,17 @@ fn topic_ids(call: &KafkaRequestContext, names: &[String]) -> Result<BTreeMap<St
 
 fn describe_member(
     group_member: GroupMember,
+    id_format: ClassicMemberIdFormat,
     partitions: &[GroupPartitionDescription],
     ids: &BTreeMap<String, Uuid>,
 ) -> Member {
     let current_owner = |partition: &GroupPartitionDescription| partition.owner;
     let target_owner = |partition: &GroupPartitionDescription| partition.next_owner.or(partition.owner);
     let (member_id, member_type, epoch) = match &group_member.member.classic {
-        Some(classic) => (group_member.id.to_string(), MEMBER_TYPE_CLASSIC, classic.generation),
+        Some(classic) => {
+            let prefix = group_member.member.instance.as_ref().unwrap_or(&group_member.member.client_id);
+            (id_format.format(prefix, group_member.id), MEMBER_TYPE_CLASSIC, classic.generation)
+        }
         None => (
             URL_SAFE_NO_PAD.encode(group_member.id.0.as_bytes()),
             MEMBER_TYPE_CONSUMER,

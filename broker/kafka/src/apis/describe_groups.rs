@@ -3,7 +3,6 @@
 use api::{ClassicGroup, ClassicMember, ClassicPhase, KafkaGroupDescription};
 use bytes::Bytes;
 use wire::error_code::ErrorCode;
-use wire::ids::MemberId;
 
 use crate::authorized_operations;
 use crate::error_code_mapping::{self, GROUP_ID_NOT_FOUND};
@@ -75,10 +74,10 @@ async fn describe(call: &KafkaRequestContext, group_id: String) -> DescribedGrou
     // The selected protocol and the members' metadata and assignments are valid only when the group is
     // stable.
     let is_stable = phase == ClassicPhase::Stable;
-    let members = group
-        .members
-        .iter()
-        .map(|(id, group_member)| describe_member(*id, group_member, is_stable.then_some(&group)));
+    let id_format = call.api.groups.classic_member_id_format();
+    let members = group.members.iter().map(|(id, member)| {
+        describe_member(id_format.format(member.id_prefix(), *id), member, is_stable.then_some(&group))
+    });
     DescribedGroup {
         group_state: phase.name().to_owned(),
         members: members.collect(),
@@ -90,14 +89,14 @@ async fn describe(call: &KafkaRequestContext, group_id: String) -> DescribedGrou
 }
 
 fn describe_member(
-    id: MemberId,
+    member_id: String,
     member: &ClassicMember,
     stable_group: Option<&ClassicGroup>,
 ) -> DescribedGroupMember {
     let metadata = stable_group.map(|group| member.metadata(&group.protocol)).unwrap_or_default();
     let assignment = stable_group.map(|_| member.assignment.as_slice()).unwrap_or_default();
     DescribedGroupMember {
-        member_id: id.to_string(),
+        member_id,
         group_instance_id: member.instance.clone(),
         client_id: member.client_id.clone(),
         client_host: format!("/{}", member.host),

@@ -71,13 +71,19 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         protocol_name: Some(String::new()),
         ..Default::default()
     };
-    let joined = match call.api.groups.join_classic(&call.context, join).await {
+    let reply = call.api.groups.join_classic(&call.context, join).await;
+    let id_format = call.api.groups.classic_member_id_format();
+    let joined = match reply {
         Ok(JoinClassicReply::Joined(joined)) => joined,
-        Ok(JoinClassicReply::IdRequired(id)) => return error_response(MEMBER_ID_REQUIRED, id.to_string()),
+        Ok(JoinClassicReply::IdRequired(id)) => {
+            return error_response(MEMBER_ID_REQUIRED, id_format.format(&call.context.client_id, id));
+        }
         Err(error) => return error_response(error_code_mapping::group_error_code(&error), member_id),
     };
+    let format_id =
+        |id| joined.id_prefixes.get(&id).map(|prefix| id_format.format(prefix, id)).unwrap_or_default();
     let member = |member: JoinResultMember| JoinGroupResponseMember {
-        member_id: member.id.to_string(),
+        member_id: format_id(member.id),
         group_instance_id: member.instance,
         metadata: Bytes::from(member.metadata),
     };
@@ -85,9 +91,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         generation_id: joined.generation,
         protocol_type: Some(joined.protocol_type),
         protocol_name: Some(joined.protocol),
-        leader: if joined.leader.0.is_nil() { String::new() } else { joined.leader.to_string() },
+        leader: format_id(joined.leader),
         skip_assignment: joined.skip_assignment,
-        member_id: joined.member.to_string(),
+        member_id: format_id(joined.member),
         members: joined.members.into_iter().map(member).collect(),
         ..Default::default()
     }

@@ -10,6 +10,7 @@ mod classic_protocol_types;
 mod commit;
 mod consumer_protocol;
 mod group_discovery;
+mod member_id_format;
 pub(crate) mod regex_subscriptions;
 mod validate;
 
@@ -23,3 +24,4 @@ pub use engine::group::classic::{
     ClassicGroup, ClassicMember, ClassicPhase, JoinResult, JoinResultMember, SupportedProtocol,
 };
 pub use group_discovery::{KafkaGroupDescription, KafkaGroupListing};
+pub use member_id_format::ClassicMemberIdFormat;

@@ -13,6 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
 use crate::groups::kafka::classic_protocol_types::{ClassicMemberIdentity, JoinClassicRequest};
+use crate::groups::kafka::member_id_format::parse_uuid;
 use crate::groups::{ConsumerGroupLayer, SESSION_TIMEOUT_RANGE_MS, validate_optional_name};
 
 /// Maximum number of protocols that a member may offer.
@@ -33,13 +34,11 @@ pub(super) async fn require_kafka_groups(
 }
 
 /// Converts a client-chosen member ID to a `MemberId`. Kafka clients encode 16 random bytes as 22 base64
-/// characters. Any other string that is not a UUID is hashed.
+/// characters. Any other string that does not end with a UUID is hashed.
 pub(super) fn member_id(client_member_id: &str) -> MemberId {
     let decoded =
         URL_SAFE_NO_PAD.decode(client_member_id).or_else(|_| STANDARD_NO_PAD.decode(client_member_id)).ok();
-    let id = decoded
-        .and_then(|bytes| Uuid::from_slice(&bytes).ok())
-        .or_else(|| Uuid::try_parse(client_member_id).ok());
+    let id = decoded.and_then(|bytes| Uuid::from_slice(&bytes).ok()).or_else(|| parse_uuid(client_member_id));
     let hashed = || {
         let hash = digest(&SHA256, client_member_id.as_bytes());
         hash.as_ref().first_chunk().map(|bytes| Uuid::from_bytes(*bytes)).unwrap_or_default()
@@ -49,7 +48,7 @@ pub(super) fn member_id(client_member_id: &str) -> MemberId {
 
 /// Parses a member ID issued by the coordinator. Any other string is reported as an unknown member.
 pub(super) fn parse_member_id(text: &str) -> Result<MemberId, ApiError> {
-    let id = Uuid::try_parse(text).ok().filter(|id| !id.is_nil()).map(MemberId);
+    let id = parse_uuid(text).filter(|id| !id.is_nil()).map(MemberId);
     id.ok_or_else(|| ApiError::new(ErrorCode::UnknownMember, "the group has no member with this ID"))
 }
 

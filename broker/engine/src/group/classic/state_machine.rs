@@ -339,6 +339,7 @@ impl ClassicGroupMachine {
             join_result.skip_assignment = true;
         } else if was_leader {
             join_result.leader = old_id;
+            join_result.id_prefixes.insert(old_id, join_result.id_prefixes[&id].clone());
             join_result.members.clear();
         }
         self.persist(vec![(ticket, ClassicResponse::Joined(join_result))]);
@@ -721,14 +722,19 @@ impl ClassicGroupMachine {
             instance: member.details.instance.clone(),
             metadata: member.details.metadata(&self.protocol).to_vec(),
         });
+        let members = Vec::from_iter(members);
+        let ids = members.iter().map(|member| member.id).chain([leader, id]);
+        let id_prefixes =
+            ids.filter_map(|id| Some((id, self.members.get(&id)?.details.id_prefix().to_owned())));
         JoinResult {
+            id_prefixes: id_prefixes.collect(),
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             leader,
             member: id,
             skip_assignment: false,
-            members: members.collect(),
+            members,
         }
     }
 

@@ -1,5 +1,6 @@
 //! The responses, write requests and per-member state of the classic group state machine.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use wire::api_error::ApiError;
@@ -53,6 +54,8 @@ pub struct JoinResult {
     pub skip_assignment: bool,
     /// All members if the recipient is the leader, otherwise empty.
     pub members: Vec<JoinResultMember>,
+    /// The [prefix](ClassicMember::id_prefix) of each member ID in this result.
+    pub id_prefixes: BTreeMap<MemberId, String>,
 }
 
 /// A member as reported to the leader in a join result.

@@ -36,6 +36,11 @@ pub struct ClassicMember {
 }
 
 impl ClassicMember {
+    /// Returns the text with which the member's ID begins for Kafka clients.
+    pub fn id_prefix(&self) -> &str {
+        self.instance.as_deref().unwrap_or(&self.client_id)
+    }
+
     /// Returns the member's metadata for a protocol, or an empty slice if it does not support the protocol.
     pub fn metadata(&self, protocol: &str) -> &[u8] {
         let found = self.protocols.iter().find(|offered| offered.name == protocol);

@@ -160,6 +160,7 @@ impl Metadata {
             self.renew_mixed_session(id, member)?;
         }
         let protocol = request.details.preferred_protocol().to_owned();
+        let id_prefixes = [(member, request.details.id_prefix().to_owned())].into();
         let join = GroupCommand::JoinMixed { member, is_new_id, details: request.details };
         let CommandReply::Group(GroupReply::Joined { generation, .. }) =
             self.change_mixed_group(id, join).await?
@@ -174,6 +175,7 @@ impl Metadata {
             member,
             skip_assignment: false,
             members: Vec::new(),
+            id_prefixes,
         }))
     }
 
