@@ -119,7 +119,7 @@ fn describe_member(
     let target_owner = |partition: &GroupPartitionDescription| partition.next_owner.or(partition.owner);
     let (member_id, member_type, epoch) = match &group_member.member.classic {
         Some(classic) => {
-            let prefix = group_member.member.instance.as_ref().unwrap_or(&group_member.member.client_id);
+            let prefix = classic.details.id_prefix();
             (id_format.format(prefix, group_member.id), MEMBER_TYPE_CLASSIC, classic.generation)
         }
         None => (

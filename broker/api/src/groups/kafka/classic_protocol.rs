@@ -17,7 +17,7 @@ use crate::groups::kafka::classic_protocol_types::{
     JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember, SyncClassicReply,
     SyncClassicRequest,
 };
-use crate::groups::kafka::validate::{self, member_id};
+use crate::groups::kafka::validate::{self, classic_member_id};
 use crate::groups::{ConsumerGroupLayer, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
 
@@ -165,7 +165,7 @@ impl ConsumerGroupLayer {
             self.access.admit(context, Operation::LeaveClassic, &[&request.group]),
             async move {
                 let group = parse_group_id(&request.group)?;
-                let id = |id: &str| (!id.is_empty()).then(|| member_id(id));
+                let id = |id: &str| (!id.is_empty()).then(|| classic_member_id(id));
                 let leaving = |member: LeavingMember| ClassicLeaveRequest {
                     member: id(&member.id),
                     instance: member.instance,

@@ -34,16 +34,23 @@ pub(super) async fn require_kafka_groups(
 }
 
 /// Converts a client-chosen member ID to a `MemberId`. Kafka clients encode 16 random bytes as 22 base64
-/// characters. Any other string that does not end with a UUID is hashed.
+/// characters. Any other string that is not a UUID is hashed.
 pub(super) fn member_id(client_member_id: &str) -> MemberId {
     let decoded =
         URL_SAFE_NO_PAD.decode(client_member_id).or_else(|_| STANDARD_NO_PAD.decode(client_member_id)).ok();
-    let id = decoded.and_then(|bytes| Uuid::from_slice(&bytes).ok()).or_else(|| parse_uuid(client_member_id));
+    let id = decoded
+        .and_then(|bytes| Uuid::from_slice(&bytes).ok())
+        .or_else(|| Uuid::try_parse(client_member_id).ok());
     let hashed = || {
         let hash = digest(&SHA256, client_member_id.as_bytes());
         hash.as_ref().first_chunk().map(|bytes| Uuid::from_bytes(*bytes)).unwrap_or_default()
     };
     MemberId(id.unwrap_or_else(hashed))
+}
+
+/// Like [`member_id`], but also recognizes the IDs that the coordinator issues to members of the classic protocol.
+pub(super) fn classic_member_id(text: &str) -> MemberId {
+    parse_uuid(text).map_or_else(|| member_id(text), MemberId)
 }
 
 /// Parses a member ID issued by the coordinator. Any other string is reported as an unknown member.
@@ -54,7 +61,7 @@ pub(super) fn parse_member_id(text: &str) -> Result<MemberId, ApiError> {
 
 pub(super) fn parse_identity(claimed: &ClassicMemberIdentity) -> Result<ClassicMemberKey, ApiError> {
     let instance = validate_optional_name("group.instance.id", claimed.instance.clone())?;
-    Ok(ClassicMemberKey { member: member_id(&claimed.id), instance, generation: claimed.generation })
+    Ok(ClassicMemberKey { member: classic_member_id(&claimed.id), instance, generation: claimed.generation })
 }
 
 pub(super) fn session_timeout(requested_ms: i32) -> Result<u32, ApiError> {
@@ -93,5 +100,6 @@ mod tests {
         assert_eq!(member_id(&id.to_string()), MemberId(id));
         let (first, second) = (member_id("consumer-1"), member_id("consumer-2"));
         assert!(first != second && first == member_id("consumer-1") && !first.0.is_nil());
+        assert_ne!(member_id(&format!("thread-1-{id}")), member_id(&format!("thread-2-{id}")));
     }
 }
