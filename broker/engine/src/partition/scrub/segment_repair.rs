@@ -51,7 +51,7 @@ impl ReplicaScrubber<'_> {
     ) -> Result<ScrubFinding, ScrubError> {
         let finding =
             |state, offsets, reason: String| ScrubFinding { offsets, ..ScrubFinding::new(state, reason) };
-        let mut may_doubt_local_batches = goal == RepairGoal::Restore;
+        let mut may_seek_exact_copy = goal == RepairGoal::Restore;
         for _ in 0..sources.len() {
             let (rebuild, ranges) = self.collect(segment, &sources).await?;
             if !ranges.missing.is_empty() {
@@ -81,15 +81,15 @@ impl ReplicaScrubber<'_> {
                 && matches != Some(true)
                 && ranges.has_local_batches
                 && ranges.skipped.is_empty()
-                && std::mem::take(&mut may_doubt_local_batches)
+                && std::mem::take(&mut may_seek_exact_copy)
             {
                 self.shared.env.io.run(move || drop(rebuild)).await;
-                let others =
-                    Vec::from_iter(sources.iter().copied().filter(|source| *source != RecordSource::Local));
-                if self.has_exact_copy(segment, &others).await? {
-                    sources = others;
-                }
-                continue;
+                let Some((rebuild, ranges)) = self.find_exact_copy(segment, &sources).await? else {
+                    continue;
+                };
+                self.install(rebuild, false).await?;
+                let repaired = finding(FindingState::Repaired, ranges.copied, reason.to_owned());
+                return Ok(ScrubFinding { copied_bytes: ranges.copied_bytes, ..repaired });
             }
             let is_changed =
                 matches != Some(true) && (goal == RepairGoal::Overwrite || !ranges.skipped.is_empty());
@@ -108,15 +108,23 @@ impl ReplicaScrubber<'_> {
         Ok(finding(FindingState::Diverged, vec![(segment.base..segment.next).into()], reason))
     }
 
-    /// Returns true if the sources together have the bytes with which the segment was written.
-    async fn has_exact_copy(
+    /// Returns the sealed rebuild from the first other source that has the bytes with which the segment was written.
+    async fn find_exact_copy(
         &self,
         segment: &SegmentInfo,
         sources: &[RecordSource],
-    ) -> Result<bool, ScrubError> {
-        let (rebuild, _) = self.collect(segment, sources).await?;
-        let rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
-        Ok(self.shared.env.io.run(move || rebuild.matches_original() == Some(true)).await)
+    ) -> Result<Option<(SegmentRebuild, CollectedRanges)>, ScrubError> {
+        for source in sources.iter().filter(|source| **source != RecordSource::Local) {
+            let (mut rebuild, ranges) = self.collect(segment, &[*source]).await?;
+            if ranges.missing.is_empty() {
+                rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
+                if rebuild.matches_original() == Some(true) {
+                    return Ok(Some((rebuild, ranges)));
+                }
+            }
+            self.shared.env.io.run(move || drop(rebuild)).await;
+        }
+        Ok(None)
     }
 
     /// Writes the segment's batches up to the first missing offset, and from there on only finds what else is missing.

@@ -112,12 +112,14 @@ impl Cluster {
         self.brokers[0].metadata.image().partition(TOPIC, PartitionIndex(0)).unwrap().replicas.clone()
     }
 
-    fn rewrite(&self, broker: usize, base: u64, change: impl FnOnce(&mut Vec<Bytes>)) {
+    /// Changes the batches of the segment that contains `offset`.
+    fn rewrite(&self, broker: usize, offset: u64, change: impl FnOnce(&mut Vec<Bytes>)) {
         let log = self.brokers[broker].replica().unwrap().core().log.clone();
+        let segment = log.reader().segment_from(Offset(offset)).unwrap();
         let mut batches =
-            log.reader().read_stored(Offset(base)..Offset(base + 30), 1 << 20).unwrap().batches.unwrap();
+            log.reader().read_stored(segment.base..segment.next, 1 << 20).unwrap().batches.unwrap();
         change(&mut batches);
-        let mut rebuild = log.reader().rebuild_segment(Offset(base)).unwrap();
+        let mut rebuild = log.reader().rebuild_segment(segment.base).unwrap();
         rebuild.append(&batches).unwrap();
         rebuild.seal().unwrap();
         log.lock().log.install_rebuild(rebuild);
@@ -404,6 +406,15 @@ async fn older_version_of_a_compacted_segment_does_not_bring_a_removed_record_ba
     cluster.compact(122).await;
     let expected = values(&read_all(&cluster.brokers[0].replica().unwrap()).await);
 
+    // The replica that is asked first has a valid copy, but not an exact one.
+    let index_of = |replica: AssignedReplica| {
+        cluster.brokers.iter().position(|broker| broker.metadata.broker_id() == replica.broker).unwrap()
+    };
+    let first_peer = cluster.replicas().into_iter().map(index_of).find(|index| *index != 0).unwrap();
+    cluster.rewrite(first_peer, 120, |batches| {
+        let last = batches.last_mut().unwrap();
+        *last = with_other_timestamp(last);
+    });
     open().set_len(0).unwrap();
     open().write_at(&older, 0).unwrap();
     let states = Vec::from_iter(cluster.scrub(0).await.into_iter().map(|(state, _)| state));
