@@ -37,6 +37,8 @@ pub(super) enum RangeLookup {
         is_compacted: bool,
         /// The other offsets without a batch, which the source has skipped or has never had.
         gaps: Vec<Range<Offset>>,
+        /// Why an earlier source that may have the offsets could not be used.
+        unavailable: Option<String>,
     },
     /// `unavailable` is the reason why a copy that may have the offsets could not be used.
     Missing { end: Offset, unavailable: Option<String> },
@@ -112,6 +114,7 @@ impl ReplicaScrubber<'_> {
                     source: RecordSource::Local,
                     is_compacted: false,
                     gaps: Vec::new(),
+                    unavailable: None,
                 });
             }
             match stored {
@@ -131,6 +134,7 @@ impl ReplicaScrubber<'_> {
                         source,
                         is_compacted: offsets.start < compacted_end,
                         gaps,
+                        unavailable: unavailable.clone(),
                     };
                     if is_final {
                         return Ok(found);

@@ -27,7 +27,9 @@ struct CollectedRanges {
     /// Given up by the operator.
     skipped: Vec<OffsetSpan>,
     missing: Vec<OffsetSpan>,
-    /// Why a copy that may have missing offsets could not be used.
+    /// Taken from the damaged segment, because a preferred copy was unavailable.
+    unconfirmed: Vec<OffsetSpan>,
+    /// Why a copy that may have missing or unconfirmed offsets could not be used.
     unavailable: Option<String>,
 }
 
@@ -51,9 +53,10 @@ impl ReplicaScrubber<'_> {
     ) -> Result<ScrubFinding, ScrubError> {
         let finding =
             |state, offsets, reason: String| ScrubFinding { offsets, ..ScrubFinding::new(state, reason) };
-        let mut may_seek_exact_copy = goal == RepairGoal::Restore;
+        let (mut prefers_other_copies, mut copied_bytes) = (false, 0);
         for _ in 0..sources.len() {
             let (rebuild, ranges) = self.collect(segment, &sources).await?;
+            copied_bytes += ranges.copied_bytes;
             if !ranges.missing.is_empty() {
                 self.shared.env.io.run(move || drop(rebuild)).await;
                 return Ok(match ranges.unavailable {
@@ -75,21 +78,35 @@ impl ReplicaScrubber<'_> {
                 sources.rotate_left(1);
                 continue;
             }
-            // An older version of a compacted segment has valid batches that compaction has since removed. Without an
-            // exact copy, the local batches stay, because the others may only be at another stage of compaction.
-            if is_compacted
+            // The file may be an older version of the segment, with valid batches that compaction has since removed.
+            let may_be_outdated = goal == RepairGoal::Restore
+                && is_compacted
                 && matches != Some(true)
                 && ranges.has_local_batches
-                && ranges.skipped.is_empty()
-                && std::mem::take(&mut may_seek_exact_copy)
+                && ranges.skipped.is_empty();
+            if may_be_outdated && !prefers_other_copies {
+                self.shared.env.io.run(move || drop(rebuild)).await;
+                if let Some((rebuild, copied)) =
+                    self.find_exact_copy(segment, &sources, &mut copied_bytes).await?
+                {
+                    self.install(rebuild, false).await?;
+                    return Ok(ScrubFinding {
+                        copied_bytes,
+                        ..finding(FindingState::Repaired, copied, reason.to_owned())
+                    });
+                }
+                // The other copies may be at a later stage of compaction, which is as good as for a missing file.
+                sources.sort_by_key(|source| *source == RecordSource::Local);
+                prefers_other_copies = true;
+                continue;
+            }
+            if may_be_outdated
+                && !self.pass.options.force
+                && let Some(cause) = ranges.unavailable
             {
                 self.shared.env.io.run(move || drop(rebuild)).await;
-                let Some((rebuild, ranges)) = self.find_exact_copy(segment, &sources).await? else {
-                    continue;
-                };
-                self.install(rebuild, false).await?;
-                let repaired = finding(FindingState::Repaired, ranges.copied, reason.to_owned());
-                return Ok(ScrubFinding { copied_bytes: ranges.copied_bytes, ..repaired });
+                let reason = format!("{reason}; no other copy confirms the local records; {cause}");
+                return Ok(finding(FindingState::Waiting, ranges.unconfirmed, reason));
             }
             let is_changed =
                 matches != Some(true) && (goal == RepairGoal::Overwrite || !ranges.skipped.is_empty());
@@ -102,24 +119,27 @@ impl ReplicaScrubber<'_> {
             } else {
                 (FindingState::Skipped, ranges.skipped)
             };
-            return Ok(ScrubFinding { copied_bytes: ranges.copied_bytes, ..finding(state, offsets, reason) });
+            return Ok(ScrubFinding { copied_bytes, ..finding(state, offsets, reason) });
         }
         let reason = format!("{reason}; no copy has the records that this replica has written");
         Ok(finding(FindingState::Diverged, vec![(segment.base..segment.next).into()], reason))
     }
 
-    /// Returns the sealed rebuild from the first other source that has the bytes with which the segment was written.
+    /// Returns the sealed rebuild from the first other source that has the bytes with which the segment was written,
+    /// and the copied offsets. Adds every download to `copied_bytes`.
     async fn find_exact_copy(
         &self,
         segment: &SegmentInfo,
         sources: &[RecordSource],
-    ) -> Result<Option<(SegmentRebuild, CollectedRanges)>, ScrubError> {
+        copied_bytes: &mut u64,
+    ) -> Result<Option<(SegmentRebuild, Vec<OffsetSpan>)>, ScrubError> {
         for source in sources.iter().filter(|source| **source != RecordSource::Local) {
             let (mut rebuild, ranges) = self.collect(segment, &[*source]).await?;
+            *copied_bytes += ranges.copied_bytes;
             if ranges.missing.is_empty() {
                 rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
                 if rebuild.matches_original() == Some(true) {
-                    return Ok(Some((rebuild, ranges)));
+                    return Ok(Some((rebuild, ranges.copied)));
                 }
             }
             self.shared.env.io.run(move || drop(rebuild)).await;
@@ -142,11 +162,15 @@ impl ReplicaScrubber<'_> {
                 .look_up(sources, from..segment.next, narrows, &|batches| rebuild.accepts(batches))
                 .await?;
             from = match lookup {
-                RangeLookup::Found { end, batches, source, is_compacted, gaps } => {
+                RangeLookup::Found { end, batches, source, is_compacted, gaps, unavailable } => {
                     ranges.is_compacted |= is_compacted;
                     gaps.into_iter().for_each(|gap| OffsetSpan::push(&mut ranges.skipped, gap));
                     if source == RecordSource::Local {
                         ranges.has_local_batches |= !batches.is_empty();
+                        if unavailable.is_some() && !batches.is_empty() {
+                            OffsetSpan::push(&mut ranges.unconfirmed, from..end);
+                            ranges.unavailable = ranges.unavailable.or(unavailable);
+                        }
                     } else {
                         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
                         self.pass.wait(self.shared.copy_throttle.acquire(bytes)).await?;

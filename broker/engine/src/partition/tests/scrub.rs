@@ -82,6 +82,20 @@ impl Cluster {
         .await;
     }
 
+    /// Compacts the log into one segment, from which a second compaction removes offset 120. Returns the first broker's
+    /// file from before that, and the values that remain.
+    async fn compact_twice(&self) -> (Vec<u8>, Vec<String>) {
+        let brokers = Vec::from_iter(&self.brokers);
+        produce_to_leader(&brokers, keyed("old")).await;
+        self.compact(121).await;
+        let file = self.disks[0].open(&self.file(0, 0), OpenOptions::default()).unwrap();
+        let mut older = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+        file.read_exact_at(&mut older, 0).unwrap();
+        produce_to_leader(&brokers, keyed("new")).await;
+        self.compact(122).await;
+        (older, values(&read_all(&self.brokers[0].replica().unwrap()).await))
+    }
+
     async fn restart(&mut self, while_stopped: impl FnOnce(&Self)) {
         for broker in std::mem::take(&mut self.brokers) {
             broker.partitions.shutdown(TEST_TIMEOUT).await.unwrap();
@@ -101,6 +115,13 @@ impl Cluster {
         let end: usize =
             (offset - offset % 30..=offset).step_by(10).map(|first| batch(first, 10, None).1.len()).sum();
         assert!(self.disks[broker].flip_bit(&self.file(broker, offset), end as u64 - 3, 0));
+    }
+
+    fn overwrite(&self, broker: usize, base: u64, content: &[u8]) {
+        let write = OpenOptions { write: true, ..OpenOptions::default() };
+        let file = self.disks[broker].open(&self.file(broker, base), write).unwrap();
+        file.set_len(0).unwrap();
+        file.write_at(content, 0).unwrap();
     }
 
     /// Makes a replica believe that it has written another first batch into a segment.
@@ -396,35 +417,58 @@ async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn older_version_of_a_compacted_segment_does_not_bring_a_removed_record_back() {
     let cluster = Cluster::start().await;
-    let write = OpenOptions { write: true, ..OpenOptions::default() };
-    let open = || cluster.disks[0].open(&cluster.file(0, 120), write).unwrap();
-    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("old")).await;
-    cluster.compact(121).await;
-    let mut older = vec![0; usize::try_from(open().len().unwrap()).unwrap()];
-    open().read_exact_at(&mut older, 0).unwrap();
-    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("new")).await;
-    cluster.compact(122).await;
-    let expected = values(&read_all(&cluster.brokers[0].replica().unwrap()).await);
+    let (older, expected) = cluster.compact_twice().await;
 
     // The replica that is asked first has a valid copy, but not an exact one.
     let index_of = |replica: AssignedReplica| {
         cluster.brokers.iter().position(|broker| broker.metadata.broker_id() == replica.broker).unwrap()
     };
     let first_peer = cluster.replicas().into_iter().map(index_of).find(|index| *index != 0).unwrap();
-    cluster.rewrite(first_peer, 120, |batches| {
-        let last = batches.last_mut().unwrap();
-        *last = with_other_timestamp(last);
-    });
-    open().set_len(0).unwrap();
-    open().write_at(&older, 0).unwrap();
+    cluster.diverge(first_peer, 0);
+    cluster.overwrite(0, 0, &older);
     let states = Vec::from_iter(cluster.scrub(0).await.into_iter().map(|(state, _)| state));
     assert_eq!(states, [Repaired]);
     cluster.assert_healed(expected).await;
 
     // Other damage in a compacted segment is still repaired by copying only the damaged batch.
-    assert!(cluster.disks[0].flip_bit(&cluster.file(0, 120), open().len().unwrap() - 3, 0));
+    cluster.corrupt(0, 0);
     let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
-    assert_eq!(summarize(&findings), one(Repaired, "121-121"));
+    assert_eq!(summarize(&findings), one(Repaired, "0-9"));
+    assert_eq!(findings[0].copied_bytes, batch(0, 10, None).1.len() as u64);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_version_of_a_compacted_segment_is_not_used_although_no_other_copy_is_exact() {
+    let cluster = Cluster::start().await;
+    let (older, expected) = cluster.compact_twice().await;
+    (1..3).for_each(|broker| cluster.diverge(broker, 0));
+    cluster.overwrite(0, 0, &older);
+    assert_eq!(cluster.scrub(0).await, one(Repaired, "0-121"));
+    cluster.assert_healed(expected).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unconfirmed_batches_of_a_compacted_segment_are_used_only_by_force_while_a_replica_is_down() {
+    let mut cluster = Cluster::start().await;
+    let (older, expected) = cluster.compact_twice().await;
+    cluster.brokers.pop().unwrap().kill().await;
+    // The lock keeps the second replica from repairing itself.
+    let log = cluster.brokers[1].replica().unwrap().core().log.clone();
+    let rewrite = log.rewrite.lock().await;
+    cluster.corrupt(1, 0);
+    cluster.overwrite(0, 0, &older);
+    let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
+    assert_eq!(findings.iter().map(ScrubFinding::state).collect::<Vec<_>>(), [Waiting]);
+    assert!(findings[0].reason.contains("broker 3"), "{findings:?}");
+
+    let forced = cluster.scrub_with(0, ScrubOptions { force: true, ..skip(0, 121) }).await;
+    assert_eq!(forced.iter().map(ScrubFinding::state).collect::<Vec<_>>(), [Repaired]);
+    drop(rewrite);
+    cluster.brokers.push(start(&cluster.specs[2]).await);
+    cluster.wait_until_open(122).await;
+    cluster.assert_healed(expected).await;
     cluster.stop().await;
 }
 
