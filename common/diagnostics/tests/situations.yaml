@@ -103,6 +103,28 @@
         moves: *moves
         partitions: { orders/0: { owner: worker, committed: 4711, committed_ms: 999900, lag: 3000, lag_ms: 99000 } }
 
+# The consumer crashes so quickly that no sample of the group contains it.
+- explain: group billing
+  expect: poison-record
+  also: []
+  facts:
+    partitions: { orders/0: { readers: [{ client: worker, read: 4900, began: 4711, again: 7, asked_ms: 990000 }] } }
+    groups:
+      billing:
+        emptied_ms: 990200
+        partitions: { orders/0: { committed: 4711, committed_ms: 900000, lag: 3000, lag_ms: 99000 } }
+
+# The group has been empty since long before, so the client that restarts at its offset is an unrelated one.
+- explain: group billing
+  expect: nobody-reads
+  also: []
+  facts:
+    partitions: { orders/0: { readers: [{ client: worker, read: 4900, began: 4711, again: 7, asked_ms: 990000 }] } }
+    groups:
+      billing:
+        emptied_ms: 950000
+        partitions: { orders/0: { committed: 4711, committed_ms: 900000, lag: 3000, lag_ms: 99000 } }
+
 # The last member has just committed and left.
 - explain: group billing
   expect: nobody-reads

@@ -102,14 +102,18 @@ impl LaggingPartition<'_> {
     fn poison_record(&self) -> Option<LagCause> {
         let committed = self.progress.next_offset();
         // A consumer that crashes on a record may not be a member right now, so include recent members.
-        let belongs_to_group = |client: &str| {
+        let belongs_to_group = |reader: &Reader| {
             let members = self.group.members.iter().map(|(member, _)| member);
-            members.chain(self.group.moves.iter().map(|change| &change.client)).any(|id| id == client)
+            let mut clients = members.chain(self.group.moves.iter().map(|change| &change.client));
+            // Membership changes are sampled, and miss a member that leaves right after its first fetch.
+            let has_just_left =
+                self.group.emptied_ms.is_some_and(|ms| (ms - reader.asked_ms).abs() < ACTIVE_FETCH_WINDOW_MS);
+            has_just_left || clients.any(|client| *client == reader.client)
         };
         let readers = self.partition()?.readers.iter();
         let readers = readers.filter(|reader| {
             let is_active = self.facts.time_ms - reader.asked_ms < CONSUMER_GONE_MS;
-            is_active && reader.began == committed && belongs_to_group(&reader.client)
+            is_active && reader.began == committed && belongs_to_group(reader)
         });
         let restarts =
             readers.map(|reader| reader.again).max().filter(|restarts| *restarts >= POISON_RESTARTS)?;
