@@ -203,10 +203,9 @@ chaos-report:
 
 # Test `altair-cli explain` on real clusters (as root, about 10 minutes): `just explain-test hot-key`.
 [group('full')]
-explain-test *ARGS:
-    cargo build --locked --bins
-    cluster-test/kafka/install target/kafka python
-    cd cluster-test/explain && PATH="$OLDPWD/target/kafka/python/bin:$PATH" python run_scenarios.py {{ARGS}}
+explain-test *ARGS: build
+    cluster-test/kafka/install "${CARGO_TARGET_DIR:-target}/kafka" python
+    ALTAIR_BIN={{release_dir}} "${CARGO_TARGET_DIR:-target}/kafka/python/bin/python" -B cluster-test/explain/run_scenarios.py {{ARGS}}
 
 # Test the queue workers of all SDKs with 10,000 jobs and a job of 60 s, and run the examples in every language.
 [group('full')]
