@@ -454,7 +454,9 @@ async fn unconfirmed_batches_of_a_compacted_segment_are_used_only_by_force_while
     let mut cluster = Cluster::start().await;
     let (older, expected) = cluster.compact_twice().await;
     cluster.brokers.pop().unwrap().kill().await;
-    // The lock keeps the second replica from repairing itself.
+    // With the second replica's other bytes, the segment's checksum cannot confirm the local batches.
+    cluster.rewrite(1, 0, |batches| batches[1] = with_other_timestamp(&batches[1]));
+    // The lock keeps that replica from repairing itself.
     let log = cluster.brokers[1].replica().unwrap().core().log.clone();
     let rewrite = log.rewrite.lock().await;
     cluster.corrupt(1, 0);
