@@ -20,7 +20,7 @@ pub(crate) struct ScrubArgs {
     /// Give up those of these offsets that have no intact copy, so that consumers continue after them
     #[arg(long, value_name = "FIRST-LAST", value_parser = parse_span, requires = "partition")]
     pub skip_lost: Option<OffsetSpan>,
-    /// Skip the offsets of a damaged local segment although another copy does not respond
+    /// Do not wait for an unavailable copy of the offsets of a damaged local segment
     #[arg(long, requires = "skip_lost")]
     pub force: bool,
     /// Where replicas differ, keep the records of this broker and quarantine the others

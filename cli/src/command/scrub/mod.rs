@@ -57,7 +57,9 @@ pub(crate) async fn run(context: &CommandContext, args: ScrubArgs) -> Result<(),
         ));
     };
     let finished = finished?;
-    if skip_lost.is_some() && finished.findings.iter().all(|finding| finding.state != "skipped") {
+    let mut states = finished.findings.iter().map(|finding| finding.state.as_str());
+    let is_repaired = !finished.findings.is_empty() && states.clone().all(|state| state == "repaired");
+    if skip_lost.is_some() && !is_repaired && states.all(|state| state != "skipped") {
         stderr_messages::note(
             "nothing was skipped: the range must include all lost offsets of a segment, and a copy that does not \
              respond requires --force",

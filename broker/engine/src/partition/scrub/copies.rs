@@ -91,7 +91,7 @@ impl ReplicaScrubber<'_> {
     }
 
     /// Takes the start of `offsets` from the first source whose batches `accepts` approves. If `narrows` is true,
-    /// no source is asked for more than the earlier ones lack.
+    /// no source is asked for more than the earlier ones lack. This replica never is.
     pub(super) async fn look_up(
         &self,
         sources: &[RecordSource],
@@ -101,9 +101,8 @@ impl ReplicaScrubber<'_> {
     ) -> Result<RangeLookup, ScrubError> {
         let (mut missing_end, mut unavailable, mut with_gaps) = (offsets.end, None, None);
         for &source in sources {
-            let stored = self
-                .read_source(source, offsets.start..if narrows { missing_end } else { offsets.end })
-                .await;
+            let end = if narrows || source == RecordSource::Local { missing_end } else { offsets.end };
+            let stored = self.read_source(source, offsets.start..end).await;
             self.pass.wait(std::future::ready(())).await?;
             let local_start = self.reader.local_start();
             if local_start > offsets.start {

@@ -10,11 +10,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use wire::ids::{Offset, RaftGroupId};
 
-use super::copies::RangeLookup;
+use super::copies::{RangeLookup, RecordSource};
 use super::pass::{ScrubError, ScrubPass};
 use super::progress_file;
 use super::report::{FindingState, ScrubOptions};
 use super::scrubber::ReplicaScrubber;
+use super::segment_repair::UNCONFIRMED_REASON;
 use crate::partition::manager_context::PartitionManagerContext;
 
 /// The number of replicas that are checked at the same time.
@@ -77,7 +78,12 @@ impl ReplicaScrubber<'_> {
         let Some(known) = self.log.damage.get(base) else { return false };
         let Some(span) = known.finding.offsets.first() else { return false };
         let offsets = Offset(span.first)..Offset(span.last + 1);
-        match self.look_up(&self.all_sources(), offsets, true, &|_| true).await {
+        let (mut sources, is_unconfirmed) =
+            (self.all_sources(), known.finding.reason.contains(UNCONFIRMED_REASON));
+        if is_unconfirmed {
+            sources.retain(|source| *source != RecordSource::Local);
+        }
+        match self.look_up(&sources, offsets, true, &|_| true).await {
             Ok(RangeLookup::Missing { unavailable: None, .. }) => known.finding.state() == FindingState::Lost,
             Ok(RangeLookup::Missing { .. }) => known.finding.state() == FindingState::Waiting,
             _ => false,

@@ -14,6 +14,9 @@ use super::report::{FindingState, OffsetSpan, ScrubFinding};
 use super::scrubber::{ReplicaScrubber, relative_path};
 use crate::partition::storage::flush::{FlushScope, flush_replicas};
 
+/// Part of the reason of a finding whose offsets are intact only in a file that may be outdated.
+pub(super) const UNCONFIRMED_REASON: &str = "no other copy confirms the local records";
+
 /// The outcome of reading a segment's offsets from the copies.
 #[derive(Default)]
 struct CollectedRanges {
@@ -82,8 +85,7 @@ impl ReplicaScrubber<'_> {
             let may_be_outdated = goal == RepairGoal::Restore
                 && is_compacted
                 && matches != Some(true)
-                && ranges.has_local_batches
-                && ranges.skipped.is_empty();
+                && ranges.has_local_batches;
             if may_be_outdated && !prefers_other_copies {
                 self.shared.env.io.run(move || drop(rebuild)).await;
                 if let Some((rebuild, copied)) =
@@ -100,19 +102,20 @@ impl ReplicaScrubber<'_> {
                 prefers_other_copies = true;
                 continue;
             }
-            if may_be_outdated
-                && !self.pass.options.force
-                && let Some(cause) = ranges.unavailable
-            {
-                self.shared.env.io.run(move || drop(rebuild)).await;
-                let reason = format!("{reason}; no other copy confirms the local records; {cause}");
-                return Ok(finding(FindingState::Waiting, ranges.unconfirmed, reason));
+            let mut reason = reason.to_owned();
+            if may_be_outdated && let Some(cause) = &ranges.unavailable {
+                reason = format!("{reason}; {UNCONFIRMED_REASON}; {cause}");
+                if !ranges.unconfirmed.iter().all(|span| self.is_forced(*span)) {
+                    self.shared.env.io.run(move || drop(rebuild)).await;
+                    return Ok(finding(FindingState::Waiting, ranges.unconfirmed, reason));
+                }
             }
-            let is_changed =
-                matches != Some(true) && (goal == RepairGoal::Overwrite || !ranges.skipped.is_empty());
+            // A compacted copy does not show whether its replica has skipped records that the local file still has.
+            let is_changed = matches != Some(true)
+                && (goal == RepairGoal::Overwrite || prefers_other_copies || !ranges.skipped.is_empty());
             let reason = match self.install(rebuild, is_changed).await? {
                 Some(entry) => format!("{reason}; the old file is kept in {entry}"),
-                None => reason.to_owned(),
+                None => reason,
             };
             let (state, offsets) = if ranges.skipped.is_empty() || !is_changed {
                 (FindingState::Repaired, ranges.copied)
@@ -123,6 +126,13 @@ impl ReplicaScrubber<'_> {
         }
         let reason = format!("{reason}; no copy has the records that this replica has written");
         Ok(finding(FindingState::Diverged, vec![(segment.base..segment.next).into()], reason))
+    }
+
+    /// Returns true if the operator has given up waiting for another copy of the offsets.
+    fn is_forced(&self, offsets: OffsetSpan) -> bool {
+        let options = &self.pass.options;
+        options.force
+            && options.skip_lost.is_some_and(|span| span.first <= offsets.first && offsets.last <= span.last)
     }
 
     /// Returns the sealed rebuild from the first other source that has the bytes with which the segment was written,

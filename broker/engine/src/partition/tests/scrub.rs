@@ -445,6 +445,20 @@ async fn older_version_of_a_compacted_segment_is_not_used_although_no_other_copy
     (1..3).for_each(|broker| cluster.diverge(broker, 0));
     cluster.overwrite(0, 0, &older);
     assert_eq!(cluster.scrub(0).await, one(Repaired, "0-121"));
+    assert_eq!(cluster.quarantine_entries(0), 1);
+    cluster.assert_healed(expected).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipping_offsets_in_an_older_version_of_a_compacted_segment_does_not_bring_a_removed_record_back() {
+    let cluster = Cluster::start().await;
+    let (older, mut expected) = cluster.compact_twice().await;
+    (1..3).for_each(|broker| cluster.corrupt(broker, 10));
+    cluster.overwrite(0, 0, &older);
+    cluster.corrupt(0, 10);
+    assert_eq!(summarize(&cluster.scrub_with(0, skip(10, 19)).await), one(Skipped, "10-19"));
+    expected.drain(10..20);
     cluster.assert_healed(expected).await;
     cluster.stop().await;
 }
@@ -455,18 +469,19 @@ async fn unconfirmed_batches_of_a_compacted_segment_are_used_only_by_force_while
     let (older, expected) = cluster.compact_twice().await;
     cluster.brokers.pop().unwrap().kill().await;
     // With the second replica's other bytes, the segment's checksum cannot confirm the local batches.
-    cluster.rewrite(1, 0, |batches| batches[1] = with_other_timestamp(&batches[1]));
+    cluster.rewrite(1, 0, |batches| batches[2] = with_other_timestamp(&batches[2]));
     // The lock keeps that replica from repairing itself.
     let log = cluster.brokers[1].replica().unwrap().core().log.clone();
     let rewrite = log.rewrite.lock().await;
-    cluster.corrupt(1, 0);
+    cluster.corrupt(1, 10);
     cluster.overwrite(0, 0, &older);
     let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
-    assert_eq!(findings.iter().map(ScrubFinding::state).collect::<Vec<_>>(), [Waiting]);
+    assert_eq!(summarize(&findings), one(Waiting, "10-19"));
     assert!(findings[0].reason.contains("broker 3"), "{findings:?}");
 
-    let forced = cluster.scrub_with(0, ScrubOptions { force: true, ..skip(0, 121) }).await;
-    assert_eq!(forced.iter().map(ScrubFinding::state).collect::<Vec<_>>(), [Repaired]);
+    let force = |first, last| cluster.scrub_with(0, ScrubOptions { force: true, ..skip(first, last) });
+    assert_eq!(summarize(&force(20, 29).await), one(Waiting, "10-19"));
+    assert_eq!(summarize(&force(10, 19).await), one(Repaired, "0-9, 20-121"));
     drop(rewrite);
     cluster.brokers.push(start(&cluster.specs[2]).await);
     cluster.wait_until_open(122).await;
