@@ -125,6 +125,17 @@
         emptied_ms: 950000
         partitions: { orders/0: { committed: 4711, committed_ms: 900000, lag: 3000, lag_ms: 99000 } }
 
+# The group has a member again, so the other client that restarts at its offset is an unrelated one.
+- explain: group billing
+  expect: slow-handler
+  facts:
+    partitions: { orders/0: { readers: [{ client: other, read: 4900, began: 4711, again: 7, asked_ms: 990000 }] } }
+    groups:
+      billing:
+        emptied_ms: 990200
+        members: [[worker, host]]
+        partitions: { orders/0: { owner: worker, committed: 4711, committed_ms: 999000, lag: 3000, lag_ms: 99000 } }
+
 # The last member has just committed and left.
 - explain: group billing
   expect: nobody-reads

@@ -11,6 +11,8 @@ const COMMIT_STALL_MS: i64 = 30_000;
 const ACTIVE_FETCH_WINDOW_MS: i64 = 5_000;
 /// Number of restarts at the same offset after which that record is considered a poison record.
 const POISON_RESTARTS: u64 = 3;
+/// A crashing consumer leaves its group within this many milliseconds of its last fetch.
+const CRASH_TO_LEAVE_MS: u64 = 5_000;
 /// A consumer that spends at least this percentage of its time processing records is the proven bottleneck.
 const BUSY_PERCENT: u64 = 50;
 /// A consumer that has not fetched for this many milliseconds is considered gone.
@@ -106,8 +108,8 @@ impl LaggingPartition<'_> {
             let members = self.group.members.iter().map(|(member, _)| member);
             let mut clients = members.chain(self.group.moves.iter().map(|change| &change.client));
             // Membership changes are sampled, and miss a member that leaves right after its first fetch.
-            let has_just_left =
-                self.group.emptied_ms.is_some_and(|ms| (ms - reader.asked_ms).abs() < ACTIVE_FETCH_WINDOW_MS);
+            let has_just_left = self.group.members.is_empty()
+                && self.group.emptied_ms.is_some_and(|ms| ms.abs_diff(reader.asked_ms) < CRASH_TO_LEAVE_MS);
             has_just_left || clients.any(|client| *client == reader.client)
         };
         let readers = self.partition()?.readers.iter();
