@@ -170,8 +170,13 @@ async fn ack_remaining_records(
         match receive(client, &name, BATCH_SIZE, RECEIVE_WAIT).await {
             Ok(records) => {
                 complete_receive(worker, call, &records);
+                let has_records = !records.is_empty();
                 let ack = |leased| (leased, pb::settlement::Outcome::Done(true));
                 settle(client, worker, &name, records.into_iter().map(ack).collect()).await;
+                // With small segments, a receive returns few records, and counting after each slows the drain.
+                if has_records && Instant::now() < deadline {
+                    continue;
+                }
             }
             Err(error) => worker.record_error(call, &error),
         }
