@@ -56,7 +56,7 @@ impl ReplicaScrubber<'_> {
     ) -> Result<ScrubFinding, ScrubError> {
         let finding =
             |state, offsets, reason: String| ScrubFinding { offsets, ..ScrubFinding::new(state, reason) };
-        let (mut prefers_other_copies, mut copied_bytes) = (false, 0);
+        let (mut has_sought_exact_copy, mut prefers_other_copies, mut copied_bytes) = (false, false, 0);
         for _ in 0..sources.len() {
             let (rebuild, ranges) = self.collect(segment, &sources).await?;
             copied_bytes += ranges.copied_bytes;
@@ -81,12 +81,10 @@ impl ReplicaScrubber<'_> {
                 sources.rotate_left(1);
                 continue;
             }
-            // The file may be an older version of the segment, with valid batches that compaction has since removed.
-            let may_be_outdated = goal == RepairGoal::Restore
-                && is_compacted
-                && matches != Some(true)
-                && ranges.has_local_batches;
-            if may_be_outdated && !prefers_other_copies {
+            // The file of any replica may be an older version of the segment, with valid batches that compaction has
+            // since removed.
+            let may_be_outdated = goal == RepairGoal::Restore && is_compacted && matches != Some(true);
+            if may_be_outdated && !has_sought_exact_copy && sources.len() > 1 {
                 self.shared.env.io.run(move || drop(rebuild)).await;
                 if let Some((rebuild, copied)) =
                     self.find_exact_copy(segment, &sources, &mut copied_bytes).await?
@@ -99,11 +97,14 @@ impl ReplicaScrubber<'_> {
                 }
                 // The other copies may be at a later stage of compaction, which is as good as for a missing file.
                 sources.sort_by_key(|source| *source == RecordSource::Local);
-                prefers_other_copies = true;
+                (has_sought_exact_copy, prefers_other_copies) = (true, ranges.has_local_batches);
                 continue;
             }
             let mut reason = reason.to_owned();
-            if may_be_outdated && let Some(cause) = &ranges.unavailable {
+            if may_be_outdated
+                && ranges.has_local_batches
+                && let Some(cause) = &ranges.unavailable
+            {
                 reason = format!("{reason}; {UNCONFIRMED_REASON}; {cause}");
                 if !ranges.unconfirmed.iter().all(|span| self.is_forced(*span)) {
                     self.shared.env.io.run(move || drop(rebuild)).await;

@@ -133,6 +133,14 @@ impl Cluster {
         self.brokers[0].metadata.image().partition(TOPIC, PartitionIndex(0)).unwrap().replicas.clone()
     }
 
+    /// Returns the broker that a repair on the first broker asks first.
+    fn first_peer(&self) -> usize {
+        let index_of = |replica: AssignedReplica| {
+            self.brokers.iter().position(|broker| broker.metadata.broker_id() == replica.broker).unwrap()
+        };
+        self.replicas().into_iter().map(index_of).find(|index| *index != 0).unwrap()
+    }
+
     /// Changes the batches of the segment that contains `offset`.
     fn rewrite(&self, broker: usize, offset: u64, change: impl FnOnce(&mut Vec<Bytes>)) {
         let log = self.brokers[broker].replica().unwrap().core().log.clone();
@@ -174,7 +182,7 @@ impl Cluster {
         .await;
         for (index, broker) in self.brokers.iter().enumerate() {
             assert_eq!(self.scrub(index).await, []);
-            assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected);
+            assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected, "broker {}", index + 1);
             assert_eq!(broker.fatal.reason(), None);
         }
     }
@@ -420,11 +428,7 @@ async fn older_version_of_a_compacted_segment_does_not_bring_a_removed_record_ba
     let (older, expected) = cluster.compact_twice().await;
 
     // The replica that is asked first has a valid copy, but not an exact one.
-    let index_of = |replica: AssignedReplica| {
-        cluster.brokers.iter().position(|broker| broker.metadata.broker_id() == replica.broker).unwrap()
-    };
-    let first_peer = cluster.replicas().into_iter().map(index_of).find(|index| *index != 0).unwrap();
-    cluster.diverge(first_peer, 0);
+    cluster.diverge(cluster.first_peer(), 0);
     cluster.overwrite(0, 0, &older);
     let states = Vec::from_iter(cluster.scrub(0).await.into_iter().map(|(state, _)| state));
     assert_eq!(states, [Repaired]);
@@ -435,6 +439,17 @@ async fn older_version_of_a_compacted_segment_does_not_bring_a_removed_record_ba
     let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
     assert_eq!(summarize(&findings), one(Repaired, "0-9"));
     assert_eq!(findings[0].copied_bytes, batch(0, 10, None).1.len() as u64);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_version_of_a_compacted_segment_is_not_copied_from_another_replica() {
+    let cluster = Cluster::start().await;
+    let (older, expected) = cluster.compact_twice().await;
+    cluster.overwrite(cluster.first_peer(), 0, &older);
+    cluster.overwrite(0, 0, &[]);
+    assert_eq!(cluster.scrub(0).await, one(Repaired, "0-121"));
+    cluster.assert_healed(expected).await;
     cluster.stop().await;
 }
 
@@ -485,6 +500,8 @@ async fn unconfirmed_batches_of_a_compacted_segment_are_used_only_by_force_while
     drop(rewrite);
     cluster.brokers.push(start(&cluster.specs[2]).await);
     cluster.wait_until_open(122).await;
+    // The broker may have been killed before it stored its compaction, and then repeats it.
+    wait_until("the third replica has compacted", || has_compacted(&cluster.brokers[2], 122)).await;
     cluster.assert_healed(expected).await;
     cluster.stop().await;
 }
