@@ -113,7 +113,7 @@ impl ReplicaScrubber<'_> {
         )
     }
 
-    async fn has_same_checksum(
+    pub(super) async fn has_same_checksum(
         &self,
         peer: AssignedReplica,
         segment: &SegmentInfo,

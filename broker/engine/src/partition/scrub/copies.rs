@@ -91,7 +91,7 @@ impl ReplicaScrubber<'_> {
     }
 
     /// Takes the start of `offsets` from the first source whose batches `accepts` approves. If `narrows` is true,
-    /// no source is asked for more than the earlier ones lack. This replica never is.
+    /// no source is asked for more than the earlier ones lack. The local read is always limited in this way.
     pub(super) async fn look_up(
         &self,
         sources: &[RecordSource],

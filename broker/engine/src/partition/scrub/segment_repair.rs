@@ -56,8 +56,9 @@ impl ReplicaScrubber<'_> {
     ) -> Result<ScrubFinding, ScrubError> {
         let finding =
             |state, offsets, reason: String| ScrubFinding { offsets, ..ScrubFinding::new(state, reason) };
-        let (mut has_sought_exact_copy, mut prefers_other_copies, mut copied_bytes) = (false, false, 0);
-        for _ in 0..sources.len() {
+        let (mut has_searched_for_exact_copy, mut discards_local_batches) = (false, false);
+        let (mut rotations, mut copied_bytes) = (0, 0);
+        while rotations < sources.len() {
             let (rebuild, ranges) = self.collect(segment, &sources).await?;
             copied_bytes += ranges.copied_bytes;
             if !ranges.missing.is_empty() {
@@ -79,12 +80,16 @@ impl ReplicaScrubber<'_> {
             if goal == RepairGoal::Restore && !is_compacted && matches == Some(false) {
                 // One of the copies has valid but wrong batches, and does not know that yet.
                 sources.rotate_left(1);
+                rotations += 1;
                 continue;
             }
             // The file of any replica may be an older version of the segment, with valid batches that compaction has
             // since removed.
             let may_be_outdated = goal == RepairGoal::Restore && is_compacted && matches != Some(true);
-            if may_be_outdated && !has_sought_exact_copy && sources.len() > 1 {
+            if may_be_outdated
+                && !has_searched_for_exact_copy
+                && (ranges.has_local_batches || self.is_written_by_any_peer(segment).await?)
+            {
                 self.shared.env.io.run(move || drop(rebuild)).await;
                 if let Some((rebuild, copied)) =
                     self.find_exact_copy(segment, &sources, &mut copied_bytes).await?
@@ -97,14 +102,11 @@ impl ReplicaScrubber<'_> {
                 }
                 // The other copies may be at a later stage of compaction, which is as good as for a missing file.
                 sources.sort_by_key(|source| *source == RecordSource::Local);
-                (has_sought_exact_copy, prefers_other_copies) = (true, ranges.has_local_batches);
+                (has_searched_for_exact_copy, discards_local_batches) = (true, ranges.has_local_batches);
                 continue;
             }
             let mut reason = reason.to_owned();
-            if may_be_outdated
-                && ranges.has_local_batches
-                && let Some(cause) = &ranges.unavailable
-            {
+            if may_be_outdated && let Some(cause) = &ranges.unavailable {
                 reason = format!("{reason}; {UNCONFIRMED_REASON}; {cause}");
                 if !ranges.unconfirmed.iter().all(|span| self.is_forced(*span)) {
                     self.shared.env.io.run(move || drop(rebuild)).await;
@@ -113,7 +115,7 @@ impl ReplicaScrubber<'_> {
             }
             // A compacted copy does not show whether its replica has skipped records that the local file still has.
             let is_changed = matches != Some(true)
-                && (goal == RepairGoal::Overwrite || prefers_other_copies || !ranges.skipped.is_empty());
+                && (goal == RepairGoal::Overwrite || discards_local_batches || !ranges.skipped.is_empty());
             let reason = match self.install(rebuild, is_changed).await? {
                 Some(entry) => format!("{reason}; the old file is kept in {entry}"),
                 None => reason,
@@ -134,6 +136,16 @@ impl ReplicaScrubber<'_> {
         let options = &self.pass.options;
         options.force
             && options.skip_lost.is_some_and(|span| span.first <= offsets.first && offsets.last <= span.last)
+    }
+
+    /// Returns true if the stored checksum of another replica says that it has written the same bytes.
+    async fn is_written_by_any_peer(&self, segment: &SegmentInfo) -> Result<bool, ScrubError> {
+        for peer in self.peers() {
+            if self.has_same_checksum(peer, segment).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the sealed rebuild from the first other source that has the bytes with which the segment was written,

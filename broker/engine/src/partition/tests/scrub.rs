@@ -8,7 +8,7 @@ use bytes::Bytes;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use disk::{Disk as _, OpenOptions};
 use raft_store::data_dir_layout;
-use wire::ids::{Offset, PartitionIndex};
+use wire::ids::{Offset, PartitionIndex, ProducerId};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 
 use super::harness::{
@@ -86,12 +86,12 @@ impl Cluster {
     /// file from before that, and the values that remain.
     async fn compact_twice(&self) -> (Vec<u8>, Vec<String>) {
         let brokers = Vec::from_iter(&self.brokers);
-        produce_to_leader(&brokers, keyed("old")).await;
+        produce_to_leader(&brokers, keyed(0, "old")).await;
         self.compact(121).await;
         let file = self.disks[0].open(&self.file(0, 0), OpenOptions::default()).unwrap();
         let mut older = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
         file.read_exact_at(&mut older, 0).unwrap();
-        produce_to_leader(&brokers, keyed("new")).await;
+        produce_to_leader(&brokers, keyed(1, "new")).await;
         self.compact(122).await;
         (older, values(&read_all(&self.brokers[0].replica().unwrap()).await))
     }
@@ -133,7 +133,7 @@ impl Cluster {
         self.brokers[0].metadata.image().partition(TOPIC, PartitionIndex(0)).unwrap().replicas.clone()
     }
 
-    /// Returns the broker that a repair on the first broker asks first.
+    /// Returns the index of the broker that a repair on the first broker queries first.
     fn first_peer(&self) -> usize {
         let index_of = |replica: AssignedReplica| {
             self.brokers.iter().position(|broker| broker.metadata.broker_id() == replica.broker).unwrap()
@@ -205,9 +205,9 @@ fn has_compacted(broker: &TestBroker, end: u64) -> bool {
     broker.replica().is_some_and(|replica| replica.core().log.lock().compaction.completed.end.0 >= end)
 }
 
-/// A record with the same key as all others from this function.
-fn keyed(value: &str) -> (BatchHeader, Bytes) {
-    let mut builder = RecordBatchBuilder::new(Compression::None);
+/// A record with the same key as all others from this function. The sequence number makes a retry harmless.
+fn keyed(sequence: u32, value: &str) -> (BatchHeader, Bytes) {
+    let mut builder = RecordBatchBuilder::new(Compression::None).producer(ProducerId(8), 0, sequence);
     builder.push(1_000, Some(b"key"), Some(value.as_bytes()), &[]);
     let bytes = builder.build().unwrap();
     (BatchHeader::parse(&bytes).unwrap(), bytes)
@@ -403,14 +403,14 @@ async fn repair_prefers_records_to_the_gap_of_a_replica_that_has_skipped_them() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction_round() {
     let mut cluster = Cluster::start().await;
-    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("old")).await;
+    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed(0, "old")).await;
     cluster.wait_until_open(121).await;
     let (before, file, stopped) = (cluster.replicas(), cluster.file(2, 120), cluster.brokers.remove(2));
     stopped.partitions.shutdown(TEST_TIMEOUT).await.unwrap();
     stopped.kill().await;
     cluster.disks[2].remove(&file).unwrap();
 
-    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed("new")).await;
+    produce_to_leader(&Vec::from_iter(&cluster.brokers), keyed(1, "new")).await;
     cluster.compact(122).await;
     let leader = wait_for_leader(&cluster.brokers).await.replica().unwrap();
     cluster.brokers.push(start(&cluster.specs[2]).await);
@@ -449,6 +449,21 @@ async fn older_version_of_a_compacted_segment_is_not_copied_from_another_replica
     cluster.overwrite(cluster.first_peer(), 0, &older);
     cluster.overwrite(0, 0, &[]);
     assert_eq!(cluster.scrub(0).await, one(Repaired, "0-121"));
+    cluster.assert_healed(expected).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_compacted_segment_is_downloaded_once_if_no_replica_has_written_the_same_bytes() {
+    let cluster = Cluster::start().await;
+    let (_, expected) = cluster.compact_twice().await;
+    (1..3).for_each(|broker| cluster.diverge(broker, 0));
+    let file = cluster.disks[0].open(&cluster.file(0, 0), OpenOptions::default()).unwrap();
+    let segment_bytes = file.len().unwrap();
+    cluster.overwrite(0, 0, &[]);
+    let findings = cluster.scrub_with(0, ScrubOptions::default()).await;
+    assert_eq!(summarize(&findings), one(Repaired, "0-121"));
+    assert!(findings[0].copied_bytes <= segment_bytes, "{findings:?}");
     cluster.assert_healed(expected).await;
     cluster.stop().await;
 }
