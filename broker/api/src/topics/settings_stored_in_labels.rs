@@ -1,11 +1,14 @@
 //! Moves the settings of a request into labels, so that every protocol accepts the same settings, and warns about
-//! those that have no effect.
+//! those that have no effect or an ambiguous unit.
 
 use std::collections::BTreeMap;
 
 use engine::metadata::image::Topic;
+use engine::metadata::topic::config::canonical_key;
 use engine::metadata::topic::label_settings::{find_by_any_name, move_resets_to_labels, move_to_labels};
-use engine::metadata::topic::setting_table::{REMOTE_STORAGE_ENABLE, SettingEffect, TopicSettingDefinition};
+use engine::metadata::topic::setting_table::{
+    REMOTE_STORAGE_ENABLE, SettingEffect, TopicSettingDefinition, find_setting,
+};
 use wire::api_error::ApiError;
 
 /// Moves settings of a new topic into its labels. Returns warnings.
@@ -32,13 +35,16 @@ fn extract_label_settings(
     is_tiered: bool,
     store: impl FnMut(String, String),
 ) -> Result<Vec<String>, ApiError> {
+    let mut warnings: Vec<String> =
+        settings.iter().filter_map(|(name, value)| ambiguous_unit_warning(name, value)).collect();
     let moved = move_to_labels(settings, store)?;
     let names = |effect: SettingEffect| {
         moved.iter().filter(move |setting| setting.effect == effect).map(|setting| setting.kafka_name)
     };
-    let mut warnings: Vec<String> = names(SettingEffect::Never)
-        .map(|name| format!("{name} is accepted for compatibility with Kafka and has no effect"))
-        .collect();
+    warnings.extend(
+        names(SettingEffect::Never)
+            .map(|name| format!("{name} is accepted for compatibility with Kafka and has no effect")),
+    );
     // The only tiering setting that remains an override is the one that enables tiering.
     let enables_tiering =
         settings.keys().filter_map(|name| find_by_any_name(name)).any(TopicSettingDefinition::is_tiering);
@@ -47,4 +53,39 @@ fn extract_label_settings(
         warnings.extend(names(SettingEffect::WhileTiered).map(warning));
     }
     Ok(warnings)
+}
+
+/// Warns about a duration that other settings read differently. Released clients depend on both readings.
+fn ambiguous_unit_warning(name: &str, value: &str) -> Option<String> {
+    let setting = find_setting(canonical_key(name).ok()?).filter(|setting| setting.ignores_case)?;
+    let as_written = setting.value_type.canonical_value(value)?;
+    let is_ambiguous = setting.value_type.canonical_value(&value.to_ascii_lowercase())? != as_written;
+    is_ambiguous.then(|| {
+        format!("{} reads the unit M as minutes; write m for minutes, or month for months", setting.key)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uppercase_m_causes_a_warning_where_it_means_minutes() {
+        for (name, value, is_ambiguous) in [
+            ("delete_retention_ms", "1M", true),
+            ("min.compaction.lag.ms", "2M", true),
+            ("max_compaction_lag_ms", "1M", true),
+            ("delete_retention_ms", "1m", false),
+            ("delete_retention_ms", "500MS", false),
+            ("retention_ms", "1M", false),
+        ] {
+            let mut config = BTreeMap::from([(name.to_owned(), value.to_owned())]);
+            let warnings = convert_create(&mut config, &mut BTreeMap::new()).unwrap();
+            assert_eq!(
+                warnings.concat().contains("as minutes"),
+                is_ambiguous,
+                "{name}={value}: {warnings:?}"
+            );
+        }
+    }
 }
