@@ -4,7 +4,9 @@ use std::sync::LazyLock;
 
 use api::TopicDescription;
 use engine::metadata::topic::label_settings;
-use engine::metadata::topic::setting_table::{self, NO_EFFECT, TOPIC_SETTINGS, TopicSettingDefinition};
+use engine::metadata::topic::setting_table::{
+    self, LONG_MAX, NO_EFFECT, TOPIC_SETTINGS, TopicSettingDefinition,
+};
 use engine::metadata::topic::setting_type::{NO_LIMIT, SettingType, SettingUnit, join_alternatives};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -85,6 +87,11 @@ fn kafka_type(value_type: SettingType) -> ConfigType {
 pub(crate) fn kafka_value(value_type: SettingType, value: &str) -> &str {
     match value_type {
         SettingType::Limit(_) | SettingType::LocalLimit(_) if value == NO_LIMIT => UNLIMITED,
+        SettingType::Limit(_) | SettingType::AtLeast(..)
+            if value.parse::<u64>().is_ok_and(|number| i64::try_from(number).is_err()) =>
+        {
+            LONG_MAX
+        }
         SettingType::List(_) if value == NO_LIMIT => "",
         SettingType::Choice(names) => names.iter().find(|pair| pair.0 == value).map_or(value, |pair| pair.1),
         _ => value,
@@ -284,6 +291,17 @@ mod tests {
             TOPIC_CONFIGS.len(),
             "the configs that Kafka has removed must be listed only for topics that set them"
         );
+    }
+
+    #[test]
+    fn value_that_exceeds_a_long_is_reported_as_the_largest_long() {
+        for (key, name) in [("retention_ms", "retention.ms"), ("delete_retention_ms", "delete.retention.ms")]
+        {
+            let config = [(key.to_owned(), u64::MAX.to_string())].into();
+            let configs = describe_topic_configs(&TopicDescription { config, ..Default::default() });
+            let reported = configs.into_iter().find(|entry| entry.name == name).unwrap();
+            assert_eq!(reported.value, Some(i64::MAX.to_string()), "{name}");
+        }
     }
 
     #[test]

@@ -158,7 +158,8 @@ pub const SEGMENT_MS: &str = "segment.ms";
 pub const NO_EFFECT: &str = "Accepted for compatibility with Kafka. Has no effect.";
 const AS_IN_KAFKA: &str = "Has the same meaning as in Kafka.";
 const ONLY_CLEAN_ELECTIONS: &str = "only a replica with all committed records can become leader";
-pub(super) const LONG_MAX: &str = "9223372036854775807";
+/// The largest value of a Kafka config.
+pub const LONG_MAX: &str = "9223372036854775807";
 
 const COMPRESSION: SettingType = OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]);
 const BOOLEAN: SettingType = Choice(&[("true", "true"), ("false", "false")]);
