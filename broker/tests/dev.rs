@@ -103,6 +103,26 @@ fn dev_cluster_starts_with_the_resources_of_a_file() {
     }
 }
 
+#[test]
+fn dev_cluster_warns_at_once_if_its_directory_has_more_brokers() {
+    let home = tempfile::tempdir().expect("temp dir should be created");
+    let run = || {
+        let (stdin, mut commands) = std::io::pipe().expect("pipe should be created");
+        commands.write_all(b"quit\n").expect("command should be written");
+        let mut command = altair(home.path(), &["dev", "--brokers", "1", "--free-ports", "--dir", "../dev"]);
+        let output = command.stdin(stdin).output().expect("altair should start");
+        assert!(output.status.success(), "{}", stderr_text(&output));
+        stderr_text(&output)
+    };
+    assert!(!run().contains("--brokers"));
+    for broker in ["broker-2", "broker-3"] {
+        let data = home.path().join("dev").join(broker).join("data");
+        std::fs::create_dir_all(data).expect("directory should be created");
+    }
+    let log = run();
+    assert!(log.contains("--brokers 3") && log.contains("--dir"), "{log}");
+}
+
 fn ends_with_flag(words: &[&str]) -> bool {
     words.last().is_some_and(|word| word.starts_with("--"))
 }

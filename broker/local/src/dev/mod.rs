@@ -16,7 +16,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::supervise::{LocalCluster, LocalClusterSpec, PortAllocationMode, allow_local_webhooks};
+use crate::supervise::{
+    LocalCluster, LocalClusterSpec, PortAllocationMode, allow_local_webhooks, broker_data_dir,
+};
 use anyhow::{Context, Result};
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -98,6 +100,7 @@ async fn run_async(
     std::fs::create_dir_all(&args.dir).with_context(|| format!("creating {}", args.dir.display()))?;
     let dir = args.dir.canonicalize().with_context(|| format!("resolving {}", args.dir.display()))?;
     let listener = control_socket::bind(&dir).await?;
+    warn_about_omitted_brokers(&args);
     let mut settings = parse_settings(&args.settings)?;
     let has_kafka = settings.contains_key("kafka.addr");
     let security =
@@ -143,6 +146,18 @@ async fn run_async(
     tasks.abort_all();
     let _ = std::fs::remove_file(control_socket::path(&dir));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Without a majority of the brokers of an earlier run, the start times out, and its error does not name the cause.
+fn warn_about_omitted_brokers(args: &DevArgs) {
+    let has_data = |id: &u32| broker_data_dir(&args.dir, *id).exists();
+    if let Some(count) = (args.brokers + 1..).take_while(has_data).last() {
+        print_stderr(&format!(
+            "warning: {} has the data of {count} brokers, and their cluster needs a majority of them\n  \
+             try: --brokers {count}, or --dir with a new directory",
+            args.dir.display()
+        ));
+    }
 }
 
 async fn run_one_shot(args: &DevArgs, discovery_path: Option<&Path>) -> Result<ExitCode> {

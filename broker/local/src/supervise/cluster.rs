@@ -206,7 +206,7 @@ impl LocalCluster {
             if Instant::now() >= ready_by {
                 let log = member.dir.join("broker.log");
                 let message = format!(
-                    "broker {id} was not ready within {timeout:?}: {last_failure}; see its log at {}",
+                    "broker {id} was not ready within {timeout:.1?}: {last_failure}; see its log at {}",
                     log.display()
                 );
                 return Err(LocalClusterError::new(message, None));
@@ -348,6 +348,10 @@ fn build_command(binary: &Path, wrapper: &[String]) -> Command {
     command
 }
 
+pub(crate) fn broker_data_dir(cluster_dir: &Path, id: u32) -> PathBuf {
+    cluster_dir.join(format!("broker-{id}")).join("data")
+}
+
 /// Renders the YAML configuration file of one broker.
 fn render_config(
     spec: &LocalClusterSpec,
@@ -377,7 +381,7 @@ fn render_config(
         set("kafka.addr", format!("\"{}\"", own_addresses.kafka));
     }
     set("peer.addr", format!("\"{}\"", own_addresses.peer));
-    let data = spec.dir.join(format!("broker-{id}")).join("data");
+    let data = broker_data_dir(&spec.dir, id);
     set("storage.data_dir", format!("\"{}\"", data.display()));
     let broker_settings = spec.overrides.get(&id).map(|overrides| &overrides.settings);
     for (key, value) in spec.settings.iter().chain(broker_settings.into_iter().flatten()) {

@@ -8,6 +8,7 @@ mod port_reservation;
 mod ports;
 mod process;
 
+pub(crate) use cluster::broker_data_dir;
 pub use cluster::{
     LocalBrokerOverrides, LocalCluster, LocalClusterError, LocalClusterSpec, allow_local_webhooks,
 };
