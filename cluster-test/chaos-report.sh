@@ -30,6 +30,7 @@ run_chaos proxy-3 "proxy, 3 brokers" --fabric proxy --nodes 3 --rounds 5 --secs 
 run_chaos proxy-5 "proxy, 5 brokers" --fabric proxy --nodes 5 --rounds 5 --secs 30
 run_chaos power "power cuts" --fabric netns --nodes 3 --rounds 5 --secs 30 --faults power-cut,power-cut-all
 run_chaos bit-rot "bit flips" --fabric netns --nodes 3 --rounds 12 --secs 12 --faults bit-flip,bit-flip-live
+run_chaos degraded "degraded broker" --fabric netns --nodes 3 --rounds 9 --secs 30 --step-secs 30 --faults degraded
 
 printf '\n'
 python3 - "$out" <<'PYTHON' || failed=1

@@ -1,5 +1,6 @@
 //! Definitions of the faults and of the brokers that they target.
 
+use super::degradation::{Degradation, DutyCycle};
 use super::fabric::{FaultInjectionCapability, LinkShaping, LinkState};
 
 /// The role of the broker that a fault targets. It is resolved to a broker ID when the fault is injected.
@@ -41,6 +42,10 @@ pub enum FaultAction {
     SyncError,
     /// Delays every disk sync by this many milliseconds.
     SlowSync(u32),
+    /// Makes every read of a data file fail with EIO. The broker may exit, and is then restarted when the fault ends.
+    ReadError,
+    /// Makes the broker slow, constantly or periodically.
+    Degrade(Degradation, DutyCycle),
     /// Fills the disk with a ballast file until only this many bytes are free.
     DiskFull(u64),
     /// Shifts the wall clock by this many seconds.
@@ -84,13 +89,19 @@ impl Fault {
             FaultAction::Links(_, LinkState::Shaped(LinkShaping { loss_permille: 1.., .. })) => {
                 Some(FaultInjectionCapability::PacketLoss)
             }
-            FaultAction::Links(_, LinkState::Shaped(_) | LinkState::Held) => {
-                Some(FaultInjectionCapability::Delay)
-            }
+            FaultAction::Links(_, LinkState::Shaped(_) | LinkState::Held)
+            | FaultAction::Degrade(Degradation::SlowLinks, _) => Some(FaultInjectionCapability::Delay),
             FaultAction::Unplug => Some(FaultInjectionCapability::Unplug),
-            FaultAction::SyncError | FaultAction::SlowSync(_) => Some(FaultInjectionCapability::Strace),
+            FaultAction::SyncError | FaultAction::ReadError | FaultAction::SlowSync(_) => {
+                Some(FaultInjectionCapability::Strace)
+            }
             FaultAction::ClockJump(_) => Some(FaultInjectionCapability::Clock),
-            FaultAction::DiskFull(_) | FaultAction::PowerCut => Some(FaultInjectionCapability::Disk),
+            FaultAction::DiskFull(_)
+            | FaultAction::PowerCut
+            | FaultAction::Degrade(Degradation::FrozenFileSystem, _) => Some(FaultInjectionCapability::Disk),
+            FaultAction::Degrade(Degradation::SlowFsync(_) | Degradation::HungFsync, _) => {
+                Some(FaultInjectionCapability::FsyncDelay)
+            }
             _ => None,
         }
     }

@@ -9,13 +9,14 @@
 //! | | `netns` | `proxy` |
 //! |---|---|---|
 //! | requires | root; iproute2, iptables | nothing |
-//! | kill, pause, rolling restart; bit flips | yes | yes |
+//! | kill, pause, starvation, rolling restart; bit flips | yes | yes |
 //! | network partitions: full, one-way, partial; black hole and reset | yes | yes |
 //! | delay, hold and release | yes | yes |
 //! | packet loss and reordering | yes | no: proxies forward byte streams |
 //! | network interface down | yes | no |
-//! | sync errors, slow syncs | strace | strace |
-//! | full disk, power cut | yes | if mounting is permitted |
+//! | sync errors, read errors, `slow-sync` | strace | strace |
+//! | slow and hung fsyncs | a C compiler | a C compiler |
+//! | full disk, power cut, frozen file system | yes | if mounting is permitted |
 //! | clock jumps | libfaketime | libfaketime |
 //!
 //! **Findings** are the anomalies in the history, plus: a broker that exits unexpectedly or fails to restart;
@@ -28,8 +29,10 @@
 //! to `FAMILIES` in `plan.rs`, and add a match arm in `nemesis/fault_actions.rs` that injects the fault and records
 //! how to undo it. A fault that only breaks links is a variant of `NetworkPartitionShape` instead.
 
+pub mod degradation;
 pub mod fabric;
 mod fault;
+mod fsync_delay;
 pub mod namespace_sandbox;
 mod nemesis;
 pub mod plan;
@@ -40,3 +43,4 @@ mod system_command;
 mod topic_layout;
 mod wall_clock_jumps;
 pub mod workdir;
+pub mod write_performance;

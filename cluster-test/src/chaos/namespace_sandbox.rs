@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
@@ -54,7 +54,7 @@ pub fn is_supported() -> bool {
 
 /// Re-executes this binary with `args` and waits for it to exit. If `sandboxed` is set, the child runs in its
 /// own namespaces. The child uses `work_dir` for temporary files and exits when this process does; see
-/// [`enter`].
+/// [`enter`]. If `may_freeze_disks` is set, a watchdog thaws the disk images when either process is killed.
 ///
 /// # Errors
 /// Fails if the child process cannot be started.
@@ -62,6 +62,7 @@ pub fn run_child(
     args: impl Iterator<Item = OsString>,
     work_dir: &Path,
     sandboxed: bool,
+    may_freeze_disks: bool,
 ) -> Result<ExitStatus> {
     let current_exe = std::env::current_exe().context("failed to find the current executable")?;
     let mut command = Command::new(if sandboxed { Path::new("unshare") } else { &current_exe });
@@ -79,9 +80,27 @@ pub fn run_child(
         .spawn()
         .context("failed to start the child process that runs the rounds")?;
     let keepalive_pipe = child.stdin.take();
+    let watchdog =
+        (sandboxed && may_freeze_disks).then(|| start_thaw_watchdog(child.id(), work_dir)).transpose()?;
     let status = child.wait().context("failed to wait for the child process that runs the rounds")?;
     drop(keepalive_pipe);
+    if let Some(mut watchdog) = watchdog {
+        watchdog.wait().context("failed to wait for the watchdog that thaws the disks")?;
+    }
     Ok(status)
+}
+
+fn start_thaw_watchdog(unshare_pid: u32, work_dir: &Path) -> Result<Child> {
+    Command::new("bash")
+        .args(["-c", include_str!("thaw_watchdog.sh"), "thaw_watchdog"])
+        .arg(unshare_pid.to_string())
+        .arg(work_dir)
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .context("failed to start the watchdog that thaws the disks")
 }
 
 /// Initializes the child process, which must call this first. Starts a thread that removes `work_dir` and

@@ -11,12 +11,13 @@ use std::time::Duration;
 use encryption::{RandomBytes, generate_key_line};
 use engine::runtime::Random;
 
+use super::degradation::{Degradation, DutyCycle};
 use super::fabric::{FaultInjectionCapability, LinkShaping, LinkState};
 use super::fault::{Fault, FaultAction, NetworkPartitionShape, TargetBrokerRole};
 
-/// Time allotted to one fault, including the quiet period before it. With less time, the cluster would not
-/// recover from one fault before the next.
-const STEP_DURATION: Duration = Duration::from_secs(5);
+/// The name that selects all of `DEGRADED_FAMILIES`.
+const DEGRADED: &str = "degraded";
+const FROZEN_DISK: &str = "frozen-disk";
 /// Size of a disk image that supports disk-full and power-cut faults. The image is sparse, so only written
 /// blocks use memory.
 const DISK_BYTES: u64 = 768 << 20;
@@ -75,13 +76,41 @@ const FAMILIES: &[FaultFamily] = &[
     ("bit-flip-live", true, |_| FaultAction::BitFlipLive),
 ];
 
+/// Faults that degrade a running broker. They are injected only on request, because a step of the default length
+/// ends before the broker is demoted.
+const DEGRADED_FAMILIES: &[FaultFamily] = &[
+    ("fsync-100ms", true, |_| FaultAction::Degrade(Degradation::SlowFsync(100), DutyCycle::Constant)),
+    ("fsync-1s", true, |_| FaultAction::Degrade(Degradation::SlowFsync(1_000), DutyCycle::Constant)),
+    ("fsync-hang", true, |_| FaultAction::Degrade(Degradation::HungFsync, DutyCycle::Constant)),
+    ("flaky-fsync", true, |_| FaultAction::Degrade(Degradation::SlowFsync(1_000), DutyCycle::Intermittent)),
+    (FROZEN_DISK, true, |_| FaultAction::Degrade(Degradation::FrozenFileSystem, DutyCycle::Constant)),
+    ("starve", true, |_| FaultAction::Degrade(Degradation::Stopped, DutyCycle::Starvation)),
+    ("slow-peers", true, |_| FaultAction::Degrade(Degradation::SlowLinks, DutyCycle::Constant)),
+    ("flaky-peers", true, |_| FaultAction::Degrade(Degradation::SlowLinks, DutyCycle::Intermittent)),
+    ("read-error", true, |_| FaultAction::ReadError),
+];
+
 /// Faults that no cluster can survive, which verify that the harness detects violations. They are injected
 /// only when requested by name.
 const SELF_TEST_FAMILIES: &[FaultFamily] = &[("roll-back", false, |_| FaultAction::RollBack)];
 
-/// Returns the names of all fault families, in no particular order.
+/// Returns the names of all fault families and of their group `degraded`, in no particular order.
 pub fn fault_family_names() -> impl Iterator<Item = &'static str> {
-    FAMILIES.iter().chain(SELF_TEST_FAMILIES).map(|(name, ..)| *name)
+    all_families().map(|(name, ..)| *name).chain([DEGRADED])
+}
+
+/// Returns whether a run that requests these families may freeze a file system.
+pub fn may_freeze_disks(requested: &[String]) -> bool {
+    is_requested(FROZEN_DISK, requested)
+}
+
+fn all_families() -> impl Iterator<Item = &'static FaultFamily> {
+    FAMILIES.iter().chain(DEGRADED_FAMILIES).chain(SELF_TEST_FAMILIES)
+}
+
+fn is_requested(family: &str, requested: &[String]) -> bool {
+    let is_degraded = DEGRADED_FAMILIES.iter().any(|(name, ..)| *name == family);
+    requested.iter().any(|name| name == family || (is_degraded && name == DEGRADED))
 }
 
 /// One step of a round: a quiet period followed by a fault.
@@ -110,6 +139,8 @@ pub struct RoundPlan {
     pub settings: BTreeMap<String, String>,
     /// Whether the brokers run with adjustable wall clocks.
     pub adjustable_clocks: bool,
+    /// Whether the brokers preload the library that can delay their fsyncs.
+    pub adjustable_fsyncs: bool,
     /// Number of partitions of the workload's topic.
     pub partitions: u32,
     /// Replication factor of the workload's topic.
@@ -131,6 +162,9 @@ pub struct RunPlan {
     pub brokers: u32,
     /// Duration of the fault injection phase of each round.
     pub round_duration: Duration,
+    /// Time allotted to one fault, including the quiet period before it. With less than 5 s, the cluster would not
+    /// recover from one fault before the next.
+    pub step_duration: Duration,
     /// Names of the fault families to inject. If empty, all default families are used.
     pub families: Vec<String>,
     /// If true, the brokers encrypt their data directories in every round, and not only in a third.
@@ -161,6 +195,7 @@ impl RunPlan {
                 .chain((self.force_encryption || seed.is_multiple_of(3)).then(|| encryption_setting(seed)))
                 .collect(),
             adjustable_clocks: capabilities.contains(&FaultInjectionCapability::Clock),
+            adjustable_fsyncs: capabilities.contains(&FaultInjectionCapability::FsyncDelay),
             partitions: sampler.partitions,
             replicas: if self.brokers > 3 { sampler.one_of(&[3, 5]) } else { 3 },
             min_in_sync: sampler.one_of(&[1, 2]),
@@ -170,7 +205,7 @@ impl RunPlan {
     }
 
     fn steps(&self, number: u32, sampler: &FaultParameterSampler<'_>) -> Vec<FaultStep> {
-        let count = self.round_duration.as_secs().div_euclid(STEP_DURATION.as_secs()).max(1);
+        let count = self.round_duration.as_secs().div_euclid(self.step_duration.as_secs()).max(1);
         let step_duration = self.round_duration / u32::try_from(count).unwrap_or(1);
         let first = u64::from(number.saturating_sub(1)) * count;
         let step = |position| {
@@ -191,11 +226,11 @@ impl RunPlan {
 
     /// Returns the fault family at this position in the endless sequence of shuffled family lists.
     fn family_at(&self, position: u64) -> FaultFamily {
-        let is_requested =
-            |(name, ..): &&FaultFamily| self.families.iter().any(|requested| requested == name);
         let mut shuffled: Vec<FaultFamily> = match self.families.is_empty() {
             true => FAMILIES.to_vec(),
-            false => FAMILIES.iter().chain(SELF_TEST_FAMILIES).filter(is_requested).copied().collect(),
+            false => {
+                all_families().filter(|family| is_requested(family.0, &self.families)).copied().collect()
+            }
         };
         let family_count = shuffled.len().max(1) as u64;
         let random = Random::from_seed(derive_seed(self.seed, u64::MAX - position / family_count));
@@ -317,6 +352,7 @@ mod tests {
             seed,
             brokers: 3,
             round_duration: Duration::from_secs(30),
+            step_duration: Duration::from_secs(5),
             families,
             force_encryption: false,
         }
@@ -345,6 +381,16 @@ mod tests {
             })
             .collect();
         assert!(delays.contains(&1_500) && delays.contains(&250), "{delays:?}");
+    }
+
+    #[test]
+    fn degraded_group_injects_each_of_its_families_for_a_long_step() {
+        let duration = Duration::from_secs(40);
+        let plan = RunPlan { round_duration: duration, step_duration: duration, ..plan(7, &[DEGRADED]) };
+        let expected: BTreeSet<&str> = DEGRADED_FAMILIES.iter().map(|family| family.0).collect();
+        assert_eq!(fault_kinds(&plan, 9).into_iter().collect::<BTreeSet<_>>(), expected);
+        assert!((1..=9).all(|number| plan.round(number).steps[0].duration > duration / 2));
+        assert!(may_freeze_disks(&plan.families) && !may_freeze_disks(&[]));
     }
 
     #[test]

@@ -34,11 +34,12 @@ const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys\n\
 const REQUIRED_TOOLS: &[(&str, &str)] =
     &[("python3", "python3"), ("mkfs.ext4", "e2fsprogs"), ("mount", "mount"), ("losetup", "mount")];
 
-/// The mounted disk image of one broker. Dropping it unmounts and deletes the image.
+/// The mounted disk image of one broker. Dropping it thaws, unmounts and deletes the image.
 #[derive(Debug)]
 pub(super) struct LoopMountedDisk {
     mount_point: PathBuf,
     image: PathBuf,
+    is_frozen: bool,
 }
 
 impl LoopMountedDisk {
@@ -48,7 +49,7 @@ impl LoopMountedDisk {
         system_command::check_installed(REQUIRED_TOOLS).map_err(anyhow::Error::msg)?;
         std::fs::create_dir_all(mount_point)
             .with_context(|| format!("failed to create {}", mount_point.display()))?;
-        let disk = Self { mount_point: mount_point.to_owned(), image };
+        let disk = Self { mount_point: mount_point.to_owned(), image, is_frozen: false };
         let size = format!("{}k", bytes >> 10);
         system_command::run("mkfs.ext4", &["-q", "-F", "-m", "0", &path_to_string(&disk.image), &size], "")
             .context("failed to create the filesystem of a disk image")?;
@@ -73,6 +74,16 @@ impl LoopMountedDisk {
         Ok(())
     }
 
+    /// Freezes or thaws the filesystem. While it is frozen, every modification blocks.
+    pub(super) fn set_frozen(&mut self, is_frozen: bool) -> Result<()> {
+        if self.is_frozen != is_frozen {
+            let option = if is_frozen { "--freeze" } else { "--unfreeze" };
+            system_command::run("fsfreeze", &[option, &path_to_string(&self.mount_point)], "")?;
+            self.is_frozen = is_frozen;
+        }
+        Ok(())
+    }
+
     /// Unmounts the disk as soon as no process uses it, and mounts it again.
     pub(super) async fn remount(&self) -> Result<()> {
         let deadline = Instant::now() + UNMOUNT_TIMEOUT;
@@ -88,6 +99,7 @@ impl LoopMountedDisk {
 
 impl Drop for LoopMountedDisk {
     fn drop(&mut self) {
+        let _ = self.set_frozen(false);
         // Unmount lazily, because a process that is being killed may still have a file open. The loop device
         // is removed when the last file is closed.
         let _ = system_command::run("umount", &["-l", &path_to_string(&self.mount_point)], "");

@@ -8,6 +8,8 @@ use serde_json::json;
 use verify::history::{FaultOutcome, History};
 use verify::report::{WINDOW_MIN_MS, WriteAvailabilityGap, percentile};
 
+use super::write_performance::WritePerformance;
+
 /// Maximum number of findings that are printed per round, in total and per kind. The saved artifacts contain
 /// all of them.
 const MAX_PRINTED_FINDINGS: usize = 12;
@@ -37,6 +39,8 @@ pub struct FaultReport {
     pub from_ms: u64,
     /// Time until the fault was reverted, in milliseconds.
     pub ms: u64,
+    /// The rate and the latency of writes during the fault. `None` if it was skipped or the round was aborted.
+    pub writes: Option<WritePerformance>,
 }
 
 /// A period in which a partition acknowledged no write although one was pending.
@@ -149,7 +153,8 @@ impl RoundReport {
         for fault in &self.faults {
             let FaultReport { kind, target, detail, ms, .. } = fault;
             let outcome = fault.outcome.name();
-            let _ = writeln!(text, "    {kind:<21} {target:<9} {outcome} {ms} ms {detail}");
+            let writes = fault.writes.map(|writes| format!(" ({writes})")).unwrap_or_default();
+            let _ = writeln!(text, "    {kind:<21} {target:<9} {outcome} {ms} ms{writes} {detail}");
         }
         let printed = self.findings_to_print();
         for finding in &printed {
@@ -343,7 +348,17 @@ mod tests {
 
     fn fault(kind: &'static str, outcome: FaultOutcome, detail: &str) -> FaultReport {
         let (target, detail, minority) = ("broker 1".to_owned(), detail.to_owned(), BTreeSet::new());
-        FaultReport { kind, target, outcome, detail, minority, quorum: true, from_ms: 0, ms: 1_000 }
+        FaultReport {
+            kind,
+            target,
+            outcome,
+            detail,
+            minority,
+            quorum: true,
+            from_ms: 0,
+            ms: 1_000,
+            writes: None,
+        }
     }
 
     fn sample_run() -> RunReport {
@@ -432,6 +447,7 @@ mod tests {
             quorum,
             from_ms,
             ms: to_ms - from_ms,
+            writes: None,
         };
         let faults = [fault("kill", true, 150, 900), fault("kill-all", false, 1_450, 1_490)];
         let attribution = |from, ms| {

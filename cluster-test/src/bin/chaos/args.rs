@@ -6,6 +6,8 @@ use clap::Parser;
 use cluster_test::chaos::fabric::NetworkBackendKind;
 use cluster_test::chaos::plan::fault_family_names;
 
+const DEFAULT_STEP_SECS: u64 = 5;
+
 /// Injects faults into clusters of real `altair` processes and checks the history that the clients recorded.
 ///
 /// Each round starts a new cluster, injects faults under load, heals the cluster, waits until every partition
@@ -33,6 +35,9 @@ pub(crate) struct Args {
     /// Duration of the fault injection phase of each round, in seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub(crate) secs: u64,
+    /// Time for each fault, in seconds. The first 20 to 45% of it are a quiet period.
+    #[arg(long, default_value_t = DEFAULT_STEP_SECS, value_parser = clap::value_parser!(u64).range(5..=3_600))]
+    pub(crate) step_secs: u64,
     /// Seed that determines every random choice. Default: a new random seed.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
@@ -70,6 +75,9 @@ impl Args {
             ("--seed", self.seed.unwrap_or_default()),
         ];
         flags.extend(numbers.into_iter().flat_map(|(name, value)| [name.to_owned(), value.to_string()]));
+        if self.step_secs != DEFAULT_STEP_SECS {
+            flags.extend(["--step-secs".to_owned(), self.step_secs.to_string()]);
+        }
         if !self.faults.is_empty() {
             flags.extend(["--faults".to_owned(), self.faults.join(",")]);
         }

@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use cluster_test::chaos::fabric::NetworkBackendKind;
-use cluster_test::chaos::{namespace_sandbox, workdir};
+use cluster_test::chaos::{namespace_sandbox, plan, workdir};
 use cluster_test::harness::{self, print_err};
 
 use super::args::Args;
@@ -23,7 +23,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         NetworkBackendKind::Netns => namespace_sandbox::check_netns_support().map(|()| true)?,
         // Namespaces are optional for this fabric, but they guarantee cleanup and allow disk images to be
         // mounted.
-        NetworkBackendKind::Proxy => namespace_sandbox::is_supported(),
+        NetworkBackendKind::Proxy | NetworkBackendKind::Direct => namespace_sandbox::is_supported(),
     };
     let binary = resolve_server_binary(args.binary.as_deref())?;
     let seed = match args.seed {
@@ -42,6 +42,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         std::env::args_os().skip(1).chain(extra_args),
         work_dir.path(),
         sandboxed,
+        plan::may_freeze_disks(&args.faults),
     )?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     if code.is_none() {

@@ -34,6 +34,7 @@ async fn run_rounds(args: &Args, work_dir: &Path) -> Result<RunReport> {
         seed,
         brokers: args.nodes,
         round_duration: duration,
+        step_duration: Duration::from_secs(args.step_secs),
         families: args.faults.clone(),
         force_encryption: args.encryption,
     };

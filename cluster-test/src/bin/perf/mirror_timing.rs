@@ -76,6 +76,8 @@ async fn measure() -> Result<Measurements> {
         binary: altair(),
         settings: BTreeMap::new(),
         adjustable_clocks: false,
+        adjustable_fsyncs: false,
+        kafka: false,
         disk_bytes: None,
     };
     let mut fabric = ClusterWithFaultNetwork::prepare(NetworkBackendKind::Proxy, &spec, 1).await?;

@@ -54,11 +54,13 @@ pub enum FaultInjectionCapability {
     PacketLoss,
     /// Taking a broker's network interface down.
     Unplug,
-    /// Attaching `strace` to a broker to make its syncs fail or slow down.
+    /// Attaching `strace` to a broker to make its syncs fail or slow down, or its reads fail.
     Strace,
+    /// Delaying a broker's fsyncs with a preloaded library.
+    FsyncDelay,
     /// Changing the wall clock of a single broker with `libfaketime`.
     Clock,
-    /// Filling a broker's disk, or cutting its power so that unsynced data is lost.
+    /// Filling or freezing a broker's disk, or cutting its power so that unsynced data is lost.
     Disk,
 }
 

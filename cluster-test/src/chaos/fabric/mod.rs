@@ -26,13 +26,14 @@ use local_cluster::supervise::{
 
 pub use self::link_backend::{FaultInjectionCapability, LinkEndpoint, LinkShaping, LinkState};
 use self::link_backend::{LinkControlBackend, LinkStates};
+use super::fsync_delay::FsyncDelay;
 use super::namespace_sandbox;
 use super::power_cut::{self, LoopMountedDisk};
 use super::system_command;
 use super::wall_clock_jumps::{self, AdjustableWallClock};
 
 /// Specification of the cluster that a [`ClusterWithFaultNetwork`] runs.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct ChaosClusterSpec {
     /// Number of brokers. Their IDs start at 1.
     pub brokers: u32,
@@ -44,6 +45,10 @@ pub struct ChaosClusterSpec {
     pub settings: BTreeMap<String, String>,
     /// Whether the brokers run with adjustable wall clocks.
     pub adjustable_clocks: bool,
+    /// Whether the brokers preload the library that can delay their fsyncs.
+    pub adjustable_fsyncs: bool,
+    /// Whether the brokers listen on their Kafka addresses. Link faults do not affect Kafka clients.
+    pub kafka: bool,
     /// Size in bytes of each broker's disk image, if this machine can create images. `None` stores the data
     /// in a plain directory.
     pub disk_bytes: Option<u64>,
@@ -56,6 +61,8 @@ pub enum NetworkBackendKind {
     Netns,
     /// TCP proxies in the harness's process.
     Proxy,
+    /// Like `Proxy`, but the brokers advertise their own addresses. Link faults have no effect, and no overhead.
+    Direct,
 }
 
 impl NetworkBackendKind {
@@ -64,6 +71,7 @@ impl NetworkBackendKind {
         match self {
             Self::Netns => "netns",
             Self::Proxy => "proxy",
+            Self::Direct => "direct",
         }
     }
 }
@@ -75,6 +83,8 @@ pub struct ClusterWithFaultNetwork {
     pub cluster: LocalCluster,
     /// The adjustable wall clocks, by broker ID.
     pub(super) clocks: BTreeMap<u32, AdjustableWallClock>,
+    /// The fsync delays by broker ID, or the reason why their library could not be built.
+    fsync_delays: Result<BTreeMap<u32, FsyncDelay>, String>,
     /// The disk images by broker ID, or the reason why the data is stored in plain directories.
     disks: Result<BTreeMap<u32, LoopMountedDisk>, String>,
     links: LinkStates,
@@ -91,20 +101,34 @@ impl ClusterWithFaultNetwork {
         let (network, mut broker_specs): (Box<dyn LinkControlBackend>, BTreeMap<u32, LocalBrokerOverrides>) =
             match kind {
                 NetworkBackendKind::Netns => netns::create_network(spec.brokers, seed)?,
-                NetworkBackendKind::Proxy => proxy::create_network(spec.brokers, seed).await?,
+                NetworkBackendKind::Proxy | NetworkBackendKind::Direct => {
+                    proxy::create_network(spec.brokers, seed).await?
+                }
             };
+        if kind == NetworkBackendKind::Direct {
+            broker_specs.values_mut().for_each(|broker| broker.settings.clear());
+        }
         let mut clocks = BTreeMap::new();
         for (id, broker) in broker_specs.iter_mut().filter(|_| spec.adjustable_clocks) {
             let clock = AdjustableWallClock::create(&spec.dir, *id)?;
             broker.environment = clock.environment();
             clocks.insert(*id, clock);
         }
+        let fsync_delays = broker_specs
+            .iter_mut()
+            .filter(|_| spec.adjustable_fsyncs)
+            .map(|(id, broker)| {
+                let delay = FsyncDelay::build(&spec.dir).map_err(|error| format!("{error:#}"))?;
+                delay.preload(&mut broker.environment);
+                Ok((*id, delay))
+            })
+            .collect::<Result<BTreeMap<u32, FsyncDelay>, String>>();
         let cluster = LocalCluster::prepare(LocalClusterSpec {
             brokers: spec.brokers,
             dir: spec.dir.clone(),
             binary: spec.binary.clone(),
             ports: PortAllocationMode::Free,
-            kafka: false,
+            kafka: spec.kafka,
             settings: spec.settings.clone(),
             overrides: broker_specs,
         })?;
@@ -118,7 +142,7 @@ impl ClusterWithFaultNetwork {
                 cluster.ids().map(|id| disk(id, bytes)).collect::<Result<_>>().map_err(|e| format!("{e:#}"))
             }
         };
-        Ok(Self { cluster, clocks, disks, links: LinkStates::new(), network })
+        Ok(Self { cluster, clocks, fsync_delays, disks, links: LinkStates::new(), network })
     }
 
     /// Returns the kind of disks that back the data directories, for reports.
@@ -133,6 +157,9 @@ impl ClusterWithFaultNetwork {
             | FaultInjectionCapability::PacketLoss
             | FaultInjectionCapability::Unplug => self.network.check_capability(capability),
             FaultInjectionCapability::Strace => system_command::check_installed(&[("strace", "strace")]),
+            FaultInjectionCapability::FsyncDelay => {
+                self.fsync_delays.as_ref().map(drop).map_err(Clone::clone)
+            }
             FaultInjectionCapability::Clock => wall_clock_jumps::check_supported(),
             FaultInjectionCapability::Disk => self.disks.as_ref().map(drop).map_err(Clone::clone),
         }
@@ -155,7 +182,10 @@ impl ClusterWithFaultNetwork {
     }
 
     /// Returns the process ID of a broker, or `None` if it is not running.
-    pub(super) fn pid(&self, id: u32) -> Result<Option<u32>> {
+    ///
+    /// # Errors
+    /// Fails if the broker does not exist.
+    pub fn pid(&self, id: u32) -> Result<Option<u32>> {
         Ok(match self.cluster.state(id)? {
             ProcessState::Running { pid } => Some(pid),
             ProcessState::Stopped | ProcessState::Exited { .. } => None,
@@ -195,6 +225,24 @@ impl ClusterWithFaultNetwork {
             disk.remount().await?;
         }
         Ok(())
+    }
+
+    /// Delays every fsync of a broker. Requires [`FaultInjectionCapability::FsyncDelay`].
+    pub(super) fn set_fsync_delay(&self, id: u32, delay_ms: u32) -> Result<()> {
+        let delays = self.fsync_delays.as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))?;
+        let delay = delays.get(&id).context("the broker has no adjustable fsync delay")?;
+        if delay_ms > 0
+            && let Some(pid) = self.pid(id)?
+        {
+            delay.check_loaded(pid)?;
+        }
+        delay.set(delay_ms)
+    }
+
+    /// Freezes or thaws a broker's file system. Requires [`FaultInjectionCapability::Disk`].
+    pub(super) fn set_disk_frozen(&mut self, id: u32, is_frozen: bool) -> Result<()> {
+        let disk = self.disks.as_mut().ok().and_then(|disks| disks.get_mut(&id));
+        disk.context("the broker has no disk image")?.set_frozen(is_frozen)
     }
 
     /// Sets the state of the given links in one update. Other links are unchanged.

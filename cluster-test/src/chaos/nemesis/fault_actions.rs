@@ -9,8 +9,9 @@ use tokio::time::Instant;
 use super::disk_snapshot::DiskSnapshot;
 use super::network_partition_links::broken_links;
 use super::storage_faults::BitFlipFileScope;
-use super::strace_fsync_faults::{FsyncFault, StraceProcess};
+use super::strace_disk_faults::{DiskFault, StraceProcess};
 use super::{FaultSkippedError, Nemesis, UndoAction, storage_faults};
+use crate::chaos::degradation::DutyCycle;
 use crate::chaos::fabric::{ClusterWithFaultNetwork, LinkState};
 use crate::chaos::fault::FaultAction;
 use crate::chaos::topic_layout::LeaderAndReplicaLayout;
@@ -63,8 +64,16 @@ impl Nemesis {
             }
             FaultAction::SyncError => self.fail_syncs(fabric, id).await?,
             FaultAction::SlowSync(ms) => {
-                self.undo = UndoAction::DetachTracer(attach_tracer(fabric, id, FsyncFault::Slow(ms)).await?);
+                self.undo =
+                    UndoAction::DetachTracer(attach_tracer(fabric, id, DiskFault::DelaySyncs(ms)).await?);
                 return Ok(format!("{ms} ms per sync"));
+            }
+            FaultAction::ReadError => self.fail_reads(fabric, id).await?,
+            FaultAction::Degrade(degradation, cycle) => {
+                // A fault that fails to take effect is only reverted, and not repeated.
+                self.undo = UndoAction::EndDegradation(id, degradation, DutyCycle::Constant);
+                degradation.set_active(fabric, id, true)?;
+                self.undo = UndoAction::EndDegradation(id, degradation, cycle);
             }
             FaultAction::DiskFull(free_bytes) => {
                 let ballast = storage_faults::fill_disk(&fabric.data_dir(id)?, free_bytes)
@@ -112,7 +121,7 @@ impl Nemesis {
     async fn fail_syncs(&mut self, fabric: &mut ClusterWithFaultNetwork, id: u32) -> Result<()> {
         self.allowed_to_exit.insert(id);
         self.undo = UndoAction::StartBrokers(vec![id]);
-        let tracer = attach_tracer(fabric, id, FsyncFault::Fail).await?;
+        let tracer = attach_tracer(fabric, id, DiskFault::FailSyncs).await?;
         let deadline = Instant::now() + EXIT_TIMEOUT;
         let exit = loop {
             match fabric.cluster.state(id)? {
@@ -135,6 +144,14 @@ impl Nemesis {
         // The broker has exited or is about to be killed, so the tracer does not need to detach cleanly.
         drop(tracer);
         self.kill_brokers(fabric, &[id]).await
+    }
+
+    async fn fail_reads(&mut self, fabric: &ClusterWithFaultNetwork, id: u32) -> Result<()> {
+        self.allowed_to_exit.insert(id);
+        // The broker may exit before the tracer has attached to all of its threads.
+        self.undo = UndoAction::StartBrokers(vec![id]);
+        self.undo = UndoAction::RestoreReads(id, attach_tracer(fabric, id, DiskFault::FailReads).await?);
+        Ok(())
     }
 
     /// Flips bits in the files of one broker. If `stopped` is set, the broker is killed first; otherwise it
@@ -177,6 +194,17 @@ impl Nemesis {
             UndoAction::RestoreLinks(links) => fabric.set_links(links, LinkState::Healthy)?,
             UndoAction::BringInterfaceUp(id) => fabric.set_interface_up(id, true)?,
             UndoAction::DetachTracer(tracer) => tracer.detach().await?,
+            UndoAction::RestoreReads(id, tracer) => {
+                let effect = if tracer.has_injected() { "reads failed" } else { "the broker read no file" };
+                tracer.detach().await?;
+                let restart = self.restart_if_exited(fabric, id).await?;
+                return Ok(if restart.is_empty() {
+                    effect.to_owned()
+                } else {
+                    format!("{effect}; {restart}")
+                });
+            }
+            UndoAction::EndDegradation(id, degradation, _) => degradation.set_active(fabric, id, false)?,
             UndoAction::RemoveBallast(id, path) => {
                 std::fs::remove_file(&path)
                     .with_context(|| format!("failed to remove {}", path.display()))?;
@@ -191,12 +219,8 @@ impl Nemesis {
     }
 }
 
-async fn attach_tracer(
-    fabric: &ClusterWithFaultNetwork,
-    id: u32,
-    sync_fault: FsyncFault,
-) -> Result<StraceProcess> {
-    StraceProcess::attach(fabric.pid(id)?.with_context(|| format!("broker {id} is not running"))?, sync_fault)
+async fn attach_tracer(fabric: &ClusterWithFaultNetwork, id: u32, fault: DiskFault) -> Result<StraceProcess> {
+    StraceProcess::attach(fabric.pid(id)?.with_context(|| format!("broker {id} is not running"))?, fault)
         .await
 }
 

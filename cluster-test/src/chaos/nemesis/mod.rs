@@ -10,17 +10,19 @@ mod disk_snapshot;
 mod fault_actions;
 mod network_partition_links;
 mod storage_faults;
-mod strace_fsync_faults;
+mod strace_disk_faults;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Result;
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, HistoryRecorder};
 
 use self::disk_snapshot::DiskSnapshot;
-use self::strace_fsync_faults::StraceProcess;
+use self::strace_disk_faults::StraceProcess;
+use super::degradation::{Degradation, DutyCycle};
 use super::fabric::{ClusterWithFaultNetwork, LinkEndpoint};
 use super::fault::{Fault, FaultAction};
 use super::report::FaultReport;
@@ -37,6 +39,8 @@ enum UndoAction {
     RestoreLinks(Vec<(LinkEndpoint, LinkEndpoint)>),
     BringInterfaceUp(u32),
     DetachTracer(StraceProcess),
+    RestoreReads(u32, StraceProcess),
+    EndDegradation(u32, Degradation, DutyCycle),
     RemoveBallast(u32, PathBuf),
     ResetClock(u32),
     RollBackDisks(DiskSnapshot),
@@ -118,7 +122,31 @@ impl Nemesis {
         };
         self.recorder.fault(fault.kind, target.as_str(), outcome, detail.as_str());
         let quorum = fault.preserves_quorum();
-        FaultReport { kind: fault.kind, target, outcome, detail, minority, quorum, from_ms: 0, ms: 0 }
+        FaultReport {
+            kind: fault.kind,
+            target,
+            outcome,
+            detail,
+            minority,
+            quorum,
+            from_ms: 0,
+            ms: 0,
+            writes: None,
+        }
+    }
+
+    /// Keeps the current fault active for `duration`. A periodic fault is switched off and on during that time.
+    pub(super) async fn sustain_fault(
+        &self,
+        fabric: &mut ClusterWithFaultNetwork,
+        duration: Duration,
+    ) -> Result<()> {
+        let end = tokio::time::sleep(duration);
+        if let UndoAction::EndDegradation(id, degradation, cycle) = self.undo {
+            return cycle.run_until(end, |is_active| degradation.set_active(fabric, id, is_active)).await;
+        }
+        end.await;
+        Ok(())
     }
 
     /// Reverts the current fault and appends any details to its report.

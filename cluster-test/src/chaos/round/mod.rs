@@ -26,6 +26,7 @@ use super::nemesis::Nemesis;
 use super::plan::{ADMIN_PASSWORD, FaultStep, RoundPlan};
 use super::report::{FaultReport, RoundReport, unavailability_windows};
 use super::topic_layout::TopicLayoutFetcher;
+use super::write_performance::WritePerformance;
 use crate::exactly_once_workload::ExactlyOnceWorkload;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -98,6 +99,8 @@ async fn run_and_check(spec: &RoundSpec, report: &mut RoundReport) -> Result<()>
         binary: spec.binary.clone(),
         settings: spec.plan.settings.clone(),
         adjustable_clocks: spec.plan.adjustable_clocks,
+        adjustable_fsyncs: spec.plan.adjustable_fsyncs,
+        kafka: false,
         disk_bytes: spec.plan.disk_bytes,
     };
     let fabric = ClusterWithFaultNetwork::prepare(spec.fabric, &fabric_spec, spec.plan.seed).await?;
@@ -233,7 +236,7 @@ impl RoundRunner<'_> {
             Some(self.start_isolated_clients(&fault, partitions)?)
         };
         if !skipped {
-            tokio::time::sleep(step.duration).await;
+            self.nemesis.sustain_fault(&mut self.fabric, step.duration).await?;
         }
         if let Some(isolated) = &mut isolated {
             isolated.mark_healed(self.recorder.now());
@@ -322,5 +325,9 @@ fn check_history(
         report.findings.extend(findings);
     }
     report.windows = unavailability_windows(&history, &report.faults);
+    for fault in report.faults.iter_mut().filter(|fault| fault.outcome != FaultOutcome::Skipped) {
+        let calls = history.calls.iter().filter(|call| call.worker < FIRST_MINORITY_WORKER);
+        fault.writes = Some(WritePerformance::from_calls(calls, fault.from_ms..fault.from_ms + fault.ms));
+    }
     Ok(())
 }

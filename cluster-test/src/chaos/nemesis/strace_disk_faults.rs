@@ -1,4 +1,5 @@
-//! Makes the disk syncs of a running broker fail or slow down, using the fault injection of `strace`.
+//! Makes the disk syncs of a running broker fail or slow down, or its reads fail, using the fault injection of
+//! `strace`. A preloaded library would miss the reads that bypass the C library.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -15,14 +16,18 @@ const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The system calls that sync data to disk.
 const SYNC_SYSCALLS: &str = "fdatasync,fsync,sync_file_range";
+/// The system calls that read data files. Sockets use others.
+const READ_SYSCALLS: &str = "pread64,preadv,preadv2";
 
-/// The fault that is injected into sync calls while a broker is traced.
+/// The fault that is injected into system calls while a broker is traced.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum FsyncFault {
+pub(super) enum DiskFault {
     /// Syncs fail with EIO.
-    Fail,
+    FailSyncs,
     /// Syncs are delayed by this many milliseconds.
-    Slow(u32),
+    DelaySyncs(u32),
+    /// Reads fail with EIO.
+    FailReads,
 }
 
 /// A running `strace` process. Dropping it kills the process.
@@ -35,10 +40,11 @@ pub(super) struct StraceProcess {
 
 impl StraceProcess {
     /// Attaches to all threads of process `pid` and waits until each is traced.
-    pub(super) async fn attach(pid: u32, fault: FsyncFault) -> Result<Self> {
-        let effect = match fault {
-            FsyncFault::Fail => "error=EIO".to_owned(),
-            FsyncFault::Slow(ms) => format!("delay_enter={}", u64::from(ms) * 1_000),
+    pub(super) async fn attach(pid: u32, fault: DiskFault) -> Result<Self> {
+        let (syscalls, effect) = match fault {
+            DiskFault::FailSyncs => (SYNC_SYSCALLS, "error=EIO".to_owned()),
+            DiskFault::FailReads => (READ_SYSCALLS, "error=EIO".to_owned()),
+            DiskFault::DelaySyncs(ms) => (SYNC_SYSCALLS, format!("delay_enter={}", u64::from(ms) * 1_000)),
         };
         let trace_file =
             tempfile::NamedTempFile::new().context("failed to create the output file for strace")?;
@@ -49,9 +55,9 @@ impl StraceProcess {
                 "-o",
                 &trace_file.path().to_string_lossy(),
                 "-e",
-                &format!("trace={SYNC_SYSCALLS}"),
+                &format!("trace={syscalls}"),
             ])
-            .args(["-e", &format!("inject={SYNC_SYSCALLS}:{effect}"), "-p", &pid.to_string()])
+            .args(["-e", &format!("inject={syscalls}:{effect}"), "-p", &pid.to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -69,7 +75,7 @@ impl StraceProcess {
         Ok(tracer)
     }
 
-    /// Returns whether `strace` has injected a fault into at least one sync.
+    /// Returns whether `strace` has injected a fault into at least one system call.
     pub(super) fn has_injected(&self) -> bool {
         // An unreadable file is treated as empty.
         std::fs::read_to_string(self.trace_file.path()).is_ok_and(|trace| trace.contains("(INJECTED)"))
