@@ -303,6 +303,11 @@ perf-latency *ARGS:
     cargo build --release --locked --bins
     cluster-test/with-latency {{release_dir}} {{ARGS}}
 
+# Measure rate and latency with one faulty broker, beside Kafka: `just perf-faults --only kill,starve --without kafka`.
+[group('benchmark')]
+perf-faults *ARGS:
+    just perf --suite faults {{ARGS}}
+
 # Measure broker startup time, failover time and idle resource usage.
 [group('benchmark')]
 perf-brokers *ARGS:

@@ -6,6 +6,9 @@
 // It prints the line "measuring" when the warm-up ends, and a line of JSON when the measurement ends, so that
 // the caller can sample the brokers at both times. It then checks the record counts. The result is valid only
 // if the exit code is 0.
+//
+// With -cutoff, which is for clusters with a faulty broker, it first prints "started" when the warm-up begins,
+// and does not check the record counts.
 package main
 
 import (
@@ -39,6 +42,7 @@ var (
 	duration   = flag.Duration("for", 5*time.Second, "time to measure")
 	consume    = flag.Bool("consume", false, "also consume the records, and report end-to-end latency")
 	backlog    = flag.String("drain", "", "measure while a consumer reads all of this topic, and ignore -for")
+	cutoff     = flag.Duration("cutoff", 0, "if positive, the longest wait for outstanding records after the measurement")
 	retention  = flag.Bool("expect-deletion", false, "fail unless retention deletes records during the load")
 )
 
@@ -50,6 +54,8 @@ type report struct {
 	P50          float64 `json:"p50_ms"`
 	P99          float64 `json:"p99_ms"`
 	DrainedBytes int64   `json:"drained_bytes"`
+	// Incomplete counts the records that were outstanding at the cutoff. If any were, the latencies are lower bounds.
+	Incomplete int `json:"incomplete"`
 }
 
 func main() {
@@ -58,7 +64,10 @@ func main() {
 		log.Fatalf("set -brokers, -producers of at least 1, -rate of at least 0, and -size from %d to %d",
 			timestampBytes, maxValueBytes)
 	}
-	time.AfterFunc(*warmup+*duration+stallTimeout, func() {
+	if *cutoff > 0 && *rate == 0 {
+		log.Fatal("-cutoff requires -rate")
+	}
+	time.AfterFunc(*warmup+*duration+*cutoff+stallTimeout, func() {
 		log.Fatal("the load did not finish in time; a broker may be down, or the disk may be full")
 	})
 	admin := kadm.NewClient(connect())
@@ -66,8 +75,15 @@ func main() {
 	before := listOffsets(admin, *topic)
 
 	load := startWorkload(before.end)
+	if *cutoff > 0 {
+		fmt.Println("started")
+	}
 	time.Sleep(time.Until(load.measureFrom))
 	fmt.Println("measuring")
+	if *cutoff > 0 {
+		check("printing the report", json.NewEncoder(os.Stdout).Encode(load.measureWithCutoff()))
+		return
+	}
 	var drainedBytes int64
 	if *backlog == "" {
 		time.Sleep(*duration)

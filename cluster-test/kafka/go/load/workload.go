@@ -140,9 +140,38 @@ func (w *workload) finish() report {
 	if len(w.latencies) == 0 {
 		w.latencies = append(w.latencies, time.Since(w.measureFrom))
 	}
+	return w.summarize(w.measured, seconds)
+}
+
+// measureWithCutoff reports the records that complete during the measurement, and the latencies of those that
+// are due in it. Unlike finish, it returns even if the cluster has stalled.
+func (w *workload) measureWithCutoff() report {
+	end := w.measureFrom.Add(*duration)
+	w.stopAt.Store(&end)
+	time.Sleep(time.Until(end))
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+	records, due := w.measured, int(duration.Seconds()*float64(*rate))
+	for len(w.latencies) < due && time.Since(end) < *cutoff {
+		w.mutex.Unlock()
+		time.Sleep(retryBackoff)
+		w.mutex.Lock()
+	}
+	// At best, the outstanding records are those that were due last, and they complete now.
+	incomplete := max(due-len(w.latencies), 0)
+	for index := range incomplete {
+		w.latencies = append(w.latencies, *cutoff+time.Duration(index)*time.Second/time.Duration(*rate))
+	}
+	result := w.summarize(records, duration.Seconds())
+	result.Incomplete = incomplete
+	return result
+}
+
+// summarize requires that the caller holds the mutex.
+func (w *workload) summarize(records int64, seconds float64) report {
 	slices.Sort(w.latencies)
 	percentileMs := func(percent int) float64 {
 		return w.latencies[(len(w.latencies)-1)*percent/100].Seconds() * 1000
 	}
-	return report{Records: w.measured, Seconds: seconds, P50: percentileMs(50), P99: percentileMs(99)}
+	return report{Records: records, Seconds: seconds, P50: percentileMs(50), P99: percentileMs(99)}
 }

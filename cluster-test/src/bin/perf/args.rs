@@ -8,6 +8,7 @@ use clap::{Parser, ValueEnum};
 use cluster_test::harness::{find_executable, print_err};
 
 use super::benchmark_framework::{Benchmark, RunOptions};
+use super::requests::faulty_broker::FaultSuite;
 use super::requests::{RequestSuite, injected_latency};
 use super::{
     brokers_suite, core_suite, counts, cpu_cost_breakdown, encryption_overhead, groups, kafka_perf_tools,
@@ -44,6 +45,8 @@ pub(super) enum Suite {
     Requests,
     /// Writes with slow fsyncs and links, compared with Kafka; run it with `just perf-latency`
     Latency,
+    /// Rate and latency while one broker is faulty, compared with Kafka; one run each; requires Go and a C compiler
+    Faults,
 }
 
 /// Another system that Altair is compared with.
@@ -81,6 +84,8 @@ impl Suite {
             Self::Queues => queues::benchmarks(),
             Self::Keys => keys::benchmarks(plan, args.keys),
             Self::Latency => injected_latency::benchmarks(plan.duration, max_kafka_warmup),
+            // This suite prints its own table; see `Args::run_fault_suite`.
+            Self::Faults => Vec::new(),
             Self::Requests => RequestSuite {
                 options: plan,
                 keys: args.keys,
@@ -129,17 +134,22 @@ pub(super) struct Args {
     /// Number of runs per system, in alternating order; the median is reported
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=25))]
     pub(super) runs: u32,
-    /// Measurement duration per system and run, in seconds
+    /// Measurement duration per system and run, in seconds; the `faults` suite defaults to 20
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
+    #[arg(default_value_if("suite", "faults", "20"))]
     pub(super) secs: u64,
+    /// Records per second that the `faults` suite offers
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
     /// Do not measure these systems, even if they are installed
     #[arg(long, value_enum, value_name = "SYSTEM,…", value_delimiter = ',')]
     without: Vec<PeerSystem>,
     /// Another `altair` binary that the `requests` and `counts` suites compare this build with
     #[arg(long, value_name = "PATH")]
     pub(super) baseline: Option<PathBuf>,
-    /// Maximum time for which the `requests` and `latency` suites warm up Kafka, in seconds
-    #[arg(long, value_name = "S", default_value_t = 240)]
+    /// Maximum time for which the `requests`, `latency` and `faults` suites warm up Kafka, in seconds; `faults`
+    /// defaults to 40
+    #[arg(long, value_name = "S", default_value_t = 240, default_value_if("suite", "faults", "40"))]
     kafka_warmup_secs: u64,
     /// Number of keys in the `keys` suite; its comparison with NATS uses at most 100,000
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(100..))]
@@ -162,11 +172,31 @@ impl Args {
     /// Rejects options that the selected suite cannot use.
     pub(super) fn validate(&self) -> Result<()> {
         ensure!(self.plot.is_none() || self.suite == Suite::Scale, "--plot requires --suite scale");
+        ensure!(self.output == "table" || self.suite != Suite::Faults, "--suite faults prints only a table");
         if let Some(path) = &self.baseline {
             let is_compared = matches!(self.suite, Suite::Requests | Suite::Counts);
             ensure!(is_compared, "--baseline requires --suite requests or --suite counts");
             ensure!(path.is_file(), "the baseline {} is not a file", path.display());
         }
         Ok(())
+    }
+
+    /// Runs the `faults` suite, or lists its rows.
+    pub(super) async fn run_fault_suite(&self) -> Result<()> {
+        if self.list {
+            FaultSuite::print_row_names();
+            return Ok(());
+        }
+        let with_kafka = !self.without.contains(&PeerSystem::Kafka);
+        ensure!(
+            !with_kafka || kafka_perf_tools::is_available(),
+            "Kafka needs a JDK and Maven; install them, or pass --without kafka"
+        );
+        let suite = FaultSuite {
+            rate: self.rate,
+            duration: Duration::from_secs(self.secs),
+            max_kafka_warmup: with_kafka.then_some(Duration::from_secs(self.kafka_warmup_secs)),
+        };
+        suite.run(&self.only).await
     }
 }

@@ -32,16 +32,15 @@ mod result_formatting;
 mod schema_suite;
 mod security_overhead;
 mod slow_links;
+mod suite_runner;
 mod unbatched_clients;
 mod wait_for_idle_disks;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
 use clap::Parser;
 
 use args::Args;
-use benchmark_framework::RunOptions;
 use cluster_test::harness::print_err;
 
 /// Exit code when a performance target was missed.
@@ -50,7 +49,7 @@ const EXIT_TARGET_MISSED: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    match run(&Args::parse()) {
+    match suite_runner::run(&Args::parse()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_TARGET_MISSED),
         Err(error) => {
@@ -58,31 +57,4 @@ fn main() -> ExitCode {
             ExitCode::from(EXIT_USAGE)
         }
     }
-}
-
-fn run(args: &Args) -> Result<bool> {
-    args.validate()?;
-    let plan = RunOptions { runs: args.runs, duration: std::time::Duration::from_secs(args.secs) };
-    let benchmarks = benchmark_framework::select_by_name(args.suite.benchmarks(plan, args), &args.only)?;
-    if args.list {
-        benchmarks.iter().for_each(result_formatting::print_description);
-        return Ok(true);
-    }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let mut results = Vec::new();
-    let is_json = args.output == "json";
-    for benchmark in benchmarks {
-        let result = runtime.block_on(benchmark.run(plan, wait_for_idle_disks::wait_until_idle));
-        if !is_json {
-            result_formatting::print_markdown_rows(&result, results.is_empty());
-        }
-        results.push(result);
-    }
-    if is_json {
-        result_formatting::print(&result_formatting::format_json(&results)?);
-    }
-    if let Some(path) = &args.plot {
-        partition_scale_plot::draw(&results, path)?;
-    }
-    benchmark_framework::check_results(&results)
 }

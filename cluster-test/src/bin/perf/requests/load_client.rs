@@ -31,6 +31,7 @@ pub(crate) struct ClientReport {
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
     pub(super) drained_bytes: f64,
+    pub(super) incomplete: u64,
 }
 
 /// Totals over all brokers.
@@ -61,7 +62,7 @@ pub(crate) fn run_load(cluster: &BenchmarkCluster, flags: &str, duration: Durati
 }
 
 /// Builds the client next to this executable on the first call, and returns its path.
-fn build_client() -> Result<&'static PathBuf> {
+pub(super) fn build_client() -> Result<&'static PathBuf> {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     if let Some(binary) = BINARY.get() {
         return Ok(binary);

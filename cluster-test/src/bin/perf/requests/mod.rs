@@ -4,6 +4,7 @@
 
 mod disk_contention;
 mod disk_limit;
+pub(super) mod faulty_broker;
 pub(super) mod injected_latency;
 mod latency;
 mod load_client;
