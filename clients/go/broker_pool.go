@@ -9,7 +9,11 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 )
+
+// healthySearchInterval is the minimum time between searches for an alternative to one impaired broker.
+const healthySearchInterval = 30 * time.Second
 
 // brokerPool holds the broker URLs. Requests go to the current broker, and fail over round-robin.
 type brokerPool struct {
@@ -18,6 +22,8 @@ type brokerPool struct {
 	index int
 	// failovers counts the changes of index.
 	failovers atomic.Int64
+	// nextSearch holds, by URL, the earliest time at which leaveImpaired searches again.
+	nextSearch map[string]time.Time
 }
 
 // newBrokerPool validates the addresses. It also returns the first credentials in them, which it removes from
@@ -26,7 +32,7 @@ func newBrokerPool(addresses []string) (*brokerPool, *url.Userinfo, error) {
 	if len(addresses) == 0 {
 		return nil, nil, errors.New("altair: at least one broker address is required, such as http://localhost:8080")
 	}
-	pool := &brokerPool{}
+	pool := &brokerPool{nextSearch: map[string]time.Time{}}
 	var login *url.Userinfo
 	for i, address := range addresses {
 		parsed, err := url.Parse(strings.TrimSpace(address))
@@ -66,6 +72,27 @@ func (p *brokerPool) failOver(failed string) {
 		p.failovers.Add(1)
 		p.index = (p.index + 1) % len(p.urls)
 	}
+}
+
+// leaveImpaired switches to the next healthy broker, if there is one. It probes in the background first, because
+// switching to an unreachable address would stall requests and let leases expire.
+func (p *brokerPool) leaveImpaired(impaired string, isHealthy func(broker string) bool) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	urls, start := p.urls, p.index
+	if urls[start] != impaired || len(urls) == 1 || time.Now().Before(p.nextSearch[impaired]) {
+		return
+	}
+	p.nextSearch[impaired] = time.Now().Add(healthySearchInterval)
+	go func() {
+		skipped := slices.IndexFunc(slices.Concat(urls[start+1:], urls[:start]), isHealthy)
+		p.mutex.Lock()
+		defer p.mutex.Unlock()
+		if skipped >= 0 && p.index == start {
+			p.failovers.Add(1)
+			p.index = (start + 1 + skipped) % len(urls)
+		}
+	}()
 }
 
 // add adds a broker's advertised host and port. A loopback address of a remote cluster is ignored: it would send

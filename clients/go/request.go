@@ -19,6 +19,7 @@ import (
 const (
 	initialBackoff = 50 * time.Millisecond
 	maxBackoff     = 2 * time.Second
+	probeTimeout   = time.Second
 )
 
 // call is one REST request with its retries.
@@ -139,6 +140,9 @@ func (c *Client) sendOnce(ctx context.Context, broker string, request *call) err
 		return newNetworkError(broker, err)
 	}
 	defer response.Body.Close()
+	if isImpaired(response) {
+		c.brokers.leaveImpaired(broker, c.isHealthy)
+	}
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		return newNetworkError(broker, err)
@@ -162,6 +166,22 @@ func (c *Client) sendOnce(ctx context.Context, broker string, request *call) err
 		}
 	}
 	return nil
+}
+
+func isImpaired(response *http.Response) bool {
+	return response.Header.Get("Altair-Impaired") == "true"
+}
+
+// isHealthy reports whether a broker is reachable and not impaired.
+func (c *Client) isHealthy(broker string) bool {
+	prober := *c.http
+	prober.Timeout = probeTimeout
+	response, err := prober.Get(broker + "/health/live")
+	if err != nil {
+		return false
+	}
+	defer response.Body.Close()
+	return response.StatusCode == http.StatusOK && !isImpaired(response)
 }
 
 // prepareRetry fails over if the broker is at fault, and returns the backoff before the next attempt.

@@ -4,6 +4,8 @@ import { Metrics } from "./metrics.js";
 
 /** While a request is pending, its broker's liveness is checked at this interval. Also the timeout of each check. */
 const LIVENESS_CHECK_MS = 1000;
+/** The minimum time between searches for an alternative to one impaired broker. */
+const HEALTHY_SEARCH_INTERVAL_MS = 30_000;
 
 /**
  * Either `token`, or `tokenSource`, or `user` and `password`.
@@ -36,6 +38,8 @@ export class Brokers {
   #tokenSource;
   /** Incremented on each failover. Modulo the number of addresses, it is the index of the current broker. */
   #cursor = 0;
+  /** By URL, the earliest time at which `#leaveImpaired` searches again. @type {Map<string, number>} */
+  #nextSearch = new Map();
   /** Shared by the client and its subscriptions. */
   metrics = new Metrics();
 
@@ -146,6 +150,7 @@ export class Brokers {
     const stopWatching = watch(timeoutMs, abort, url);
     try {
       const response = await fetch(request);
+      if (isImpaired(response)) void this.#leaveImpaired(url);
       const text = await response.text();
       const body = response.ok ? parseJson(text) : undefined;
       if (response.ok && (shape ? shape(body) : body !== undefined || text === "")) return { body };
@@ -168,6 +173,24 @@ export class Brokers {
       stopWatching();
     }
   }
+
+  /**
+   * Switches to the next healthy broker, if there is one. It probes first, because switching to an unreachable address
+   * would stall requests and let leases expire. Never rejects.
+   * @param {string} url
+   */
+  async #leaveImpaired(url) {
+    const [start, now] = [this.#cursor % this.count, performance.now()];
+    if (this.#addresses[start]?.url !== url || this.count === 1 || now < (this.#nextSearch.get(url) ?? 0)) return;
+    this.#nextSearch.set(url, now + HEALTHY_SEARCH_INTERVAL_MS);
+    for (const address of [...this.#addresses.slice(start + 1), ...this.#addresses.slice(0, start)]) {
+      if (!(await isLive(address.url, (response) => response.ok && !isImpaired(response)))) continue;
+      if (this.#cursor % this.count !== start) return;
+      this.#cursor += (this.#addresses.indexOf(address) - start + this.count) % this.count;
+      this.metrics.failovers += 1;
+      return;
+    }
+  }
 }
 
 /** Aborts at the timeout. @param {number} timeoutMs @param {(elapsedMs: number) => void} abort */
@@ -186,6 +209,11 @@ function watchLiveness(timeoutMs, abort, url) {
   };
 }
 
+/** @param {Response} response */
+function isImpaired(response) {
+  return response.headers.get("altair-impaired") === "true";
+}
+
 /** @param {string} url */
 function isLocal(url) {
   return /^(localhost|127(\.\d+){3}|0\.0\.0\.0|\[::1?\]|\[::ffff:7f\w\w:\w+\])$/.test(new URL(url).hostname);
@@ -194,12 +222,14 @@ function isLocal(url) {
 /**
  * Checks whether the broker responds at all. This distinguishes a slow request from a hung broker.
  * @param {string} url
+ * @param {(response: Response) => boolean} accepts An additional condition for the response.
  */
-async function isLive(url) {
+async function isLive(url, accepts = () => true) {
   try {
     const signal = AbortSignal.timeout(LIVENESS_CHECK_MS);
-    await (await fetch(`${url}/health/live`, { redirect: "manual", signal })).text();
-    return true;
+    const response = await fetch(`${url}/health/live`, { redirect: "manual", signal });
+    await response.text();
+    return accepts(response);
   } catch {
     return false;
   }

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import http from "node:http";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { Altair } from "../src/index.js";
 import { FakeBroker } from "./fake-broker.js";
@@ -66,4 +67,40 @@ test("a write tries the next address after a proxy's error", options, async (con
     await new Altair([proxy, address]).produce(MESSAGE);
   }
   assert.equal(broker.log.length, 5);
+});
+
+/** Records the path of each request. @param {import("node:test").TestContext} context */
+async function serveBroker(context, { isImpaired = true, status = 200 } = {}) {
+  /** @type {unknown[]} */
+  const paths = [];
+  const url = await serve(context, (request, response) => {
+    paths.push(request.url);
+    response.writeHead(status, isImpaired ? { "altair-impaired": "true" } : {});
+    response.end(status === 404 ? '{"code": "ALT-2001", "detail": "no topic", "retriable": false}' : "{}");
+  });
+  return { url, paths };
+}
+
+test("concurrent responses of an impaired broker move the client once", options, async (context) => {
+  for (const status of [200, 404]) {
+    const settings = [{ status }, {}, { isImpaired: false, status: 502 }, { isImpaired: false }, { isImpaired: false }];
+    const brokers = await Promise.all(settings.map((setting) => serveBroker(context, setting)));
+    const altair = new Altair(brokers.map(({ url }) => url));
+    await Promise.allSettled(Array.from({ length: 20 }, () => altair.request("GET", "/topics")));
+    while (!altair.metrics().failovers) await sleep(10, undefined, { signal: context.signal });
+    await altair.request("GET", "/brokers");
+    assert.deepEqual(brokers[3]?.paths, ["/health/live", "/api/v1/brokers"]);
+    const { failovers, retries, requestErrors } = altair.metrics();
+    assert.deepEqual([failovers, retries, requestErrors], [1, 0, status === 200 ? 0 : 20]);
+  }
+});
+
+test("the client stays on an impaired broker without a healthy alternative", options, async (context) => {
+  const [first, other] = [await serveBroker(context), await serveBroker(context)];
+  const altair = new Altair([first.url, other.url, await serve(context, () => {})]);
+  for (let count = 0; count < 20; count += 1) {
+    await altair.request("GET", "/topics");
+    while (other.paths.length === 0) await sleep(10, undefined, { signal: context.signal });
+  }
+  assert.deepEqual([other.paths, altair.metrics().failovers], [["/health/live"], 0]);
 });

@@ -581,3 +581,26 @@ test("subscribing with the name of a queue points to work()", options, async () 
     await assert.rejects(first, { code: "ALT-8101", hint: /work\(\{ queue: "jobs" \}/ });
   }
 });
+
+test("a worker leaves an impaired broker, skips a hung one and keeps its lease", options, async (context) => {
+  await createQueue("impaired", numbered(1));
+  const impaired = http.createServer((request, response) => {
+    const { method, headers, url } = request;
+    const forwarded = http.request(broker.address + url, { method, headers }, (reply) =>
+      reply.pipe(response.writeHead(reply.statusCode ?? 502, { ...reply.headers, "altair-impaired": "true" })),
+    );
+    request.pipe(forwarded).on("error", () => response.destroy());
+  });
+  const addresses = [];
+  for (const server of [impaired, http.createServer(hang)]) {
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    context.after(() => server.close().closeAllConnections());
+    addresses.push(`http://127.0.0.1:${/** @type {import("node:net").AddressInfo} */ (server.address()).port}`);
+  }
+  const client = new Altair([...addresses, broker.address]);
+  const handler = () => waitUntil(context, () => client.metrics().failovers);
+  const worker = startWorker(context, { queue: "impaired" }, handler, client);
+  await waitUntil(context, async () => (await describeQueue("impaired")).lag_records === 0);
+  await worker.stop();
+  assert.deepEqual([client.metrics().failovers, client.metrics().requestErrors], [1, 0]);
+});

@@ -81,6 +81,7 @@ class FaultProxy(socketserver.ThreadingTCPServer):
         self.broker_port = broker_port
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.drops = lambda data: False
+        self.rewrite = lambda data: data
 
     def drop_once(self, marker, then=lambda: None):
         def drops(data):
@@ -98,4 +99,4 @@ class FaultProxy(socketserver.ThreadingTCPServer):
                 source = select.select([client, broker], [], [])[0][0]
                 if not (data := source.recv(1 << 16)) or self.drops(data):
                     return
-                (broker if source is client else client).sendall(data)
+                (broker if source is client else client).sendall(self.rewrite(data))

@@ -11,11 +11,13 @@ from base64 import b64encode
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from time import monotonic
 from typing import TypedDict
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import aiohttp
 
+from . import _io_thread
 from ._encoding import Duration, Json, reject_unknown_options, to_seconds
 from ._errors import AltairError
 from ._responses import PROBLEM, Shape, matches
@@ -24,6 +26,8 @@ from ._sessions import SessionCache
 CONNECTION_ERRORS = (aiohttp.ClientError, asyncio.TimeoutError, OSError)
 ATTEMPT_TIMEOUT = 10.0
 LIVENESS_TIMEOUT = 1.0
+# The minimum time between searches for an alternative to one impaired broker.
+_HEALTHY_SEARCH_INTERVAL = 30.0
 
 
 class ClientOptions(TypedDict, total=False):
@@ -87,6 +91,7 @@ class BrokerPool:
         self.metrics = Metrics()
         self.cursor = 0
         self._probes: dict[object, asyncio.Task[bool]] = {}
+        self._next_search: dict[str, float] = {}
 
     def add_advertised(self, host_port: str) -> None:
         """Skip a remote cluster's loopback address, which would send credentials to an unrelated process."""
@@ -135,15 +140,15 @@ class BrokerPool:
             self._probes[key].add_done_callback(lambda _: self._probes.pop(key))
         return await asyncio.shield(self._probes[key])
 
-    async def _probe(self, cursor: int) -> bool:
+    async def _probe(self, cursor: int, *, must_be_healthy: bool = False) -> bool:
         """Use a new connection, because all pooled connections may be busy."""
         url, timeout = f"{self.url_at(cursor)}/health/live", aiohttp.ClientTimeout(total=LIVENESS_TIMEOUT)
         try:
             async with (
                 self.sessions.create() as session,
-                session.get(url, timeout=timeout, allow_redirects=False),
+                session.get(url, timeout=timeout, allow_redirects=False) as response,
             ):
-                return True
+                return not must_be_healthy or (response.status == 200 and not _is_impaired(response))
         except CONNECTION_ERRORS:
             return False
 
@@ -164,9 +169,27 @@ class BrokerPool:
                     allow_redirects=False,
                 ) as response,
             ):
+                if _is_impaired(response):
+                    self._leave_impaired(url)
                 return _parse_response(url, response, await response.read(), request.shape)
         except CONNECTION_ERRORS as cause:
             raise connection_error(url, cause) from cause
+
+    def _leave_impaired(self, url: str) -> None:
+        now = monotonic()
+        if url == self.url_at(self.cursor) and len(self.urls) > 1 and now >= self._next_search.get(url, now):
+            self._next_search[url] = now + _HEALTHY_SEARCH_INTERVAL
+            _io_thread.submit(self._switch_to_healthy(url))  # The caller's event loop may end first.
+
+    async def _switch_to_healthy(self, impaired_url: str) -> None:
+        """Probe first, because an unreachable address would stall requests and let leases expire."""
+        start = self.urls.index(impaired_url)
+        for index in (*range(start + 1, len(self.urls)), *range(start)):
+            if await self._probe(index, must_be_healthy=True):
+                if self.url_at(self.cursor) == impaired_url:
+                    self.cursor += (index - self.cursor) % len(self.urls)
+                    self.metrics.failovers += 1
+                return
 
 
 def connection_error(url: str, cause: Exception) -> AltairError:
@@ -182,6 +205,10 @@ def connection_error(url: str, cause: Exception) -> AltairError:
         "definite": isinstance(cause, aiohttp.ClientConnectorError),
     }
     return AltairError(problem)
+
+
+def _is_impaired(response: aiohttp.ClientResponse) -> bool:
+    return response.headers.get("altair-impaired") == "true"
 
 
 def _parse_response(url: str, response: aiohttp.ClientResponse, body: bytes, shape: Shape) -> Json:
