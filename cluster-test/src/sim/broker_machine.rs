@@ -20,6 +20,7 @@ use settings::SecretText;
 use tokio_util::sync::CancellationToken;
 
 use super::network_adapters::SimNet;
+use super::pause_switch::PauseSwitch;
 use super::plan::SimPlan;
 use super::probe_event_monitor::ProbeEventMonitor;
 use super::remote_storage::{RemoteStoragePlan, SimStoreClient};
@@ -85,6 +86,8 @@ pub(super) struct MachineState {
     pub(super) disk_replaced: bool,
     /// True if the broker starts with `storage.fsync=false`.
     pub(super) skips_fsync: bool,
+    /// True if the broker starts with the settings of the liveness phase.
+    pub(super) has_liveness_settings: bool,
     /// Cancelled to shut the broker down gracefully.
     pub(super) stop: CancellationToken,
     /// The response to the latest `health_request`; `None` while it is pending.
@@ -106,6 +109,10 @@ pub(super) struct SimBrokerMachine {
     pub(super) name: String,
     /// The machine's disk.
     pub(super) disk: FaultyDisk,
+    /// Makes the disk hang.
+    pub(super) disk_pause: PauseSwitch,
+    /// Stops the process, like SIGSTOP.
+    pub(super) process_pause: PauseSwitch,
     /// The cluster that the machine belongs to.
     pub(super) cluster: SimCluster,
     /// Makes the running broker fill in `MachineState::health_problems`.
@@ -144,6 +151,7 @@ impl SimBrokerMachine {
             disk_full: false,
             disk_replaced: false,
             skips_fsync: false,
+            has_liveness_settings: false,
             stop: CancellationToken::new(),
             health_problems: None,
             first_partition: None,
@@ -158,6 +166,8 @@ impl SimBrokerMachine {
             id,
             name: cluster.host_name(id),
             disk,
+            disk_pause: PauseSwitch::default(),
+            process_pause: PauseSwitch::default(),
             cluster,
             health_request: tokio::sync::Notify::new(),
             skew_ms: Arc::default(),
@@ -238,6 +248,9 @@ impl SimBrokerMachine {
             config.encryption.keys = SecretText::new(encrypted_brokers::key_source(self.state().boot_number));
         }
         self.context.plan.settings.apply(&mut config);
+        if self.state().has_liveness_settings {
+            super::plan::apply_liveness_settings(&mut config);
+        }
         if let Some(remote_storage) = &self.context.plan.remote_storage {
             remote_storage.apply(&mut config);
         }
@@ -321,12 +334,13 @@ impl SimBrokerMachine {
     async fn run_broker(&self, boot_number: u64, stop: CancellationToken) -> ExitReason {
         let fatal = FatalShutdown::new();
         let seed = self.context.plan.derive_seed(u64::from(self.id), boot_number);
-        let device_tasks = TaskScope::root(fatal.clone());
+        let device_tasks = self.disk_pause.task_scope(fatal.clone());
         let latency = Random::from_seed(seed ^ 0x10);
         let env = Env {
             disk: Arc::new(self.disk.clone()),
             io: disk_latency::create_io(
                 device_tasks,
+                self.disk_pause.clone(),
                 self.disk.clone(),
                 latency,
                 self.context.plan.max_disk_latency_ms,
@@ -334,7 +348,7 @@ impl SimBrokerMachine {
             net: Arc::new(SimNet),
             clock: self.wall_clock(),
             random: Random::from_seed(seed),
-            tasks: TaskScope::root(fatal.clone()),
+            tasks: self.process_pause.task_scope(fatal.clone()),
             fatal: fatal.clone(),
             wal: WalDriver::Task,
             probe: self.context.monitor.probe(self.id, boot_number, self.disk.clone()),

@@ -2,10 +2,12 @@
 //! simulated time, network and disks. The seed determines every choice, so the same seed always produces the
 //! same run.
 //!
-//! A run has four phases. First the cluster bootstraps, often while its initial voters crash or stall. In the
+//! A run has five phases. First the cluster bootstraps, often while its initial voters crash or stall. In the
 //! safety phase, faults are injected. Then all faults are healed, and every client must make progress.
-//! Finally the clients stop, and every replica is read in full. Client requests and responses are recorded in
-//! a history, which [`verify::check`](mod@verify::check) validates. [`run_seed`] runs one seed; `src/bin/sim`
+//! Then the clients stop, and every replica is read in full. Finally, in the liveness phase, a minority of the
+//! brokers gets a lasting fault, and new clients must keep their rate and latency. Client requests and
+//! responses before that phase are recorded in a history,
+//! which [`verify::check`](mod@verify::check) validates. [`run_seed`] runs one seed; `src/bin/sim`
 //! runs each seed in its own process.
 //!
 //! **Findings** come from the history checker and the [invariants](crate::invariant). The following also fail
@@ -41,10 +43,12 @@ mod initial_partition_states;
 mod kafka_client;
 mod kafka_transaction;
 mod late_topics_workload;
+mod liveness;
 mod mirror;
 mod nemesis;
 mod network_adapters;
 mod optional_workloads;
+mod pause_switch;
 mod plan;
 mod probe_event_monitor;
 mod raft_log_end_tracker;
@@ -65,6 +69,7 @@ mod workload_plan;
 mod world;
 
 pub use fault_kinds::FaultKind;
+pub use liveness::fault::LastingFault;
 pub use mirror::run_mirror_seed;
 pub use run_one_seed::{SeedReportWithTrace, run_seed};
 pub use run_types::{SeedReport, SimConfig};

@@ -182,6 +182,14 @@ impl StorageSettings {
     }
 }
 
+/// Gives a broker a WAL that the load of the liveness phase fills several times. Only a fault moves a leader.
+pub(super) fn apply_liveness_settings(config: &mut BrokerConfig) {
+    config.storage.wal_outstanding_max = 64 * MIB;
+    config.storage.wal_file_bytes = 4 * MIB;
+    config.storage.scrub_interval_ms = Some(30_000);
+    config.cluster.rebalance = false;
+}
+
 impl BootstrapPlan {
     /// Uses a separate random generator so that the seed's other choices are unaffected.
     fn generate(seed: u64, nodes: u32, faults: bool) -> Self {
@@ -385,6 +393,7 @@ mod tests {
             force_encryption: false,
             tiered,
             random_faults: true,
+            liveness_faults: Vec::new(),
             keep_trace: false,
             log_filter: None,
         };

@@ -81,6 +81,8 @@ struct MonitorState {
     groups_with_leader: BTreeSet<u64>,
     /// The broker that most recently became the leader of the metadata group.
     metadata_leader: Option<u32>,
+    /// The number of elections that were won in groups that had a leader before.
+    leader_changes: u64,
     log_ends: LogEndTracker,
     traps: Vec<PendingTargetedFault>,
     triggered: Vec<TriggeredTargetedFault>,
@@ -145,7 +147,8 @@ impl ProbeEventMonitor {
             state.brokers_by_group.entry(replica.group).or_default().insert(broker);
         }
         if let InternalBrokerEvent::BecameLeader { replica, .. } = event {
-            state.groups_with_leader.insert(replica.group);
+            let is_first = state.groups_with_leader.insert(replica.group);
+            state.leader_changes += u64::from(!is_first);
             if replica.group == 0 {
                 state.metadata_leader = Some(broker);
             }
@@ -176,6 +179,10 @@ impl ProbeEventMonitor {
     /// Returns the broker that most recently became the leader of the metadata group.
     pub(super) fn metadata_leader(&self) -> Option<u32> {
         self.state().metadata_leader
+    }
+
+    pub(super) fn leader_changes(&self) -> u64 {
+        self.state().leader_changes
     }
 
     /// Returns the first invariant violation, if any.

@@ -14,6 +14,7 @@ use super::broker_logs_to_trace;
 use super::broker_machine::{BrokerPhase, DATA_DIR, SimBrokerMachine};
 use super::client_machine_tasks::ClientContext;
 use super::encrypted_brokers;
+use super::liveness::phase::run_liveness_phase;
 use super::nemesis::{Nemesis, run_damage_scenario, run_rollback_scenario};
 use super::optional_workloads::unclean_recovery;
 use super::plan::{InitialPartitionState, SimPlan};
@@ -158,6 +159,8 @@ impl SimRun {
         self.check_health()?;
         if self.world.plan.remote_storage.is_some() {
             self.check_bucket()?;
+        } else {
+            self.run_liveness_phase(config)?;
         }
         if self.world.plan.ends_with_rollback_scenario()
             && !self.has_violation()
@@ -170,6 +173,19 @@ impl SimRun {
             && let Err(finding) = run_damage_scenario(&mut self.world)
         {
             self.signals.report_violation(format!("damage-scenario: {finding:#}"));
+        }
+        Ok(())
+    }
+
+    /// Runs the liveness phase if the cluster is small and has recovered from the safety phase.
+    fn run_liveness_phase(&mut self, config: &SimConfig) -> Result<()> {
+        let has_failed = self.has_violation() || !self.report.liveness_failures.is_empty();
+        if config.liveness_faults.is_empty() || self.world.plan.is_large_cluster() || has_failed {
+            return Ok(());
+        }
+        match run_liveness_phase(&mut self.world, &mut self.nemesis, &config.liveness_faults) {
+            Ok(()) => self.check_health()?,
+            Err(finding) => self.fail_liveness(format!("{finding:#}")),
         }
         Ok(())
     }

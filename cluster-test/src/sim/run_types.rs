@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::fault_kinds::FaultKind;
+use super::liveness::fault::LastingFault;
 use super::workload_kind::WorkloadKind;
 
 /// Options for a simulation run. All seeds of a sweep use the same options.
@@ -27,6 +28,8 @@ pub struct SimConfig {
     pub tiered: bool,
     /// If false, only the faults in `forced_faults` are injected.
     pub random_faults: bool,
+    /// The faults from which a seed selects that of its liveness phase. If empty, the phase does not run.
+    pub liveness_faults: Vec<LastingFault>,
     /// Whether to keep the trace lines for printing.
     pub keep_trace: bool,
     /// Log level or filter (such as `info,engine::raft=debug`) for including broker logs in the trace. `None`

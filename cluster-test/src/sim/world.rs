@@ -14,7 +14,7 @@ use super::trace::{SimClock, Trace};
 
 /// Latency range of a healthy link, in simulated time. The minimum is one millisecond: machines run
 /// sequentially within a tick, so a lower latency could deliver a packet before it was sent.
-const LATENCY_MIN: Duration = Duration::from_millis(1);
+pub(super) const LATENCY_MIN: Duration = Duration::from_millis(1);
 pub(super) const LATENCY_MAX: Duration = Duration::from_millis(5);
 
 /// Maximum number of unread TCP segments per connection. It is large because held packets arrive all at once,

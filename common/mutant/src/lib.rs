@@ -57,6 +57,16 @@ mutants! {
         "one replica stores another timestamp, with a valid checksum, which only a scrub can detect";
     DamageNotReported = "damage-not-reported", violates "I15 missing data":
         "the cluster stays healthy although a segment is damaged on every replica";
+    PurgeWaitsForFollower = "purge-waits-for-follower", violates "I18 a majority waits":
+        "a leader keeps the entries that a stalled follower lacks, until its write-ahead log is full";
+    SlowLeaderStays = "slow-leader-stays", violates "I18 a majority waits":
+        "a demoted broker keeps leading its partitions";
+    SlowControllerStays = "slow-controller-stays", violates "I18 a majority waits":
+        "a demoted broker keeps leading the metadata group";
+    SlowByFixedThreshold = "slow-by-fixed-threshold", violates "I18 a majority is demoted":
+        "a broker demotes itself although its peers are equally slow";
+    LateHeartbeatIgnored = "late-heartbeat-ignored", violates "I18 slow links":
+        "a leader abandons a heartbeat after one heartbeat interval";
     VoteNotPersisted = "vote-not-persisted", violates "I2 two votes in one term":
         "a vote is granted without being written to the write-ahead log";
     TruncateNotPersisted = "truncate-not-persisted", violates "I2 truncated entries reappear":

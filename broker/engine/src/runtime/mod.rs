@@ -45,7 +45,7 @@ pub use remote_storage_tuning::RemoteStorageTuning;
 pub(crate) use simulation_event_reporter::ReplicaEventReporter;
 pub use simulation_event_reporter::{BrokerEventReporter, InternalBrokerEvent};
 pub use task_failures::{FailingTask, TaskFailures, TaskSubject};
-pub use task_scope::TaskScope;
+pub use task_scope::{SchedulingGate, TaskScope};
 pub use tls::{
     AcceptedConnection, BrokerTlsContext, CertUserNameField, CertificateUser, TlsCertLoadError, TlsMode,
     TlsPeerNetwork, TlsPemContents, pem_allows_client_auth,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use disk::locked;
@@ -28,11 +29,15 @@ tokio::task_local! {
 #[derive(Clone)]
 pub struct TaskScope(Arc<TaskScopeState>);
 
+/// Returns `Pending` while no task may run. A simulation uses it to starve a broker of CPU time.
+pub type SchedulingGate = Arc<dyn Fn(&mut Context<'_>) -> Poll<()> + Send + Sync>;
+
 struct TaskScopeState {
     name: &'static str,
     token: CancellationToken,
     fatal: FatalShutdown,
     failures: Arc<TaskFailures>,
+    gate: Option<SchedulingGate>,
     live: Mutex<LiveTasks>,
     /// Notified when the last live task of this scope ends.
     idle: Notify,
@@ -77,12 +82,14 @@ impl TaskScopeState {
         token: CancellationToken,
         fatal: FatalShutdown,
         failures: Arc<TaskFailures>,
+        gate: Option<SchedulingGate>,
     ) -> Arc<Self> {
         Arc::new(Self {
             name,
             token,
             fatal,
             failures,
+            gate,
             live: Mutex::default(),
             idle: Notify::new(),
             children: Mutex::default(),
@@ -94,7 +101,13 @@ impl TaskScope {
     /// The root scope of a broker.
     #[must_use]
     pub fn root(fatal: FatalShutdown) -> Self {
-        Self(TaskScopeState::new("root", CancellationToken::new(), fatal, Arc::default()))
+        Self(TaskScopeState::new("root", CancellationToken::new(), fatal, Arc::default(), None))
+    }
+
+    /// A root scope whose tasks, and those of its children, run only while `gate` is ready.
+    #[must_use]
+    pub fn root_with_gate(fatal: FatalShutdown, gate: SchedulingGate) -> Self {
+        Self(TaskScopeState::new("root", CancellationToken::new(), fatal, Arc::default(), Some(gate)))
     }
 
     /// Creates a child scope. It can be cancelled on its own, and is also cancelled with its parent.
@@ -105,6 +118,7 @@ impl TaskScope {
             self.0.token.child_token(),
             self.0.fatal.clone(),
             self.0.failures.clone(),
+            self.0.gate.clone(),
         );
         let mut children = locked(&self.0.children);
         // Every replica has a scope, so a scan for each new child would make a broker's start quadratic.
@@ -175,8 +189,14 @@ impl TaskScope {
     fn spawn_boxed<T: Send + 'static>(
         &self,
         name: &'static str,
-        task: BoxFuture<'static, T>,
+        mut task: BoxFuture<'static, T>,
     ) -> JoinHandle<Result<T, String>> {
+        if let Some(gate) = self.0.gate.clone() {
+            task = Box::pin(std::future::poll_fn(move |cx| {
+                ready!(gate(cx));
+                task.poll_unpin(cx)
+            }));
+        }
         // Register the task before spawning it, so that even a task that completes immediately finds its
         // entry. The lock is not held during the spawn: a runtime that is shutting down drops the task
         // immediately, and the task's guard takes the lock.

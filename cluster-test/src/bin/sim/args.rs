@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::Parser;
-use cluster_test::sim::{FaultKind, WorkloadKind};
+use cluster_test::sim::{FaultKind, LastingFault, WorkloadKind};
 use mutant::{ALL, MutantInfo};
 
 /// Error message for a build without the `mutants` feature.
@@ -81,6 +81,12 @@ pub(crate) struct Args {
     /// Disables all faults except those given with `--with`.
     #[arg(long)]
     pub(crate) no_faults: bool,
+    /// The fault of the liveness phase. By default, the seed selects one.
+    #[arg(long, value_name = "FAULT", value_parser = parse_lasting_fault, conflicts_with_all = ["tiered", "mirror"])]
+    pub(crate) liveness: Option<LastingFault>,
+    /// Omits the liveness phase.
+    #[arg(long, overrides_with = "liveness")]
+    pub(crate) no_liveness: bool,
     /// Writes the history of each failed seed to DIR/seed-N.jsonl. A replay writes its history even if it
     /// passes.
     #[arg(long, value_name = "DIR")]
@@ -138,6 +144,13 @@ impl Args {
         }
     }
 
+    /// Returns the faults from which a seed selects that of its liveness phase.
+    pub(crate) fn liveness_faults(&self) -> Vec<LastingFault> {
+        let is_allowed =
+            |fault: &LastingFault| !self.no_liveness && self.liveness.is_none_or(|only| only == *fault);
+        LastingFault::ALL.into_iter().filter(is_allowed).collect()
+    }
+
     /// Formats the cluster sizes as the value of `--nodes`.
     pub(crate) fn format_nodes(&self) -> String {
         self.nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
@@ -163,6 +176,13 @@ fn parse_workload(text: &str) -> Result<WorkloadKind, String> {
     let found = WorkloadKind::ALL.into_iter().find(|kind| kind.name() == text);
     found.ok_or_else(|| {
         format!("unknown workload; valid workloads are {}", format_workloads(&WorkloadKind::ALL))
+    })
+}
+
+fn parse_lasting_fault(text: &str) -> Result<LastingFault, String> {
+    let found = LastingFault::ALL.into_iter().find(|fault| fault.name() == text);
+    found.ok_or_else(|| {
+        format!("unknown fault; valid faults are {}", LastingFault::ALL.map(LastingFault::name).join(","))
     })
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_test::harness::{print, print_err};
-use cluster_test::sim::{FaultKind, SeedReport};
+use cluster_test::sim::{FaultKind, LastingFault, SeedReport};
 use mutant::{Mutant, MutantInfo};
 use tokio::time::Instant;
 
@@ -88,6 +88,17 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
             vec![FaultKind::UncleanRecovery]
         }
         _ => vec![FaultKind::Kill, FaultKind::PowerOne],
+    }
+}
+
+/// Returns the fault of the liveness phase for mutants that only that phase can expose.
+const fn required_lasting_fault(mutant: Mutant) -> Option<LastingFault> {
+    match mutant {
+        Mutant::PurgeWaitsForFollower => Some(LastingFault::HungDisk),
+        Mutant::SlowLeaderStays | Mutant::SlowControllerStays => Some(LastingFault::Starved),
+        Mutant::SlowByFixedThreshold => Some(LastingFault::AllDisksSlow),
+        Mutant::LateHeartbeatIgnored => Some(LastingFault::AllLinksSlow),
+        _ => None,
     }
 }
 
@@ -174,6 +185,10 @@ fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
     baseline_args.extend(requires_encryption(mutant.mutant).then(|| "--encryption".to_owned()));
     let requires_crons = mutant.mutant == Mutant::CronTickRepeated;
     baseline_args.extend(requires_crons.then(|| "--workloads=crons".to_owned()));
+    baseline_args.push(
+        required_lasting_fault(mutant.mutant)
+            .map_or("--no-liveness".to_owned(), |fault| format!("--liveness={}", fault.name())),
+    );
     if args.mirror || requires_mirror(mutant.mutant) {
         baseline_args = vec!["--mirror".to_owned()];
     }

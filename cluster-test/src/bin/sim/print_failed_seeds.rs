@@ -17,6 +17,12 @@ pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
     if args.queues {
         extra_args.push_str(" --queues");
     }
+    if args.no_liveness {
+        extra_args.push_str(" --no-liveness");
+    }
+    if let Some(fault) = args.liveness {
+        extra_args.push_str(&format!(" --liveness {}", fault.name()));
+    }
     if args.tiered {
         extra_args.push_str(" --tiered");
     }

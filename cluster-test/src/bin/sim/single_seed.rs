@@ -34,6 +34,7 @@ pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
         force_encryption: args.encryption,
         tiered: args.tiered,
         random_faults: !args.no_faults,
+        liveness_faults: args.liveness_faults(),
         keep_trace: replay,
         log_filter: std::env::var("RUST_LOG").ok().filter(|_| replay),
     };

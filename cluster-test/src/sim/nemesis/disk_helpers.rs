@@ -97,7 +97,7 @@ pub(super) fn clear_disk_faults(machine: &SimBrokerMachine) {
 }
 
 /// Restores the full capacity of a disk.
-pub(super) fn free_disk_space(machine: &SimBrokerMachine) {
+pub(in crate::sim) fn free_disk_space(machine: &SimBrokerMachine) {
     machine.disk.set_capacity(DISK_CAPACITY);
     machine.set_disk_full(false);
 }
