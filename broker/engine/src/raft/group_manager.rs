@@ -27,6 +27,7 @@ use super::peer::acceptor;
 use super::peer::handshake::LocalIdentity;
 use super::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReservation};
 use super::peer::state::PeerHeartbeatConfig;
+use super::purge_deadline::PurgeDeadline;
 use super::running_group::RunningGroup;
 use super::snapshot_transfer::SnapshotExchange;
 use super::transport::connection::TrafficClass;
@@ -186,6 +187,7 @@ impl RaftGroups {
             snapshot_lock: tokio::sync::Mutex::default(),
             probe,
             last_transfer: Mutex::default(),
+            purge_deadline: PurgeDeadline::default(),
             validator,
         });
         if !self.0.links.groups.insert(group.0, running.clone()) {
@@ -238,6 +240,14 @@ impl RaftGroups {
 
     pub(crate) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, RaftGroupError> {
         self.0.links.groups.get(group.0).ok_or(RaftGroupError::NotRunning(group))
+    }
+
+    /// Purges a group's log up to `index`, unless an earlier purge is still waiting for a follower. A follower that
+    /// does not acknowledge these entries soon is left behind.
+    pub(crate) async fn purge_log(&self, group: RaftGroupId, index: u64) {
+        if let Ok(running) = self.running_group(group) {
+            running.purge_log(index).await;
+        }
     }
 
     /// Ensures that the leader lease is valid before a write, because an idle leader does not renew it.

@@ -16,6 +16,7 @@ mod leadership_confirmation;
 mod log_conflicts;
 mod openraft_config;
 mod peer;
+mod purge_deadline;
 mod running_group;
 mod safety_violation_check;
 pub(crate) mod snapshot_buffer;

@@ -31,6 +31,7 @@ use super::group_status::{RaftGroupStatus, RaftMember, RaftRole};
 use super::leader_claim::LeaderClaim;
 use super::openraft_config::TypeConfig;
 use super::peer::incarnation_check::OldCopyEvidence;
+use super::purge_deadline::PurgeDeadline;
 use super::snapshot_transfer::{SnapshotExchange, SnapshotRangeFetcher};
 use super::transport::raft_message_codec::{
     AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
@@ -92,6 +93,7 @@ pub(crate) struct RunningGroup {
     /// The most recent leadership transfer.
     pub(crate) last_transfer: Mutex<Option<PendingLeadershipTransfer>>,
     pub(crate) validator: AppendValidator,
+    pub(crate) purge_deadline: PurgeDeadline,
 }
 
 /// A leadership transfer in which this leader asked a successor to start an election. From then on, openraft
@@ -421,6 +423,16 @@ impl RunningGroup {
     /// Retries replication to these members immediately.
     pub(crate) async fn reset_backoff(&self, members: Vec<u64>) {
         drop(self.raft.trigger().reset_backoff(members).await);
+    }
+
+    /// See [`RaftGroups::purge_log`](super::RaftGroups::purge_log).
+    pub(crate) async fn purge_log(&self, index: u64) {
+        let (snapshot, purged) = self.with_metrics(|metrics| (metrics.snapshot, metrics.purged));
+        // openraft never purges beyond its snapshot, so a higher index would stay postponed.
+        let Some(index) = snapshot.map(|snapshot| snapshot.index.min(index)) else { return };
+        if self.purge_deadline.request(index, purged.map(|purged| purged.index)) {
+            drop(self.raft.trigger().purge_log(index).await);
+        }
     }
 
     /// Starts a leadership transfer to the replica `to`.

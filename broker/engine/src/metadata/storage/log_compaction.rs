@@ -122,7 +122,7 @@ async fn snapshot_and_purge(core: &SharedMetadataContext, is_corrupt: bool) -> R
     core.wal.checkpoint(vec![mark]).await.map_err(|error| error.to_string())?;
     let fallback = core.shared.fallback_index().map_err(|error| error.to_string())?;
     if let Some(upto) = if is_corrupt { Some(position.index) } else { fallback } {
-        core.group.trigger().purge_log(upto).await.map_err(|error| error.to_string())?;
+        core.groups.purge_log(RaftGroupId::METADATA, upto).await;
     }
     Ok(())
 }

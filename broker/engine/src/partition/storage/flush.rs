@@ -22,7 +22,7 @@ use raft_store::{ReplicaFlushPosition, Wal};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
-use wire::ids::RaftGroupId;
+use wire::ids::{BrokerId, RaftGroupId};
 
 use super::disk_guard::DiskSpaceState;
 use super::manifest::ReplicaStateManifest;
@@ -34,6 +34,7 @@ use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
 use crate::raft::ActiveGroups;
+use crate::raft::PeerLiveness;
 use crate::runtime::{TaskSubject, format_error_chain};
 
 /// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
@@ -312,7 +313,9 @@ pub(crate) async fn flush_replicas(
     let checkpointed: Vec<Arc<Replica>> = finished.collect().await;
     let purged = if under_pressure { shared.replicas.all_by_group() } else { checkpointed };
     stream::iter(purged)
-        .for_each_concurrent(MAX_CONCURRENT_FLUSHES, |replica| purge_raft_log(replica, under_pressure))
+        .for_each_concurrent(MAX_CONCURRENT_FLUSHES, |replica| {
+            purge_raft_log(shared, replica, under_pressure)
+        })
         .await;
     Ok(())
 }
@@ -450,8 +453,9 @@ fn sync_and_write_state(
 }
 
 /// Lets Raft purge the entries covered by the flushed state. While the WAL has space, a leader keeps entries
-/// that a lagging follower or learner still needs, because entries are cheaper to send than segments.
-async fn purge_raft_log(replica: Arc<Replica>, under_pressure: bool) {
+/// that a lagging follower or learner still needs, because entries are cheaper to send than segments. A dead
+/// follower that needs a snapshot anyway keeps no entries.
+async fn purge_raft_log(shared: &PartitionManagerContext, replica: Arc<Replica>, under_pressure: bool) {
     let core = replica.core();
     let Some(index) = core.log.durable().and_then(|durable| Some(durable.last_applied?.index)) else {
         return;
@@ -462,10 +466,17 @@ async fn purge_raft_log(replica: Arc<Replica>, under_pressure: bool) {
         let (covered, upto) = {
             let current = metrics.borrow_and_update();
             let covered = current.snapshot.is_some_and(|snapshot| snapshot.index >= index);
+            let is_dead = |id: &u64| {
+                let host = current.membership_config.membership().get_node(id);
+                host.is_some_and(|host| {
+                    shared.groups.peers().liveness(BrokerId(host.broker)) == PeerLiveness::Dead
+                })
+            };
             let slowest = current
                 .replication
                 .iter()
                 .flatten()
+                .filter(|(id, matched)| !(matched.is_some() && **matched < current.purged && is_dead(id)))
                 .map(|(_, matched)| matched.map_or(0, |matched| matched.index))
                 .min();
             (
@@ -482,7 +493,7 @@ async fn purge_raft_log(replica: Arc<Replica>, under_pressure: bool) {
         }
     };
     if upto > 0 {
-        drop(core.group.trigger().purge_log(upto).await);
+        shared.groups.purge_log(replica.group(), upto).await;
     }
 }
 

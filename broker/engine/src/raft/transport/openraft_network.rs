@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +45,10 @@ use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState};
 const MAX_IN_FLIGHT_APPENDS: usize = 16;
 /// Maximum total size of in-flight appends from one group to one follower. A single request may exceed it.
 const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
+/// Interval at which a stream that waits for its follower checks whether it should give up.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A stream ends after this long without a response. The follower may have a whole append window to write first.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a snapshot offer. The follower responds only after it has pulled all ranges, which may take
 /// hours. The wait also ends if the link closes.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
@@ -252,7 +256,8 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
             send_error: None,
             follower_accepted: false,
             ended: false,
-            timeout: option.soft_ttl(),
+            stall_timer: None,
+            waited: Duration::ZERO,
         };
         async move { Ok(pipeline.boxed()) }.boxed()
     }
@@ -382,7 +387,10 @@ struct AppendPipeline<'s, S> {
     /// because a follower without disk space would reject all of them on each of openraft's retries.
     follower_accepted: bool,
     ended: bool,
-    timeout: Duration,
+    /// Expires at the next check for a stall. A response does not reset it, which would cost time for every append.
+    stall_timer: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// The approximate time for which the stream has been waiting for its next response.
+    waited: Duration,
 }
 
 impl<S> Unpin for AppendPipeline<'_, S> {}
@@ -461,17 +469,59 @@ where
         follows && append.entries.is_empty() && !is_metadata(self.client.group)
     }
 
+    /// Ends the stream if its follower has stopped responding, or delays a purge (I18).
+    fn poll_stall(&mut self, cx: &mut Context<'_>) -> Poll<RPCError<TypeConfig>> {
+        let oldest = self.in_flight.front().map(|append| append.prev_log_id);
+        let Some(matched) = oldest.or(self.staged.as_ref().map(|append| append.prev_log_id)) else {
+            return Poll::Pending;
+        };
+        if mutant::is_active(Mutant::PurgeWaitsForFollower) {
+            return Poll::Pending;
+        }
+        let RaftMemberRpcClient { links, group, broker, .. } = self.client;
+        let reason = loop {
+            ready!(
+                self.stall_timer
+                    .get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL_CHECK_INTERVAL)))
+                    .poll_unpin(cx)
+            );
+            self.stall_timer = None;
+            self.waited += STALL_CHECK_INTERVAL;
+            if links
+                .groups
+                .get(*group)
+                .is_some_and(|running| running.purge_deadline.is_missed(matched.map(|id| id.index)))
+            {
+                break "the follower lacks entries that must be purged";
+            }
+            if self.waited >= APPEND_TIMEOUT {
+                break "the follower does not respond";
+            }
+        };
+        tracing::debug!(raft_group = group, %broker, reason, "ending a replication stream");
+        self.ended = true;
+        // The abandoned appends still use memory on both brokers, so they keep their part of the link's window.
+        let abandoned = std::mem::take(&mut self.in_flight);
+        links.tasks.spawn_until_stopped("abandoned-appends", async move {
+            for mut append in abandoned {
+                drop((&mut append.response).await);
+            }
+        });
+        Poll::Ready(RPCError::Unreachable(Unreachable::new(&std::io::Error::other(reason))))
+    }
+
     fn complete_oldest(
         &mut self,
         reply: PeerCallResult,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        self.waited = Duration::ZERO;
         let append = self.in_flight.pop_front();
         let (prev_log_id, last_log_id) = append.map_or((None, None), |append| {
             self.in_flight_bytes = self.in_flight_bytes.saturating_sub(append.bytes);
             (append.prev_log_id, append.last_log_id)
         });
-        let body =
-            reply.map_err(|error| self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout))?;
+        let body = reply
+            .map_err(|error| self.client.to_rpc_error(error, RPCTypes::AppendEntries, APPEND_TIMEOUT))?;
         self.client.to_append_result(body, prev_log_id, last_log_id)
     }
 }
@@ -493,18 +543,18 @@ where
             return match self.send_error.take() {
                 Some(error) => {
                     self.ended = true;
-                    let rpc_error = self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout);
+                    let rpc_error = self.client.to_rpc_error(error, RPCTypes::AppendEntries, APPEND_TIMEOUT);
                     Poll::Ready(Some(Err(rpc_error)))
                 }
                 None if self.input.is_none() && self.staged.is_none() => Poll::Ready(None),
-                None => Poll::Pending,
+                None => self.poll_stall(cx).map(|error| Some(Err(error))),
             };
         };
         let reply = match first.response.poll_unpin(cx) {
             Poll::Pending if mutant::is_active(Mutant::HighWatermarkFromAppend) => {
                 Ok(Bytes::from_static(&[0]))
             }
-            Poll::Pending => return Poll::Pending,
+            Poll::Pending => return self.poll_stall(cx).map(|error| Some(Err(error))),
             Poll::Ready(Ok(reply)) => reply,
             Poll::Ready(Err(_)) => Err(PeerRpcError::Timeout("link closed".into())),
         };
