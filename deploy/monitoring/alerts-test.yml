@@ -13,6 +13,7 @@ tests:
       - { series: 'altair_component_health{cluster="shop", instance="b", component="metadata"}', values: "1x30 0x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="disk-full"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="disk-failing"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="broker-slow"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="replica-failed"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="task-failing"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="size-limit"}', values: "0x30 1x120" }
@@ -64,6 +65,15 @@ tests:
             exp_annotations:
               summary: The disk of broker a hangs or cannot be read
               runbook: docs/troubleshooting.md#a-disk-hangs-or-cannot-be-read
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairBrokerSlow }
+      - eval_time: 2h
+        alertname: AltairBrokerSlow
+        exp_alerts:
+          - exp_labels: { cluster: shop, instance: a, kind: broker-slow, severity: warning }
+            exp_annotations:
+              summary: Broker a is much slower than its peers and gives up its leaderships
+              runbook: docs/troubleshooting.md#a-broker-is-slow
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairReplicaFailed }
       - eval_time: 2h

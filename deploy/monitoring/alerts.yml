@@ -67,6 +67,14 @@ groups:
           summary: The disk of broker {{ $labels.instance }} hangs or cannot be read
           runbook: docs/troubleshooting.md#a-disk-hangs-or-cannot-be-read
           explain: altair-cli explain
+      - alert: AltairBrokerSlow
+        expr: altair_health_conditions{kind="broker-slow"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Broker {{ $labels.instance }} is much slower than its peers and gives up its leaderships
+          runbook: docs/troubleshooting.md#a-broker-is-slow
+          explain: altair-cli explain
       - alert: AltairReplicaFailed
         expr: altair_health_conditions{kind="replica-failed"} > 0
         for: 5m

@@ -58,6 +58,8 @@ causes! {
     ReplicasDiverged: "replicas-diverged", Stops, "Replicas have different records at the same offsets.";
     DataDamaged: "data-damaged", Threatens, "A file is damaged and has not been repaired yet.";
     DiskFailing: "disk-failing", Threatens, "A broker's disk hangs, or its reads keep failing.";
+    BrokerSlow: "broker-slow", Threatens, "A broker is much slower than its peers, and gives up its leaderships.";
+    LinksSlow: "links-slow", Threatens, "The round trip between brokers is longer than Altair supports.";
     ReplicaFailed: "replica-failed", Threatens, "A replica cannot be opened, or is corrupt.";
     RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not consumed.";
     Paused: "paused", Stops, "The group is paused.";

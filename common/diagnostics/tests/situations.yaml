@@ -756,6 +756,8 @@
 - { explain: queue q, expect: cause-unknown, also: [], facts: *silent_leader }
 
 - { explain: cluster, expect: from-a-newer-broker, state: stopped, facts: { conditions: [{ kind: from-a-newer-broker, level: unhealthy, scope: new, message: m }] } }
+- { explain: cluster, expect: broker-slow, facts: { conditions: [{ kind: broker-slow, level: degraded, message: m }] } }
+- { explain: cluster, expect: links-slow, facts: { conditions: [{ kind: links-slow, level: degraded, message: m }] } }
 - { explain: cluster, expect: disk-failing, facts: { conditions: [{ kind: disk-failing, level: degraded, message: m }] } }
 - { explain: cluster, expect: size-limit, facts: { conditions: [{ kind: size-limit, level: degraded, message: m }] } }
 - { explain: cluster, expect: task-failing, facts: { conditions: [{ kind: task-failing, level: degraded, message: m }] } }

@@ -10,7 +10,7 @@ import nodes
 from api_server import CHART, Release, run, wait_for
 
 EXAMPLES = CHART.parent / "values"
-PREVIOUS_RELEASE = "c17f2893"
+PREVIOUS_RELEASE = "4d419b84"
 SWITCHES = "--set=security.enabled=true,externalAccess.enabled=true,ingress.enabled=true"
 
 

@@ -302,6 +302,13 @@ impl Wal {
         self.shared.queue.pending_write()
     }
 
+    /// Returns the mean duration of the writes since the previous call, including a pending one, or `None` if there
+    /// were none. Each write is weighted by its duration, because a longer write delays more requests.
+    #[must_use]
+    pub fn sample_write_latency(&self) -> Option<std::time::Duration> {
+        self.shared.queue.sample_write_latency()
+    }
+
     /// Reports how full the WAL is.
     #[must_use]
     pub fn pressure(&self) -> WalPressure {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use disk::locked;
 use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::Instant;
 
 use super::error::WalError;
 use super::file_format::{self, FRAME_HEADER_LEN};
@@ -154,11 +155,25 @@ struct QueueState {
     is_writing: bool,
     /// Number of times that the writer has returned from the disk.
     finished_writes: u64,
+    /// When the pending write began: at its first request, or at the end of the previous write.
+    pending_since: Option<Instant>,
+    /// The sums of the durations of the writes since the last sample, and of their squares, in seconds.
+    latency_sums: (f64, f64),
     closed: bool,
     failed: Option<String>,
     /// Set while the writer's thread is blocked: the queue length at which to wake it. Notifying a condition
     /// variable is a system call even if no thread is waiting.
     wake_at_len: Option<usize>,
+}
+
+impl QueueState {
+    fn add_pending_latency(&mut self) {
+        let Some(since) = self.pending_since else { return };
+        // A write that takes no simulated time still counts as a sample.
+        let seconds = since.elapsed().max(Duration::from_micros(1)).as_secs_f64();
+        self.latency_sums.0 += seconds;
+        self.latency_sums.1 += seconds * seconds;
+    }
 }
 
 /// The FIFO queue of requests for the WAL writer.
@@ -220,6 +235,9 @@ impl RequestQueue {
         state.requests.extend(requests.into_iter().inspect(|request| bytes += request.op.estimated_bytes()));
         self.set_queued_bytes(&mut state, bytes);
         let len = state.requests.len();
+        if len > 0 {
+            state.pending_since.get_or_insert_with(Instant::now);
+        }
         let should_wake = state.wake_at_len.take_if(|target| len >= *target).is_some();
         drop(state);
         if should_wake {
@@ -255,6 +273,16 @@ impl RequestQueue {
         let mut state = self.lock();
         state.is_writing = false;
         state.finished_writes += 1;
+        state.add_pending_latency();
+        state.pending_since = (!state.requests.is_empty()).then(Instant::now);
+    }
+
+    /// See [`Wal::sample_write_latency`](super::Wal::sample_write_latency).
+    pub(crate) fn sample_write_latency(&self) -> Option<Duration> {
+        let mut state = self.lock();
+        state.add_pending_latency();
+        let (sum, squares) = std::mem::take(&mut state.latency_sums);
+        Duration::try_from_secs_f64(squares / sum).ok()
     }
 
     /// See [`Wal::pending_write`](super::Wal::pending_write).

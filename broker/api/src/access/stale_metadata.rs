@@ -72,6 +72,13 @@ impl AccessLayer {
             .retry_after_ms(RETRY_AFTER_MS))
     }
 
+    /// Returns true if clients that can choose their broker should use another one, because this broker is demoted or
+    /// poorly connected to its cluster. It still serves every request.
+    #[must_use]
+    pub fn is_impaired(&self) -> bool {
+        self.deps().groups.peers().is_locally_impaired()
+    }
+
     /// Fails until this broker has joined its cluster, because until then it cannot tell whether a topic
     /// exists.
     ///

@@ -60,6 +60,7 @@ struct ConditionLabel {
 const ALERTED_CONDITIONS: &[Code] = &[
     Code::DiskFull,
     Code::DiskFailing,
+    Code::BrokerSlow,
     Code::ReplicaFailed,
     Code::RecordsLost,
     Code::ReplicasDiverged,

@@ -5,8 +5,8 @@
 //! raised on request ([`Command::RaiseLevel`]) once every broker supports the new one. An unused cluster
 //! raises its level automatically, because there is no reason to downgrade it.
 //!
-//! No distributed build uses the levels between 1 and 10. Levels up to 13 are frozen, because distributed builds
-//! support them, so a new feature needs level 14.
+//! No distributed build uses the levels between 1 and 10. Levels up to 14 are frozen, because distributed builds
+//! support them, so a new feature needs level 15.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use super::image::MetadataImage;
 /// The level of a newly formed cluster, and of a broker whose handshake does not announce one.
 pub const FIRST: u32 = 1;
 /// The highest level that this build supports.
-pub const NEWEST: u32 = 14;
+pub const NEWEST: u32 = 15;
 
 /// Declares each feature's level as a constant, and lists the descriptions that `cluster upgrade status` shows. The
 /// comment on a row says what older brokers cannot handle, unless that is the whole feature.
@@ -173,16 +173,20 @@ features! {
     INHERITED_TOPIC_READ = 14, "workers of a restored or mirrored share group need permission to read its topics";
     /// An older coordinator would reject such an ID.
     MEMBER_ID_PREFIXES = 14, "the member IDs of Kafka's classic protocol begin with the instance ID or the client ID";
+
+    /// Heartbeats carry the latencies and the load of their sender.
+    SLOW_BROKER_DEMOTION = crate::raft::DEMOTION_LEVEL, "a broker that is much slower than its peers gives up its leaderships";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them
 /// support a rolling upgrade to this build, so every level check is still needed.
-const RELEASED: [(&str, u32); 5] = [
+const RELEASED: [(&str, u32); 6] = [
     ("0.1.0", 1),
     ("0.1.0+30eb6ad", 10),
     ("0.1.0+83eea651", 11),
     ("0.1.0+c44ff47c", 12),
     ("0.1.0+c17f2893", 13),
+    ("0.1.0+4d419b84", 14),
 ];
 
 /// Returns the features that this build knows to be enabled by raising the level from `from` to `to`.

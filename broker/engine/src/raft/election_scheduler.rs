@@ -316,8 +316,8 @@ impl ElectionScheduler {
         let delay = match (is_new_group, old_leader) {
             // In term 0, only the replica that initialized the group has a membership, so it need not wait.
             (true, _) => Duration::ZERO,
-            (false, Some(_)) => self.stagger(rank),
-            (false, None) => LEADER_WAIT_TIMEOUT + self.stagger(rank),
+            (false, Some(_)) => self.stagger(summary, rank),
+            (false, None) => LEADER_WAIT_TIMEOUT + self.stagger(summary, rank),
         };
         let skips_pre_vote = is_new_group || old_leader.is_some();
         self.pending.insert(
@@ -333,15 +333,21 @@ impl ElectionScheduler {
     }
 
     /// Returns the live voters in rank order. The order starts at the previous leader's ID and wraps around,
-    /// so that the groups of a dead broker are spread over the remaining brokers.
+    /// so that the groups of a dead broker are spread over the remaining brokers. Demoted brokers come last.
     fn candidates(&self, summary: &GroupElectionView, old_leader: Option<ReplicaId>) -> Vec<ReplicaId> {
-        let mut ranked: Vec<ReplicaId> = summary
+        let mut ranked: Vec<_> = summary
             .voters()
             .filter(|(replica, broker)| *replica == summary.replica_id || self.links.is_alive(*broker))
-            .map(|(replica, _)| replica)
+            .map(|(replica, broker)| {
+                (
+                    self.links.is_demoted(broker),
+                    old_leader.is_some_and(|old_leader| replica < old_leader),
+                    replica,
+                )
+            })
             .collect();
-        ranked.sort_by_key(|replica| (old_leader.is_some_and(|old_leader| *replica < old_leader), *replica));
-        ranked
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(.., replica)| replica).collect()
     }
 
     /// Position of this replica among the live candidates.
@@ -352,13 +358,21 @@ impl ElectionScheduler {
 
     /// Returns how long this replica waits for higher-ranked candidates, in milliseconds.
     fn rank_delay_ms(&self, summary: &GroupElectionView, old_leader: Option<ReplicaId>) -> u64 {
-        u64::try_from(self.rank(summary, old_leader)).unwrap_or(0) * RANK_DELAY_MS
+        u64::try_from(self.rank(summary, old_leader)).unwrap_or(0)
+            * (RANK_DELAY_MS + self.election_duration_ms(summary))
     }
 
-    fn stagger(&self, rank: usize) -> Duration {
+    /// Returns the time for which an election must not be disturbed, in milliseconds: one round trip for the votes, and
+    /// one for the first append.
+    fn election_duration_ms(&self, summary: &GroupElectionView) -> u64 {
+        let round_trip = self.links.quorum_round_trip(summary.voters().map(|(_, broker)| broker));
+        2 * u64::try_from(round_trip.as_millis()).unwrap_or(0)
+    }
+
+    fn stagger(&self, summary: &GroupElectionView, rank: usize) -> Duration {
         let base = STAGGER_MS.get(rank).or(STAGGER_MS.last()).copied().unwrap_or(0);
         let jitter = if rank == 0 { 0 } else { self.links.env.random.range(0..100) };
-        Duration::from_millis(base + jitter)
+        Duration::from_millis(base + jitter + rank as u64 * self.election_duration_ms(summary))
     }
 
     /// Starts the elections that are due.
@@ -392,6 +406,7 @@ impl ElectionScheduler {
         let rank_delay_ms =
             self.pending.get(&group).map_or(0, |election| self.rank_delay_ms(&summary, election.old_leader));
         let jitter = self.links.env.random.range(0..80);
+        let duration_ms = self.election_duration_ms(&summary);
         let quorum = self.has_quorum(&summary);
         let outranked = self.links.is_outranked(group, OUTRANKED_BACKOFF);
         let election = self.pending.get_mut(&group)?;
@@ -415,7 +430,9 @@ impl ElectionScheduler {
         }
         let pre_vote = !election.skips_pre_vote || election.attempts >= ATTEMPTS_WITHOUT_PRE_VOTE;
         election.due = now
-            + Duration::from_millis((RETRY_BACKOFF_MS << election.attempts.min(4)) + rank_delay_ms + jitter);
+            + Duration::from_millis(
+                (RETRY_BACKOFF_MS << election.attempts.min(4)) + duration_ms + rank_delay_ms + jitter,
+            );
         election.attempts += 1;
         tracing::debug!(group = %RaftGroupId(group), attempt = election.attempts, pre_vote, "starting election");
         Some((running, pre_vote))

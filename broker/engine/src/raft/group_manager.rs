@@ -17,6 +17,7 @@ use wire::ids::{RaftGroupId, ReplicaId};
 use super::active_groups::ActiveGroups;
 use super::append_validator::AppendValidator;
 use super::boxed_state_machine::{BoxedStateMachine, RaftHandle};
+use super::demotion::monitor::PerformanceMonitor;
 use super::election_scheduler::ElectionScheduler;
 use super::error::RaftGroupError;
 use super::fenced_replicas::FencedReplicas;
@@ -50,7 +51,7 @@ const MAX_SILENT_CHECKS: u32 = 3;
 const MAX_TRANSFER_LAG: u64 = 1_000;
 /// Approximate number of bytes that a group reapplies when it opens after an unclean shutdown.
 const REAPPLIED_BYTES: usize = 1 << 20;
-/// Timeout for a quorum to renew the leader lease. Waiting longer does not help.
+/// Timeout for a quorum to renew the leader lease, in addition to the round trips.
 const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Parameters for opening a Raft group.
@@ -107,6 +108,10 @@ impl RaftGroups {
         tasks.spawn("peer-listener", 0, acceptor::listen(links.clone(), listener));
         tasks.spawn("peer-silence", 0, links.run_failure_detector());
         tasks.spawn("elections", 0, ElectionScheduler::new(links.clone(), trigger_rx).run());
+        tasks.spawn_until_stopped(
+            "performance-monitor",
+            PerformanceMonitor::new(links.state.clone(), wal.clone()).run(),
+        );
         tasks.spawn("wal-watch", 0, watch_wal(links.clone(), wal.clone()));
         let (guard, stop) = (UnregisterGuard(links.clone()), tasks.token());
         tasks.spawn("peer-unregister", 0, async move {
@@ -250,6 +255,12 @@ impl RaftGroups {
         }
     }
 
+    /// Returns the round trip within which a majority of a group's voters responds.
+    pub(crate) fn quorum_round_trip(&self, group: RaftGroupId) -> Duration {
+        let Ok(running) = self.running_group(group) else { return Duration::ZERO };
+        self.0.links.quorum_round_trip(running.summary().voters().map(|(_, broker)| broker))
+    }
+
     /// Ensures that the leader lease is valid before a write, because an idle leader does not renew it.
     /// Returns immediately if a quorum acknowledged the leader recently; otherwise takes one round trip.
     ///
@@ -276,7 +287,10 @@ impl RaftGroups {
             return Ok(());
         }
         running.send_heartbeat().await;
-        let renewed = wait_for(&running, LEASE_RENEWAL_TIMEOUT, || lease_is_fresh(&running)).await;
+        let renewed = wait_for(&running, LEASE_RENEWAL_TIMEOUT + 2 * self.quorum_round_trip(group), || {
+            lease_is_fresh(&running)
+        })
+        .await;
         if renewed { Ok(()) } else { Err(RaftGroupError::Timeout(group)) }
     }
 
@@ -301,7 +315,9 @@ impl RaftGroups {
         running.start_transfer(to).await;
         self.activate(group);
         let stepped_down = || !running.summary().is_leader;
-        if wait_for(&running, TRANSFER_TIMEOUT.min(timeout), stepped_down).await {
+        if wait_for(&running, (TRANSFER_TIMEOUT + self.quorum_round_trip(group)).min(timeout), stepped_down)
+            .await
+        {
             let target_is_leader = || running.summary().leader.is_some_and(|(leader, _)| leader == to);
             let remaining = expires_at.saturating_duration_since(Instant::now());
             return if wait_for(&running, remaining, target_is_leader).await {

@@ -3,7 +3,9 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
 
 /// Source of wall-clock time; cheap to clone. Deadlines and waits use `tokio::time` instead.
 #[derive(Clone)]
@@ -33,6 +35,14 @@ impl Clock {
         match &self.0 {
             WallClockSource::System => system_ms(),
             WallClockSource::Simulated(now) => now(),
+        }
+    }
+
+    /// The CPU time that this process has used. A simulated process uses none.
+    pub(crate) fn cpu_time(&self) -> Duration {
+        match &self.0 {
+            WallClockSource::System => clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default(),
+            WallClockSource::Simulated(_) => Duration::ZERO,
         }
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use disk::faulty::{FaultAction, OpKind};
+use engine::raft::MAX_ROUND_TRIP;
 use engine::runtime::Random;
 
 use super::fault::LastingFault;
@@ -116,9 +117,7 @@ impl LastingFaultNemesis {
                 to,
                 Duration::from_millis(if self.is_second_variant { 300 } else { 100 }),
             ),
-            (LastingFault::AllLinksSlow, true) => {
-                sim.set_link_latency(from, to, Duration::from_millis(500) / 2)
-            }
+            (LastingFault::AllLinksSlow, true) => sim.set_link_latency(from, to, MAX_ROUND_TRIP / 2),
             (LastingFault::SlowLinks | LastingFault::AllLinksSlow, false) => {
                 sim.set_link_latency(from, to, LATENCY_MIN);
                 sim.set_link_max_message_latency(from, to, LATENCY_MAX);

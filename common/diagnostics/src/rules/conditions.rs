@@ -27,13 +27,14 @@ fn concerns(
     condition: &HealthCondition,
     DiagnosisSubject { kind, name }: &DiagnosisSubject,
 ) -> bool {
-    let is_on_failing_disk = |partition: &str| {
+    let is_on_faulty_broker = |partition: &str| {
         let hosts = facts.partitions.get(partition).zip(condition.broker);
-        condition.is(Code::DiskFailing) && hosts.is_some_and(|(found, id)| found.replicas.contains(&id))
+        (condition.is(Code::DiskFailing) || condition.is(Code::BrokerSlow))
+            && hosts.is_some_and(|(found, id)| found.replicas.contains(&id))
     };
     let affects = |partition: &str| match condition.partition_name() {
         Some(affected) => affected == partition,
-        None => condition.topic.as_deref() == Some(topic_of(partition)) || is_on_failing_disk(partition),
+        None => condition.topic.as_deref() == Some(topic_of(partition)) || is_on_faulty_broker(partition),
     };
     let affects_topic = |topic: &String| {
         condition.topic.as_ref() == Some(topic)

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mutant::Mutant;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use raft_store::ReplicaHostBroker;
@@ -144,6 +145,17 @@ impl DutyCycleLimiter {
 }
 
 async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerState) {
+    // This comes first, because each of the other steps can take seconds on a slow broker.
+    let is_demoted = core.groups.peers().is_demoted(core.broker_id());
+    if is_demoted
+        && state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD
+        && !mutant::is_active(Mutant::SlowControllerStays)
+    {
+        transfer_leadership(core, PROPOSE_TIMEOUT).await;
+        if !core.is_leader() {
+            return;
+        }
+    }
     let Some(status) = core.status() else { return };
     let image = core.image();
     let health = core.groups.peers().health();
@@ -166,6 +178,7 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         levels: core.supported_levels(),
         low_on_disk: core.brokers_reporting(|broker| broker.low_on_disk),
         rejecting_writes: core.brokers_reporting(|broker| broker.rejects_writes),
+        impaired: image.brokers.keys().copied().filter(|id| core.groups.peers().is_impaired(*id)).collect(),
         grace_period_over: state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD,
         last_index: status.last_index.unwrap_or(0),
         matched,
@@ -213,7 +226,8 @@ fn target_voter_count(configured: u32, image: &MetadataImage) -> u32 {
     if remaining >= LARGE_CLUSTER_VOTERS as usize { configured.max(LARGE_CLUSTER_VOTERS) } else { configured }
 }
 
-/// Transfers leadership of the metadata group to the most up-to-date live voter, if there is one.
+/// Transfers leadership of the metadata group to the most up-to-date live voter, if there is one. A demoted voter
+/// comes last, and never takes over from another one.
 pub(crate) async fn transfer_leadership(core: &SharedMetadataContext, timeout: Duration) {
     let Some(status) = core.status().filter(RaftGroupStatus::is_leader) else { return };
     let peers = core.groups.peers();
@@ -223,10 +237,17 @@ pub(crate) async fn transfer_leadership(core: &SharedMetadataContext, timeout: D
         .filter(|member| member.is_voter && member.replica != status.replica)
         .filter(|member| peers.liveness(member.broker) == PeerLiveness::Alive)
         .filter(|member| peers.disk_status(member.broker) != DiskStatus::Unreadable)
-        .map(|member| (status.matched.get(&member.replica).copied().flatten(), member.replica))
+        .filter(|member| !(peers.is_demoted(member.broker) && peers.is_demoted(core.broker_id())))
+        .map(|member| {
+            (
+                !peers.is_demoted(member.broker),
+                status.matched.get(&member.replica).copied().flatten(),
+                member.replica,
+            )
+        })
         .collect();
     others.sort_unstable();
-    if let Some((_, best)) = others.pop()
+    if let Some((.., best)) = others.pop()
         && let Err(error) = core.groups.transfer_leadership(RaftGroupId::METADATA, best, timeout).await
     {
         tracing::info!(error = %error, "failed to transfer metadata leadership");

@@ -43,6 +43,8 @@ pub(crate) struct ObservedClusterState<'a> {
     pub(crate) low_on_disk: BTreeSet<BrokerId>,
     /// Brokers that report that they currently reject writes.
     pub(crate) rejecting_writes: BTreeSet<BrokerId>,
+    /// Brokers that are demoted or were recently disconnected.
+    pub(crate) impaired: BTreeSet<BrokerId>,
     /// Whether this broker has been the leader long enough for its failure detection to be reliable.
     pub(crate) grace_period_over: bool,
     /// The last index of the metadata log, and the last index that each member is known to have replicated.
@@ -132,7 +134,8 @@ fn update_fencing(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) 
     }
 }
 
-/// Designates a new initializer for Raft groups that have never had a leader and whose initializer is down.
+/// Designates a new initializer for Raft groups that have never had a leader and whose initializer is down, or
+/// is impaired while another member is not.
 fn replace_initializers(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     let usable = |partition: &Partition, id: ReplicaId| {
         let member = partition.initial_members.iter().find(|member| member.id == id);
@@ -143,11 +146,17 @@ fn replace_initializers(view: &ObservedClusterState<'_>, commands: &mut Vec<Comm
     };
     for partition in partitions(view.image) {
         let never_led = partition.leader.is_none() && partition.leader_epoch.0 == 0;
-        if !never_led || usable(partition, partition.initializer) {
+        if !never_led {
             continue;
         }
-        let next = partition.initial_members.iter().find(|member| usable(partition, member.id));
-        if let Some(next) = next {
+        let candidates = partition.initial_members.iter().filter(|member| usable(partition, member.id));
+        let best = candidates.min_by_key(|member| {
+            (
+                view.impaired.contains(&member.broker) || view.rejecting_writes.contains(&member.broker),
+                member.id != partition.initializer,
+            )
+        });
+        if let Some(next) = best.filter(|best| best.id != partition.initializer) {
             commands.push(Command::SetInitializer { group: partition.group, replica: next.id });
         }
     }
@@ -402,6 +411,7 @@ mod tests {
             levels: BTreeMap::new(),
             low_on_disk: BTreeSet::new(),
             rejecting_writes: BTreeSet::new(),
+            impaired: BTreeSet::new(),
             grace_period_over: true,
             last_index: 500,
             matched: all_members(image).map(|member| (member.replica, 490)).collect(),

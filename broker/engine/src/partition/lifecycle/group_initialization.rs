@@ -13,6 +13,7 @@ use crate::metadata::image::{DesiredLocalReplica, Partition, Replica as Assigned
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::SharedReplicaState;
+use crate::raft::RaftGroups;
 use crate::runtime::format_error_chain;
 
 /// Maximum number of attempts at a new group's first election. The other replicas may open a moment later.
@@ -63,11 +64,12 @@ pub(crate) async fn initialize_group(
         return;
     }
     let (core, stop) = (core.clone(), core.stop.clone());
+    let groups = shared.groups.clone();
     let shard = core.group_id().0;
     shared.tasks.spawn("first-election", shard, async move {
         tokio::select! {
             () = stop.cancelled() => {}
-            () = run_first_election(&core) => {}
+            () = run_first_election(&core, &groups) => {}
         }
     });
 }
@@ -96,9 +98,11 @@ fn initial_members(partition: &Partition) -> BTreeMap<u64, ReplicaHostBroker> {
     members.map(|member| (member.id.0, ReplicaHostBroker { broker: member.broker.0 })).collect()
 }
 
-async fn run_first_election(core: &SharedReplicaState) {
+async fn run_first_election(core: &SharedReplicaState, groups: &RaftGroups) {
     for _ in 0..MAX_FIRST_ELECTION_ATTEMPTS {
         tokio::time::sleep(FIRST_ELECTION_BACKOFF).await;
+        // Another attempt would discard the pre-votes and votes that are in flight.
+        tokio::time::sleep(2 * groups.quorum_round_trip(core.group_id())).await;
         let has_leader = core.group.metrics().borrow_watched().current_leader.is_some();
         if has_leader || core.group.trigger().elect(true).await.is_err() {
             return;

@@ -22,7 +22,8 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::isr_report::{LagMeasurementInputs, activate_changed};
 use super::leader_transfer::{
-    LeaderTransferLimiter, MAX_PROMOTION_LAG, best_successor, must_step_down, transfer_target, try_transfer,
+    LeaderTransferLimiter, MAX_PROMOTION_LAG, best_successor, must_step_down, successor_of_demoted,
+    transfer_leadership, transfer_target, try_transfer,
 };
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
@@ -41,6 +42,8 @@ const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of groups changed concurrently. Each change waits for the disks of a majority,
 /// independently of the others.
 const MAX_CONCURRENT_CHANGES: usize = 32;
+/// The same on a demoted broker, on which each leadership transfer can take seconds.
+const MAX_CONCURRENT_CHANGES_WHILE_DEMOTED: usize = 512;
 /// Delay before a new leader resumes its predecessor's unfinished membership change.
 const RESUME_CHANGE_DELAY: Duration = Duration::from_secs(3);
 /// How long to wait for a membership change. A slower change continues in the background and is checked again
@@ -74,7 +77,12 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     // Groups that are being checked.
     let mut busy = BTreeSet::new();
     loop {
-        while checks.len() < MAX_CONCURRENT_CHANGES
+        let max_checks = if shared.groups.peers().is_demoted(shared.broker) {
+            MAX_CONCURRENT_CHANGES_WHILE_DEMOTED
+        } else {
+            MAX_CONCURRENT_CHANGES
+        };
+        while checks.len() < max_checks
             && let Some(replica) = due.pop_front()
         {
             busy.insert(replica.group());
@@ -160,7 +168,10 @@ async fn advance_group(
     if partition.removing.is_none() {
         replica.core().log.damage.forget_removal();
     }
-    if (partition.adding.is_some() || partition.removing.is_some())
+    if let Some(to) = successor_of_demoted(shared, image, partition, &status, replica) {
+        // As in a failover, clients suffer more from waiting than from many leader changes at once.
+        transfer_leadership(shared, replica, partition, to).await;
+    } else if (partition.adding.is_some() || partition.removing.is_some())
         && (replica.core().log.is_damaged() || shared.disk_status() == DiskStatus::Unreadable)
         && let Some(to) = best_successor(shared, image, partition, &status)
         && !replica.core().log.damage.is_peer_damaged(to)

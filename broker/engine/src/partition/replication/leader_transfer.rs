@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use disk::locked;
+use mutant::Mutant;
 use tokio::time::Instant;
 use wire::ids::{RaftGroupId, ReplicaId};
 
@@ -102,8 +103,11 @@ pub(super) fn transfer_target(
     if damage.is_confirmed() {
         return best_successor(shared, image, partition, status).filter(|to| !damage.is_peer_damaged(*to));
     }
-    let preferred_disk = shared.groups.peers().disk_status(partition.replica(preferred)?.broker);
-    if damage.is_peer_damaged(preferred) || preferred_disk != DiskStatus::Normal {
+    let (peers, broker) = (shared.groups.peers(), partition.replica(preferred)?.broker);
+    if damage.is_peer_damaged(preferred)
+        || peers.disk_status(broker) != DiskStatus::Normal
+        || !peers.accepts_leadership(broker, replica.group())
+    {
         return None;
     }
     let wait = locked(limiter).backoff.delay(replica.group(), Instant::now());
@@ -113,7 +117,7 @@ pub(super) fn transfer_target(
 }
 
 /// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
-/// otherwise the most up-to-date one. Damaged replicas come last.
+/// otherwise the most up-to-date one. Demoted and then damaged replicas come last.
 pub(crate) fn best_successor(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
@@ -130,11 +134,32 @@ pub(crate) fn best_successor(
     candidates.sort_by_key(|id| {
         (
             log.as_ref().is_some_and(|log| log.damage.is_peer_damaged(*id)),
+            is_demoted(shared, partition, *id),
             *id != partition.preferred,
             std::cmp::Reverse(status.matched.get(id).copied().flatten()),
         )
     });
     candidates.first().copied()
+}
+
+/// Returns the replica to which a demoted leader transfers its leadership, or `None` if this broker is not demoted
+/// or no replica would be a better leader.
+pub(super) fn successor_of_demoted(
+    shared: &PartitionManagerContext,
+    image: &MetadataImage,
+    partition: &Partition,
+    status: &RaftGroupStatus,
+    replica: &Replica,
+) -> Option<ReplicaId> {
+    if !shared.groups.peers().is_demoted(shared.broker) || mutant::is_active(Mutant::SlowLeaderStays) {
+        return None;
+    }
+    best_successor(shared, image, partition, status)
+        .filter(|to| !is_demoted(shared, partition, *to) && !replica.core().log.damage.is_peer_damaged(*to))
+}
+
+fn is_demoted(shared: &PartitionManagerContext, partition: &Partition, id: ReplicaId) -> bool {
+    partition.replica(id).is_some_and(|replica| shared.groups.peers().is_demoted(replica.broker))
 }
 
 /// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in the
@@ -163,7 +188,9 @@ fn can_lead(
         && eligible
         && is_voter
         && is_caught_up
-        && partition.isr.contains(&id)
+        
+// The metadata of a slow leader may not show yet that a replica has caught up.
+&& (partition.isr.contains(&id) || peers.is_demoted(shared.broker))
         && !image.is_lost(target)
 }
 
@@ -195,7 +222,7 @@ pub(super) async fn try_transfer(
 }
 
 /// Transfers the leadership of one group.
-async fn transfer_leadership(
+pub(super) async fn transfer_leadership(
     shared: &PartitionManagerContext,
     replica: &Replica,
     partition: &Partition,

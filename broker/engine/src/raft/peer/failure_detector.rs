@@ -30,6 +30,8 @@ const MAX_TIMEOUT_FACTOR: u32 = 4;
 /// A peer's timeout returns to the configured value this long after the last false positive.
 const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
+/// A peer that reconnects after it was declared dead counts as unstable for this long, unless it has restarted.
+const UNSTABLE_PERIOD: Duration = Duration::from_secs(10);
 /// Slow heartbeats multiply the configured interval and timeout by this factor.
 pub(crate) const SLOW_HEARTBEAT_FACTOR: u32 = 10;
 /// How long a peer that is not a partner is monitored closely after a request to it.
@@ -92,6 +94,8 @@ struct TrackedPeer {
     excused_silence: Duration,
     /// Multiple of the configured timeout that applies to this peer, and when it was last raised.
     extended_timeout: Option<(u32, Instant)>,
+    /// When the process last reconnected after it had been declared dead.
+    reconnected_at: Option<Instant>,
     liveness: PeerLiveness,
     hello: Option<Arc<Hello>>,
     /// Number of open links: one by broker ID, plus one for each seed address that leads to the peer.
@@ -132,7 +136,7 @@ impl FailureDetector {
         }
     }
 
-    fn notify_changed(&self) {
+    pub(crate) fn notify_changed(&self) {
         self.changes.send_modify(|version| *version += 1);
     }
 
@@ -223,10 +227,12 @@ impl FailureDetector {
         let changed = restarted || peer.liveness != PeerLiveness::Alive || peer.hello.as_ref() != Some(hello);
         if restarted {
             peer.extended_timeout = None;
+            peer.reconnected_at = None;
             peer.accepts_slow = None;
             peer.update_pace(Instant::now());
         } else if peer.liveness == PeerLiveness::Dead {
             peer.extend_timeout_if_only_slow(self.dead_timeout);
+            peer.reconnected_at = Some(Instant::now());
         }
         peer.process_count += u64::from(restarted);
         // Bytes still in transit from the previous process must not count as contact from this one.
@@ -340,6 +346,14 @@ impl FailureDetector {
         locked(&self.peers).get(&broker).map_or(PeerLiveness::Dead, TrackedPeer::reported_liveness)
     }
 
+    /// Returns true if a broker is not dead, and its process has not been declared dead recently.
+    pub(crate) fn is_stable(&self, broker: BrokerId) -> bool {
+        locked(&self.peers).get(&broker).is_some_and(|peer| {
+            peer.reported_liveness() != PeerLiveness::Dead
+                && peer.reconnected_at.is_none_or(|at| at.elapsed() >= UNSTABLE_PERIOD)
+        })
+    }
+
     /// Returns the health of all peers.
     pub(crate) fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
         let now = Instant::now();
@@ -357,6 +371,7 @@ impl TrackedPeer {
             last_contact: Instant::now(),
             excused_silence: Duration::ZERO,
             extended_timeout: None,
+            reconnected_at: None,
             liveness: PeerLiveness::Suspect,
             hello: None,
             open_links: 0,

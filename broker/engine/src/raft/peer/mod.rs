@@ -19,13 +19,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use wire::ids::BrokerId;
+use wire::ids::{BrokerId, RaftGroupId};
 
 use super::clock::cluster_time::ClusterTime;
 use super::clock::persisted_time;
 use super::error::PeerRpcError;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
+use crate::raft::demotion::table::LocalPerformance;
 use crate::raft::peer::disk_status::DiskStatus;
 use failure_detector::{PeerHealth, PeerLiveness};
 use handshake::Hello;
@@ -202,6 +203,43 @@ impl Peers {
             return self.0.local_disk_status();
         }
         self.hello(broker).map(|hello| hello.disk_status).unwrap_or_default()
+    }
+
+    /// Returns true if a broker, which may be this one, has given up its leaderships because it is slow.
+    #[must_use]
+    pub fn is_demoted(&self, broker: BrokerId) -> bool {
+        self.0.is_demoted(broker)
+    }
+
+    /// Returns true if no client should depend on a broker, which may be this one: it is demoted, or it is or
+    /// recently was disconnected.
+    #[must_use]
+    pub fn is_impaired(&self, broker: BrokerId) -> bool {
+        if broker == self.0.local_id() {
+            return self.is_locally_impaired();
+        }
+        self.is_demoted(broker) || !self.0.failure_detector.is_stable(broker)
+    }
+
+    /// Like [`Peers::is_impaired`] for this broker, but takes no lock.
+    #[must_use]
+    pub fn is_locally_impaired(&self) -> bool {
+        self.0.performance.is_impaired()
+    }
+
+    /// Returns true if another broker is ready to get back the leadership of a group. After a demotion, that holds
+    /// for a growing share of the groups.
+    pub(crate) fn accepts_leadership(&self, broker: BrokerId, group: RaftGroupId) -> bool {
+        // The multiplier spreads consecutive IDs over all percentages.
+        let percentile = group.0.wrapping_mul(61) % 100;
+        !self.is_impaired(broker)
+            && percentile < u64::from(self.0.performance.peer(broker).leadership_percent())
+    }
+
+    /// Returns this broker's findings about its own speed.
+    #[must_use]
+    pub fn local_performance(&self) -> LocalPerformance {
+        self.0.performance.local()
     }
 
     /// Returns the latest handshake message of a broker.

@@ -119,6 +119,7 @@ impl PeerTransportState {
             }
             self.failure_detector.remove_peer(broker);
             self.time.remove_peer(broker);
+            self.performance.remove_peer(broker);
             self.conflicts.record_peer(broker, false);
         }
         let local_id = self.local_id();

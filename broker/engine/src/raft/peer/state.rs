@@ -21,6 +21,8 @@ use super::handshake::{Hello, LocalIdentity};
 use super::incarnation_check::{KnownIncarnations, OldCopyEvidence, OutdatedDataDirReason};
 use super::wal_witness::WalWitness;
 use crate::raft::clock::cluster_time::{CLOCK_PAYLOAD_BYTES, ClusterTime};
+use crate::raft::demotion::report::{DEMOTION_LEVEL, PerformanceReport};
+use crate::raft::demotion::table::{MAX_ROUND_TRIP, PerformanceTable};
 use crate::raft::log_conflicts::LogConflicts;
 use crate::raft::peer::disk_status::DiskStatus;
 use crate::runtime::{Env, TaskScope};
@@ -45,11 +47,17 @@ pub struct PeerHeartbeatConfig {
     pub heartbeat_interval: Duration,
     /// A peer that is silent for this long is declared dead (`peer.dead_ms`).
     pub dead_timeout: Duration,
+    /// Whether this broker gives up its leaderships while it is slow (`cluster.demote_slow_brokers`).
+    pub demotes_when_slow: bool,
 }
 
 impl Default for PeerHeartbeatConfig {
     fn default() -> Self {
-        Self { heartbeat_interval: Duration::from_millis(100), dead_timeout: Duration::from_millis(700) }
+        Self {
+            heartbeat_interval: Duration::from_millis(100),
+            dead_timeout: Duration::from_millis(700),
+            demotes_when_slow: true,
+        }
     }
 }
 
@@ -99,6 +107,7 @@ pub(crate) struct SharedPeerContext {
     pub(crate) incarnations: KnownIncarnations,
     pub(crate) wal_witness: WalWitness,
     pub(crate) conflicts: LogConflicts,
+    pub(crate) performance: PerformanceTable,
     /// The cluster's feature level, as far as this broker knows it.
     feature_level: AtomicU32,
     /// True while this broker may have missed metadata changes that affect its partitions.
@@ -137,6 +146,7 @@ impl SharedPeerContext {
             incarnations: KnownIncarnations::default(),
             wal_witness: WalWitness::default(),
             conflicts: LogConflicts::default(),
+            performance: PerformanceTable::default(),
             feature_level: AtomicU32::default(),
             awaiting_metadata: AtomicBool::new(false),
             truncation_delayed_at: OnceLock::new(),
@@ -341,6 +351,7 @@ impl SharedPeerContext {
     /// | 10 | 8 | the sender's process ID; this and the later fields are absent below [`LOST_DATA_DETECTION_LEVEL`] |
     /// | 18 | 8 | the LSN up to which the sender's WAL is durable |
     /// | 26 | 1 | 1 if a leader's log conflicts with the sender's committed entries, otherwise 0 |
+    /// | 27 | 24 | the sender's [`PerformanceReport`]; absent below [`DEMOTION_LEVEL`] |
     pub(crate) fn heartbeat_body(&self, broker: BrokerId) -> Vec<Bytes> {
         let mut body = vec![self.time.heartbeat_payload()];
         if self.supports_slow_heartbeats() {
@@ -354,7 +365,52 @@ impl SharedPeerContext {
                 [&self.process_id.to_le_bytes()[..], &lsn.to_le_bytes(), &[has_conflict]].concat().into(),
             );
         }
+        if self.feature_level.load(Ordering::Relaxed) >= DEMOTION_LEVEL {
+            body.push(self.performance.local().report.encode());
+        }
         body
+    }
+
+    /// Returns the timestamp for a heartbeat, which the peer returns in its reply. It is never 0.
+    pub(crate) fn heartbeat_timestamp(&self) -> u64 {
+        u64::try_from(self.started_at.elapsed().as_micros() + 1).unwrap_or(u64::MAX)
+    }
+
+    /// Records the round trip of a heartbeat. Brokers below [`DEMOTION_LEVEL`] return 0 instead of its timestamp.
+    pub(crate) fn observe_heartbeat_reply(&self, broker: BrokerId, timestamp: u64) {
+        if timestamp != 0 {
+            self.performance.record_round_trip(
+                broker,
+                Duration::from_micros(self.heartbeat_timestamp().saturating_sub(timestamp)),
+            );
+        }
+    }
+
+    /// Returns the round trip within which a majority of `voters` responds, for scaling timeouts.
+    pub(crate) fn quorum_round_trip(&self, voters: impl Iterator<Item = BrokerId>) -> Duration {
+        let (dead, alive): (Vec<_>, Vec<_>) = voters.partition(|broker| self.is_dead(*broker));
+        let mut round_trips: Vec<_> =
+            alive.iter().map(|broker| self.performance.peer(*broker).round_trip()).collect();
+        round_trips.sort_unstable();
+        round_trips.get(dead.len().midpoint(alive.len())).copied().unwrap_or_default().min(2 * MAX_ROUND_TRIP)
+    }
+
+    pub(crate) fn demotes_when_slow(&self) -> bool {
+        self.config.demotes_when_slow
+    }
+
+    /// Returns true if a broker, which may be this one, has given up its leaderships because it is slow.
+    pub(crate) fn is_demoted(&self, broker: BrokerId) -> bool {
+        if broker == self.local_id() {
+            self.performance.local().demotion.is_some()
+        } else {
+            self.performance.peer(broker).leadership_percent() == 0
+        }
+    }
+
+    /// Returns the other brokers of the cluster.
+    pub(crate) fn other_brokers(&self) -> Vec<BrokerId> {
+        locked(&self.addresses).from_image.keys().copied().collect()
     }
 
     fn supports_slow_heartbeats(&self) -> bool {
@@ -369,12 +425,12 @@ impl SharedPeerContext {
             // Until this broker announces its own support, the peer expects fast heartbeats.
             let accepts_slow = payload.get(CLOCK_PAYLOAD_BYTES).filter(|_| self.supports_slow_heartbeats());
             self.failure_detector.record_heartbeat(broker, accepts_slow.map(|byte| *byte == 1));
-            self.observe_wal_state(broker, payload.get(CLOCK_PAYLOAD_BYTES + 1..).unwrap_or_default());
+            self.observe_process_state(broker, payload.get(CLOCK_PAYLOAD_BYTES + 1..).unwrap_or_default());
         }
     }
 
-    /// Records the fields of a heartbeat that describe the sender's WAL, if the heartbeat has them.
-    fn observe_wal_state(&self, broker: BrokerId, mut fields: &[u8]) {
+    /// Records the fields of a heartbeat that describe the sender's WAL and performance, if the heartbeat has them.
+    fn observe_process_state(&self, broker: BrokerId, mut fields: &[u8]) {
         if let (Ok(process_id), Ok(lsn), Ok(has_conflict)) =
             (fields.try_get_u64_le(), fields.try_get_u64_le(), fields.try_get_u8())
             && let Some(sender) =
@@ -382,6 +438,9 @@ impl SharedPeerContext {
         {
             self.wal_witness.record(&sender, lsn);
             self.conflicts.record_peer(broker, has_conflict == 1);
+            if self.performance.record_report(broker, PerformanceReport::decode(fields)) {
+                self.failure_detector.notify_changed();
+            }
         }
     }
 

@@ -15,7 +15,8 @@ pub(crate) enum FrameKind {
     /// An updated [`crate::raft::Hello`] of the sender, or the reply to it.
     Hello = 1,
     /// A link-level heartbeat that carries the sender's clock. See
-    /// [`ClusterTime::heartbeat_payload`](crate::raft::ClusterTime).
+    /// [`ClusterTime::heartbeat_payload`](crate::raft::ClusterTime). The group field holds a timestamp, which
+    /// the reply echoes.
     Heartbeat = 2,
     /// RequestVote, or a pre-vote with [`PRE_VOTE`].
     Vote = 3,

@@ -169,6 +169,7 @@ impl InboundSession {
             FrameKind::Heartbeat => {
                 // This broker may have joined a cluster in the meantime.
                 self.links.revalidate_peer(self.peer.broker_id).map_err(SessionCloseReason::PeerRejected)?;
+                let timestamp = frame.group;
                 self.links.observe_heartbeat(self.peer.broker_id, &frame.into_body());
                 // A peer that this broker has a link to already receives its heartbeats, so the reply is for
                 // peers without such a link yet. Replying to every heartbeat would double an idle broker's
@@ -176,7 +177,7 @@ impl InboundSession {
                 if self.heartbeat_count.fetch_add(1, Ordering::Relaxed).is_multiple_of(HEARTBEATS_PER_REPLY) {
                     self.send_response(Frame::reply(
                         FrameKind::Heartbeat,
-                        0,
+                        timestamp,
                         0,
                         self.links.heartbeat_body(self.peer.broker_id),
                     ));

@@ -27,7 +27,7 @@ use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::super::error::PeerRpcError;
-use super::super::openraft_config::TypeConfig;
+use super::super::openraft_config::{RaftTimingProfile, TypeConfig};
 use super::super::snapshot_transfer::SnapshotExchange;
 use super::super::type_erased_value::TypeErasedValue;
 use super::connection::TrafficClass;
@@ -224,7 +224,10 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
         let append = to_append_body(request);
         let flags = if self.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
         let frame = self.frame(FrameKind::Append, append.encode()).with_flags(flags);
-        let body = self.send_request(frame, RPCTypes::AppendEntries, option.hard_ttl()).await?;
+        // openraft suggests its heartbeat interval, but any response within the lease renews that lease.
+        let lease = Duration::from_millis(RaftTimingProfile::Metadata.lease_ms());
+        let timeout = if mutant::is_active(Mutant::LateHeartbeatIgnored) { option.hard_ttl() } else { lease };
+        let body = self.send_request(frame, RPCTypes::AppendEntries, timeout).await?;
         self.to_append_result(body, append.prev_log_id, append.last_log_id())
     }
 

@@ -379,6 +379,7 @@ impl OutboundPeerLink {
             loop {
                 match Frame::decode(&mut bytes) {
                     Ok(Some(frame)) if frame.kind == FrameKind::Heartbeat => {
+                        peers.observe_heartbeat_reply(broker, frame.group);
                         peers.observe_heartbeat(broker, &frame.into_body());
                     }
                     Ok(Some(frame)) if frame.kind == FrameKind::Hello => {
@@ -412,8 +413,13 @@ impl OutboundPeerLink {
         let mut pace = peers.failure_detector.subscribe_pace(broker);
         let mut timer = peers.heartbeat_timer(pace.borrow_and_update().is_slow);
         // A full send queue does not close the link. Only silence from the peer does.
-        let send =
-            || drop(self.control.send(Frame::new(FrameKind::Heartbeat, 0, peers.heartbeat_body(broker))));
+        let send = || {
+            drop(self.control.send(Frame::new(
+                FrameKind::Heartbeat,
+                peers.heartbeat_timestamp(),
+                peers.heartbeat_body(broker),
+            )))
+        };
         if pace.borrow().is_slow {
             send();
         }

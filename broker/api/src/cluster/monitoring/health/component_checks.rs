@@ -10,7 +10,7 @@ use diagnostics::{Code, HealthCondition};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{DiskSpaceState, PartitionHealth};
-use engine::raft::PeerLiveness;
+use engine::raft::{MAX_ROUND_TRIP, PeerLiveness};
 use engine::runtime::TaskSubject;
 use serde_json::json;
 use wire::ids::{BrokerId, RaftGroupId};
@@ -48,7 +48,7 @@ impl Api {
             ("stored_data", stored_data::stored_data_health(&parts.partitions)),
             ("raft_groups", self.raft_groups_health()),
             ("metadata", self.metadata_health()),
-            ("peers", self.peers_health()),
+            ("peers", self.peers_health().report(self.slowness_conditions())),
             ("clock", clock::clock_health(&parts.groups.peers().time(), self.access.broker_id)),
             ("disk", disk_health(parts, &storage).report(self.failing_disk())),
             ("background_tasks", self.background_tasks_health().report(self.queues.cron_conditions())),
@@ -104,6 +104,22 @@ impl Api {
                     .with_error(&disk.read_error()?),
             ),
         }
+    }
+
+    fn slowness_conditions(&self) -> impl Iterator<Item = HealthCondition> {
+        let local = self.access.deps().groups.peers().local_performance();
+        // A broker that has withdrawn reports its hung disk instead.
+        let demotion = local.demotion.filter(|_| self.access.check_not_withdrawn().is_ok()).map(|evidence| {
+            HealthCondition::warning(
+                Code::BrokerSlow,
+                format!("the broker is slow and gives up its leaderships: {evidence}"),
+            )
+        });
+        let links = local.excessive_round_trip.map(|round_trip| {
+let (measured, supported) = (round_trip.as_millis(), MAX_ROUND_TRIP.as_millis());
+HealthCondition::warning(Code::LinksSlow, format!("a round trip to other brokers takes {measured} ms, but at most {supported} ms are supported"))
+});
+        demotion.into_iter().chain(links)
     }
 
     fn background_tasks_health(&self) -> ComponentHealth {

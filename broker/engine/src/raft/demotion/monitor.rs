@@ -1,0 +1,172 @@
+//! The task that measures the local broker, compares it with its peers and publishes the result.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_store::Wal;
+use tokio::time::Instant;
+use wire::ids::BrokerId;
+
+use super::policy::DemotionPolicy;
+use super::report::{MeasuredResource, PerformanceReport, SlownessEvidence, to_micros};
+use super::table::{LocalPerformance, MAX_ROUND_TRIP};
+use crate::raft::peer::state::SharedPeerContext;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The timers whose delay shows how long tasks wait for the CPU. With equal lengths, they could all fall into the
+/// part of a period in which a throttled container runs.
+const TIMER_LENGTHS_MS: [u64; 4] = [80, 110, 140, 170];
+/// The load is the mean of this many samples.
+const LOAD_SAMPLES: usize = 10;
+/// A broker reports the highest latencies of this many samples, but judges only its previous sample. A stall that
+/// hits all brokers is therefore in their reports by the time that any of them judges it.
+const REPORTED_SAMPLES: usize = 3;
+
+/// The measurements at the end of one interval.
+#[derive(Debug, Clone, Copy)]
+struct PerformanceSample {
+    at: Instant,
+    latencies_us: [u32; 3],
+    /// The median round trip, including the distance to other racks.
+    round_trip: Duration,
+    cpu_time: Duration,
+    wal_bytes: u64,
+}
+
+/// Measures and judges the local broker. It takes no lock that is held during I/O.
+pub(crate) struct PerformanceMonitor {
+    peers: Arc<SharedPeerContext>,
+    wal: Wal,
+    /// The recent samples, newest first.
+    samples: VecDeque<PerformanceSample>,
+    /// The latency of the disk when it last wrote. An idle disk must not look faster than an equal one in use.
+    last_disk_latency_us: u32,
+    policy: DemotionPolicy,
+    evidence: Option<SlownessEvidence>,
+}
+
+impl PerformanceMonitor {
+    pub(crate) fn new(peers: Arc<SharedPeerContext>, wal: Wal) -> Self {
+        Self {
+            peers,
+            wal,
+            samples: VecDeque::new(),
+            last_disk_latency_us: 0,
+            policy: DemotionPolicy::default(),
+            evidence: None,
+        }
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(mut self) {
+        let (mut started, mut delay, mut timers) = (Instant::now(), Duration::ZERO, 0);
+        for length_ms in TIMER_LENGTHS_MS.into_iter().cycle() {
+            let due = Instant::now() + Duration::from_millis(length_ms);
+            tokio::time::sleep_until(due).await;
+            (delay, timers) = (delay + due.elapsed(), timers + 1);
+            if started.elapsed() >= SAMPLE_INTERVAL {
+                let members = self.peers.other_brokers();
+                self.take_sample(delay / timers, &members);
+                self.evaluate(&members);
+                (started, delay, timers) = (Instant::now(), Duration::ZERO, 0);
+            }
+        }
+    }
+
+    fn take_sample(&mut self, timer_delay: Duration, members: &[BrokerId]) {
+        let rack = self.peers.identity().borrow().rack.clone();
+        let (mut round_trips, mut link_delays) = (Vec::new(), Vec::new());
+        for broker in members.iter().copied().filter(|broker| !self.peers.is_dead(*broker)) {
+            let peer = self.peers.performance.peer(broker);
+            // The distance to another rack is not a fault.
+            let is_remote = self.peers.failure_detector.hello(broker).is_some_and(|hello| hello.rack != rack);
+            let distance = peer.lowest_round_trip.filter(|_| is_remote).unwrap_or_default();
+            round_trips.push(peer.round_trip());
+            link_delays.push(peer.round_trip().saturating_sub(distance));
+        }
+        let disk_latency = self.wal.sample_write_latency();
+        self.last_disk_latency_us = disk_latency.map_or(self.last_disk_latency_us, to_micros);
+        self.samples.push_front(PerformanceSample {
+            at: Instant::now(),
+            latencies_us: [timer_delay, disk_latency.unwrap_or_default(), lower_median(link_delays)]
+                .map(to_micros),
+            round_trip: lower_median(round_trips),
+            cpu_time: self.peers.env.clock.cpu_time(),
+            wal_bytes: self.wal.metrics().written_bytes.get(),
+        });
+        self.samples.truncate(LOAD_SAMPLES);
+    }
+
+    fn evaluate(&mut self, members: &[BrokerId]) {
+        if self.samples.len() < REPORTED_SAMPLES {
+            return;
+        }
+        let (mut report, brokers) = (self.summarize(), members.len() + 1);
+        let successors =
+            members.iter().filter(|broker| !self.peers.is_dead(**broker) && !self.peers.is_demoted(**broker));
+        let reports: Vec<_> =
+            successors.filter_map(|broker| self.peers.performance.peer(*broker).report).collect();
+        let judged = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
+        let evidence = judged.find_slowness(&reports, brokers).filter(|_| self.peers.demotes_when_slow());
+        tracing::trace!(?judged, ?reports, "compared this broker with its peers");
+        self.evidence = evidence.or(self.evidence);
+
+        let previous_percent = self.policy.leadership_percent();
+        self.policy.record(evidence.is_some(), self.samples[1].at - self.samples[2].at);
+        report.leadership_percent = self.policy.leadership_percent();
+        let demotion = self.evidence.filter(|_| report.leadership_percent == 0);
+        // The measurement includes the time that both brokers need to handle a heartbeat.
+        let excessive_round_trip = self
+            .samples
+            .iter()
+            .map(|sample| sample.round_trip)
+            .min()
+            .filter(|lowest| *lowest > MAX_ROUND_TRIP * 11 / 10);
+        let stable_peers =
+            members.iter().filter(|broker| self.peers.failure_detector.is_stable(**broker)).count();
+        let is_impaired = demotion.is_some() || stable_peers < brokers / 2;
+        self.peers
+            .performance
+            .set_local(LocalPerformance { report, demotion, excessive_round_trip }, is_impaired);
+        if report.leadership_percent != previous_percent {
+            log_change(demotion, report.leadership_percent);
+            self.peers.failure_detector.notify_changed();
+        }
+    }
+
+    /// Builds the report from the samples, of which there must be at least two.
+    fn summarize(&self) -> PerformanceReport {
+        let (newest, oldest) = (self.samples[0], self.samples[self.samples.len() - 1]);
+        let per_ms = |amount: u128| {
+            u32::try_from(amount / (newest.at - oldest.at).as_millis().max(1)).unwrap_or(u32::MAX)
+        };
+        let highest = |resource| {
+            let floor = if resource == MeasuredResource::Disk { self.last_disk_latency_us } else { 0 };
+            self.samples
+                .iter()
+                .take(REPORTED_SAMPLES)
+                .map(|sample| sample.latencies_us[resource as usize])
+                .fold(floor, u32::max)
+        };
+        PerformanceReport {
+            latencies_us: MeasuredResource::ALL.map(highest),
+            cpu_permille: per_ms(newest.cpu_time.saturating_sub(oldest.cpu_time).as_micros()),
+            wal_kib_per_second: per_ms(u128::from(newest.wal_bytes - oldest.wal_bytes) * 1_000 / 1_024),
+            ..PerformanceReport::default()
+        }
+    }
+}
+
+/// With the lower median, the links to a slow minority do not make a healthy broker look slow.
+fn lower_median(mut values: Vec<Duration>) -> Duration {
+    values.sort_unstable();
+    values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or_default()
+}
+
+fn log_change(demotion: Option<SlownessEvidence>, percent: u32) {
+    match demotion {
+        Some(evidence) => tracing::warn!(%evidence, "this broker is slow and gives up its leaderships"),
+        None => tracing::info!(percent, "this broker has recovered and takes back its leaderships"),
+    }
+}

@@ -1,0 +1,89 @@
+//! The latest measurements of this broker and its peers.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use disk::locked;
+use wire::ids::BrokerId;
+
+use super::report::{PerformanceReport, SlownessEvidence};
+
+/// The highest supported round trip between brokers.
+pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+
+/// The findings of the local broker about itself.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LocalPerformance {
+    pub(crate) report: PerformanceReport,
+    /// Why the broker is demoted, if it is.
+    pub demotion: Option<SlownessEvidence>,
+    /// The median round trip to the peers, if it has exceeded [`MAX_ROUND_TRIP`] for several seconds.
+    pub excessive_round_trip: Option<Duration>,
+}
+
+/// The measurements that concern one peer.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PeerPerformance {
+    pub(super) report: Option<PerformanceReport>,
+    latest_round_trips: [Duration; 2],
+    pub(super) lowest_round_trip: Option<Duration>,
+}
+
+impl PeerPerformance {
+    /// Returns the higher of the last two round trips, because a lossy link delays only some messages.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.latest_round_trips[0].max(self.latest_round_trips[1])
+    }
+
+    pub(crate) fn leadership_percent(&self) -> u32 {
+        self.report.unwrap_or_default().leadership_percent
+    }
+}
+
+/// The state that the links and the monitor share.
+#[derive(Debug, Default)]
+pub(crate) struct PerformanceTable {
+    local: Mutex<LocalPerformance>,
+    peers: Mutex<BTreeMap<BrokerId, PeerPerformance>>,
+    /// Every response to a client reads this flag.
+    is_impaired: AtomicBool,
+}
+
+impl PerformanceTable {
+    pub(crate) fn local(&self) -> LocalPerformance {
+        *locked(&self.local)
+    }
+
+    pub(crate) fn is_impaired(&self) -> bool {
+        self.is_impaired.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_local(&self, local: LocalPerformance, is_impaired: bool) {
+        *locked(&self.local) = local;
+        self.is_impaired.store(is_impaired, Ordering::Relaxed);
+    }
+
+    pub(crate) fn peer(&self, broker: BrokerId) -> PeerPerformance {
+        locked(&self.peers).get(&broker).copied().unwrap_or_default()
+    }
+
+    /// Stores the report in a peer's heartbeat. Returns true if the peer accepts another share of its leaderships.
+    pub(crate) fn record_report(&self, broker: BrokerId, report: Option<PerformanceReport>) -> bool {
+        let previous = std::mem::replace(&mut locked(&self.peers).entry(broker).or_default().report, report);
+        previous.unwrap_or_default().leadership_percent != report.unwrap_or_default().leadership_percent
+    }
+
+    pub(crate) fn record_round_trip(&self, broker: BrokerId, round_trip: Duration) {
+        let mut peers = locked(&self.peers);
+        let peer = peers.entry(broker).or_default();
+        peer.latest_round_trips = [round_trip, peer.latest_round_trips[0]];
+        peer.lowest_round_trip =
+            Some(peer.lowest_round_trip.map_or(round_trip, |lowest| lowest.min(round_trip)));
+    }
+
+    pub(crate) fn remove_peer(&self, broker: BrokerId) {
+        locked(&self.peers).remove(&broker);
+    }
+}
