@@ -9,8 +9,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use hyper_util::rt::TokioIo;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio::time::error::Elapsed;
+use tonic::metadata::MetadataMap;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Response, Status};
@@ -78,10 +80,16 @@ pub(crate) struct ConnectionPool {
     meter: SharedMetrics<ConnectionMetrics>,
     /// Addresses that recently failed or were slow, with the time of the last failure.
     unhealthy: Mutex<BTreeMap<String, Instant>>,
+    /// Addresses whose latest response said that the broker is impaired, with the time at which that was recorded.
+    impaired: Mutex<BTreeMap<String, Instant>>,
+    /// Notified while an impaired broker is in use, because its leaderships are moving.
+    pub(crate) impaired_broker_used: Notify,
 }
 
 /// How long a failed address is tried last, unless it responds successfully before then.
 const UNHEALTHY_PERIOD: Duration = Duration::from_secs(60);
+/// Minimum interval between the metadata refreshes that one impaired broker causes.
+const IMPAIRED_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An open connection, checked out of the pool for one call.
 #[derive(Debug)]
@@ -128,7 +136,16 @@ impl ConnectionPool {
     pub(crate) fn new(config: ClientConfig) -> Self {
         let (pool, opened, meter) = (Mutex::default(), AtomicU64::new(0), SharedMetrics::default());
         let sessions = SessionCache::default();
-        Self { config, pool, sessions, opened, meter, unhealthy: Mutex::default() }
+        Self {
+            config,
+            pool,
+            sessions,
+            opened,
+            meter,
+            unhealthy: Mutex::default(),
+            impaired: Mutex::default(),
+            impaired_broker_used: Notify::new(),
+        }
     }
 
     /// Returns the cumulative metrics of all connections.
@@ -243,6 +260,7 @@ impl ConnectionPool {
             Ok(Ok(response)) => {
                 self.meter.update(|metrics| metrics.calls += 1);
                 self.mark_healthy(address);
+                self.record_impairment(address, response.metadata());
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => Err(self.record_error_status(address, generation, &status)),
@@ -252,6 +270,7 @@ impl ConnectionPool {
 
     fn record_error_status(&self, address: &str, generation: u64, status: &Status) -> CallFailure {
         self.count_failed_call();
+        self.record_impairment(address, status.metadata());
         let failure = failure_from_status(status, address);
         if failure.error.code == ErrorCode::LoginExpired {
             self.sessions.invalidate();
@@ -296,8 +315,26 @@ impl ConnectionPool {
         unhealthy.remove(address);
     }
 
-    /// Moves recently failed addresses to the end, with the most recent failure last. The sort is stable.
+    fn record_impairment(&self, address: &str, headers: &MetadataMap) {
+        let mut impaired = self.impaired.lock();
+        if !headers.contains_key(wire::headers::IMPAIRED_BROKER) {
+            impaired.remove(address);
+        } else if impaired.get(address).is_none_or(|at| at.elapsed() >= IMPAIRED_REFRESH_INTERVAL) {
+            impaired.retain(|_, at| at.elapsed() < UNHEALTHY_PERIOD);
+            impaired.insert(address.to_owned(), Instant::now());
+            self.impaired_broker_used.notify_one();
+        }
+    }
+
+    /// Returns true if a broker has recently asked its clients to prefer another one.
+    pub(crate) fn is_impaired(&self, address: &str) -> bool {
+        self.impaired.lock().get(address).is_some_and(|at| at.elapsed() < UNHEALTHY_PERIOD)
+    }
+
+    /// Moves impaired and then recently failed addresses to the end, with the most recent failure last. The sort is
+    /// stable.
     pub(crate) fn sort_healthy_first(&self, addresses: &mut [String]) {
+        addresses.sort_by_cached_key(|address| self.is_impaired(address));
         let now = Instant::now();
         let unhealthy = self.unhealthy.lock();
         addresses.sort_by_key(|address| {
@@ -440,6 +477,22 @@ mod tests {
         assert_eq!(order(), "cab", "the most recently failed address is tried last");
         connections.mark_healthy("a");
         assert_eq!(order(), "acb");
+    }
+
+    #[test]
+    fn impaired_address_is_tried_after_healthy_and_before_failed_ones() {
+        let connections = ConnectionPool::new(ClientConfig::default());
+        let order_after = |response| {
+            connections.record_result("b", 0, Duration::ZERO, Ok(Ok(response))).unwrap();
+            let mut addresses = ["a", "b", "c"].map(str::to_owned);
+            connections.sort_healthy_first(&mut addresses);
+            addresses.concat()
+        };
+        connections.mark_unhealthy("a");
+        let mut impaired = Response::new(());
+        impaired.metadata_mut().insert(wire::headers::IMPAIRED_BROKER, "true".parse().unwrap());
+        assert_eq!(order_after(impaired), "cba");
+        assert_eq!(order_after(Response::new(())), "bca");
     }
 
     #[test]

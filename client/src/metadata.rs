@@ -341,6 +341,7 @@ impl MetadataCache {
                     biased;
                     () = stop.cancelled() => return,
                     () = self.wake.notified() => {}
+                    () = self.connections.impaired_broker_used.notified() => self.request_refresh(),
                     () = tokio::time::sleep(self.periodic_refresh_delay()) => self.request_refresh(),
                 }
                 continue;
@@ -382,7 +383,12 @@ impl MetadataCache {
     /// Returns the address of a broker that has just responded to a probe. Used for requests whose response
     /// must not be lost.
     pub(crate) async fn find_live_broker(&self) -> Result<String, CallFailure> {
-        Ok(self.request_metadata(vec![NO_TOPIC.to_owned()]).await?.0)
+        let (address, _) = self.request_metadata(vec![NO_TOPIC.to_owned()]).await?;
+        if !self.connections.is_impaired(&address) {
+            return Ok(address);
+        }
+        // The probe may just have revealed the impairment, in which case another broker now comes first.
+        Ok(self.request_metadata(vec![NO_TOPIC.to_owned()]).await.map_or(address, |(other, _)| other))
     }
 
     /// Sends a hedged metadata request. Returns the address of the first broker to respond, and its response.

@@ -7,6 +7,7 @@ pub mod codec;
 pub mod error_code;
 #[cfg(feature = "grpc")]
 mod grpc_error;
+pub mod headers;
 pub mod ids;
 #[cfg(feature = "grpc")]
 pub mod internal;

@@ -151,10 +151,17 @@ impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
                 }))
             }
         };
+        let api = self.caller.api.clone();
         Box::pin(async move {
             match response_future.await {
                 Ok(response) => {
-                    Ok(explain_unknown_rpc(response?, &uri).map(|body| attach_guard(body, guard)))
+                    let mut response = explain_unknown_rpc(response?, &uri);
+                    if api.access.is_impaired() {
+                        response
+                            .headers_mut()
+                            .insert(wire::headers::IMPAIRED_BROKER, http::HeaderValue::from_static("true"));
+                    }
+                    Ok(response.map(|body| attach_guard(body, guard)))
                 }
                 Err(_elapsed) => {
                     let message = format!("the request timed out after {} ms", timeout.as_millis());

@@ -89,6 +89,8 @@ pub(super) struct Router {
     pub(super) hosts: Option<AllowedHosts>,
     /// Whether passwords are also accepted on unencrypted connections.
     pub(super) allow_cleartext_passwords: bool,
+    /// The broker whose requests are routed, if any.
+    pub(super) api: Option<api::Api>,
 }
 
 impl Router {

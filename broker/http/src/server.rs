@@ -38,6 +38,8 @@ const HEADERS_MAX: usize = 64;
 /// unused connection is left to the idle timeout, because closing it without notice could race with a new
 /// request.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
+/// The same on an impaired broker, so that a load balancer soon connects the client to another one.
+const IMPAIRED_CONNECTION_AGE_MAX: Duration = Duration::from_secs(5);
 /// Time for a client to finish sending an oversized request and to read its rejection.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,7 +59,7 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
         let (hosts, allow_cleartext_passwords) =
             (Some(AllowedHosts::new(&hosts, api)), api.access.allows_cleartext_passwords());
         Ok(Arc::new(HttpServer {
-            router: Arc::new(Router { routes, hosts, allow_cleartext_passwords }),
+            router: Arc::new(Router { routes, hosts, allow_cleartext_passwords, api: Some(api.clone()) }),
             api: Some(api.clone()),
         }))
     })
@@ -74,7 +76,10 @@ pub struct HttpServer {
 impl HttpServer {
     /// Creates a server that serves `routes` and rejects all other requests.
     pub fn new(routes: Vec<Route>) -> Self {
-        Self { router: Arc::new(Router { routes, hosts: None, allow_cleartext_passwords: false }), api: None }
+        Self {
+            router: Arc::new(Router { routes, hosts: None, allow_cleartext_passwords: false, api: None }),
+            api: None,
+        }
     }
 }
 
@@ -130,7 +135,14 @@ async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection)
             let (request_guard, state) = (connection.timeouts.start_request(), connection.clone());
             let mut response = router.handle(request, connection).await;
             let stays_http = response.status() != StatusCode::SWITCHING_PROTOCOLS;
-            if stays_http && opened_at.elapsed() >= CONNECTION_AGE_MAX {
+            let mut max_age = CONNECTION_AGE_MAX;
+            if router.api.as_ref().is_some_and(|api| api.access.is_impaired()) {
+                response
+                    .headers_mut()
+                    .insert(wire::headers::IMPAIRED_BROKER, http::HeaderValue::from_static("true"));
+                max_age = IMPAIRED_CONNECTION_AGE_MAX;
+            }
+            if stays_http && opened_at.elapsed() >= max_age {
                 response = with_connection_close(response);
             }
             // The request is finished once its whole body has been sent. An upgraded connection stays

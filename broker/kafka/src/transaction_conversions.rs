@@ -78,6 +78,7 @@ pub(crate) fn producer_error_code(
     /// First version of these APIs that supports the `PRODUCER_FENCED` error code.
     const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
     match error.code {
+        ErrorCode::NotCoordinator => error_code_mapping::NOT_COORDINATOR,
         ErrorCode::UnknownProducer if id.is_empty() => error_code_mapping::INVALID_REQUEST,
         ErrorCode::ProducerFenced if call.api.transactions.has_other_producer_id(id, *producer) => {
             INVALID_PRODUCER_ID_MAPPING

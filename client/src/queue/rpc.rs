@@ -1,4 +1,4 @@
-//! RPCs for one queue. All workers of the queue use the same broker until it fails.
+//! RPCs for one queue. All workers of the queue use the same broker until it fails or is impaired.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -103,7 +103,7 @@ impl QueueRpcClient {
         F: FnOnce(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let cached = self.broker.lock().clone();
+        let cached = self.broker.lock().clone().filter(|address| !self.core.connections.is_impaired(address));
         let address = match cached {
             Some(address) => address,
             None => {

@@ -293,6 +293,16 @@ impl TransactionLayer {
     ) -> BoxFuture<'_, Result<ProducerIdentity, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(self.access.admit(context, Operation::EndTransaction, &[&id]), async move {
+            // Any broker can coordinate, so a producer would otherwise stay with a former coordinator that is slow.
+            let peers = self.access.deps().groups.peers();
+            if peers.is_demoted(self.access.broker_id)
+                && self.access.controller().is_some_and(|controller| !peers.is_demoted(controller))
+            {
+                return Err(ApiError::new(
+                    ErrorCode::NotCoordinator,
+                    "this broker is slow and no longer coordinates transactions",
+                ));
+            }
             self.end_transaction_and_wait(&id, producer, outcome, bump_epoch, deadline).await
         })
     }
