@@ -15,8 +15,8 @@ use clap::Args;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
 use engine::runtime::{
-    BrokerEventReporter, Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver, disk_io,
-    memory_limit,
+    BrokerEventReporter, Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver, WorkerStandbys,
+    disk_io, memory_limit,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -87,6 +87,8 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
         .enable_all()
         .build()
         .context("starting the runtime")?;
+    let standbys = WorkerStandbys::new(threads);
+    disk::wrap_blocking_calls(Box::new(move |call| standbys.run(call)));
     let outcome = runtime.block_on(run_broker(loaded));
     // Do not wait for disk I/O that is still blocked after the shutdown deadline. It ends with the process.
     runtime.shutdown_background();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use disk::{Disk, DiskError, DiskFile, FreeSpaceReserve, OpenOptions, locked};
+use disk::{Disk, DiskError, DiskFile, FreeSpaceReserve, OpenOptions, locked_for_io};
 use mutant::Mutant;
 use tokio::time::Instant;
 
@@ -123,7 +123,7 @@ impl WalFiles {
     }
 
     fn lock(&self) -> MutexGuard<'_, FileTable> {
-        locked(&self.table)
+        locked_for_io(&self.table)
     }
 
     pub(crate) fn counts(&self) -> FileCounts {

@@ -8,6 +8,7 @@
 //! **Invariant:** no other crate uses `std::fs`.
 
 mod aligned_buffer;
+mod blocking_call;
 mod blocking_io;
 mod cache_eviction;
 mod durable_dir;
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use aligned_buffer::AlignedBuf;
+pub use blocking_call::{BlockingCallWrapper, locked_for_io, wrap_blocking_calls};
 pub use blocking_io::{BlockingExecutor, BlockingIoRunner};
 pub use cache_eviction::evict_from_cache;
 pub use durable_dir::create_dir_durably;

@@ -15,6 +15,7 @@ use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, statv
 use rustix::io::{Errno, ReadWriteFlags, preadv2, pwritev};
 use rustix::process::{Resource, getrlimit};
 
+use crate::blocking_call::may_block;
 use crate::{
     AlignedBuf, DIRECT_ALIGN, DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions,
     Result, filesystem_detection, writeback,
@@ -51,7 +52,7 @@ impl Disk for OsDisk {
         if options.long_lived {
             check_fd_headroom(path)?;
         }
-        let file = open_file(path, options).map_err(|error| {
+        let file = may_block(|| open_file(path, options)).map_err(|error| {
             // Filesystems without direct I/O (tmpfs, some overlays) return EINVAL here. Others fail only at
             // the first write; see `OsFile::write_error`.
             if options.direct && error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) {
@@ -63,12 +64,14 @@ impl Disk for OsDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> Result<()> {
-        std::fs::create_dir_all(path).map_err(|error| map_io_error("create directory", path, error))
+        may_block(|| std::fs::create_dir_all(path))
+            .map_err(|error| map_io_error("create directory", path, error))
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        let directory = File::open(path).map_err(|error| map_io_error("open directory", path, error))?;
-        match directory.sync_all() {
+        let directory =
+            may_block(|| File::open(path)).map_err(|error| map_io_error("open directory", path, error))?;
+        match may_block(|| directory.sync_all()) {
             // SMB, exFAT and virtual machine shared folders cannot sync a directory. The durability of
             // directory entries is then up to the server.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(()),
@@ -77,28 +80,29 @@ impl Disk for OsDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        std::fs::rename(from, to).map_err(|error| map_io_error("rename", from, error))
+        may_block(|| std::fs::rename(from, to)).map_err(|error| map_io_error("rename", from, error))
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> Result<()> {
-        std::fs::hard_link(from, to).map_err(|error| map_io_error("link", from, error))
+        may_block(|| std::fs::hard_link(from, to)).map_err(|error| map_io_error("link", from, error))
     }
 
     fn link_count(&self, path: &Path) -> Result<u64> {
-        Ok(std::fs::metadata(path).map_err(|error| map_io_error("stat", path, error))?.nlink())
+        Ok(may_block(|| std::fs::metadata(path)).map_err(|error| map_io_error("stat", path, error))?.nlink())
     }
 
     fn file_id(&self, path: &Path) -> Result<u128> {
-        let metadata = std::fs::metadata(path).map_err(|error| map_io_error("stat", path, error))?;
+        let metadata =
+            may_block(|| std::fs::metadata(path)).map_err(|error| map_io_error("stat", path, error))?;
         Ok(u128::from(metadata.dev()) << 64 | u128::from(metadata.ino()))
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
-        std::fs::remove_file(path).map_err(|error| map_io_error("remove", path, error))
+        may_block(|| std::fs::remove_file(path)).map_err(|error| map_io_error("remove", path, error))
     }
 
     fn remove_dir_all(&self, path: &Path) -> Result<()> {
-        match std::fs::remove_dir_all(path) {
+        match may_block(|| std::fs::remove_dir_all(path)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty && has_only_nfs_placeholders(path) => {
                 Ok(())
@@ -110,9 +114,9 @@ impl Disk for OsDisk {
     fn list(&self, path: &Path) -> Result<Vec<DirEntry>> {
         let map_error = |error| map_io_error("list", path, error);
         let mut entries = Vec::new();
-        for entry in std::fs::read_dir(path).map_err(map_error)? {
+        for entry in may_block(|| std::fs::read_dir(path).map(Vec::from_iter)).map_err(map_error)? {
             let entry = entry.map_err(map_error)?;
-            let metadata = match entry.metadata() {
+            let metadata = match may_block(|| entry.metadata()) {
                 // The entry was removed between `read_dir` and `metadata`.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 other => other.map_err(map_error)?,
@@ -129,7 +133,8 @@ impl Disk for OsDisk {
     }
 
     fn space(&self, path: &Path) -> Result<FilesystemSpace> {
-        let stats = statvfs(path).map_err(|error| map_io_error("statvfs", path, error.into()))?;
+        let stats =
+            may_block(|| statvfs(path)).map_err(|error| map_io_error("statvfs", path, error.into()))?;
         Ok(FilesystemSpace {
             free: stats.f_bavail.saturating_mul(stats.f_frsize),
             total: stats.f_blocks.saturating_mul(stats.f_frsize),
@@ -138,7 +143,8 @@ impl Disk for OsDisk {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>> {
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
-        let file = open_file(path, options).map_err(|error| map_io_error("open", path, error))?;
+        let file =
+            may_block(|| open_file(path, options)).map_err(|error| map_io_error("open", path, error))?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(OsLock { _file: file })),
             Err(std::fs::TryLockError::WouldBlock) => Err(DiskError::Locked { path: path.to_path_buf() }),
@@ -147,7 +153,7 @@ impl Disk for OsDisk {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        path.exists()
+        may_block(|| path.exists())
     }
 
     fn filesystem_warning(&self, path: &Path) -> Option<&'static str> {
@@ -192,7 +198,7 @@ impl OsFile {
         if len == 0 {
             return Ok(());
         }
-        match fallocate(&self.file, FallocateFlags::empty(), offset, len) {
+        match may_block(|| fallocate(&self.file, FallocateFlags::empty(), offset, len)) {
             // `fallocate` is only a hint to allocate contiguous blocks. The zeros written below are what
             // matters.
             Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {}
@@ -230,7 +236,7 @@ impl DiskFile for OsFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
         let mut done = 0;
         while done < buf.len() {
-            match self.file.read_at(&mut buf[done..], offset + done as u64) {
+            match may_block(|| self.file.read_at(&mut buf[done..], offset + done as u64)) {
                 Ok(0) => break,
                 Ok(read) => done += read,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -265,7 +271,7 @@ impl DiskFile for OsFile {
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<()> {
         let mut done = 0;
         while done < buf.len() {
-            match self.file.write_at(&buf[done..], offset + done as u64) {
+            match may_block(|| self.file.write_at(&buf[done..], offset + done as u64)) {
                 Ok(0) => return Err(self.map_io_error("pwrite", ErrorKind::WriteZero.into())),
                 Ok(written) => done += written,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -283,7 +289,7 @@ impl DiskFile for OsFile {
         let mut position = offset;
         while !rest.is_empty() {
             let group = &rest[..rest.len().min(IOV_MAX)];
-            match pwritev(&self.file, group, position) {
+            match may_block(|| pwritev(&self.file, group, position)) {
                 Ok(0) => return Err(self.map_io_error("pwritev", ErrorKind::WriteZero.into())),
                 Ok(written) => {
                     position += written as u64;
@@ -302,7 +308,7 @@ impl DiskFile for OsFile {
     }
 
     fn sync_data(&self) -> Result<()> {
-        self.file.sync_data().map_err(|error| sync_error(crate::SYNC_FILE, &self.path, error))
+        may_block(|| self.file.sync_data()).map_err(|error| sync_error(crate::SYNC_FILE, &self.path, error))
     }
 
     fn start_writeback(&self, offset: u64, len: u64) -> Result<()> {
@@ -310,7 +316,7 @@ impl DiskFile for OsFile {
         if len == 0 {
             return Ok(());
         }
-        match writeback::start(&self.file, offset, len) {
+        match may_block(|| writeback::start(&self.file, offset, len)) {
             Ok(()) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
             Err(error) => Err(self.map_io_error("sync_file_range", error.into())),
         }
@@ -319,14 +325,14 @@ impl DiskFile for OsFile {
     fn release_cache(&self, offset: u64, len: u64) -> Result<()> {
         // Linux starts write-back of dirty pages and drops clean ones (mm/fadvise.c).
         let Some(len) = NonZeroU64::new(len) else { return Ok(()) };
-        match fadvise(&self.file, offset, Some(len), Advice::DontNeed) {
+        match may_block(|| fadvise(&self.file, offset, Some(len), Advice::DontNeed)) {
             Ok(()) | Err(Errno::NOSYS | Errno::OPNOTSUPP) => Ok(()),
             Err(error) => Err(self.map_io_error("fadvise", error.into())),
         }
     }
 
     fn set_len(&self, len: u64) -> Result<()> {
-        self.file.set_len(len).map_err(|error| self.map_io_error("ftruncate", error))
+        may_block(|| self.file.set_len(len)).map_err(|error| self.map_io_error("ftruncate", error))
     }
 
     fn zero_range(&self, offset: u64, len: u64) -> Result<()> {
@@ -335,7 +341,7 @@ impl DiskFile for OsFile {
 
     fn preallocate(&self, len: u64) -> Result<()> {
         loop {
-            match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
+            match may_block(|| fallocate(&self.file, FallocateFlags::empty(), 0, len)) {
                 Ok(()) => return Ok(()),
                 Err(Errno::INTR) => {}
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
@@ -348,7 +354,7 @@ impl DiskFile for OsFile {
     }
 
     fn len(&self) -> Result<u64> {
-        Ok(self.file.metadata().map_err(|error| self.map_io_error("fstat", error))?.len())
+        Ok(may_block(|| self.file.metadata()).map_err(|error| self.map_io_error("fstat", error))?.len())
     }
 
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()> {

@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, OnceLock};
 
-use disk::{AlignedBuf, DiskError, DiskFile, Result, locked, saturating_usize};
+use disk::{AlignedBuf, DiskError, DiskFile, Result, locked_for_io, saturating_usize};
 use mutant::Mutant;
 
 use crate::file_header::FileHeader;
@@ -249,7 +249,7 @@ impl DiskFile for EncryptedFile {
             if let Some(read) = read_between_rewrites(state, || self.buffered.read_at(stored, position))? {
                 return Ok(read);
             }
-            let _guard = locked(&state.write_lock);
+            let _guard = locked_for_io(&state.write_lock);
             self.buffered.read_at(stored, position)
         })
     }
@@ -275,7 +275,7 @@ impl DiskFile for EncryptedFile {
         let (state, mut source) = (self.state_for_write()?, GatherCursor::new(bufs));
         let chunk_bytes = if self.direct_for(&range).is_some() { DIRECT_CHUNK_BYTES } else { CHUNK_BYTES };
         for chunk in split_into_chunks(range, chunk_bytes) {
-            let _guard = locked(&state.write_lock);
+            let _guard = locked_for_io(&state.write_lock);
             let len = self.content_len(state)?;
             if chunk.end > len && self.direct_for(&chunk).is_some() {
                 self.grow(state, chunk.end)?;
@@ -306,7 +306,7 @@ impl DiskFile for EncryptedFile {
             return Ok(());
         }
         let state = self.state_for_write()?;
-        let _guard = locked(&state.write_lock);
+        let _guard = locked_for_io(&state.write_lock);
         // Recovery keeps a file by setting its length. A power loss before its first sync can have torn a header copy.
         if let Some(intact) = FileHeader::find_damaged_copy(&*self.buffered) {
             match self.buffered.write_at(&intact, 0) {
@@ -333,7 +333,7 @@ impl DiskFile for EncryptedFile {
         let first_block = offset.next_multiple_of(BLOCK).min(end);
         let blocks = first_block..round_down(end, BLOCK).max(first_block);
         {
-            let _guard = locked(&state.write_lock);
+            let _guard = locked_for_io(&state.write_lock);
             self.grow(state, end)?;
             let file = self.direct_for(&blocks).unwrap_or(&*self.buffered);
             file.zero_range(state.header.content_start() + blocks.start, blocks.end - blocks.start)?;
@@ -344,7 +344,7 @@ impl DiskFile for EncryptedFile {
 
     fn preallocate(&self, len: u64) -> Result<()> {
         let state = self.state_for_write()?;
-        let _guard = locked(&state.write_lock);
+        let _guard = locked_for_io(&state.write_lock);
         self.zero_after_end(state, self.content_len(state)?)?;
         self.buffered.preallocate(len + state.header.overhead())
     }

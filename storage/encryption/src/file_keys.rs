@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use disk::{DiskFile, locked};
+use disk::{DiskFile, locked_for_io};
 
 use crate::file_header::{FileHeader, decryption_error};
 use crate::keyring::Keyring;
@@ -48,12 +48,12 @@ impl FileKeys {
     }
 
     pub(crate) fn keyring(&self) -> Arc<Keyring> {
-        locked(&self.keyring).clone()
+        locked_for_io(&self.keyring).clone()
     }
 
     /// Starts using a keyring, which must be durable.
     pub(crate) fn set_keyring(&self, keyring: Keyring) {
-        *locked(&self.keyring) = Arc::new(keyring);
+        *locked_for_io(&self.keyring) = Arc::new(keyring);
     }
 
     /// Returns the state of a stored file, or `None` if the file has no header.
@@ -67,7 +67,7 @@ impl FileKeys {
         self: &Arc<Self>,
         file: &dyn DiskFile,
     ) -> disk::Result<Arc<SharedFileState>> {
-        let _guard = locked(&self.header_lock);
+        let _guard = locked_for_io(&self.header_lock);
         if file.len()? > 0 {
             match self.load(file)? {
                 Some(state) => return Ok(state),
@@ -88,7 +88,7 @@ impl FileKeys {
         let keyring = self.keyring();
         let missing_key = || decryption_error(file, "the file's data encryption key is not in the keyring");
         let data_key = keyring.get(header.data_key).ok_or_else(missing_key)?;
-        let mut open_files = locked(&self.open_files);
+        let mut open_files = locked_for_io(&self.open_files);
         if let Some(state) = open_files.get(&header).and_then(Weak::upgrade) {
             return Ok(state);
         }
@@ -106,7 +106,7 @@ impl FileKeys {
 
 impl Drop for SharedFileState {
     fn drop(&mut self) {
-        let mut open_files = locked(&self.owner.open_files);
+        let mut open_files = locked_for_io(&self.owner.open_files);
         // Another thread may have reopened the file since the last handle was dropped.
         if open_files.get(&self.header).is_some_and(|state| state.strong_count() == 0) {
             open_files.remove(&self.header);

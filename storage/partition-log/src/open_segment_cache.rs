@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use disk::{DiskFile, locked};
+use disk::{DiskFile, locked_for_io};
 
 use crate::index::SegmentIndex;
 
@@ -95,7 +95,7 @@ impl OpenSegmentCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, LruState> {
-        locked(&self.lru)
+        locked_for_io(&self.lru)
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, saturating_usize};
+use disk::{Disk, DiskError, DiskFile, OpenOptions, locked_for_io, saturating_usize};
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
@@ -578,7 +578,7 @@ impl Segment {
 
     fn lock(&self) -> MutexGuard<'_, SegmentState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
-        locked(&self.state)
+        locked_for_io(&self.state)
     }
 }
 

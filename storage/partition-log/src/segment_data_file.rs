@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, saturating_usize};
+use disk::{Disk, DiskError, DiskFile, OpenOptions, locked_for_io, saturating_usize};
 use mutant::Mutant;
 use wire::ids::Offset;
 
@@ -430,7 +430,7 @@ impl SegmentDataFile {
 
     fn lock(&self) -> MutexGuard<'_, WalExtentState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
-        locked(&self.state)
+        locked_for_io(&self.state)
     }
 }
 

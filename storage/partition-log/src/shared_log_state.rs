@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use disk::locked;
+use disk::locked_for_io;
 
 use crate::LogError;
 use crate::leader_epochs::LeaderEpochs;
@@ -71,7 +71,7 @@ impl SharedLog {
     }
 
     pub(crate) fn persisted_times(&self) -> MutexGuard<'_, AppendTimesBySegment> {
-        locked(&self.persisted_times)
+        locked_for_io(&self.persisted_times)
     }
 
     /// Durably stores the append times of the segments.
@@ -83,7 +83,7 @@ impl SharedLog {
 
     pub(crate) fn view(&self) -> MutexGuard<'_, ReaderVisibleLogState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
-        locked(&self.view)
+        locked_for_io(&self.view)
     }
 
     /// Returns an error if an earlier write or sync failed.

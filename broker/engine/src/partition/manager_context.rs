@@ -103,6 +103,8 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) scrub: BrokerScrubState,
     /// Bytes applied since the last flush.
     pub(crate) dirty: Arc<AtomicU64>,
+    /// Two permits for each worker thread, so that they run out only if writes to segments stall.
+    pub(crate) apply_permits: Arc<tokio::sync::Semaphore>,
     /// When the last non-empty flush finished.
     pub(crate) last_flush: Mutex<Option<Instant>>,
     /// False if the filesystem does not support hard links.
@@ -160,6 +162,9 @@ impl PartitionManagerContext {
             key_index: BrokerKeyIndex::default(),
             scrub: BrokerScrubState::default(),
             dirty: Arc::default(),
+            apply_permits: Arc::new(tokio::sync::Semaphore::new(
+                2 * tokio::runtime::Handle::current().metrics().num_workers(),
+            )),
             last_flush: Mutex::default(),
             has_hard_links: AtomicBool::new(true),
             ready: watch::Sender::new(false),

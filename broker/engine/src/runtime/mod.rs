@@ -28,6 +28,7 @@ mod task_failures;
 mod task_scope;
 mod tls;
 mod wall_clock;
+mod worker_standby;
 
 use std::sync::Arc;
 
@@ -51,6 +52,7 @@ pub use tls::{
     TlsPeerNetwork, TlsPemContents, pem_allows_client_auth,
 };
 pub use wall_clock::Clock;
+pub use worker_standby::WorkerStandbys;
 
 /// A broker's injected dependencies: disk, network, clock, randomness and tasks. Cheap to clone.
 #[derive(Clone)]

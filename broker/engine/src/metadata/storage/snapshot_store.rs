@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::framed_file::{self, FramedFileError};
-use disk::{BlockingIoRunner, Disk, DiskError, locked};
+use disk::{BlockingIoRunner, Disk, DiskError, locked_for_io};
 use raft_store::data_dir_layout;
 
 use super::codec::MetadataDecodeError;
@@ -88,7 +88,7 @@ impl SnapshotStore {
             self.disk.sync_dir(&self.dir)?;
         }
         let indexes = self.list_indexes()?;
-        locked(&self.retained).clone_from(&indexes);
+        locked_for_io(&self.retained).clone_from(&indexes);
         let mut newest_reason = None;
         for index in indexes.iter().rev() {
             match self.read(*index) {
@@ -140,7 +140,7 @@ impl SnapshotStore {
     }
 
     pub(crate) fn save_blocking(&self, index: u64, bytes: &[u8]) -> Result<(), SnapshotLoadError> {
-        let mut retained = locked(&self.retained);
+        let mut retained = locked_for_io(&self.retained);
         disk::create_dir_durably(self.disk.as_ref(), &self.dir, 1)?;
         framed_file::write_framed(self.disk.as_ref(), &self.file_path(index), MAGIC, VERSION, bytes)?;
         let indexes = self.list_indexes()?;
@@ -154,7 +154,7 @@ impl SnapshotStore {
     /// Rewrites the file of the `current` snapshot if it is damaged, and gives up a damaged fallback, which the next
     /// snapshot replaces. Returns the damaged files.
     pub(crate) fn repair(&self, current: &EncodedMetadataSnapshot) -> Result<Vec<PathBuf>, DiskError> {
-        let (disk, mut retained, mut repaired) = (&*self.disk, locked(&self.retained), Vec::new());
+        let (disk, mut retained, mut repaired) = (&*self.disk, locked_for_io(&self.retained), Vec::new());
         for index in retained.clone().into_iter().rev().filter(|index| *index <= current.index) {
             let path = self.file_path(index);
             disk::evict_from_cache(disk, &path);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
-use disk::{Disk, locked};
+use disk::{Disk, locked, locked_for_io};
 use mutant::Mutant;
 use partition_log::{
     CompactionBounds, ContentChecksum, LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheckResult,
@@ -214,6 +214,8 @@ pub(crate) struct ReplicaLogEnv {
     pub metadata: Metadata,
     /// Bytes applied since the last flush, for the whole broker.
     pub dirty: Arc<AtomicU64>,
+    /// Limits the replicas of the broker that apply an entry at once, and so the threads that a stalled disk blocks.
+    pub apply_permits: Arc<tokio::sync::Semaphore>,
     /// Notified when stored records turn out to be corrupt.
     pub corruption_found: Arc<Notify>,
     /// Notified when a segment needs a verification or a repair.
@@ -300,7 +302,7 @@ impl ReplicaLog {
     pub(crate) fn lock(&self) -> MutexGuard<'_, AppliedReplicaState> {
         // A panic under the lock stops the broker (every task panic is fatal), so a poisoned state is used
         // only while stopping.
-        locked(&self.inner)
+        locked_for_io(&self.inner)
     }
 
     pub(crate) fn group(&self) -> RaftGroupId {

@@ -94,6 +94,11 @@ impl PartitionStateMachine {
             let location = self.wal_location(entry).await;
             let (resource, reason) =
                 if self.disk_wait.try_allocate(u64::try_from(needed_bytes).unwrap_or(u64::MAX)).await {
+                    let permits = &self.log.env.apply_permits;
+                    let _permit = match permits.try_acquire() {
+                        Ok(permit) => Ok(permit),
+                        Err(_) => permits.acquire().await,
+                    };
                     match self.apply_entry(entry, location.as_ref()) {
                         Ok(reply) => return Ok(reply),
                         Err(error) => match error.exhausted_resource() {

@@ -148,6 +148,7 @@ async fn open_intact_log(
             fatal: shared.env.fatal.clone(),
             metadata: shared.metadata.clone(),
             dirty: shared.dirty.clone(),
+            apply_permits: shared.apply_permits.clone(),
             corruption_found: shared.corruption_found.clone(),
             repair_requested: shared.scrub.repair_requested.clone(),
             compaction_requested: shared.compaction_requested.clone(),
