@@ -196,6 +196,12 @@ mutants *ARGS="--mutants all --secs 15":
 fuzz SECONDS="300" *TARGETS:
     bash cluster-test/fuzz/run {{SECONDS}} {{TARGETS}}
 
+# Write 3 GiB past a hung and past a slow disk with default settings, and let the broker catch up under load.
+[group('full')]
+lagging-disk: build
+    ALTAIR_FULL_SIZE=1 ALTAIR_BIN={{release_dir}}/altair \
+      cargo test --locked --workspace --test cluster lagging_disk -- --nocapture --test-threads 1
+
 # Run chaos tests on every fabric with every fault and print a results table (about 40 minutes).
 [group('full')]
 chaos-report:

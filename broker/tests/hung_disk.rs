@@ -1,6 +1,7 @@
-//! Tests a cluster in which the disk I/O of some brokers does not return.
+//! Tests a cluster in which the disk I/O of some brokers is slow or does not return.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use broker::frontends::frontends;
 use disk::faulty::FaultyDisk;
@@ -10,23 +11,30 @@ use futures::future::join_all;
 use serde_json::json;
 
 use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
+use crate::kafka::follower_fetch;
 use crate::log_gaps::run_cli;
-use crate::support::rest::{get, http, send};
+use crate::support::kafka::{RawKafkaClient, encode_string};
+use crate::support::rest::{call, get, http, send};
 use crate::support::{self, TestBroker, poll_until};
 
 type DiskJob = Box<dyn FnOnce() + Send>;
 
-/// Runs a broker's disk jobs, or holds them back.
+/// Runs a broker's disk jobs, delays them, or holds them back.
 struct HangingDevice {
     runtime: tokio::runtime::Handle,
     held: Mutex<Option<Vec<DiskJob>>>,
+    latency: Mutex<Duration>,
 }
 
 impl BlockingExecutor for HangingDevice {
     fn submit(&self, job: DiskJob) {
+        let latency = *locked(&self.latency);
         match &mut *locked(&self.held) {
             Some(held) => held.push(job),
-            None => drop(self.runtime.spawn_blocking(job)),
+            None => drop(self.runtime.spawn_blocking(move || {
+                std::thread::sleep(latency);
+                job();
+            })),
         }
     }
 }
@@ -39,15 +47,20 @@ impl HangingDevice {
 }
 
 /// Starts three brokers, each of which leads one partition of the topic `t`.
-async fn start_cluster() -> (Vec<TestBroker>, Vec<Arc<HangingDevice>>) {
+async fn start_cluster(demotes_slow_brokers: bool) -> (Vec<TestBroker>, Vec<Arc<HangingDevice>>) {
     let peers = local_cluster::supervise::free_addresses(3).unwrap();
     let start = async |(id, peer)| {
         let mut config = support::config();
         (config.node.id, config.peer.addr, config.peer.dead_ms) = (id, peer, 60_000);
         config.cluster.seeds = peers.iter().map(ToString::to_string).collect();
         config.cluster.bootstrap_expect = Some(3);
-        let device =
-            Arc::new(HangingDevice { runtime: tokio::runtime::Handle::current(), held: Mutex::default() });
+        config.cluster.demote_slow_brokers = demotes_slow_brokers;
+        config.node.rack = format!("zone-{id}");
+        let device = Arc::new(HangingDevice {
+            runtime: tokio::runtime::Handle::current(),
+            held: Mutex::default(),
+            latency: Mutex::default(),
+        });
         let mut env =
             support::environment(Arc::new(FaultyDisk::without_crashes()), Clock::system(), Arc::new(TcpNet));
         env.io = BlockingIoRunner::new(device.clone());
@@ -63,6 +76,7 @@ async fn start_cluster() -> (Vec<TestBroker>, Vec<Arc<HangingDevice>>) {
 }
 
 async fn wait_until_balanced(brokers: &[TestBroker]) {
+    wait_until_healthy(&brokers[0]).await;
     for (index, broker) in brokers.iter().enumerate() {
         wait_for(broker, "/api/v1/cluster", |body| body["brokers"][index]["leaders"] == 1).await;
         wait_until_healthy(broker).await;
@@ -80,7 +94,7 @@ async fn produce(broker: &TestBroker, partition: u32, acks: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controller_with_a_hung_disk_gives_up_its_leaderships_until_the_disk_recovers() {
-    let (brokers, devices) = start_cluster().await;
+    let (brokers, devices) = start_cluster(true).await;
     let id = get(http(&brokers[0]), "/api/v1/cluster").await.1["controller_id"].as_u64().unwrap();
     let index = usize::try_from(id - 1).unwrap();
     let (hung, other) = (&brokers[index], &brokers[(index + 1) % 3]);
@@ -110,7 +124,7 @@ async fn controller_with_a_hung_disk_gives_up_its_leaderships_until_the_disk_rec
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_leadership_moves_if_all_disks_hang() {
-    let (brokers, devices) = start_cluster().await;
+    let (brokers, devices) = start_cluster(true).await;
     let epochs = async || {
         let topic = get(http(&brokers[0]), "/api/v1/topics/t").await.1;
         [0, 1, 2].map(|index| topic["partitions"][index]["leader_epoch"].as_u64().unwrap())
@@ -125,4 +139,77 @@ async fn no_leadership_moves_if_all_disks_hang() {
     devices.iter().for_each(|device| device.set_hanging(false));
     wait_until_balanced(&brokers).await;
     assert_eq!(epochs().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_controller_is_demoted_but_keeps_serving() {
+    let (brokers, devices) = start_cluster(true).await;
+    let id = get(http(&brokers[0]), "/api/v1/cluster").await.1["controller_id"].as_u64().unwrap();
+    let index = usize::try_from(id - 1).unwrap();
+    let (slow, other) = (&brokers[index], &brokers[(index + 1) % 3]);
+    for (name, partitions, replicas) in [("orders", 1, 3), ("single", 3, 1)] {
+        let topic = json!({ "name": name, "partitions": partitions, "replication_factor": replicas });
+        assert_eq!(send(http(other), "POST /api/v1/topics", topic).await.0, 201);
+    }
+    *locked(&devices[index].latency) = Duration::from_millis(700);
+    let load = async {
+        loop {
+            produce(other, 0, "all").await;
+        }
+    };
+    let checks = async {
+        wait_for_condition(slow, other, "broker-slow", "a write to the disk took").await;
+        // The broker keeps only the partition that has no other replica.
+        wait_for(other, "/api/v1/cluster", |body| {
+            body["controller_id"] != id && body["brokers"][index]["leaders"] == 1
+        })
+        .await;
+        for partition in 0..3 {
+            let record = json!({ "topic": "single", "partition": partition, "value": "v" });
+            assert_eq!(send(http(slow), "POST /api/v1/messages", record).await.0, 200);
+        }
+        let transfer = run_cli(other, &format!("partition transfer-leader t/0 --to {id}")).await;
+        assert!(String::from_utf8_lossy(&transfer.stderr).contains("is slow"), "{transfer:?}");
+        assert_clients_are_sent_away(&brokers, index).await;
+    };
+    tokio::select! {
+        _ = load => {}
+        () = Box::pin(checks) => {}
+    }
+    *locked(&devices[index].latency) = Duration::ZERO;
+    wait_until_healthy(slow).await;
+    wait_for(other, "/api/v1/cluster", |body| body["brokers"][index]["leaders"].as_u64() > Some(1)).await;
+}
+
+async fn assert_clients_are_sent_away(brokers: &[TestBroker], slow_index: usize) {
+    const END_TXN: i16 = 26;
+    const NOT_COORDINATOR: [u8; 2] = [0, 16];
+    const NOT_LEADER_OR_FOLLOWER: i16 = 6;
+    let (slow, rack) = (&brokers[slow_index], format!("zone-{}", slow_index + 1));
+    for (index, broker) in brokers.iter().enumerate() {
+        let (status, head, _) = call(http(broker), "GET /health/live", "", "").await;
+        assert_eq!((status, head.contains("altair-impaired: true")), (200, index == slow_index));
+        let error = if index == slow_index { NOT_LEADER_OR_FOLLOWER } else { 0 };
+        follower_fetch::wait_for_outcome(broker, &rack, (error, -1, false)).await;
+    }
+    let request = [&encode_string("transfers")[..], &[0; 10], &[1]].concat();
+    poll_until(
+        async || RawKafkaClient::connect(slow).await.call(END_TXN, 0, &request).await,
+        |response| response.ends_with(&NOT_COORDINATOR),
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn setting_turns_off_demotion() {
+    let (brokers, devices) = start_cluster(false).await;
+    devices[0].set_hanging(true);
+    produce(&brokers[1], 0, "none").await;
+    // A demotion would have come before the withdrawal.
+    wait_for_condition(&brokers[0], &brokers[1], "disk-failing", "has given up its leaderships").await;
+    devices[0].set_hanging(false);
+    let health =
+        wait_for(&brokers[0], "/health", |body| !body["conditions"].to_string().contains("disk-failing"))
+            .await;
+    assert!(!health.to_string().contains("broker-slow"), "{health}");
 }

@@ -2,7 +2,7 @@
 //! behaviour that all of them rely on.
 
 pub mod fetch_sessions;
-mod follower_fetch;
+pub mod follower_fetch;
 mod foreign_positions;
 mod leadership;
 mod level_12;

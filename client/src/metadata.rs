@@ -384,11 +384,17 @@ impl MetadataCache {
     /// must not be lost.
     pub(crate) async fn find_live_broker(&self) -> Result<String, CallFailure> {
         let (address, _) = self.request_metadata(vec![NO_TOPIC.to_owned()]).await?;
-        if !self.connections.is_impaired(&address) {
+        if !self.should_avoid(&address) {
             return Ok(address);
         }
         // The probe may just have revealed the impairment, in which case another broker now comes first.
         Ok(self.request_metadata(vec![NO_TOPIC.to_owned()]).await.map_or(address, |(other, _)| other))
+    }
+
+    /// Returns true if a broker is impaired, and another one is neither impaired nor failing.
+    pub(crate) fn should_avoid(&self, address: &str) -> bool {
+        self.connections.is_impaired(address)
+            && self.addresses().first().is_some_and(|best| !self.connections.is_impaired(best))
     }
 
     /// Sends a hedged metadata request. Returns the address of the first broker to respond, and its response.

@@ -19,6 +19,8 @@ mod groups;
 mod health;
 #[path = "cluster/json_fields.rs"]
 mod json_fields;
+#[path = "cluster/lagging_disk.rs"]
+mod lagging_disk;
 #[path = "cluster/lost_disk.rs"]
 mod lost_disk;
 #[path = "cluster/package_index.rs"]

@@ -1,5 +1,5 @@
 //! Headers of gRPC and HTTP responses.
 
-/// Present while the responding broker is slow or poorly connected to its cluster. The response is valid, but a
-/// client that knows another broker should send its next requests there.
+/// Present while the responding broker is slow, has a faulty disk or is poorly connected to its cluster. The
+/// response is valid, but a client that knows another broker should send its next requests there.
 pub const IMPAIRED_BROKER: &str = "altair-impaired";

@@ -60,7 +60,6 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
             (Some(AllowedHosts::new(&hosts, api)), api.access.allows_cleartext_passwords());
         Ok(Arc::new(HttpServer {
             router: Arc::new(Router { routes, hosts, allow_cleartext_passwords, api: Some(api.clone()) }),
-            api: Some(api.clone()),
         }))
     })
     .advertise(&config.advertise)
@@ -69,17 +68,12 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
 /// An HTTP server for a table of routes.
 pub struct HttpServer {
     router: Arc<Router>,
-    /// Serves health checks above the connection limits.
-    api: Option<Api>,
 }
 
 impl HttpServer {
     /// Creates a server that serves `routes` and rejects all other requests.
     pub fn new(routes: Vec<Route>) -> Self {
-        Self {
-            router: Arc::new(Router { routes, hosts: None, allow_cleartext_passwords: false, api: None }),
-            api: None,
-        }
+        Self { router: Arc::new(Router { routes, hosts: None, allow_cleartext_passwords: false, api: None }) }
     }
 }
 
@@ -93,7 +87,7 @@ impl ConnectionHandler for HttpServer {
     }
 
     fn health_check_response<'a>(&'a self, request: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
-        async move { monitoring_routes::raw_probe_response(self.api.clone()?, request).await }.boxed()
+        async move { monitoring_routes::raw_probe_response(self.router.api.clone()?, request).await }.boxed()
     }
 }
 

@@ -39,7 +39,7 @@ async fn fetch(broker: &TestBroker, rack: &str, offset: i64) -> RackFetchOutcome
     (error, response.get_i32(), response.get_i32() > 0)
 }
 
-async fn wait_for_outcome(broker: &TestBroker, rack: &str, expected: RackFetchOutcome) {
+pub async fn wait_for_outcome(broker: &TestBroker, rack: &str, expected: RackFetchOutcome) {
     let poll = async { while fetch(broker, rack, 0).await != expected {} };
     timeout(TEST_TIMEOUT, poll).await.unwrap_or_else(|_| panic!("no fetch for {rack} returned {expected:?}"));
 }

@@ -359,9 +359,15 @@ impl Fetcher {
             return;
         }
         let Some(partition_state) = state.partitions.get_mut(tp) else { return };
+        // A former leader keeps serving as a follower, but later or not at all.
+        let has_new_leader = view
+            .topic(&tp.topic)
+            .and_then(|topic| topic.partitions.get(fetched.partition as usize))
+            .is_some_and(|known| known.epoch < fetched.leader_epoch);
         if view
             .topic(&tp.topic)
             .is_some_and(|topic_view| topic_view.partition_count() < fetched.topic_partitions)
+            || has_new_leader
         {
             self.core.metadata.request_refresh();
         }

@@ -103,7 +103,7 @@ impl QueueRpcClient {
         F: FnOnce(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let cached = self.broker.lock().clone().filter(|address| !self.core.connections.is_impaired(address));
+        let cached = self.broker.lock().clone().filter(|address| !self.core.metadata.should_avoid(address));
         let address = match cached {
             Some(address) => address,
             None => {

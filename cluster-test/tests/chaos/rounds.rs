@@ -45,28 +45,29 @@ fn round_passes_on_the_netns_fabric() -> Result<()> {
 
 #[test]
 fn power_loss_on_one_or_all_disks_loses_no_acked_record() -> Result<()> {
-    assert_power_cuts_pass("--secs 10", 2)
+    assert_disk_image_faults_pass("--faults power-cut,power-cut-all --secs 10", 2)
 }
 
 #[test]
 fn power_loss_on_encrypted_disks_loses_no_acked_record() -> Result<()> {
-    assert_power_cuts_pass("--secs 10 --encryption", 2)
+    assert_disk_image_faults_pass("--faults power-cut,power-cut-all --secs 10 --encryption", 2)
 }
 
-fn assert_power_cuts_pass(options: &str, power_cuts: u64) -> Result<()> {
+#[test]
+fn broker_reports_its_frozen_file_system() -> Result<()> {
+    assert_disk_image_faults_pass("--faults frozen-disk --secs 5", 1)
+}
+
+fn assert_disk_image_faults_pass(options: &str, faults: u64) -> Result<()> {
     let runner = ChaosRunner::acquire()?;
-    let faults = "--faults power-cut,power-cut-all";
-    let output = runner.run(&format!("--fabric proxy --nodes 3 --rounds 1 --seed 5 {faults} {options}"))?;
+
+    let output = runner.run(&format!("--fabric proxy --nodes 3 --rounds 1 --seed 5 {options}"))?;
     let summary = json_summary(&output)?;
-    if summary["skipped"] == power_cuts {
-        test_support::skip("this machine cannot create disks that simulate power loss");
+    if summary["skipped"] == faults {
+        test_support::skip("this machine cannot create disk images");
         return Ok(());
     }
-    ensure!(
-        output.status.code() == Some(0) && summary["installed"] == power_cuts,
-        "{}",
-        format_output(&output)
-    );
+    ensure!(output.status.code() == Some(0) && summary["installed"] == faults, "{}", format_output(&output));
     Ok(())
 }
 

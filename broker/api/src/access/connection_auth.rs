@@ -111,6 +111,13 @@ impl OpenConnectionRegistry {
         Self { trusted_proxies: proxies, ..Self::default() }
     }
 
+    /// Closes the connections that are open now, after `delay`.
+    pub(crate) async fn close_current_after(&self, delay: std::time::Duration) {
+        let current: Vec<_> = lock(&self.open).values().cloned().collect();
+        tokio::time::sleep(delay).await;
+        current.iter().filter_map(Weak::upgrade).for_each(|connection| connection.revoked.cancel());
+    }
+
     pub(crate) fn is_proxy(&self, address: IpAddr) -> bool {
         self.trusted_proxies.iter().any(|proxies| proxies.matches(Some(address)))
     }

@@ -72,8 +72,8 @@ impl AccessLayer {
             .retry_after_ms(RETRY_AFTER_MS))
     }
 
-    /// Returns true if clients that can choose their broker should use another one, because this broker is demoted or
-    /// poorly connected to its cluster. It still serves every request.
+    /// Returns true if clients that can choose their broker should use another one, because this broker is demoted,
+    /// has a full or failing disk, or is poorly connected to its cluster.
     #[must_use]
     pub fn is_impaired(&self) -> bool {
         self.deps().groups.peers().is_locally_impaired()

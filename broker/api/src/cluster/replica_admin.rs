@@ -307,6 +307,11 @@ impl Api {
         let (topic, partition, to) = resolve_transfer_target(&image, request)?;
         let group = partition.group;
         if to.broker != self.access.broker_id {
+            if self.access.deps().groups.peers().is_demoted(to.broker) {
+                let message = format!("broker {} is slow and would give up the leadership again", to.broker);
+                return Err(ApiError::new(ErrorCode::Conflict, message)
+                    .hint("retry when the cluster's health no longer reports the broker as slow"));
+            }
             let _transfer = match self.access.deps().partitions.by_group(group) {
                 Some(replica) => Some(replica.transfer_subscribers.prepare(replica.group()).await),
                 None => None,

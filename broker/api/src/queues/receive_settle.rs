@@ -142,7 +142,8 @@ impl QueueLayer {
                         Err(error) => failure = Some(error),
                     }
                 }
-                if Instant::now() >= until {
+                // Another broker may reach the leaders that an impaired one cannot, so the worker must not wait here.
+                if Instant::now() >= until || failure.is_some() && self.access.is_impaired() {
                     return failure.map_or(Ok(Vec::new()), Err);
                 }
                 if failure.is_some() || leaders.is_empty() {

@@ -244,6 +244,9 @@ impl RecordsLayer {
             }
             let other_bytes = bytes - partition.bytes();
             let result = match self.locate_replica(&image, partition, restricted) {
+                Ok(replica) if !request.wait.is_zero() && self.has_better_leader(&image, &replica) => {
+                    Err(replica.not_leader_error())
+                }
                 Ok(replica) if partition.is_current(&replica, request.isolation) => continue,
                 Ok(replica) => partition.read(&replica, other_bytes, request).await,
                 Err(error) => Err(error),
@@ -260,6 +263,14 @@ impl RecordsLayer {
         let replica =
             topic.and_then(|topic| self.access.deps().partitions.get(topic, partition.item.partition));
         replica.is_some_and(|replica| partition.is_current(&replica, isolation))
+    }
+
+    /// Returns true if this broker is impaired and the replica's leader is not. A consumer that waits for new records
+    /// should then go to that leader. A fetch without a wait can still inspect this replica.
+    fn has_better_leader(&self, image: &MetadataImage, replica: &Replica) -> bool {
+        let leader = || self.routing.leader_of(image.group(replica.group())?.1);
+        self.access.is_impaired()
+            && leader().is_some_and(|leader| !self.access.deps().groups.peers().is_impaired(leader))
     }
 
     fn locate_replica(

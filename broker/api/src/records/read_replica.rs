@@ -50,7 +50,7 @@ impl RecordsLayer {
                 .leader_of(partition)
                 .is_some_and(|leader| leader != self.access.broker_id && self.is_peer_alive(leader));
             return if has_leader
-                && !self.is_demoted(self.access.broker_id)
+                && !self.access.deps().groups.peers().is_demoted(self.access.broker_id)
                 && partition.isr.contains(&replica.id())
             {
                 ReadReplicaSelection::Local
@@ -79,13 +79,13 @@ impl RecordsLayer {
             .filter(|replica| partition.isr.contains(&replica.id) && partition.removing != Some(replica.id));
         in_sync
             .filter_map(|replica| image.brokers.get(&replica.broker))
-            .filter(|broker| broker.rack == rack && broker.is_eligible() && !self.is_demoted(broker.id))
-            .find(|broker| broker.listeners.address(listener).is_some() && self.is_peer_alive(broker.id))
+            .filter(|broker| {
+                broker.rack == rack
+                    && broker.is_eligible()
+                    && !self.access.deps().groups.peers().is_impaired(broker.id)
+            })
+            .find(|broker| broker.listeners.address(listener).is_some())
             .map(|broker| broker.id)
-    }
-
-    fn is_demoted(&self, broker: BrokerId) -> bool {
-        self.access.deps().groups.peers().is_demoted(broker)
     }
 
     fn is_peer_alive(&self, broker: BrokerId) -> bool {

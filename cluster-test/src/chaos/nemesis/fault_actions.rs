@@ -11,15 +11,18 @@ use super::network_partition_links::broken_links;
 use super::storage_faults::BitFlipFileScope;
 use super::strace_disk_faults::{DiskFault, StraceProcess};
 use super::{FaultSkippedError, Nemesis, UndoAction, storage_faults};
-use crate::chaos::degradation::DutyCycle;
+use crate::chaos::degradation::{Degradation, DutyCycle};
 use crate::chaos::fabric::{ClusterWithFaultNetwork, LinkState};
 use crate::chaos::fault::FaultAction;
 use crate::chaos::topic_layout::LeaderAndReplicaLayout;
+use crate::harness::eventually;
 
 /// Maximum time for a broker to exit after a failed sync.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time for a broker to observe a clock jump. Its cached offset can be up to a second old.
 const CLOCK_JUMP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for a broker to report that its disk hangs.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum free disk space that a broker needs to keep running: its log must be able to grow by one file.
 const MIN_FREE_BYTES: u64 = 40 << 20;
@@ -146,6 +149,19 @@ impl Nemesis {
         self.kill_brokers(fabric, &[id]).await
     }
 
+    /// A broker can report a frozen file system only if that blocks none of its runtime's threads.
+    async fn check_hung_disk_is_reported(&mut self, fabric: &ClusterWithFaultNetwork, id: u32) -> Result<()> {
+        let address = fabric.cluster.addresses(id)?.http;
+        let reported = eventually("a report of the frozen disk", REPORT_TIMEOUT, || async {
+            http_get(address, "/health", REPORT_TIMEOUT)
+                .await
+                .ok()
+                .filter(|health| health.body.contains("disk-failing"))
+        });
+        self.findings.extend(reported.await.err().map(|error| format!("broker {id}: {error}")));
+        Ok(())
+    }
+
     async fn fail_reads(&mut self, fabric: &ClusterWithFaultNetwork, id: u32) -> Result<()> {
         self.allowed_to_exit.insert(id);
         // The broker may exit before the tracer has attached to all of its threads.
@@ -204,7 +220,12 @@ impl Nemesis {
                     format!("{effect}; {restart}")
                 });
             }
-            UndoAction::EndDegradation(id, degradation, _) => degradation.set_active(fabric, id, false)?,
+            UndoAction::EndDegradation(id, degradation, _) => {
+                if degradation == Degradation::FrozenFileSystem {
+                    self.check_hung_disk_is_reported(fabric, id).await?;
+                }
+                degradation.set_active(fabric, id, false)?;
+            }
             UndoAction::RemoveBallast(id, path) => {
                 std::fs::remove_file(&path)
                     .with_context(|| format!("failed to remove {}", path.display()))?;

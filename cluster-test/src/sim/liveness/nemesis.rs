@@ -68,11 +68,22 @@ impl LastingFaultNemesis {
         self.set_active(world, is_due && (!self.is_intermittent || (ms / INTERMITTENT_MS).is_multiple_of(2)));
     }
 
-    pub(super) fn set_active(&mut self, world: &World, is_active: bool) {
+    /// Ends the fault. A broker distrusts a disk with read errors for minutes, so an operator restarts it.
+    pub(super) fn heal(mut self, world: &mut World) {
+        self.set_active(world, false);
+        if self.fault == LastingFault::UnreadableDisk {
+            self.victims.iter().for_each(|id| world.start(&world.machine(*id)));
+        }
+    }
+
+    fn set_active(&mut self, world: &World, is_active: bool) {
         let has_changed = std::mem::replace(&mut self.is_active, is_active) != is_active;
         for victim in self.victims.iter().map(|id| world.machine(*id)) {
-            // A broker with such a disk may exit, also after each restart.
-            victim.state().disk_faulted |= is_active && self.fault == LastingFault::UnreadableDisk;
+            if is_active && self.fault == LastingFault::UnreadableDisk {
+                // The broker may report damage, and may exit after each restart.
+                victim.state().disk_faulted = true;
+                world.monitor.on_disk_corrupted(victim.id);
+            }
             if has_changed {
                 self.update_machine(&victim);
                 for peer in world.machines.iter().filter(|peer| peer.id != victim.id) {

@@ -130,8 +130,8 @@ impl LivenessPhase<'_> {
     }
 
     fn heal(&mut self) {
-        if let Some((mut fault, _)) = self.fault.take() {
-            fault.set_active(self.world, false);
+        if let Some((fault, _)) = self.fault.take() {
+            fault.heal(self.world);
             self.world.trace.record(format_args!("liveness: healed"));
         }
         self.clients.record_bytes.store(NORMAL_RECORD_BYTES, Ordering::Relaxed);

@@ -152,16 +152,16 @@ impl SimulatedDirTree {
         }
     }
 
-    /// Returns true if a durable or pending entry could still reference the file after a crash.
-    pub(super) fn may_survive_crash(&self, inode: u64) -> bool {
-        let node = DirEntryTarget::File(inode);
-        self.durable.values().any(|&found| found == node)
-            || self.pending.iter().any(|change| match change {
-                UnsyncedDirChange::Link(_, found) | UnsyncedDirChange::Rename { node: found, .. } => {
-                    *found == node
-                }
-                UnsyncedDirChange::Unlink(_) => false,
-            })
+    /// Returns the files that a visible entry references, or that one could reference again after a crash.
+    pub(super) fn referenced_files(&self) -> impl Iterator<Item = u64> {
+        let pending = self.pending.iter().filter_map(|change| match change {
+            UnsyncedDirChange::Link(_, node) | UnsyncedDirChange::Rename { node, .. } => Some(node),
+            UnsyncedDirChange::Unlink(_) => None,
+        });
+        self.durable.values().chain(pending).chain(self.live.values()).filter_map(|node| match node {
+            DirEntryTarget::File(inode) => Some(*inode),
+            DirEntryTarget::Directory => None,
+        })
     }
 
     /// Simulates a power failure: each pending change is kept or lost. Half of the crashes keep a prefix of

@@ -9,6 +9,7 @@ use super::dir_tree::{DirEntryTarget, SimulatedDirTree};
 use super::fault_plan::{FaultPlan, OpKind, io_error};
 use super::file_content::FileContent;
 use super::rng::SplitMix64;
+use crate::saturating_usize;
 use crate::{DiskError, Result, locked};
 
 #[derive(Debug)]
@@ -72,11 +73,12 @@ impl DiskState {
     /// Frees the content of an unlinked file, unless it has another link or a crash could restore one. Open
     /// handles keep their reference to the content.
     pub(super) fn release(&mut self, inode: u64) {
-        if self.namespace.may_survive_crash(inode)
-            || self.namespace.live_files().any(|other_inode| other_inode == inode)
-        {
-            return;
+        if !self.namespace.referenced_files().any(|other_inode| other_inode == inode) {
+            self.free(inode);
         }
+    }
+
+    fn free(&mut self, inode: u64) {
         if let Some(content) = self.files.remove(&inode) {
             self.pages_used = self.pages_used.saturating_sub(locked(&content).page_count());
         }
@@ -84,10 +86,12 @@ impl DiskState {
 
     /// Frees unlinked files that a crash can no longer restore.
     pub(super) fn release_unlinked(&mut self) {
-        let live: BTreeSet<u64> = self.namespace.live_files().collect();
-        let unlinked: Vec<u64> = self.files.keys().copied().filter(|inode| !live.contains(inode)).collect();
+        let mut is_referenced = vec![false; saturating_usize(self.next_inode)];
+        self.namespace.referenced_files().for_each(|inode| is_referenced[saturating_usize(inode)] = true);
+        let unlinked: Vec<u64> =
+            self.files.keys().copied().filter(|inode| !is_referenced[saturating_usize(*inode)]).collect();
         for inode in unlinked {
-            self.release(inode);
+            self.free(inode);
         }
     }
 

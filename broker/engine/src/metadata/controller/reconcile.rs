@@ -43,7 +43,7 @@ pub(crate) struct ObservedClusterState<'a> {
     pub(crate) low_on_disk: BTreeSet<BrokerId>,
     /// Brokers that report that they currently reject writes.
     pub(crate) rejecting_writes: BTreeSet<BrokerId>,
-    /// Brokers that are demoted or were recently disconnected.
+    /// See [`Peers::is_impaired`](crate::raft::Peers::is_impaired).
     pub(crate) impaired: BTreeSet<BrokerId>,
     /// Whether this broker has been the leader long enough for its failure detection to be reliable.
     pub(crate) grace_period_over: bool,
@@ -151,10 +151,7 @@ fn replace_initializers(view: &ObservedClusterState<'_>, commands: &mut Vec<Comm
         }
         let candidates = partition.initial_members.iter().filter(|member| usable(partition, member.id));
         let best = candidates.min_by_key(|member| {
-            (
-                view.impaired.contains(&member.broker) || view.rejecting_writes.contains(&member.broker),
-                member.id != partition.initializer,
-            )
+            (view.impaired.contains(&member.broker), member.id != partition.initializer)
         });
         if let Some(next) = best.filter(|best| best.id != partition.initializer) {
             commands.push(Command::SetInitializer { group: partition.group, replica: next.id });

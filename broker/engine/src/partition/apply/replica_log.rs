@@ -255,6 +255,8 @@ pub(crate) struct ReplicaLog {
     pub learner_disk_full: LearnerDiskFullTracker,
     /// The segments that other replicas are copying.
     pub snapshot_pins: SnapshotPins,
+    /// True once a pulled segment that began with local bytes has failed its check. Later transfers pull all bytes.
+    pub has_mismatched_prefix: AtomicBool,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<ReplicaStateManifest>>>,
     /// Held while the replica's files and checkpoint are updated.
@@ -291,6 +293,7 @@ impl ReplicaLog {
             damage: ReplicaDamage::new(env.repair_requested.clone()),
             rewrite: tokio::sync::Mutex::default(),
             snapshot_pins: SnapshotPins::default(),
+            has_mismatched_prefix: AtomicBool::new(false),
             files: Arc::default(),
             env,
         };

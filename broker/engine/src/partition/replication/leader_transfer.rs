@@ -183,15 +183,9 @@ fn can_lead(
     let matched = status.matched.get(&id).copied().flatten();
     let is_caught_up =
         matched.is_some_and(|matched| matched + MAX_PROMOTION_LAG >= status.last_index.unwrap_or(0));
-    alive
-        && !rejects_records
-        && eligible
-        && is_voter
-        && is_caught_up
-        
-// The metadata of a slow leader may not show yet that a replica has caught up.
-&& (partition.isr.contains(&id) || peers.is_demoted(shared.broker))
-        && !image.is_lost(target)
+    // The metadata of a slow leader may not show yet that a replica has caught up.
+    let is_in_sync = partition.isr.contains(&id) || peers.is_demoted(shared.broker);
+    alive && !rejects_records && eligible && is_voter && is_caught_up && is_in_sync && !image.is_lost(target)
 }
 
 /// Transfers leadership to the best eligible replica, if there is one.

@@ -5,12 +5,16 @@
 //! each. An interrupted transfer resumes where it stopped, because complete segments and written ranges are
 //! kept. Only a complete set is installed. Remote segments are only listed in the manifest, and are not copied.
 //!
+//! A lagging replica already has the beginning of a segment, and copies that part from its own log. Otherwise a
+//! transfer could take so long that the leader purges the entries after it, again and again.
+//!
 //! A segment that fails its check on the leader too cannot be copied. The leader rejects requests for it, so
 //! that retries transfer nothing while no replica with an intact copy leads.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -269,18 +273,25 @@ async fn pull_segment(
         return Ok(());
     };
     let writer = Arc::new(writer);
+    let (mut has_local_prefix, mut used_local_prefix) =
+        (segment.generation == 0 && !log.has_mismatched_prefix.load(Ordering::Relaxed), false);
     while position < segment.len {
         let remaining = segment.len - position;
         let length = u32::try_from(remaining.min(u64::try_from(MAX_RANGE_BYTES).unwrap_or(u64::MAX)))
             .unwrap_or(u32::MAX);
         disk_wait.consume_reservation(reservation, u64::from(length)).await?;
-        throttle.acquire(u64::from(length)).await;
-        let bytes = pull
-            .pull(
-                SegmentRangeRequest { base: segment.base, position, length, generation: segment.generation }
-                    .encode(),
-            )
-            .await?;
+        let range =
+            SegmentRangeRequest { base: segment.base, position, length, generation: segment.generation };
+        let local = if has_local_prefix { read_local_range(log, io, range).await } else { None };
+        has_local_prefix = local.is_some();
+        used_local_prefix |= has_local_prefix;
+        let bytes = match local {
+            Some(bytes) => bytes,
+            None => {
+                throttle.acquire(u64::from(length)).await;
+                pull.pull(range.encode()).await?
+            }
+        };
         if bytes.is_empty() || bytes.len() > usize::try_from(length).unwrap_or(usize::MAX) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "peer sent a range of the wrong length"));
         }
@@ -294,6 +305,7 @@ async fn pull_segment(
     let writer = Arc::into_inner(writer).ok_or_else(|| io::Error::other("a range is still being written"))?;
     let finished = io.run(move || writer.finish(&segment)).await;
     if let Err(LogError::Corrupt { .. }) = &finished {
+        log.has_mismatched_prefix.fetch_or(used_local_prefix, Ordering::Relaxed);
         // Ask the peer to verify its copy. It may not know that the copy is corrupt and would keep offering
         // it. The response is irrelevant.
         drop(
@@ -304,6 +316,19 @@ async fn pull_segment(
         );
     }
     finished.map_err(|error| handle_store_error(log, error))
+}
+
+/// Reads the beginning of a range from the local log. The checksum of the complete segment validates these bytes.
+async fn read_local_range(
+    log: &ReplicaLog,
+    io: &BlockingIoRunner,
+    range: SegmentRangeRequest,
+) -> Option<Bytes> {
+    let reader = log.reader();
+    let read = io.run(move || {
+        reader.read_segment_range(range.base, range.generation, range.position, range.length as usize)
+    });
+    read.await.ok().filter(|bytes| !bytes.is_empty())
 }
 
 /// Converts a storage error, and stops the broker if a write or sync failed: the file contents are then

@@ -78,6 +78,24 @@ impl ClusterWithLaggingBroker {
         Self { specs, disks, running, lagging }
     }
 
+    /// Starts the lagging broker and checks its records. Returns how many pulled segments failed their check.
+    async fn catch_up(&mut self) -> u64 {
+        let removals = Arc::new(AtomicU64::new(0));
+        let count = removals.clone();
+        self.disks[self.lagging].set_hook(move |op| {
+            count.fetch_add(u64::from(op.kind == OpKind::Remove && is_pulled_segment(op)), Ordering::SeqCst);
+            FaultAction::Proceed
+        });
+        let lagging = start(&self.specs[self.lagging]).await;
+        wait_until("the follower has caught up", || {
+            lagging.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(END))
+        })
+        .await;
+        assert_eq!(values(&read_all(&lagging.replica().unwrap()).await), expected_values(0..END));
+        self.running.push(lagging);
+        removals.load(Ordering::SeqCst)
+    }
+
     async fn stop(self) {
         for broker in self.running {
             broker.kill().await;
@@ -275,4 +293,30 @@ async fn pinned_segments_are_deleted_once_they_are_copied_or_the_disk_is_low() {
     disk.set_capacity(48 << 20);
     wait_until("the last segment is deleted", || !stored()[3]).await;
     brokers.remove(0).kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lagging_replica_pulls_only_the_bytes_that_it_lacks() {
+    let mut cluster = ClusterWithLaggingBroker::new(Offset(0)).await;
+    // A transfer of the first batch would fail its check and reveal this damage.
+    for source in &cluster.running {
+        let disk = &cluster.disks[usize::try_from(source.metadata.broker_id().0 - 1).unwrap()];
+        assert!(disk.flip_bit(&first_segment(&source.replica().unwrap()), 100, 1));
+    }
+    assert_eq!(cluster.catch_up().await, 0, "the first batch was transferred");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lagging_replica_with_corrupt_bytes_pulls_the_whole_segment() {
+    let mut cluster = ClusterWithLaggingBroker::new(Offset(0)).await;
+    let (spec, disk) = (&cluster.specs[cluster.lagging], cluster.disks[cluster.lagging].clone());
+    let image = cluster.running[0].metadata.image();
+    let partition = image.partition(TOPIC, wire::ids::PartitionIndex(0)).unwrap();
+    let id = partition.replica_on(BrokerId(spec.id)).unwrap().id;
+    let segment =
+        data_dir_layout::group_dir(&spec.root, partition.group.0, id.0).join(format!("{:020}.log", 0));
+    assert!(disk.flip_bit(&segment, 100, 1));
+    assert!(cluster.catch_up().await <= 1, "the corrupt bytes were used again");
+    cluster.stop().await;
 }

@@ -125,7 +125,9 @@ impl PerformanceMonitor {
             .filter(|lowest| *lowest > MAX_ROUND_TRIP * 11 / 10);
         let stable_peers =
             members.iter().filter(|broker| self.peers.failure_detector.is_stable(**broker)).count();
-        let is_impaired = demotion.is_some() || stable_peers < brokers / 2;
+        let is_impaired = demotion.is_some()
+            || stable_peers < brokers / 2
+            || self.peers.identity().borrow().has_storage_fault();
         self.peers
             .performance
             .set_local(LocalPerformance { report, demotion, excessive_round_trip }, is_impaired);

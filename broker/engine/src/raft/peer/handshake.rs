@@ -110,6 +110,13 @@ pub struct RegisteredIncarnation {
     pub start: BrokerStart,
 }
 
+impl LocalIdentity {
+    /// Returns true if the broker cannot store or cannot read records.
+    pub(crate) fn has_storage_fault(&self) -> bool {
+        self.rejects_writes || !matches!(self.disk_status, DiskStatus::Normal | DiskStatus::Slow)
+    }
+}
+
 impl std::ops::Deref for Hello {
     type Target = LocalIdentity;
     fn deref(&self) -> &LocalIdentity {

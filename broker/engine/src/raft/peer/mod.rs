@@ -211,14 +211,16 @@ impl Peers {
         self.0.is_demoted(broker)
     }
 
-    /// Returns true if no client should depend on a broker, which may be this one: it is demoted, or it is or
-    /// recently was disconnected.
+    /// Returns true if no client should depend on a broker, which may be this one: it is demoted, its disk is full or
+    /// failing, or it is or recently was disconnected.
     #[must_use]
     pub fn is_impaired(&self, broker: BrokerId) -> bool {
         if broker == self.0.local_id() {
             return self.is_locally_impaired();
         }
-        self.is_demoted(broker) || !self.0.failure_detector.is_stable(broker)
+        self.is_demoted(broker)
+            || !self.0.failure_detector.is_stable(broker)
+            || self.hello(broker).is_some_and(|hello| hello.has_storage_fault())
     }
 
     /// Like [`Peers::is_impaired`] for this broker, but takes no lock.
@@ -240,6 +242,15 @@ impl Peers {
     #[must_use]
     pub fn local_performance(&self) -> LocalPerformance {
         self.0.performance.local()
+    }
+
+    /// Waits until this broker has withdrawn from its cluster, or until it has returned.
+    pub async fn wait_until_withdrawn_is(&self, expected: bool) {
+        let is_stopped =
+            self.0.identity().wait_for(|local| local.disk_status.is_withdrawn() == expected).await.is_err();
+        if is_stopped {
+            std::future::pending().await
+        }
     }
 
     /// Returns the latest handshake message of a broker.

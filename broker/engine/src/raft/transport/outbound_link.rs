@@ -106,6 +106,8 @@ enum LinkCloseReason {
     Connection(String),
     #[error("peer was declared dead")]
     Dead,
+    #[error("peer has withdrawn because its disk hangs")]
+    Withdrawn,
     #[error("peer is alive, but this connection has stopped delivering data")]
     Silent,
 }
@@ -423,6 +425,7 @@ impl OutboundPeerLink {
         if pace.borrow().is_slow {
             send();
         }
+        let mut was_withdrawn = peers.is_dead(broker);
         let (mut received, mut silent_ticks) = (self.received.control.load(Ordering::Relaxed), 0);
         loop {
             tokio::select! {
@@ -435,6 +438,11 @@ impl OutboundPeerLink {
                     }
                     if !peers.is_session_current(broker, session) {
                         return LinkCloseReason::Dead;
+                    }
+                    // The calls that the peer accepted before it withdrew may never get a response.
+                    let is_withdrawn = peers.is_dead(broker);
+                    if !std::mem::replace(&mut was_withdrawn, is_withdrawn) && is_withdrawn {
+                        return LinkCloseReason::Withdrawn;
                     }
                     if !self.is_needed() {
                         return LinkCloseReason::Closed;

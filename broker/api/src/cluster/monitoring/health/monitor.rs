@@ -13,6 +13,9 @@ use crate::cluster::monitoring::health::last_minute_checks::{
 };
 use crate::cluster::monitoring::health::storage_sample::StorageSample;
 
+/// After a withdrawal, requests that do not need the disk get this long to finish.
+const WITHDRAWAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
+
 impl Api {
     /// Like [`Self::readiness`], but also fails until the local replicas have caught up after the start.
     ///
@@ -26,6 +29,7 @@ impl Api {
     /// Spawns the task that snapshots the counters and runs the health checks every few seconds, until
     /// `tasks` shuts down.
     pub fn spawn_health_monitor(&self, tasks: &TaskScope) {
+        tasks.spawn_until_stopped("withdrawal", self.clone().disconnect_clients_on_withdrawal());
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("health", 0, async move {
             loop {
@@ -40,6 +44,16 @@ impl Api {
                 drop(api.health().await);
             }
         });
+    }
+
+    /// Requests that were admitted before a withdrawal would wait for the hung disk until their deadlines.
+    async fn disconnect_clients_on_withdrawal(self) {
+        let peers = self.access.deps().groups.peers();
+        loop {
+            peers.wait_until_withdrawn_is(true).await;
+            self.access.connections().registry().close_current_after(WITHDRAWAL_GRACE_PERIOD).await;
+            peers.wait_until_withdrawn_is(false).await;
+        }
     }
 
     /// Takes a new [`StorageSample`]. Returns false if the previous one is still the latest after `timeout`.
