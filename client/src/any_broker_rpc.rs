@@ -140,7 +140,8 @@ impl ClientCore {
                     }
                     RetryCondition::Deduplicated | RetryCondition::IfDefinite => {
                         let address = self.metadata.find_live_broker().await.map_err(not_sent_failure)?;
-                        self.connections.call(&address, timeouts.attempt, call).await
+                        let response = self.connections.call(&address, timeouts.attempt, call);
+                        self.metadata.abandon_if_cut_off(&address, response).await
                     }
                 }
             };

@@ -252,7 +252,8 @@ async fn call_leader(
             }
             _ => {
                 let address = core.metadata.find_live_broker().await.map_err(not_sent_failure)?;
-                Box::pin(core.key_batcher.call_unbatched(&address, request_timeout, request, started)).await
+                let response = core.key_batcher.call_unbatched(&address, request_timeout, request, started);
+                Box::pin(core.metadata.abandon_if_cut_off(&address, response)).await
             }
         };
         result.inspect_err(|failure| {

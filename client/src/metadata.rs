@@ -62,6 +62,8 @@ const TOPIC_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// input, so the number of invalid names is unbounded.
 const MISSING_TOPIC_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often a broker that has not responded to a request is asked whether it is still in contact with its cluster.
+const CUT_OFF_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay between two lookups of a missing topic.
 const LOOKUP_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How long the client polls for a new leader after losing one. An election normally takes less time.
@@ -395,6 +397,47 @@ impl MetadataCache {
     pub(crate) fn should_avoid(&self, address: &str) -> bool {
         self.connections.is_impaired(address)
             && self.addresses().first().is_some_and(|best| !self.connections.is_impaired(best))
+    }
+
+    /// Runs a call to one broker, but gives up once that broker is cut off from its cluster while another is not. The
+    /// broker itself cannot tell that from an outage of the cluster, so it would wait until the request's deadline.
+    pub(crate) async fn abandon_if_cut_off<T>(
+        &self,
+        address: &str,
+        call: impl Future<Output = Result<T, CallFailure>>,
+    ) -> Result<T, CallFailure> {
+        let mut call = std::pin::pin!(call);
+        if let Ok(result) = tokio::time::timeout(CUT_OFF_PROBE_INTERVAL, &mut call).await {
+            return result;
+        }
+        tokio::select! {
+            biased;
+            result = call => result,
+            () = Box::pin(self.wait_until_cut_off(address)) => {
+                let message = format!("broker {address} lost contact with its cluster during the request");
+                Err(CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, message)))
+            }
+        }
+    }
+
+    async fn wait_until_cut_off(&self, address: &str) {
+        let request = || pb::GetMetadataRequest { topics: vec![NO_TOPIC.to_owned()] };
+        let probe = |connection: CheckedOutConnection| async move {
+            connection.broker().get_metadata(request()).await
+        };
+        loop {
+            let own = self.connections.call(address, ms(self.config().request_timeout_ms), probe).await;
+            if own.is_ok_and(|own| own.controller_id.is_none())
+                && self.connections.is_impaired(address)
+                && self
+                    .request_metadata(request().topics)
+                    .await
+                    .is_ok_and(|(other, response)| other != address && response.controller_id.is_some())
+            {
+                return;
+            }
+            tokio::time::sleep(CUT_OFF_PROBE_INTERVAL).await;
+        }
     }
 
     /// Sends a hedged metadata request. Returns the address of the first broker to respond, and its response.

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{AdmittedClientConnection, Api, ConnectionHandler, UnboundFrontend};
+use api::{AdmittedClientConnection, ConnectionHandler, UnboundFrontend};
 use bytes::Bytes;
 use engine::config::LimitsConfig;
 use engine::runtime::BoxStream;

@@ -3,14 +3,16 @@
 use api::{RequestContext, TransferLeaderRequest};
 use kafka_server::apis::metadata;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use wire::ids::BrokerId;
+use wire::record::Compression;
 
 use super::fetch_sessions::SessionConsumer;
-use crate::support::kafka::{METADATA, RawKafkaClient};
-use crate::support::rest::{cluster_with, http, send};
+use crate::support::kafka::{METADATA, RawKafkaClient, batch};
+use crate::support::rest::{cluster_with, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, poll_until};
 
+const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const FENCED_LEADER_EPOCH: i16 = 74;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,4 +58,24 @@ async fn fetch_in_current_epoch(broker: &TestBroker, consumer: &mut SessionConsu
         (partition.leader_id, consumer.fetch(&[(0, 0)]).await.iter().all(|data| data.error_code == 0))
     };
     poll_until(attempt, |(leader, has_succeeded)| *leader > 0 && *has_succeeded).await.0
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cut_off_leader_makes_producers_refresh_their_metadata() {
+    let mut brokers = cluster_with(3, |_| {}).await;
+    let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
+    assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
+    let (_, described) = get(http(&brokers[0]), "/api/v1/topics/orders").await;
+    let leader =
+        brokers.remove(usize::try_from(described["partitions"][0]["leader"].as_u64().unwrap()).unwrap() - 1);
+    brokers.into_iter().for_each(|follower| follower.node.kill());
+    let is_cut_off =
+        async { while get(http(&leader), "/api/v1/cluster").await.1["stale_ms"].as_u64() < Some(2_000) {} };
+    timeout(TEST_TIMEOUT, is_cut_off).await.unwrap();
+    let (error, _) = RawKafkaClient::connect(&leader)
+        .await
+        .produce("orders", 0, -1, &batch(&["a"], Compression::None))
+        .await;
+    assert_eq!(error, NOT_LEADER_OR_FOLLOWER);
+    leader.node.kill();
 }

@@ -450,8 +450,11 @@ impl Sender {
             let error = ApiError::from(detail);
             let (code, hint, is_first_failure) = (error.code, error.leader.clone(), !pipeline.is_failing());
             pipeline.on_failure(&self.cx, item.attempt, CallFailure { error, definite }, now);
-            if code == ErrorCode::RecordTooLarge {
-                // The topic's maximum batch size has been lowered.
+            if matches!(
+                code,
+                ErrorCode::RecordTooLarge | ErrorCode::NotEnoughReplicas | ErrorCode::StorageFull
+            ) {
+                // The topic's maximum batch size has been lowered, or the leader has been replaced without knowing it.
                 self.core.metadata.request_refresh();
             }
             if is_routing_error(code) {

@@ -121,7 +121,7 @@ async fn is_healthy(client: &Client) -> bool {
 /// Reads every record. The recovered broker serves the partitions that it leads again.
 async fn read_from_recovered_broker(client: &Client, rounds: u64) -> Result<()> {
     eventually("the broker to lead again", TIMEOUT, || async {
-        let topics = client.admin().metadata([TOPIC]).await.ok()?.topics;
+        let topics = client.admin().metadata(vec![TOPIC.to_owned()]).await.ok()?.topics;
         topics
             .first()?
             .partitions

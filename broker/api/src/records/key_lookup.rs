@@ -21,7 +21,7 @@ use crate::topics::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext, count};
 
 /// Timeout of one attempt. It is short, so that an unresponsive leader does not hide its successor.
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a follower to serve a lookup in place of its leader.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// A lookup ends this long before the request's deadline, because its last attempt can overrun. The client then
@@ -31,6 +31,10 @@ const RESPONSE_MARGIN: Duration = Duration::from_millis(300);
 const MAX_QUOTED_KEY_BYTES: usize = 60;
 
 impl RecordsLayer {
+    pub(super) fn lookup_attempt_timeout(&self) -> Duration {
+        self.access.deps().groups.peers().forwarding_timeout(ATTEMPT_TIMEOUT)
+    }
+
     /// Returns the newest committed record of a key. The result reflects every write that was acknowledged with
     /// `acks=all` before the call. Any broker can serve the request.
     ///
@@ -73,7 +77,7 @@ impl RecordsLayer {
         let metadata = &self.access.deps().metadata;
         if !metadata.image().topic(name).is_some_and(|topic| topic.has_key_index()) {
             // The topic or its index may have just been created through another broker.
-            drop(metadata.refresh(deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await);
+            drop(metadata.refresh(deadline.min(Instant::now() + self.lookup_attempt_timeout())).await);
         }
         let image = metadata.image();
         let topic = self.routing.topic(&image, name)?.clone();
@@ -103,7 +107,10 @@ impl RecordsLayer {
                 min_offset: request.min_offset,
                 confirmed_end: None,
             };
-            match self.try_lookup_key(&query, deadline.min(Instant::now() + ATTEMPT_TIMEOUT)).await {
+            match self
+                .try_lookup_key(&query, deadline.min(Instant::now() + self.lookup_attempt_timeout()))
+                .await
+            {
                 Err(error) if should_retry(&error, deadline) => {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                 }

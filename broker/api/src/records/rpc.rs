@@ -22,7 +22,6 @@ use crate::routing::peer_rpc::{
     PEER_RPC_TIMEOUT, PeerHandlerError, PeerHandlers, PeerMethod, malformed_request, malformed_response,
     map_read_error,
 };
-use crate::routing::{FORWARD_PERMIT_BYTES, MAX_FORWARD_BYTES};
 use crate::{
     Acks, FetchRequest, FetchResult, FoundOffset, Isolation, ListOffsetsRequest, OffsetQuery,
     OffsetQueryResult, OffsetSpec, PartitionFetchRequest, PartitionFetchResult, ProduceReceipt,
@@ -139,13 +138,11 @@ impl RecordsLayer {
         partition: PartitionIndex,
         produce: &PartitionProduceRequest,
     ) -> Result<ProduceReceipt, ApiError> {
-        let permits =
-            produce.bytes().div_ceil(FORWARD_PERMIT_BYTES).clamp(1, MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES);
-        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
         // Only a lack of permits may cause the timeout, and not the yields of a task that writes to many partitions.
-        let acquire = tokio::task::coop::unconstrained(self.routing.forward_permits.acquire_many(permits));
+        let acquire =
+            tokio::task::coop::unconstrained(self.routing.forwarding_budget.acquire(broker, produce.bytes()));
         let acquired = tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, acquire).await;
-        let Ok(Ok(_permit)) = acquired else {
+        let Ok(Some(_permits)) = acquired else {
             let message = "this broker is already forwarding too many produce requests to partition leaders";
             return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));
         };

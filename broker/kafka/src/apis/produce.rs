@@ -268,6 +268,10 @@ fn set_partition_error(
         ErrorCode::CorruptBatch | ErrorCode::UnsupportedVersion | ErrorCode::InvalidRequest => INVALID_RECORD,
         _ if api::is_producer_denial(error) => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         ErrorCode::TransactionNotOpen if call.version == ABORTABLE_ERROR_VERSION => TRANSACTION_ABORTABLE,
+        // A leader that is cut off has probably been replaced, and Kafka clients look for the new one only on this code.
+        ErrorCode::NotEnoughReplicas if call.api.access.stale_for().is_some() => {
+            error_code_mapping::NOT_LEADER_OR_FOLLOWER
+        }
         _ if is_unmapped_producer(error) => INVALID_PRODUCER_ID_MAPPING,
         _ => error_code_mapping::produce_error_code(error),
     };

@@ -1,8 +1,8 @@
 //! The clients of the liveness phase. Each has its own connections, and offers operations at a fixed rate.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::latency_log::LatencyLog;
+use crate::sim::network_adapters::SingleBrokerConnector;
 use crate::sim::trace::Trace;
 
 /// The number of names under which clients record their latencies.
@@ -42,6 +43,8 @@ pub(super) struct LivenessClients {
     pub(super) trace: Trace,
     /// The size of the producer's records. It sends 25 per second.
     pub(super) record_bytes: AtomicUsize,
+    /// If true, each key is also looked up through two fixed brokers, of which at least one must forward the request.
+    pub(super) forwards_lookups: AtomicBool,
     pub(super) latencies: Mutex<LatencyLog>,
     pub(super) stop: CancellationToken,
 }
@@ -211,10 +214,21 @@ impl LivenessClients {
 
     async fn look_up_keys(&self) -> Result<()> {
         let client = self.connect(6)?;
+        let pin = |address: &String| {
+            Client::start(ClientConfig {
+                connect: Arc::new(SingleBrokerConnector(address.clone())),
+                ..self.config.clone()
+            })
+        };
+        let pinned = self.config.bootstrap.iter().take(2).map(pin).collect::<Result<Vec<_>, _>>()?;
         self.offer("key lookups", INTERVAL, 1, async |number| {
             let key = number.to_string();
             client.put(ProducerRecord::new(KEY_TOPIC, "value").key(key.clone())).await?;
-            ensure!(client.get(KEY_TOPIC, key).await?.is_some(), "the key is missing");
+            for reader in
+                pinned.iter().filter(|_| self.forwards_lookups.load(Ordering::Relaxed)).chain([&client])
+            {
+                ensure!(reader.get(KEY_TOPIC, key.clone()).await?.is_some(), "the key is missing");
+            }
             Ok(())
         })
         .await

@@ -44,6 +44,7 @@ pub(in crate::sim) fn run_liveness_phase(
         brokers: world.plan.nodes,
         trace: world.trace.clone(),
         record_bytes: NORMAL_RECORD_BYTES.into(),
+        forwards_lookups: false.into(),
         latencies: Mutex::default(),
         stop: CancellationToken::new(),
     });
@@ -111,8 +112,10 @@ impl LivenessPhase<'_> {
     fn check_stability(&mut self, fault: LastingFaultNemesis) -> Result<()> {
         self.fault = Some((fault, self.world.elapsed()));
         let before = self.world.monitor.leader_changes();
+        self.clients.forwards_lookups.store(true, Ordering::Relaxed);
         self.run_for(ADAPTATION_PERIOD)?;
         self.require_progress(MEASURED_PERIOD)?;
+        self.clients.forwards_lookups.store(false, Ordering::Relaxed);
         let changes = self.world.monitor.leader_changes() - before;
         ensure!(changes == 0, "{changes} leaderships moved");
 

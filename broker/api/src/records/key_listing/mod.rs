@@ -16,7 +16,7 @@ use self::rpc::{ScanKeysRequest, ScanKeysResponse};
 use crate::duration::millis_u32;
 use crate::records::RecordsLayer;
 use crate::records::forward_to_leader::RETRY_BACKOFF;
-use crate::records::key_lookup::{ATTEMPT_TIMEOUT, lookup_deadline, should_retry};
+use crate::records::key_lookup::{lookup_deadline, should_retry};
 use crate::records::key_types::{KeyPage, KeyRecord, ListKeysRequest};
 use crate::records::rpc::stored_record_from_proto;
 use crate::{Operation, RequestContext, count, invalid};
@@ -79,8 +79,9 @@ impl RecordsLayer {
         };
         let mut keys = Vec::new();
         while scan.cursor.partition < count(topic.partitions.len()) {
-            scan.timeout_ms =
-                millis_u32(deadline.saturating_duration_since(Instant::now()).min(ATTEMPT_TIMEOUT));
+            scan.timeout_ms = millis_u32(
+                deadline.saturating_duration_since(Instant::now()).min(self.lookup_attempt_timeout()),
+            );
             let ScanKeysResponse { records, next, scanned_bytes } =
                 match self.scan_keys_at_leader(&scan).await {
                     Ok(response) => response,

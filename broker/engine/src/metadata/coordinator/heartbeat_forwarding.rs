@@ -68,8 +68,14 @@ async fn send_batch(core: &SharedMetadataContext, mut batch: Vec<PendingHeartbea
         let Some(last_deadline) = batch.iter().map(|heartbeat| heartbeat.deadline).max() else { return };
         let members: Vec<_> =
             batch.iter().map(|heartbeat| (heartbeat.group.clone(), heartbeat.member)).collect();
-        let granted =
-            try_send(core, members, last_deadline.saturating_duration_since(now).min(RPC_TIMEOUT)).await;
+        let granted = try_send(
+            core,
+            members,
+            last_deadline
+                .saturating_duration_since(now)
+                .min(core.groups.peers().forwarding_timeout(RPC_TIMEOUT)),
+        )
+        .await;
         if let Some(granted) = granted.filter(|granted| granted.leases.len() == batch.len()) {
             for (heartbeat, lease) in batch.into_iter().zip(granted.leases) {
                 // The send fails only if the caller no longer waits for the response.

@@ -77,12 +77,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     // Groups that are being checked.
     let mut busy = BTreeSet::new();
     loop {
-        let max_checks = if shared.groups.peers().is_demoted(shared.broker) {
-            MAX_CONCURRENT_CHANGES_WHILE_DEMOTED
-        } else {
-            MAX_CONCURRENT_CHANGES
-        };
-        while checks.len() < max_checks
+        while checks.len() < max_concurrent_changes(&shared)
             && let Some(replica) = due.pop_front()
         {
             busy.insert(replica.group());
@@ -141,6 +136,11 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         running.iter().for_each(|replica| active.activate(replica.group()));
         due = next.into();
     }
+}
+
+fn max_concurrent_changes(shared: &PartitionManagerContext) -> usize {
+    let is_demoted = shared.groups.peers().is_demoted(shared.broker);
+    if is_demoted { MAX_CONCURRENT_CHANGES_WHILE_DEMOTED } else { MAX_CONCURRENT_CHANGES }
 }
 
 /// Makes the changes that a group needs. Returns the group and the result of [`advance_group`].

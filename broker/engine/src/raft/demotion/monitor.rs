@@ -128,9 +128,15 @@ impl PerformanceMonitor {
         let is_impaired = demotion.is_some()
             || stable_peers < brokers / 2
             || self.peers.identity().borrow().has_storage_fault();
-        self.peers
-            .performance
-            .set_local(LocalPerformance { report, demotion, excessive_round_trip }, is_impaired);
+        self.peers.performance.set_local(
+            LocalPerformance {
+                report,
+                round_trip: self.samples[0].round_trip,
+                demotion,
+                excessive_round_trip,
+            },
+            is_impaired,
+        );
         if report.leadership_percent != previous_percent {
             log_change(demotion, report.leadership_percent);
             self.peers.failure_detector.notify_changed();

@@ -17,6 +17,8 @@ pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LocalPerformance {
     pub(crate) report: PerformanceReport,
+    /// The median round trip to the peers.
+    pub(crate) round_trip: Duration,
     /// Why the broker is demoted, if it is.
     pub demotion: Option<SlownessEvidence>,
     /// The median round trip to the peers, if it has exceeded [`MAX_ROUND_TRIP`] for several seconds.

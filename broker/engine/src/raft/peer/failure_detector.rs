@@ -30,7 +30,7 @@ const MAX_TIMEOUT_FACTOR: u32 = 4;
 /// A peer's timeout returns to the configured value this long after the last false positive.
 const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
-/// A peer that reconnects after it was declared dead counts as unstable for this long, unless it has restarted.
+/// A peer counts as unstable for this long after it reconnects without a restart, or restarts twice within this time.
 const UNSTABLE_PERIOD: Duration = Duration::from_secs(10);
 /// Slow heartbeats multiply the configured interval and timeout by this factor.
 pub(crate) const SLOW_HEARTBEAT_FACTOR: u32 = 10;
@@ -94,8 +94,10 @@ struct TrackedPeer {
     excused_silence: Duration,
     /// Multiple of the configured timeout that applies to this peer, and when it was last raised.
     extended_timeout: Option<(u32, Instant)>,
-    /// When the process last reconnected after it had been declared dead.
-    reconnected_at: Option<Instant>,
+    /// The start of the latest [`UNSTABLE_PERIOD`].
+    unstable_since: Option<Instant>,
+    /// When the current process replaced an earlier one.
+    restarted_at: Option<Instant>,
     liveness: PeerLiveness,
     hello: Option<Arc<Hello>>,
     /// Number of open links: one by broker ID, plus one for each seed address that leads to the peer.
@@ -227,12 +229,14 @@ impl FailureDetector {
         let changed = restarted || peer.liveness != PeerLiveness::Alive || peer.hello.as_ref() != Some(hello);
         if restarted {
             peer.extended_timeout = None;
-            peer.reconnected_at = None;
+            let is_crash_loop = peer.restarted_at.is_some_and(|at| at.elapsed() < UNSTABLE_PERIOD);
+            peer.unstable_since = is_crash_loop.then(Instant::now);
+            peer.restarted_at = peer.hello.is_some().then(Instant::now);
             peer.accepts_slow = None;
             peer.update_pace(Instant::now());
         } else if peer.liveness == PeerLiveness::Dead {
             peer.extend_timeout_if_only_slow(self.dead_timeout);
-            peer.reconnected_at = Some(Instant::now());
+            peer.unstable_since = Some(Instant::now());
         }
         peer.process_count += u64::from(restarted);
         // Bytes still in transit from the previous process must not count as contact from this one.
@@ -346,11 +350,11 @@ impl FailureDetector {
         locked(&self.peers).get(&broker).map_or(PeerLiveness::Dead, TrackedPeer::reported_liveness)
     }
 
-    /// Returns true if a broker is not dead, and its process has not been declared dead recently.
+    /// Returns true if a broker is neither dead nor in an [`UNSTABLE_PERIOD`].
     pub(crate) fn is_stable(&self, broker: BrokerId) -> bool {
         locked(&self.peers).get(&broker).is_some_and(|peer| {
             peer.reported_liveness() != PeerLiveness::Dead
-                && peer.reconnected_at.is_none_or(|at| at.elapsed() >= UNSTABLE_PERIOD)
+                && peer.unstable_since.is_none_or(|at| at.elapsed() >= UNSTABLE_PERIOD)
         })
     }
 
@@ -371,7 +375,8 @@ impl TrackedPeer {
             last_contact: Instant::now(),
             excused_silence: Duration::ZERO,
             extended_timeout: None,
-            reconnected_at: None,
+            unstable_since: None,
+            restarted_at: None,
             liveness: PeerLiveness::Suspect,
             hello: None,
             open_links: 0,
@@ -509,6 +514,17 @@ mod tests {
             detector.record_handshake(&received, Some("c:3")).unwrap();
             assert_eq!(detector.hello(PEER), Some(expected));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peer_in_a_crash_loop_is_unstable() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        for (process, is_stable) in [(1, true), (2, true), (3, false)] {
+            detector.record_handshake(&hello(process), Some("c:3")).unwrap();
+            assert_eq!(detector.is_stable(PEER), is_stable, "process {process}");
+        }
+        tokio::time::advance(super::UNSTABLE_PERIOD).await;
+        assert!(detector.is_stable(PEER));
     }
 
     #[tokio::test(start_paused = true)]

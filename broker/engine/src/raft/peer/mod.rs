@@ -26,7 +26,7 @@ use super::clock::persisted_time;
 use super::error::PeerRpcError;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
-use crate::raft::demotion::table::LocalPerformance;
+use crate::raft::demotion::table::{LocalPerformance, MAX_ROUND_TRIP};
 use crate::raft::peer::disk_status::DiskStatus;
 use failure_detector::{PeerHealth, PeerLiveness};
 use handshake::Hello;
@@ -236,6 +236,13 @@ impl Peers {
         let percentile = group.0.wrapping_mul(61) % 100;
         !self.is_impaired(broker)
             && percentile < u64::from(self.0.performance.peer(broker).leadership_percent())
+    }
+
+    /// Extends the timeout of a request that is forwarded to a leader, which then needs a quorum, by these two round
+    /// trips.
+    #[must_use]
+    pub fn forwarding_timeout(&self, base: Duration) -> Duration {
+        base + 2 * self.local_performance().round_trip.min(2 * MAX_ROUND_TRIP)
     }
 
     /// Returns this broker's findings about its own speed.
