@@ -181,6 +181,33 @@ async fn slow_controller_is_demoted_but_keeps_serving() {
     wait_for(other, "/api/v1/cluster", |body| body["brokers"][index]["leaders"].as_u64() > Some(1)).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partitions_that_need_the_vote_of_a_demoted_broker_stay_available() {
+    let (brokers, devices) = start_cluster(true).await;
+    let topic = json!({ "name": "pairs", "partitions": 3, "replication_factor": 2 });
+    assert_eq!(send(http(&brokers[1]), "POST /api/v1/topics", topic).await.0, 201);
+    wait_for(&brokers[1], "/api/v1/cluster", |body| body["brokers"][0]["leaders"] == 2).await;
+    *locked(&devices[0].latency) = Duration::from_millis(700);
+    let write_pairs = async || {
+        for partition in 0..3 {
+            let record = json!({ "topic": "pairs", "partition": partition, "value": "v" });
+            assert_eq!(send(http(&brokers[1]), "POST /api/v1/messages", record).await.0, 200);
+        }
+    };
+    let leaderships =
+        async || get(http(&brokers[1]), "/api/v1/cluster").await.1["brokers"][0]["leaders"].clone();
+    poll_until(
+        async || {
+            write_pairs().await;
+            leaderships().await
+        },
+        |count| *count != 2,
+    )
+    .await;
+    write_pairs().await;
+    assert_eq!(leaderships().await, 1);
+}
+
 async fn assert_clients_are_sent_away(brokers: &[TestBroker], slow_index: usize) {
     const END_TXN: i16 = 26;
     const NOT_COORDINATOR: [u8; 2] = [0, 16];

@@ -38,7 +38,7 @@ const HEADERS_MAX: usize = 64;
 /// unused connection is left to the idle timeout, because closing it without notice could race with a new
 /// request.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
-/// The same on an impaired broker, so that a load balancer soon connects the client to another one.
+/// The maximum age of a connection to an impaired broker. A load balancer then connects the client to another one.
 const IMPAIRED_CONNECTION_AGE_MAX: Duration = Duration::from_secs(5);
 /// Time for a client to finish sending an oversized request and to read its rejection.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);

@@ -32,6 +32,7 @@ async fn writes_continue_past_a_slow_disk() -> Result<()> {
     write_past(Degradation::SlowFsync(1_500)).await
 }
 
+#[expect(clippy::print_stdout, reason = "the run at full size reports its figures")]
 async fn write_past(fault: Degradation) -> Result<()> {
     let small_wal = [("storage.wal_outstanding_max", "128MiB"), ("storage.wal_file_bytes", "32MiB")];
     let (total_bytes, catch_up_interval_ms, settings): (usize, _, _) =
@@ -71,7 +72,12 @@ async fn write_past(fault: Degradation) -> Result<()> {
         started.elapsed(),
         std::mem::take(&mut writer.slowest)
     );
-    ensure!(!is_healthy(&client).await, "the writes waited for the faulty broker");
+    let topics = client.admin().metadata(vec![TOPIC.to_owned()]).await?.topics;
+    let mut partitions = topics.iter().flat_map(|topic| &topic.partitions);
+    ensure!(
+        partitions.any(|partition| !partition.isr.contains(&FAULTY_BROKER)),
+        "the writes waited for the faulty broker"
+    );
 
     fault.set_active(&mut fabric, FAULTY_BROKER, false)?;
     let (started, mut pace) =

@@ -317,7 +317,12 @@ impl ElectionScheduler {
             // In term 0, only the replica that initialized the group has a membership, so it need not wait.
             (true, _) => Duration::ZERO,
             (false, Some(_)) => self.stagger(summary, rank),
-            (false, None) => LEADER_WAIT_TIMEOUT + self.stagger(summary, rank),
+            // The election of a leadership transfer may be in progress.
+            (false, None) => {
+                LEADER_WAIT_TIMEOUT
+                    + Duration::from_millis(self.election_duration_ms(summary))
+                    + self.stagger(summary, rank)
+            }
         };
         let skips_pre_vote = is_new_group || old_leader.is_some();
         self.pending.insert(
@@ -365,7 +370,7 @@ impl ElectionScheduler {
     /// Returns the time for which an election must not be disturbed, in milliseconds: one round trip for the votes, and
     /// one for the first append.
     fn election_duration_ms(&self, summary: &GroupElectionView) -> u64 {
-        let round_trip = self.links.quorum_round_trip(summary.voters().map(|(_, broker)| broker));
+        let round_trip = self.links.quorum_response_time(summary.voters().map(|(_, broker)| broker));
         2 * u64::try_from(round_trip.as_millis()).unwrap_or(0)
     }
 

@@ -255,10 +255,10 @@ impl RaftGroups {
         }
     }
 
-    /// Returns the round trip within which a majority of a group's voters responds.
-    pub(crate) fn quorum_round_trip(&self, group: RaftGroupId) -> Duration {
+    /// Returns the time in which a majority of a group's voters stores a message and responds.
+    pub(crate) fn quorum_response_time(&self, group: RaftGroupId) -> Duration {
         let Ok(running) = self.running_group(group) else { return Duration::ZERO };
-        self.0.links.quorum_round_trip(running.summary().voters().map(|(_, broker)| broker))
+        self.0.links.quorum_response_time(running.summary().voters().map(|(_, broker)| broker))
     }
 
     /// Ensures that the leader lease is valid before a write, because an idle leader does not renew it.
@@ -287,10 +287,11 @@ impl RaftGroups {
             return Ok(());
         }
         running.send_heartbeat().await;
-        let renewed = wait_for(&running, LEASE_RENEWAL_TIMEOUT + 2 * self.quorum_round_trip(group), || {
-            lease_is_fresh(&running)
-        })
-        .await;
+        let renewed =
+            wait_for(&running, LEASE_RENEWAL_TIMEOUT + 2 * self.quorum_response_time(group), || {
+                lease_is_fresh(&running)
+            })
+            .await;
         if renewed { Ok(()) } else { Err(RaftGroupError::Timeout(group)) }
     }
 
@@ -315,8 +316,12 @@ impl RaftGroups {
         running.start_transfer(to).await;
         self.activate(group);
         let stepped_down = || !running.summary().is_leader;
-        if wait_for(&running, (TRANSFER_TIMEOUT + self.quorum_round_trip(group)).min(timeout), stepped_down)
-            .await
+        if wait_for(
+            &running,
+            (TRANSFER_TIMEOUT + 2 * self.quorum_response_time(group)).min(timeout),
+            stepped_down,
+        )
+        .await
         {
             let target_is_leader = || running.summary().leader.is_some_and(|(leader, _)| leader == to);
             let remaining = expires_at.saturating_duration_since(Instant::now());

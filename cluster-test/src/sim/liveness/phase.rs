@@ -56,7 +56,7 @@ pub(in crate::sim) fn run_liveness_phase(
     let result = if fault.fault.hits_all_brokers() {
         phase.check_stability(fault)
     } else {
-        phase.check_pace(fault, &baseline)
+        phase.check_rate_and_latency(fault, &baseline)
     };
     phase.heal();
     result.and(phase.stop_clients()).context(description)
@@ -94,7 +94,7 @@ impl LivenessPhase<'_> {
     }
 
     /// Requires the rate and latency of `baseline` during the fault of a minority, and while that minority recovers.
-    fn check_pace(&mut self, fault: LastingFaultNemesis, baseline: &LatencyLog) -> Result<()> {
+    fn check_rate_and_latency(&mut self, fault: LastingFaultNemesis, baseline: &LatencyLog) -> Result<()> {
         let adaptation = ADAPTATION_PERIOD * (1 + u32::from(fault.is_intermittent));
         self.fault = Some((fault, self.world.elapsed()));
         self.clients.record_bytes.store(FAULT_RECORD_BYTES, Ordering::Relaxed);

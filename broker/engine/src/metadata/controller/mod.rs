@@ -146,12 +146,13 @@ impl DutyCycleLimiter {
 
 async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerState) {
     // This comes first, because each of the other steps can take seconds on a slow broker.
-    let is_demoted = core.groups.peers().is_demoted(core.broker_id());
-    if is_demoted
+    if core.status().is_some_and(|status| core.groups.peers().should_give_up_leadership(&status))
         && state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD
         && !mutant::is_active(Mutant::SlowControllerStays)
     {
-        transfer_leadership(core, PROPOSE_TIMEOUT).await;
+        // A demoted or leaving successor would give the leadership back.
+        let is_better = |broker| !core.groups.peers().is_demoted(broker) && !core.image().is_leaving(broker);
+        transfer_leadership_among(core, PROPOSE_TIMEOUT, is_better).await;
         if !core.is_leader() {
             return;
         }
@@ -227,8 +228,16 @@ fn target_voter_count(configured: u32, image: &MetadataImage) -> u32 {
 }
 
 /// Transfers leadership of the metadata group to the most up-to-date live voter, if there is one. A demoted voter
-/// comes last, and never takes over from another one.
+/// comes last.
 pub(crate) async fn transfer_leadership(core: &SharedMetadataContext, timeout: Duration) {
+    transfer_leadership_among(core, timeout, |_| true).await;
+}
+
+async fn transfer_leadership_among(
+    core: &SharedMetadataContext,
+    timeout: Duration,
+    is_candidate: impl Fn(BrokerId) -> bool,
+) {
     let Some(status) = core.status().filter(RaftGroupStatus::is_leader) else { return };
     let peers = core.groups.peers();
     let mut others: Vec<_> = status
@@ -237,7 +246,7 @@ pub(crate) async fn transfer_leadership(core: &SharedMetadataContext, timeout: D
         .filter(|member| member.is_voter && member.replica != status.replica)
         .filter(|member| peers.liveness(member.broker) == PeerLiveness::Alive)
         .filter(|member| peers.disk_status(member.broker) != DiskStatus::Unreadable)
-        .filter(|member| !(peers.is_demoted(member.broker) && peers.is_demoted(core.broker_id())))
+        .filter(|member| is_candidate(member.broker))
         .map(|member| {
             (
                 !peers.is_demoted(member.broker),

@@ -167,8 +167,7 @@ impl Metadata {
     }
 
     /// Waits until all live brokers have caught up with the local image, so that a client sees its change on
-    /// whichever broker it contacts next. A broker that is demoted or does not respond in time applies the
-    /// change later.
+    /// whichever broker it contacts next. A broker that does not respond in time applies the change later.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -177,9 +176,7 @@ impl Metadata {
         let Ok(body) = MetaRequest::WaitForVersion(image.version).encode() else { return };
         let peers = core.groups.peers();
         let others = image.brokers.values().filter(|broker| {
-            broker.id != core.broker_id()
-                && peers.liveness(broker.id) != PeerLiveness::Dead
-                && !peers.is_demoted(broker.id)
+            broker.id != core.broker_id() && peers.liveness(broker.id) != PeerLiveness::Dead
         });
         join_all(
             others.map(|broker| peers.call(broker.id, METADATA_SERVICE, body.clone(), PROPAGATION_TIMEOUT)),

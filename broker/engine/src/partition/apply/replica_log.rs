@@ -255,8 +255,8 @@ pub(crate) struct ReplicaLog {
     pub learner_disk_full: LearnerDiskFullTracker,
     /// The segments that other replicas are copying.
     pub snapshot_pins: SnapshotPins,
-    /// True once a pulled segment that began with local bytes has failed its check. Later transfers pull all bytes.
-    pub has_mismatched_prefix: AtomicBool,
+    /// The base offset of the last pulled segment that began with local bytes and failed its check. It is pulled whole.
+    pub mismatched_prefix: Mutex<Option<Offset>>,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<ReplicaStateManifest>>>,
     /// Held while the replica's files and checkpoint are updated.
@@ -293,7 +293,7 @@ impl ReplicaLog {
             damage: ReplicaDamage::new(env.repair_requested.clone()),
             rewrite: tokio::sync::Mutex::default(),
             snapshot_pins: SnapshotPins::default(),
-            has_mismatched_prefix: AtomicBool::new(false),
+            mismatched_prefix: Mutex::default(),
             files: Arc::default(),
             env,
         };

@@ -102,7 +102,7 @@ async fn run_first_election(core: &SharedReplicaState, groups: &RaftGroups) {
     for _ in 0..MAX_FIRST_ELECTION_ATTEMPTS {
         tokio::time::sleep(FIRST_ELECTION_BACKOFF).await;
         // Another attempt would discard the pre-votes and votes that are in flight.
-        tokio::time::sleep(2 * groups.quorum_round_trip(core.group_id())).await;
+        tokio::time::sleep(2 * groups.quorum_response_time(core.group_id())).await;
         let has_leader = core.group.metrics().borrow_watched().current_leader.is_some();
         if has_leader || core.group.trigger().elect(true).await.is_err() {
             return;

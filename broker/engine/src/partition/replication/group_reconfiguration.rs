@@ -25,6 +25,7 @@ use super::leader_transfer::{
     LeaderTransferLimiter, MAX_PROMOTION_LAG, best_successor, must_step_down, successor_of_demoted,
     transfer_leadership, transfer_target, try_transfer,
 };
+use super::leader_transfer_backoff::LeaderTransferBackoff;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerEntry, MetadataImage, Partition, Replica as MetaReplica};
@@ -42,7 +43,7 @@ const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of groups changed concurrently. Each change waits for the disks of a majority,
 /// independently of the others.
 const MAX_CONCURRENT_CHANGES: usize = 32;
-/// The same on a demoted broker, on which each leadership transfer can take seconds.
+/// The limit of concurrent changes on a demoted broker, on which each leadership transfer can take seconds.
 const MAX_CONCURRENT_CHANGES_WHILE_DEMOTED: usize = 512;
 /// Delay before a new leader resumes its predecessor's unfinished membership change.
 const RESUME_CHANGE_DELAY: Duration = Duration::from_secs(3);
@@ -168,7 +169,13 @@ async fn advance_group(
     if partition.removing.is_none() {
         replica.core().log.damage.forget_removal();
     }
-    if let Some(to) = successor_of_demoted(shared, image, partition, &status, replica) {
+    if !shared.groups.peers().is_demoted(shared.broker) {
+        locked(limiter).demotion_backoff = LeaderTransferBackoff::default();
+    }
+    let urgent_successor = successor_of_demoted(shared, image, partition, &status, replica);
+    if let Some(to) = urgent_successor
+        .filter(|_| locked(limiter).demotion_backoff.try_urgent_attempt(replica.group(), Instant::now()))
+    {
         // As in a failover, clients suffer more from waiting than from many leader changes at once.
         transfer_leadership(shared, replica, partition, to).await;
     } else if (partition.adding.is_some() || partition.removing.is_some())
@@ -200,7 +207,7 @@ async fn advance_group(
         let stays = partition.preferred == replica.id()
             || !partition.isr.contains(&partition.preferred) && !replica.core().log.damage.is_confirmed()
             || must_step_down(shared, image, replica);
-        return stays && !status.membership_changing;
+        return stays && urgent_successor.is_none() && !status.membership_changing;
     }
     false
 }

@@ -16,7 +16,7 @@ use crate::partition::replica::Replica;
 use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus};
 
 /// Minimum interval between leadership transfers. Limited to 20 per second per broker, because clients must
-/// discover each new leader.
+/// discover each new leader. A demoted broker is exempt.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
 /// Unused transfer slots stay available for this long, because a busy broker checks its groups less often.
 const TRANSFER_BURST_WINDOW: Duration = Duration::from_millis(200);
@@ -29,6 +29,8 @@ pub(super) const MAX_PROMOTION_LAG: u64 = 64;
 #[derive(Default)]
 pub(super) struct LeaderTransferLimiter {
     pub(super) backoff: LeaderTransferBackoff,
+    /// The transfers during the current demotion, which need no slot.
+    pub(super) demotion_backoff: LeaderTransferBackoff,
     /// Earliest time at which the next transfer may start.
     next: Option<Instant>,
     /// Groups waiting for a transfer slot. They are not checked until one is available.
@@ -151,7 +153,8 @@ pub(super) fn successor_of_demoted(
     status: &RaftGroupStatus,
     replica: &Replica,
 ) -> Option<ReplicaId> {
-    if !shared.groups.peers().is_demoted(shared.broker) || mutant::is_active(Mutant::SlowLeaderStays) {
+    if !shared.groups.peers().should_give_up_leadership(status) || mutant::is_active(Mutant::SlowLeaderStays)
+    {
         return None;
     }
     best_successor(shared, image, partition, status)
@@ -162,8 +165,8 @@ fn is_demoted(shared: &PartitionManagerContext, partition: &Partition, id: Repli
     partition.replica(id).is_some_and(|replica| shared.groups.peers().is_demoted(replica.broker))
 }
 
-/// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in the
-/// ISR and is caught up. A transfer to a dead replica would block the group.
+/// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in
+/// sync and is caught up. A transfer to a dead replica would block the group.
 fn can_lead(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
@@ -224,7 +227,8 @@ pub(super) async fn transfer_leadership(
 ) {
     let broker = partition.replica(to).map(|replica| replica.broker.0);
     let _transfer = replica.transfer_subscribers.prepare(replica.group()).await;
-    let result = shared.groups.transfer_leadership(replica.group(), to, TRANSFER_TIMEOUT).await;
+    let timeout = TRANSFER_TIMEOUT + 4 * shared.groups.quorum_response_time(replica.group());
+    let result = shared.groups.transfer_leadership(replica.group(), to, timeout).await;
     // The transfer has served its purpose if any other replica has taken over.
     shared.tasks.failures().record(
         "transferring the leadership",

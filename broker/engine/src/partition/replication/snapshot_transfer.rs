@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -274,7 +273,7 @@ async fn pull_segment(
     };
     let writer = Arc::new(writer);
     let (mut has_local_prefix, mut used_local_prefix) =
-        (segment.generation == 0 && !log.has_mismatched_prefix.load(Ordering::Relaxed), false);
+        (segment.generation == 0 && *locked(&log.mismatched_prefix) != Some(segment.base), false);
     while position < segment.len {
         let remaining = segment.len - position;
         let length = u32::try_from(remaining.min(u64::try_from(MAX_RANGE_BYTES).unwrap_or(u64::MAX)))
@@ -305,7 +304,9 @@ async fn pull_segment(
     let writer = Arc::into_inner(writer).ok_or_else(|| io::Error::other("a range is still being written"))?;
     let finished = io.run(move || writer.finish(&segment)).await;
     if let Err(LogError::Corrupt { .. }) = &finished {
-        log.has_mismatched_prefix.fetch_or(used_local_prefix, Ordering::Relaxed);
+        if used_local_prefix {
+            *locked(&log.mismatched_prefix) = Some(segment.base);
+        }
         // Ask the peer to verify its copy. It may not know that the copy is corrupt and would keep offering
         // it. The response is irrelevant.
         drop(

@@ -19,8 +19,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const TIMER_LENGTHS_MS: [u64; 4] = [80, 110, 140, 170];
 /// The load is the mean of this many samples.
 const LOAD_SAMPLES: usize = 10;
-/// A broker reports the highest latencies of this many samples, but judges only its previous sample. A stall that
-/// hits all brokers is therefore in their reports by the time that any of them judges it.
+/// A broker reports the highest latencies of this many samples, but evaluates only its previous sample. A stall that
+/// hits all brokers is therefore in their reports by the time that any of them evaluates it.
 const REPORTED_SAMPLES: usize = 3;
 
 /// The measurements at the end of one interval.
@@ -34,7 +34,7 @@ struct PerformanceSample {
     wal_bytes: u64,
 }
 
-/// Measures and judges the local broker. It takes no lock that is held during I/O.
+/// Measures and evaluates the local broker. It takes no lock that is held during I/O.
 pub(crate) struct PerformanceMonitor {
     peers: Arc<SharedPeerContext>,
     wal: Wal,
@@ -107,13 +107,16 @@ impl PerformanceMonitor {
             members.iter().filter(|broker| !self.peers.is_dead(**broker) && !self.peers.is_demoted(**broker));
         let reports: Vec<_> =
             successors.filter_map(|broker| self.peers.performance.peer(*broker).report).collect();
-        let judged = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
-        let evidence = judged.find_slowness(&reports, brokers).filter(|_| self.peers.demotes_when_slow());
-        tracing::trace!(?judged, ?reports, "compared this broker with its peers");
+        let evaluated = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
+        let evidence = evaluated.find_slowness(&reports, brokers).filter(|_| self.peers.demotes_when_slow());
+        tracing::trace!(?evaluated, ?reports, "compared this broker with its peers");
         self.evidence = evidence.or(self.evidence);
 
         let previous_percent = self.policy.leadership_percent();
-        self.policy.record(evidence.is_some(), self.samples[1].at - self.samples[2].at);
+        // The loss of the fast majority is no recovery, as long as all remaining peers are faster.
+        let remains_slow = previous_percent == 0
+            && evaluated.find_slowness(&reports, (2 * reports.len()).saturating_sub(1)).is_some();
+        self.policy.record(evidence.is_some() || remains_slow, self.samples[1].at - self.samples[2].at);
         report.leadership_percent = self.policy.leadership_percent();
         let demotion = self.evidence.filter(|_| report.leadership_percent == 0);
         // The measurement includes the time that both brokers need to handle a heartbeat.

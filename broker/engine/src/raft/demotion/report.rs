@@ -90,6 +90,11 @@ impl PerformanceReport {
         })
     }
 
+    /// Returns the latency of the disk for scaling timeouts. The cap keeps a past stall from delaying elections for long.
+    pub(crate) fn capped_disk_latency(&self) -> Duration {
+        Duration::from_micros(self.latency_us(MeasuredResource::Disk).into()).min(Duration::from_secs(3))
+    }
+
     pub(super) fn latency_us(&self, resource: MeasuredResource) -> u32 {
         self.latencies_us[resource as usize]
     }

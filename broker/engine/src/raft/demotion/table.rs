@@ -39,6 +39,11 @@ impl PeerPerformance {
         self.latest_round_trips[0].max(self.latest_round_trips[1])
     }
 
+    /// Returns how long the peer takes to store a message and respond. Outliers are capped.
+    pub(crate) fn response_time(&self) -> Duration {
+        self.round_trip().min(2 * MAX_ROUND_TRIP) + self.report.unwrap_or_default().capped_disk_latency()
+    }
+
     pub(crate) fn leadership_percent(&self) -> u32 {
         self.report.unwrap_or_default().leadership_percent
     }

@@ -211,6 +211,15 @@ impl Peers {
         self.0.is_demoted(broker)
     }
 
+    /// Returns true if this broker is demoted, and the group has a majority that is neither demoted nor dead. Otherwise
+    /// every write needs a slow broker anyway, and a transfer would only interrupt the writes.
+    pub(crate) fn should_give_up_leadership(&self, group: &super::RaftGroupStatus) -> bool {
+        let voters = || group.members.iter().filter(|member| member.is_voter).map(|member| member.broker);
+        self.is_demoted(self.0.local_id())
+            && voters().filter(|broker| !self.is_demoted(*broker) && !self.0.is_dead(*broker)).count()
+                > voters().count() / 2
+    }
+
     /// Returns true if no client should depend on a broker, which may be this one: it is demoted, its disk is full or
     /// failing, or it is or recently was disconnected.
     #[must_use]
@@ -252,7 +261,7 @@ impl Peers {
     }
 
     /// Waits until this broker has withdrawn from its cluster, or until it has returned.
-    pub async fn wait_until_withdrawn_is(&self, expected: bool) {
+    pub async fn wait_for_withdrawn_state(&self, expected: bool) {
         let is_stopped =
             self.0.identity().wait_for(|local| local.disk_status.is_withdrawn() == expected).await.is_err();
         if is_stopped {

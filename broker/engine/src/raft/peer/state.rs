@@ -22,7 +22,7 @@ use super::incarnation_check::{KnownIncarnations, OldCopyEvidence, OutdatedDataD
 use super::wal_witness::WalWitness;
 use crate::raft::clock::cluster_time::{CLOCK_PAYLOAD_BYTES, ClusterTime};
 use crate::raft::demotion::report::{DEMOTION_LEVEL, PerformanceReport};
-use crate::raft::demotion::table::{MAX_ROUND_TRIP, PerformanceTable};
+use crate::raft::demotion::table::PerformanceTable;
 use crate::raft::log_conflicts::LogConflicts;
 use crate::raft::peer::disk_status::DiskStatus;
 use crate::runtime::{Env, TaskScope};
@@ -376,7 +376,7 @@ impl SharedPeerContext {
         u64::try_from(self.started_at.elapsed().as_micros() + 1).unwrap_or(u64::MAX)
     }
 
-    /// Records the round trip of a heartbeat. Brokers below [`DEMOTION_LEVEL`] return 0 instead of its timestamp.
+    /// Records the round trip of a heartbeat. Older builds return 0 instead of its timestamp.
     pub(crate) fn observe_heartbeat_reply(&self, broker: BrokerId, timestamp: u64) {
         if timestamp != 0 {
             self.performance.record_round_trip(
@@ -386,13 +386,14 @@ impl SharedPeerContext {
         }
     }
 
-    /// Returns the round trip within which a majority of `voters` responds, for scaling timeouts.
-    pub(crate) fn quorum_round_trip(&self, voters: impl Iterator<Item = BrokerId>) -> Duration {
+    /// Returns the time in which this broker and a majority of `voters` store a vote or an entry, for scaling timeouts.
+    pub(crate) fn quorum_response_time(&self, voters: impl Iterator<Item = BrokerId>) -> Duration {
         let (dead, alive): (Vec<_>, Vec<_>) = voters.partition(|broker| self.is_dead(*broker));
-        let mut round_trips: Vec<_> =
-            alive.iter().map(|broker| self.performance.peer(*broker).round_trip()).collect();
-        round_trips.sort_unstable();
-        round_trips.get(dead.len().midpoint(alive.len())).copied().unwrap_or_default().min(2 * MAX_ROUND_TRIP)
+        let mut times: Vec<_> =
+            alive.iter().map(|broker| self.performance.peer(*broker).response_time()).collect();
+        times.sort_unstable();
+        let majority = times.get(dead.len().midpoint(alive.len())).copied().unwrap_or_default();
+        majority.max(self.performance.local().report.capped_disk_latency())
     }
 
     pub(crate) fn demotes_when_slow(&self) -> bool {

@@ -56,6 +56,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// encode a large state continuously while the follower is down or its disk is full.
 const OFFER_BACKOFF_FACTOR: u32 = 10;
 const MAX_OFFER_BACKOFF: Duration = Duration::from_secs(10);
+/// The first vote request of a new group can arrive before the voter has opened its replica, and is repeated after
+/// this delay. While a broker is down, the election needs every other vote.
+const FIRST_VOTE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Creates the clients of one group.
 pub(crate) struct GroupNetworkFactory {
@@ -197,10 +200,15 @@ impl RaftMemberRpcClient {
             last_log_id: request.last_log_id,
             leadership_transfer: request.leadership_transfer_from.is_some(),
         };
-        let frame = self.frame(FrameKind::Vote, vec![vote_request.encode()]).with_flags(flags);
-        let body = self.send_request(frame, RPCTypes::Vote, option.soft_ttl()).await?;
+        let frame = || self.frame(FrameKind::Vote, vec![vote_request.encode()]).with_flags(flags);
+        let timeout = option.soft_ttl() + 2 * self.links.performance.peer(self.broker).response_time();
+        let mut body = self.send_request(frame(), RPCTypes::Vote, timeout).await;
+        if body.is_err() && vote_request.vote.leader_id.term == 1 {
+            tokio::time::sleep(FIRST_VOTE_RETRY_DELAY).await;
+            body = self.send_request(frame(), RPCTypes::Vote, timeout).await;
+        }
         let response =
-            VoteResponseBody::decode(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+            VoteResponseBody::decode(body?).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         if !response.granted && response.last_log_id > vote_request.last_log_id {
             self.links.mark_outranked(self.group);
         } else if !response.granted

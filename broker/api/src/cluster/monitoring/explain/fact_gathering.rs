@@ -43,7 +43,8 @@ const MAX_EXAMINED_PARTITIONS: usize = 500;
 impl Api {
     pub(super) async fn gather_facts(&self, subject: &DiagnosisSubject, deadline: Instant) -> Facts {
         let quorum = self.access.deps().metadata.quorum();
-        let round_deadline = || deadline.min(Instant::now() + ROUND_TIMEOUT);
+        let round_timeout = self.access.deps().groups.peers().forwarding_timeout(ROUND_TIMEOUT);
+        let round_deadline = || deadline.min(Instant::now() + round_timeout);
         // Callers with different permissions share these facts.
         let ClusterAssessment { image, statuses, is_confirmed, conditions, .. } =
             Box::pin(self.assess_cluster(deadline, &|_, _| !self.access.is_security_enabled())).await;

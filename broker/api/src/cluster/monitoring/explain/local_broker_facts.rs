@@ -37,6 +37,8 @@ pub(super) const MAX_KEY_CHARS: usize = 100;
 const MAX_REPORTED_TOPICS: usize = 20;
 /// Number of pings per broker. The fastest one is taken as the round-trip time.
 const PING_COUNT: usize = 3;
+/// No further ping starts after this time, so that a slow link does not make the whole report late.
+const PING_PERIOD: Duration = Duration::from_millis(200);
 /// Maximum number of partitions whose keys are sampled concurrently. All samples share one
 /// `KEY_SAMPLE_TIMEOUT`.
 const MAX_CONCURRENT_KEY_SAMPLES: usize = 8;
@@ -179,11 +181,12 @@ impl Api {
         let image = self.access.deps().metadata.image();
         let others: Vec<BrokerId> =
             image.brokers.keys().copied().filter(|id| *id != self.access.broker_id).collect();
+        let timeout = self.access.deps().groups.peers().forwarding_timeout(PING_TIMEOUT);
         let pings = others.into_iter().map(|broker| async move {
-            let mut fastest = None;
+            let (mut fastest, last_start) = (None, Instant::now() + PING_PERIOD);
             for _ in 0..PING_COUNT {
                 let started = Instant::now();
-                if !self.ping(broker, PING_TIMEOUT).await {
+                if started > last_start || !self.ping(broker, timeout).await {
                     break;
                 }
                 fastest = fastest.into_iter().chain([started.elapsed()]).min();

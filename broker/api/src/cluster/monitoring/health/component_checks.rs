@@ -116,9 +116,11 @@ impl Api {
             )
         });
         let links = local.excessive_round_trip.map(|round_trip| {
-let (measured, supported) = (round_trip.as_millis(), MAX_ROUND_TRIP.as_millis());
-HealthCondition::warning(Code::LinksSlow, format!("a round trip to other brokers takes {measured} ms, but at most {supported} ms are supported"))
-});
+            let (measured, supported) = (round_trip.as_millis(), MAX_ROUND_TRIP.as_millis());
+            let message =
+                format!("a round trip to other brokers takes {measured} ms, but the limit is {supported} ms");
+            HealthCondition::warning(Code::LinksSlow, message)
+        });
         demotion.into_iter().chain(links)
     }
 

@@ -50,9 +50,9 @@ impl Api {
     async fn disconnect_clients_on_withdrawal(self) {
         let peers = self.access.deps().groups.peers();
         loop {
-            peers.wait_until_withdrawn_is(true).await;
+            peers.wait_for_withdrawn_state(true).await;
             self.access.connections().registry().close_current_after(WITHDRAWAL_GRACE_PERIOD).await;
-            peers.wait_until_withdrawn_is(false).await;
+            peers.wait_for_withdrawn_state(false).await;
         }
     }
 
