@@ -21,6 +21,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "readiness_after_catch_up",
     "check_joined",
     "check_not_withdrawn",
+    "is_impaired",
     "task_failures",
     "startup",
     "stale_for",

@@ -83,7 +83,7 @@ impl PerformanceMonitor {
             let is_remote = self.peers.failure_detector.hello(broker).is_some_and(|hello| hello.rack != rack);
             let distance = peer.lowest_round_trip.filter(|_| is_remote).unwrap_or_default();
             round_trips.push(peer.round_trip());
-            link_delays.push(peer.round_trip().saturating_sub(distance));
+            link_delays.push(peer.round_trip().max(peer.reply_delay()).saturating_sub(distance));
         }
         let disk_latency = self.wal.sample_write_latency();
         self.last_disk_latency_us = disk_latency.map_or(self.last_disk_latency_us, to_micros);

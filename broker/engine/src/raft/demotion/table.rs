@@ -6,12 +6,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use disk::locked;
+use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::report::{PerformanceReport, SlownessEvidence};
 
 /// The highest supported round trip between brokers.
 pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+
+/// Only every third heartbeat gets a reply, which is enough to keep a sender with no other traffic from
+/// declaring this broker dead. Replying to all of them would make up a third of an idle broker's messages.
+/// With no replies at all, two brokers with a one-way network partition would repeatedly declare each other
+/// dead.
+pub(crate) const HEARTBEATS_PER_REPLY: u32 = 3;
 
 /// The findings of the local broker about itself.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,12 +38,20 @@ pub(crate) struct PeerPerformance {
     pub(super) report: Option<PerformanceReport>,
     latest_round_trips: [Duration; 2],
     pub(super) lowest_round_trip: Option<Duration>,
+    heartbeats_since_reply: u32,
+    /// When a heartbeat was sent whose reply is still missing.
+    reply_due_since: Option<Instant>,
 }
 
 impl PeerPerformance {
     /// Returns the higher of the last two round trips, because a lossy link delays only some messages.
     pub(crate) fn round_trip(&self) -> Duration {
         self.latest_round_trips[0].max(self.latest_round_trips[1])
+    }
+
+    /// Returns how long a reply has been missing. A link that drops heartbeats yields no round trip.
+    pub(super) fn reply_delay(&self) -> Duration {
+        self.reply_due_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns how long the peer takes to store a message and respond. Outliers are capped.
@@ -82,9 +97,20 @@ impl PerformanceTable {
         previous.unwrap_or_default().leadership_percent != report.unwrap_or_default().leadership_percent
     }
 
-    pub(crate) fn record_round_trip(&self, broker: BrokerId, round_trip: Duration) {
+    pub(crate) fn record_sent_heartbeat(&self, broker: BrokerId) {
         let mut peers = locked(&self.peers);
         let peer = peers.entry(broker).or_default();
+        peer.heartbeats_since_reply = peer.heartbeats_since_reply.saturating_add(1);
+        if peer.heartbeats_since_reply == HEARTBEATS_PER_REPLY {
+            peer.reply_due_since = Some(Instant::now());
+        }
+    }
+
+    pub(crate) fn record_reply(&self, broker: BrokerId, round_trip: Option<Duration>) {
+        let mut peers = locked(&self.peers);
+        let peer = peers.entry(broker).or_default();
+        (peer.heartbeats_since_reply, peer.reply_due_since) = (0, None);
+        let Some(round_trip) = round_trip else { return };
         peer.latest_round_trips = [round_trip, peer.latest_round_trips[0]];
         peer.lowest_round_trip =
             Some(peer.lowest_round_trip.map_or(round_trip, |lowest| lowest.min(round_trip)));

@@ -378,12 +378,8 @@ impl SharedPeerContext {
 
     /// Records the round trip of a heartbeat. Older builds return 0 instead of its timestamp.
     pub(crate) fn observe_heartbeat_reply(&self, broker: BrokerId, timestamp: u64) {
-        if timestamp != 0 {
-            self.performance.record_round_trip(
-                broker,
-                Duration::from_micros(self.heartbeat_timestamp().saturating_sub(timestamp)),
-            );
-        }
+        let round_trip = Duration::from_micros(self.heartbeat_timestamp().saturating_sub(timestamp));
+        self.performance.record_reply(broker, (timestamp != 0).then_some(round_trip));
     }
 
     /// Returns the time in which this broker and a majority of `voters` store a vote or an entry, for scaling timeouts.

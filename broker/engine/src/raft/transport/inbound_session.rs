@@ -29,6 +29,7 @@ use super::raft_message_codec::{
     AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer, TransferLeaderRequestBody,
     VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
+use crate::raft::demotion::table::HEARTBEATS_PER_REPLY;
 use crate::raft::peer::disk_status::DiskStatus;
 use crate::raft::peer::handshake::Hello;
 use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReservation};
@@ -38,11 +39,6 @@ use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalR
 const MAX_QUEUED_APPENDS: usize = 4 * APPEND_WINDOW / WINDOW_UNIT;
 /// Maximum number of concurrent RPCs, votes and range requests per peer. Further requests are rejected.
 const MAX_CONCURRENT_REQUESTS: usize = 16 << 10;
-/// Only every third heartbeat gets a reply, which is enough to keep a sender with no other traffic from
-/// declaring this broker dead. Replying to all of them would make up a third of an idle broker's messages.
-/// With no replies at all, two brokers with a one-way network partition would repeatedly declare each other
-/// dead.
-const HEARTBEATS_PER_REPLY: u32 = 3;
 /// A follower that rejects a candidate whose log is behind considers its own leader lost if it has had no
 /// contact from that leader for this long.
 const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -416,6 +416,10 @@ impl OutboundPeerLink {
         let mut timer = peers.heartbeat_timer(pace.borrow_and_update().is_slow);
         // A full send queue does not close the link. Only silence from the peer does.
         let send = || {
+            // A link to a seed address can lead to the same broker, which counts the heartbeats of each link.
+            if self.broker().is_some() {
+                peers.performance.record_sent_heartbeat(broker);
+            }
             drop(self.control.send(Frame::new(
                 FrameKind::Heartbeat,
                 peers.heartbeat_timestamp(),
