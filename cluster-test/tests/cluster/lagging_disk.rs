@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Buf;
-use client::{Client, ConsumerConfig, NewTopic, Position, Producer, ProducerConfig, ProducerRecord};
+use client::{
+    Client, ClientConfig, ConsumerConfig, NewTopic, Position, Producer, ProducerConfig, ProducerRecord,
+};
 use cluster_test::chaos::degradation::Degradation;
 use cluster_test::chaos::fabric::{ChaosClusterSpec, ClusterWithFaultNetwork, NetworkBackendKind};
 use cluster_test::harness::{altair, eventually};
@@ -53,7 +55,7 @@ async fn write_past(fault: Degradation) -> Result<()> {
     };
     let mut fabric = ClusterWithFaultNetwork::prepare(NetworkBackendKind::Direct, &spec, 1).await?;
     fabric.cluster.start_all(TIMEOUT).await?;
-    let client = Client::connect(fabric.client_config(|_| true)).await?;
+    let client = Client::connect(ClientConfig::new(fabric.client_config(|_| true).bootstrap)).await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3)).await?;
     eventually("a healthy cluster", TIMEOUT, || async { is_healthy(&client).await.then_some(()) }).await?;
     let mut writer = RoundWriter {
