@@ -426,13 +426,18 @@ impl MetadataCache {
             connection.broker().get_metadata(request()).await
         };
         loop {
-            let own = self.connections.call(address, ms(self.config().request_timeout_ms), probe).await;
-            if own.is_ok_and(|own| own.controller_id.is_none())
-                && self.connections.is_impaired(address)
-                && self
-                    .request_metadata(request().topics)
-                    .await
-                    .is_ok_and(|(other, response)| other != address && response.controller_id.is_some())
+            let own =
+                self.connections.call(address, query_timeout(self.config().request_timeout_ms), probe).await;
+            let lacks_controller = own.as_ref().is_ok_and(|own| own.controller_id.is_none())
+                && self.connections.is_impaired(address);
+            let is_fenced = |broker: &pb::BrokerInfo| {
+                broker.grpc_address == address && broker.state() == pb::BrokerState::Fenced
+            };
+            if (lacks_controller || own.is_err())
+                && let Ok((other, cluster)) = self.request_metadata(request().topics).await
+                && other != address
+                && cluster.controller_id.is_some()
+                && (lacks_controller || cluster.brokers.iter().any(is_fenced))
             {
                 return;
             }

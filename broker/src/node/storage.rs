@@ -21,6 +21,9 @@ const MEMORY_WAL_FILE_BYTES: u64 = 32 << 20;
 const MEMORY_WAL_POOL_FILES: usize = 1;
 /// WAL capacity reserved for votes and internal entries.
 const WAL_RESERVE_BYTES: u64 = 64 << 20;
+/// Four writes of this size empty the WAL's queue. A leader with slow fsyncs learns of its successor only once its
+/// vote has passed that queue.
+const MAX_WAL_WRITE_BYTES: u64 = 16 << 20;
 
 /// The opened data directory: its lock, identity and recovered WAL.
 pub(super) struct OpenedStorage {
@@ -216,6 +219,7 @@ fn wal_config(config: &BrokerConfig, probe: &BrokerEventReporter) -> WalConfig {
         pool_files,
         max_outstanding_bytes: storage.wal_outstanding_max,
         reserved_bytes: WAL_RESERVE_BYTES.min(storage.wal_outstanding_max / 2),
+        max_write_bytes: MAX_WAL_WRITE_BYTES,
         fsync: storage.fsync,
         disk_reserve: FreeSpaceReserve {
             bytes: storage.reject_free_bytes,

@@ -112,7 +112,8 @@ impl QueueRpcClient {
             }
         };
         let timeout = ms(self.core.config.request_timeout_ms) + wait;
-        let response = self.core.connections.call(&address, timeout, call).await;
+        let response = Box::pin(self.core.connections.call(&address, timeout, call));
+        let response = self.core.metadata.abandon_if_cut_off(&address, response).await;
         let needs_other_broker = |code: ErrorCode| code.retriable() || may_come_from_proxy(code);
         if response.as_ref().is_err_and(|failure| needs_other_broker(failure.error.code)) {
             self.core.connections.mark_unhealthy(&address);
