@@ -94,7 +94,7 @@ fn required_faults(mutant: Mutant) -> Vec<FaultKind> {
 /// Returns the fault of the liveness phase for mutants that only that phase can expose.
 const fn required_lasting_fault(mutant: Mutant) -> Option<LastingFault> {
     match mutant {
-        Mutant::PurgeWaitsForFollower => Some(LastingFault::HungDisk),
+        Mutant::PurgeWaitsForFollower => Some(LastingFault::SlowDisk),
         Mutant::SlowLeaderStays | Mutant::SlowControllerStays => Some(LastingFault::Starved),
         Mutant::SlowByFixedThreshold => Some(LastingFault::AllDisksSlow),
         Mutant::LateHeartbeatIgnored => Some(LastingFault::AllLinksSlow),
