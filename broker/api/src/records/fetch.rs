@@ -262,7 +262,7 @@ impl RecordsLayer {
         let topic = partition.topic_id().filter(|_| partition.checked_version == image.version);
         let replica =
             topic.and_then(|topic| self.access.deps().partitions.get(topic, partition.item.partition));
-        replica.is_some_and(|replica| partition.is_current(&replica, isolation))
+        replica.is_some_and(|replica| partition.is_current(&replica, isolation) && !replica.has_successor())
     }
 
     /// Returns true if this broker is impaired and the replica's leader is not. A consumer that waits for new records
@@ -270,7 +270,8 @@ impl RecordsLayer {
     fn has_better_leader(&self, image: &MetadataImage, replica: &Replica) -> bool {
         let leader = || self.routing.leader_of(image.group(replica.group())?.1);
         self.access.is_impaired()
-            && leader().is_some_and(|leader| !self.access.deps().groups.peers().is_impaired(leader))
+            && (replica.has_successor()
+                || leader().is_some_and(|leader| !self.access.deps().groups.peers().is_impaired(leader)))
     }
 
     fn locate_replica(

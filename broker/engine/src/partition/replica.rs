@@ -204,6 +204,8 @@ impl Replica {
         self.check_role(&produce)?;
         let record_count = produce.records();
         let PartitionProduceRequest { batches, acks, deadline, .. } = produce;
+        // Only an idempotent producer can repeat a pending write at the successor.
+        let is_idempotent = batches.iter().all(|(header, _)| header.producer().is_some());
         let batches: Vec<Bytes> = batches.into_iter().map(|(_, batch)| batch).collect();
         let queued = self.queue.enqueue(batches, acks, deadline, guard).await?;
         let mut receipt = ProduceReceipt::accepted(acks, record_count);
@@ -214,7 +216,7 @@ impl Replica {
         // has a result.
         let mut failed: Option<ApiError> = None;
         for handle in queued {
-            match await_chunk(handle, deadline).await {
+            match await_chunk(handle, deadline, || is_idempotent && self.has_successor()).await {
                 Ok(result) => receipt.add(result),
                 Err(error) if failed.is_none() || !error.definite() => failed = Some(error),
                 Err(_) => {}
@@ -236,6 +238,12 @@ impl Replica {
             _ => vec![self.core.broker],
         };
         Ok(receipt)
+    }
+
+    /// See [`RaftGroups::successor_if_impaired`](crate::raft::RaftGroups::successor_if_impaired).
+    #[must_use]
+    pub fn has_successor(&self) -> bool {
+        self.core.groups.successor_if_impaired(self.group()).is_some()
     }
 
     /// Rejects a write to a read-only topic early. The write mode that `apply` checks is authoritative.
@@ -280,6 +288,9 @@ impl Replica {
         if let Some(error) = core.storage_error() {
             return Err(error);
         }
+        if self.has_successor() {
+            return Err(core.not_leader_error(None));
+        }
         if core.lacks_majority() {
             // With `acks=all`, a write appended now would have an unknown outcome. With other levels it would
             // use up capacity that the other partitions on this broker need.
@@ -299,13 +310,22 @@ impl Replica {
     }
 }
 
-/// Waits for the result of one chunk. If the deadline passes, the chunk is withdrawn unless it was already
-/// proposed.
+/// Waits for the result of one chunk. If the deadline passes or the caller `gives_up`, the chunk is withdrawn unless
+/// it was already proposed.
 async fn await_chunk(
-    queued: ProduceChunkHandle,
+    mut queued: ProduceChunkHandle,
     deadline: Instant,
+    gives_up: impl Fn() -> bool,
 ) -> Result<WrittenBatchPosition, ApiError> {
-    match timeout_at(deadline, queued.response).await {
+    const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+    let response = loop {
+        let until = deadline.min(Instant::now() + CHECK_INTERVAL);
+        let response = timeout_at(until, &mut queued.response).await;
+        if response.is_ok() || until == deadline || gives_up() {
+            break response;
+        }
+    };
+    match response {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => Err(outcome_unknown("the replica stopped before the outcome was known")),
         Err(_) if queued.ticket.withdraw() => Err(timeout_error()),

@@ -214,6 +214,7 @@ impl SharedReplicaState {
     pub(crate) fn not_leader_error(&self, leader_hint: Option<u64>) -> ApiError {
         let image = self.metadata.image();
         let partition = image.partition(self.topic, self.partition);
+        let leader_hint = leader_hint.or_else(|| Some(self.groups.successor_if_impaired(self.group_id())?.0));
         let (leader, term) = {
             let metrics = self.group.metrics();
             let current = metrics.borrow_watched();

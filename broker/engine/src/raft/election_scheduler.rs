@@ -274,7 +274,7 @@ impl ElectionScheduler {
             };
             let summary = running.summary();
             self.update_partners(RaftGroupId(group), &summary);
-            if running.is_transferring() || self.needs_leader(group, &summary) {
+            if running.transfer_target().is_some() || self.needs_leader(group, &summary) {
                 self.active.activate(RaftGroupId(group));
             }
             if let Some(reason) = &summary.fatal {

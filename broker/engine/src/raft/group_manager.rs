@@ -255,6 +255,16 @@ impl RaftGroups {
         }
     }
 
+    /// Returns the target of a pending leadership transfer, if this broker is impaired. Such a leader learns of its
+    /// successor only after its slow disk has stored the new vote, and clients should not wait for that.
+    #[must_use]
+    pub fn successor_if_impaired(&self, group: RaftGroupId) -> Option<ReplicaId> {
+        if !self.0.links.performance.is_impaired() {
+            return None;
+        }
+        self.running_group(group).ok()?.transfer_target()
+    }
+
     /// Returns the time in which a majority of a group's voters stores a message and responds.
     pub(crate) fn quorum_response_time(&self, group: RaftGroupId) -> Duration {
         let Ok(running) = self.running_group(group) else { return Duration::ZERO };
@@ -332,7 +342,7 @@ impl RaftGroups {
                 Err(RaftGroupError::Timeout(group))
             };
         }
-        tracing::warn!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
+        tracing::debug!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
         self.redirect_transfer(group, &running, to).await;
         Err(RaftGroupError::Timeout(group))
     }

@@ -266,11 +266,12 @@ impl RunningGroup {
         })
     }
 
-    /// Returns true if this replica has started a leadership transfer in the current term.
-    pub(crate) fn is_transferring(&self) -> bool {
+    /// Returns the target of the leadership transfer that this replica has started in the current term.
+    pub(crate) fn transfer_target(&self) -> Option<ReplicaId> {
         let last_transfer = *locked(&self.last_transfer);
         last_transfer
-            .is_some_and(|transfer| self.with_metrics(|metrics| metrics.current_term == transfer.term))
+            .filter(|transfer| self.with_metrics(|metrics| metrics.current_term == transfer.term))
+            .map(|transfer| transfer.to)
     }
 
     /// Returns true if the member is a voter in the effective membership.
