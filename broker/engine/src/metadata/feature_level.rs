@@ -176,6 +176,7 @@ features! {
 
     /// Heartbeats carry the latencies and the load of their sender.
     SLOW_BROKER_DEMOTION = crate::raft::DEMOTION_LEVEL, "a broker that is much slower than its peers gives up its leaderships";
+    REMOTE_OWNERSHIP = 15, "a cluster on copied data directories deletes no remote objects until an operator confirms that it owns them";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them
