@@ -63,6 +63,21 @@ async fn position_from_the_source_is_valid_only_up_to_the_copied_records() {
     }
 }
 
+/// Like a copy from below feature level 14, the old topic of a failback was not marked when it was created.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn untranslated_position_in_an_unmarked_copy_is_valid_only_up_to_the_copied_records() {
+    let (old, new) = start_mirror().await;
+    run_all(&new, &["mirror switchover m --yes", "mirror delete m --yes", PRODUCE]).await;
+    cli(&old, &format!("mirror create m --topic t --failback --from {}", new.node.addresses().grpc)).await;
+    poll_until(async || epoch_end(&old, OLDER_TOPIC_EPOCH).await, |end| *end == 2).await;
+    for line in ["mirror failover m --yes", "mirror delete m --yes"] {
+        run_all(&old, &[line, PRODUCE]).await;
+        for epoch in 1..=UNTRANSLATED_EPOCH {
+            assert_eq!(epoch_end(&old, epoch).await, 2, "epoch {epoch} after {line}");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn detached_topic_with_a_similar_name_does_not_invalidate_positions() {
     let (source, target) = start_mirror().await;

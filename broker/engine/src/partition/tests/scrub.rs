@@ -522,6 +522,50 @@ async fn unconfirmed_batches_of_a_compacted_segment_are_used_only_by_force_while
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_version_on_the_first_peer_is_not_copied_although_no_other_copy_is_exact() {
+    let cluster = Cluster::start().await;
+    let (older, expected) = cluster.compact_twice().await;
+    let outdated = cluster.first_peer();
+    // The lock keeps that replica from repairing itself.
+    let log = cluster.brokers[outdated].replica().unwrap().core().log.clone();
+    let rewrite = log.rewrite.lock().await;
+    cluster.diverge(3 - outdated, 0);
+    cluster.overwrite(outdated, 0, &older);
+    cluster.overwrite(0, 0, &[]);
+    assert_eq!(cluster.scrub(0).await, one(Repaired, "0-121"));
+    assert_eq!(values(&read_all(&cluster.brokers[0].replica().unwrap()).await), expected);
+    drop(rewrite);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_version_that_is_the_only_copy_is_used_only_by_force() {
+    for outdated in [0, 1] {
+        let cluster = Cluster::start().await;
+        let (older, _) = cluster.compact_twice().await;
+        for broker in 0..3 {
+            cluster.overwrite(broker, 0, if broker == outdated { &older } else { &[] });
+        }
+        for force in [false, true] {
+            let findings = cluster.scrub_with(0, ScrubOptions { force, ..skip(0, 121) }).await;
+            assert_eq!(findings.iter().any(|finding| finding.state() == Skipped), force, "{findings:?}");
+        }
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn batch_of_a_compacted_segment_that_is_damaged_on_every_replica_is_skipped_without_force() {
+    let cluster = Cluster::start().await;
+    let (_, mut expected) = cluster.compact_twice().await;
+    (0..3).for_each(|broker| cluster.corrupt(broker, 10));
+    assert_eq!(summarize(&cluster.scrub_with(0, skip(10, 19)).await), one(Skipped, "10-19"));
+    expected.drain(10..20);
+    cluster.assert_healed(expected).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skipped_file_that_cannot_be_read_is_kept_whole() {
     let cluster = Cluster::start().await;
     (1..3).for_each(|broker| cluster.corrupt(broker, 40));
@@ -583,5 +627,40 @@ async fn replica_with_the_only_copy_of_records_is_not_removed() {
         |broker: &TestBroker| summarize(&broker.partitions.local_damage()) == one(Diverged, "40-49");
     wait_until("the leader reports the difference", || cluster.brokers[..2].iter().any(reports)).await;
     assert_eq!(cluster.replicas().len(), 3);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_the_only_copy_of_records_is_moved_only_after_the_difference_is_resolved() {
+    let cluster = Cluster::start().await;
+    let spec = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).remove(0);
+    let target = start(&TestBrokerSpec { id: 4, seeds: cluster.specs[0].seeds.clone(), ..spec }).await;
+    target.wait_joined().await;
+    // The new replica copies the leader, so the records must be on a follower.
+    let leader = wait_for_leader(&cluster.brokers).await.metadata.broker_id();
+    let leaver = cluster.replicas().into_iter().rfind(|replica| replica.broker != leader).unwrap();
+    let staying = Vec::from_iter((0..3).filter(|index| cluster.specs[*index].id != leaver.broker.0));
+    staying.iter().for_each(|broker| cluster.rewrite(*broker, 30, |batches| drop(batches.remove(1))));
+    let group = cluster.brokers[0].replica().unwrap().group();
+    let command = Command::ReplaceReplica { group, old: leaver.id, to: target.metadata.broker_id() };
+    cluster.brokers[0].metadata.propose(command, TEST_TIMEOUT).await.unwrap();
+    let reports = |broker: &usize| {
+        summarize(&cluster.brokers[*broker].partitions.local_damage()) == one(Diverged, "40-49")
+    };
+    let has_left = || !cluster.replicas().contains(&leaver);
+    wait_until("the leader reports the difference", || has_left() || staying.iter().any(reports)).await;
+    assert!(!has_left());
+
+    // The move continues as soon as the leader has the records, so the leader is last.
+    let (leaders, followers): (Vec<_>, Vec<_>) =
+        staying.iter().copied().partition(|broker| cluster.brokers[*broker].is_leader());
+    for broker in [followers, leaders].concat() {
+        let options = ScrubOptions { trusted_broker: Some(leaver.broker.0), ..ScrubOptions::default() };
+        cluster.scrub_with(broker, options).await;
+        let replica = cluster.brokers[broker].replica().unwrap();
+        assert_eq!(values(&read_all(&replica).await), expected_values(0..120));
+    }
+    wait_until("the replica has moved", has_left).await;
+    target.kill().await;
     cluster.stop().await;
 }

@@ -115,6 +115,19 @@ async fn follower_reports_a_failed_read_only_until_its_object_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_read_is_reported_only_until_the_store_serves_its_object() {
+    let (cluster, replica, names) = uploaded(NEVER).await;
+    cluster.delete_local_records(&replica).await;
+    let chunk = names[0].chunk_object(&cluster.dir, 3);
+    cluster.store.set_rule(move |_, name| (name == chunk).then_some(RequestFault::Fail));
+    wait_until("the read fails", || replica.read_remote(Offset(3)..Offset(4), 1).is_err()).await;
+    assert!(replica.remote_read_failure().is_some_and(|failure| !failure.is_damaged));
+    cluster.store.set_rule(|_, _| None);
+    wait_until("the failure is forgotten", || replica.remote_read_failure().is_none()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiry_lagging_listings_and_outages_are_no_damage() {
     let (cluster, replica, names) = uploaded(NEVER).await;
     let store = &cluster.store;
