@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use partition_log::{LogError, StoredRange};
+use partition_log::{LogError, SegmentInfo, StoredRange};
 use prost::Message as _;
 use wire::ids::{Offset, TopicIdPartition};
 use wire::record::BatchHeader;
@@ -88,6 +88,34 @@ impl ReplicaScrubber<'_> {
     pub(super) async fn announce(&self) {
         join_all(self.peers().into_iter().map(|peer| self.call(peer, ReplicaReadRequest::default()))).await;
         self.shared.groups.activate(self.log.group());
+    }
+
+    /// Returns the sources whose file may be an older version of a compacted segment, with records that compaction has
+    /// since removed. Such a version ends at an earlier offset or is longer than its replica expects, so the last batch
+    /// of the segment cannot be read from it.
+    pub(super) async fn unconfirmed_sources(
+        &self,
+        sources: &[RecordSource],
+        segment: &SegmentInfo,
+    ) -> Vec<RecordSource> {
+        if self.pass.options.trusted_broker.is_some() || segment.base >= self.log.lock().compaction.target.end
+        {
+            return Vec::new();
+        }
+        let checks = join_all(sources.iter().map(|source| self.has_intact_end(*source, segment))).await;
+        sources.iter().zip(checks).filter(|(_, is_intact)| !is_intact).map(|(source, _)| *source).collect()
+    }
+
+    async fn has_intact_end(&self, source: RecordSource, segment: &SegmentInfo) -> bool {
+        let offsets = Some((Offset(segment.next.0 - 1)..segment.next).into());
+        let request = ReplicaReadRequest { offsets, headers_only: true, ..ReplicaReadRequest::default() };
+        let response = match source {
+            RecordSource::Local => read_replica(self.shared, self.log.clone(), request).await,
+            RecordSource::Peer(peer) => self.call(peer, request).await,
+            // Every download is verified against a replicated checksum.
+            RecordSource::Remote => return true,
+        };
+        response.is_ok_and(|response| response.is_intact)
     }
 
     /// Takes the start of `offsets` from the first source whose batches `accepts` approves. If `narrows` is true,

@@ -15,7 +15,8 @@ use super::scrubber::{ReplicaScrubber, relative_path};
 use crate::partition::storage::flush::{FlushScope, flush_replicas};
 
 /// Part of the reason of a finding whose offsets are intact only in a file that may be outdated.
-pub(super) const UNCONFIRMED_REASON: &str = "no other copy confirms the local records";
+pub(super) const UNCONFIRMED_REASON: &str =
+    "the only intact copy may have records that compaction has removed";
 
 /// The outcome of reading a segment's offsets from the copies.
 #[derive(Default)]
@@ -30,9 +31,11 @@ struct CollectedRanges {
     /// Given up by the operator.
     skipped: Vec<OffsetSpan>,
     missing: Vec<OffsetSpan>,
-    /// Taken from the damaged segment, because a preferred copy was unavailable.
+    /// Taken from a file that may be an older version of the segment.
     unconfirmed: Vec<OffsetSpan>,
-    /// Why a copy that may have missing or unconfirmed offsets could not be used.
+    /// Why a copy that may have unconfirmed offsets could not be used.
+    preferred_unavailable: Option<String>,
+    /// Why a copy that may have missing offsets could not be used.
     unavailable: Option<String>,
 }
 
@@ -58,8 +61,11 @@ impl ReplicaScrubber<'_> {
             |state, offsets, reason: String| ScrubFinding { offsets, ..ScrubFinding::new(state, reason) };
         let (mut has_searched_for_exact_copy, mut discards_local_batches) = (false, false);
         let (mut rotations, mut copied_bytes) = (0, 0);
+        // This precedes the reads, because another replica may replace its outdated file after them.
+        let unconfirmed = self.unconfirmed_sources(&sources, segment).await;
+        sources.sort_by_key(|source| *source != RecordSource::Local && unconfirmed.contains(source));
         while rotations < sources.len() {
-            let (rebuild, ranges) = self.collect(segment, &sources).await?;
+            let (rebuild, ranges) = self.collect(segment, &sources, &unconfirmed).await?;
             copied_bytes += ranges.copied_bytes;
             if !ranges.missing.is_empty() {
                 self.shared.env.io.run(move || drop(rebuild)).await;
@@ -88,7 +94,9 @@ impl ReplicaScrubber<'_> {
             let may_be_outdated = goal == RepairGoal::Restore && is_compacted && matches != Some(true);
             if may_be_outdated
                 && !has_searched_for_exact_copy
-                && (ranges.has_local_batches || self.is_written_by_any_peer(segment).await?)
+                && (ranges.has_local_batches
+                    || !ranges.unconfirmed.is_empty()
+                    || self.is_written_by_any_peer(segment).await?)
             {
                 self.shared.env.io.run(move || drop(rebuild)).await;
                 if let Some((rebuild, copied)) =
@@ -101,14 +109,19 @@ impl ReplicaScrubber<'_> {
                     });
                 }
                 // The other copies may be at a later stage of compaction, which is as good as for a missing file.
-                sources.sort_by_key(|source| *source == RecordSource::Local);
+                sources.sort_by_key(|source| (unconfirmed.contains(source), *source == RecordSource::Local));
                 (has_searched_for_exact_copy, discards_local_batches) = (true, ranges.has_local_batches);
                 continue;
             }
             let mut reason = reason.to_owned();
-            if may_be_outdated && let Some(cause) = &ranges.unavailable {
-                reason = format!("{reason}; {UNCONFIRMED_REASON}; {cause}");
+            if matches != Some(true) && !ranges.unconfirmed.is_empty() {
+                let cause =
+                    ranges.preferred_unavailable.map(|cause| format!("; {cause}")).unwrap_or_default();
+                reason = format!("{reason}; {UNCONFIRMED_REASON}{cause}");
                 if !ranges.unconfirmed.iter().all(|span| self.is_forced(*span)) {
+                    let (first, last) = (segment.base, segment.next.0 - 1);
+                    reason =
+                        format!("{reason}; to use that copy, scrub with --skip-lost {first}-{last} --force");
                     self.shared.env.io.run(move || drop(rebuild)).await;
                     return Ok(finding(FindingState::Waiting, ranges.unconfirmed, reason));
                 }
@@ -157,7 +170,7 @@ impl ReplicaScrubber<'_> {
         copied_bytes: &mut u64,
     ) -> Result<Option<(SegmentRebuild, Vec<OffsetSpan>)>, ScrubError> {
         for source in sources.iter().filter(|source| **source != RecordSource::Local) {
-            let (mut rebuild, ranges) = self.collect(segment, &[*source]).await?;
+            let (mut rebuild, ranges) = self.collect(segment, &[*source], &[]).await?;
             *copied_bytes += ranges.copied_bytes;
             if ranges.missing.is_empty() {
                 rebuild = self.write(rebuild, SegmentRebuild::seal).await?;
@@ -175,12 +188,14 @@ impl ReplicaScrubber<'_> {
         &self,
         segment: &SegmentInfo,
         sources: &[RecordSource],
+        unconfirmed: &[RecordSource],
     ) -> Result<(SegmentRebuild, CollectedRanges), ScrubError> {
         let mut rebuild = self.reader.rebuild_segment(segment.base).ok_or(ScrubError::Interrupted)?;
         let (mut ranges, mut from, options) = (CollectedRanges::default(), segment.base, &self.pass.options);
         while from < segment.next {
-            // Most damage affects one batch. If the next one is damaged too, larger reads are faster.
-            let narrows = ranges.copied.last().is_none_or(|last| last.last + 1 < from.0);
+            // Most damage affects one batch. If the next local one is damaged too, larger reads are faster.
+            let narrows = sources.first() != Some(&RecordSource::Local)
+                || ranges.copied.last().is_none_or(|last| last.last + 1 < from.0);
             let lookup = self
                 .look_up(sources, from..segment.next, narrows, &|batches| rebuild.accepts(batches))
                 .await?;
@@ -188,12 +203,12 @@ impl ReplicaScrubber<'_> {
                 RangeLookup::Found { end, batches, source, is_compacted, gaps, unavailable } => {
                     ranges.is_compacted |= is_compacted;
                     gaps.into_iter().for_each(|gap| OffsetSpan::push(&mut ranges.skipped, gap));
+                    if unconfirmed.contains(&source) && !batches.is_empty() {
+                        OffsetSpan::push(&mut ranges.unconfirmed, from..end);
+                        ranges.preferred_unavailable = ranges.preferred_unavailable.or(unavailable);
+                    }
                     if source == RecordSource::Local {
                         ranges.has_local_batches |= !batches.is_empty();
-                        if unavailable.is_some() && !batches.is_empty() {
-                            OffsetSpan::push(&mut ranges.unconfirmed, from..end);
-                            ranges.unavailable = ranges.unavailable.or(unavailable);
-                        }
                     } else {
                         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
                         self.pass.wait(self.shared.copy_throttle.acquire(bytes)).await?;
