@@ -13,8 +13,6 @@ use crate::metrics::RemoteStorageMetrics;
 
 /// Uploads count as stalled once they have failed for this long. Single failures are normal for S3.
 const STALL_THRESHOLD: Duration = Duration::from_secs(30);
-/// How long a failed download is reported while the probe succeeds, as it does if only some objects are refused.
-const READ_FAILURE_WINDOW: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct TieringReport {
@@ -84,10 +82,7 @@ fn find_problem(replica: &Replica, uploads: UploadStatus, is_outage: bool) -> Ti
         list_full: uploads.list_full,
         ..TieringProblem::default()
     };
-    // A failure outlasts the outage that caused it if its consumer has given up.
-    if let Some(failure) = replica.remote_read_failure()
-        && (failure.is_damaged || is_outage || failure.failed_at.elapsed() < READ_FAILURE_WINDOW)
-    {
+    if let Some(failure) = replica.remote_read_failure() {
         // In a wrong bucket or an empty mount point, every object is missing although none is lost.
         problem.object_unreadable = failure.is_damaged && !is_outage;
         problem.unaffected_from = if is_outage { replica.local_start().0 } else { failure.offset.0 + 1 };

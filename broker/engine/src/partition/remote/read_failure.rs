@@ -1,6 +1,5 @@
 //! A failed read of remote records, which a replica keeps for diagnostics.
 
-use tokio::time::Instant;
 use wire::ids::Offset;
 
 /// A read that remote storage could not serve.
@@ -12,6 +11,4 @@ pub struct RemoteReadFailure {
     pub message: String,
     /// True if the object is missing or corrupt, and false if the store is unavailable.
     pub is_damaged: bool,
-    /// When the read failed.
-    pub failed_at: Instant,
 }

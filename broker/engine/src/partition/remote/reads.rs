@@ -103,7 +103,7 @@ impl Replica {
         let found = self.remote_damage().pop().map(|RemoteDamage { offsets, reason, .. }| {
             let last = Offset(offsets.end.0 - 1);
             let message = format!("{reason} (offsets {} to {last})", offsets.start);
-            RemoteReadFailure { offset: last, message, is_damaged: true, failed_at: Instant::now() }
+            RemoteReadFailure { offset: last, message, is_damaged: true }
         });
         found.or(failure)
     }
@@ -112,6 +112,7 @@ impl Replica {
         let failure = locked(&self.read_failure).clone();
         failure.filter(|failure| {
             failure.offset >= self.log_start()
+                && self.remote_segments().find(failure.offset).is_some()
                 && self.remote_segments().skipped_until(failure.offset).is_none()
         })
     }
@@ -207,12 +208,8 @@ impl Replica {
         }
         // An outage must not hide the damage.
         if is_damaged || !was_damaged {
-            *locked(&self.read_failure) = Some(RemoteReadFailure {
-                offset,
-                message: error.to_string(),
-                is_damaged,
-                failed_at: Instant::now(),
-            });
+            *locked(&self.read_failure) =
+                Some(RemoteReadFailure { offset, message: error.to_string(), is_damaged });
         }
     }
 

@@ -13,7 +13,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use partition_log::{RemoteSegment, RemoteSegmentList};
 use remote_log::{ObjectError, SegmentIndex, SegmentListing, SegmentName, describe_object_error};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use wire::api_error::ApiError;
 use wire::ids::Offset;
 
@@ -108,10 +108,18 @@ pub(super) async fn run(leader: &TieredLeaderContext) {
     if !replica.remote_segments().is_empty() {
         leader.verification_requested.notify_one();
     }
+    let mut was_read_failing = false;
     loop {
-        let wake_at = Instant::now() + tuning.probe_interval * probes;
-        if timeout_at(wake_at, leader.verification_requested.notified()).await.is_ok() {
-            next_listing = Instant::now();
+        for _ in 0..probes {
+            if timeout(tuning.probe_interval, leader.verification_requested.notified()).await.is_ok() {
+                next_listing = Instant::now();
+                break;
+            }
+            // Once a failed read succeeds, the known damage is probably out of date.
+            let is_failing = replica.last_failed_remote_read().is_some();
+            if std::mem::replace(&mut was_read_failing, is_failing) && !is_failing {
+                break;
+            }
         }
         let suspects = replica.core().log.damage.remote_suspects();
         let scope = if next_listing <= Instant::now() {
