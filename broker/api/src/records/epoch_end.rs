@@ -2,6 +2,7 @@
 
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
+use engine::metadata::mirror::{MirrorState, MirrorTopicState};
 use engine::partition::WriteMode;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -67,7 +68,10 @@ impl RecordsLayer {
             let is_foreign = |epoch: &PositionEpoch| match epoch {
                 // A topic that was created later has higher epochs, for example the other side of a failback.
                 PositionEpoch::Translated(epoch) => *epoch > leader_epoch,
-                PositionEpoch::Untranslated(_) => topic.attributes.is_translated_copy,
+                PositionEpoch::Untranslated(epoch) => {
+                    topic.attributes.is_translated_copy
+                        || is_copy(&image, topic) && (*epoch > leader_epoch || has_failed_over(&image, topic))
+                }
             };
             let (epoch, end) = match query.epoch.filter(|epoch| !is_foreign(epoch)) {
                 Some(PositionEpoch::Translated(epoch)) => end_of(epoch).await?,
@@ -91,6 +95,21 @@ impl RecordsLayer {
     }
 }
 
+/// True if the topic is or was a mirror's copy.
+fn is_copy(image: &MetadataImage, topic: &Topic) -> bool {
+    image.mirrors.topic(topic.id).is_some_and(|state| state.origin.is_some())
+}
+
+/// True from a failover until the mirror is deleted. An untranslated epoch could also be the copy's own, but its
+/// consumer then only reads records again. Below the feature level, that would happen after every leader change.
+fn has_failed_over(image: &MetadataImage, topic: &Topic) -> bool {
+    let promoted = image.mirrors.all().filter(|mirror| mirror.state == MirrorState::Promoted);
+    image.feature_level >= feature_level::TOPIC_RECORD_EPOCHS
+        && promoted
+            .filter_map(|mirror| mirror.topics.get(&topic.name))
+            .any(|entry| entry.local == Some(topic.id) && matches!(entry.state, MirrorTopicState::Stopped(_)))
+}
+
 /// True if an untranslated epoch probably belongs to a deleted topic: a running consumer validates its position right
 /// after a recreation, before the deleted topic is purged.
 fn was_recently_recreated(image: &MetadataImage, topic: &Topic) -> bool {
@@ -107,6 +126,5 @@ fn is_first_copy(image: &MetadataImage, topic: &Topic) -> bool {
         Some((stem, _)) => stem == topic.name,
         None => other.name == topic.name && other.id != topic.id,
     };
-    image.mirrors.topic(topic.id).is_some_and(|state| state.origin.is_some())
-        && !image.topics.values().any(|other| is_predecessor(other))
+    is_copy(image, topic) && !image.topics.values().any(|other| is_predecessor(other))
 }

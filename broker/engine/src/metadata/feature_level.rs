@@ -176,6 +176,8 @@ features! {
 
     /// Heartbeats carry the latencies and the load of their sender.
     SLOW_BROKER_DEMOTION = crate::raft::DEMOTION_LEVEL, "a broker that is much slower than its peers gives up its leaderships";
+    /// A topic gets `is_translated_copy` when its mirror stops writing it.
+    PROMOTED_COPY_EPOCHS = 15, "running Kafka consumers skip no records after a failover to a copy that an older version created";
     REMOTE_OWNERSHIP = 15, "a cluster on copied data directories deletes no remote objects until an operator confirms that it owns them";
 }
 
