@@ -46,6 +46,7 @@ type Client struct {
 	brokers  *brokerPool
 	http     *http.Client
 	counters counters
+	warnings warningLog
 	// configErr is returned by every call of a client that New created from invalid addresses.
 	configErr error
 }

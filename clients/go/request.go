@@ -150,6 +150,7 @@ func (c *Client) sendOnce(ctx context.Context, broker string, request *call) err
 	if response.StatusCode >= 300 {
 		return newResponseError(broker, response, body)
 	}
+	c.warnings.log(ctx, request.method, response.Header, body)
 	if request.isComplete != nil {
 		// The fields of an earlier attempt's response must not complete this one.
 		reflect.ValueOf(request.result).Elem().SetZero()

@@ -6,6 +6,7 @@ import { Metrics } from "./metrics.js";
 const LIVENESS_CHECK_MS = 1000;
 /** The minimum time between searches for an alternative to one impaired broker. */
 const HEALTHY_SEARCH_INTERVAL_MS = 30_000;
+const MAX_REMEMBERED_WARNINGS = 100;
 
 /**
  * Either `token`, or `tokenSource`, or `user` and `password`.
@@ -40,6 +41,8 @@ export class Brokers {
   #cursor = 0;
   /** By URL, the earliest time at which `#leaveImpaired` searches again. @type {Map<string, number>} */
   #nextSearch = new Map();
+  /** @type {Set<unknown>} */
+  #loggedWarnings = new Set();
   /** Shared by the client and its subscriptions. */
   metrics = new Metrics();
 
@@ -153,6 +156,7 @@ export class Brokers {
       if (isImpaired(response)) void this.#leaveImpaired(url);
       const text = await response.text();
       const body = response.ok ? parseJson(text) : undefined;
+      this.#logWarnings([response.headers.get("altair-warning"), request.method !== "GET" && body?.warnings].flat());
       if (response.ok && (shape ? shape(body) : body !== undefined || text === "")) return { body };
       const error = errorFromResponse(response, text);
       const retryAfterMs = Number(response.headers.get("retry-after") || Number.NaN) * 1000;
@@ -171,6 +175,19 @@ export class Brokers {
       return { error: new AltairError(problem, { cause }), failedOver: true };
     } finally {
       stopWatching();
+    }
+  }
+
+  /**
+   * Skips repetitions, because every write can cause the same warning.
+   * @param {unknown[]} warnings
+   */
+  #logWarnings(warnings) {
+    if (this.#loggedWarnings.size > MAX_REMEMBERED_WARNINGS) this.#loggedWarnings.clear();
+    for (const warning of warnings) {
+      if (!warning || this.#loggedWarnings.has(warning)) continue;
+      this.#loggedWarnings.add(warning);
+      console.warn("altair: broker warning: %s", warning);
     }
   }
 

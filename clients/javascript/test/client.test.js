@@ -415,3 +415,13 @@ test("a failed subscription emits error before close", { timeout: 60_000 }, asyn
     assert.deepEqual(events, ["error", "close"], topics);
   }
 });
+
+test("broker warnings are logged once", async (t) => {
+  const headers = { "altair-warning": "in the header" };
+  t.mock.method(globalThis, "fetch", async () => Response.json({ warnings: ["in the body"] }, { headers }));
+  const warn = t.mock.method(console, "warn", () => {});
+  await altair.request("POST", "/queues", {});
+  await altair.request("POST", "/queues", {});
+  const logged = warn.mock.calls.map((call) => call.arguments[1]);
+  assert.deepEqual(logged, ["in the header", "in the body"]);
+});

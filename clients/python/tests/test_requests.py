@@ -32,6 +32,14 @@ def test_values_keys_and_headers_round_trip(client, topic):
     assert rest[0].key == ""
 
 
+def test_broker_warnings_are_logged_once(client, topic, caplog):
+    client.create_topic(f"{topic}-2", config={"delete_retention_ms": "1M"})
+    assert "the unit M as minutes" in caplog.text
+    for _ in range(2):
+        client.request("POST", "/messages", {"topic": topic, "value": "v", "ttl": "1M"})
+    assert caplog.text.count("the unit M means months") == 1
+
+
 def test_delayed_records_are_scheduled(client, topic):
     tomorrow = datetime.now(timezone(timedelta(hours=-5))) + timedelta(days=1)
     assert client.produce(topic, "later", deliver_at=tomorrow).schedule_id

@@ -19,7 +19,7 @@ import aiohttp
 
 from . import _io_thread
 from ._encoding import Duration, Json, reject_unknown_options, to_seconds
-from ._errors import AltairError
+from ._errors import AltairError, logger
 from ._responses import PROBLEM, Shape, matches
 from ._sessions import SessionCache
 
@@ -28,6 +28,7 @@ ATTEMPT_TIMEOUT = 10.0
 LIVENESS_TIMEOUT = 1.0
 # The minimum time between searches for an alternative to one impaired broker.
 _HEALTHY_SEARCH_INTERVAL = 30.0
+_MAX_REMEMBERED_WARNINGS = 100
 
 
 class ClientOptions(TypedDict, total=False):
@@ -92,6 +93,7 @@ class BrokerPool:
         self.cursor = 0
         self._probes: dict[object, asyncio.Task[bool]] = {}
         self._next_search: dict[str, float] = {}
+        self._logged_warnings: set[str] = set()
 
     def add_advertised(self, host_port: str) -> None:
         """Skip a remote cluster's loopback address, which would send credentials to an unrelated process."""
@@ -171,9 +173,22 @@ class BrokerPool:
             ):
                 if _is_impaired(response):
                     self._leave_impaired(url)
-                return _parse_response(url, response, await response.read(), request.shape)
+                document = _parse_response(url, response, await response.read(), request.shape)
+                self._log_warnings(response.headers.getall("altair-warning", []))
+                if request.method != "GET" and isinstance(document, dict):
+                    self._log_warnings(document.get("warnings"))
+                return document
         except CONNECTION_ERRORS as cause:
             raise connection_error(url, cause) from cause
+
+    def _log_warnings(self, warnings: object) -> None:
+        """Skip repetitions, because every write can cause the same warning."""
+        if len(self._logged_warnings) > _MAX_REMEMBERED_WARNINGS:
+            self._logged_warnings.clear()
+        for warning in map(str, warnings if isinstance(warnings, list) else []):
+            if warning not in self._logged_warnings:
+                self._logged_warnings.add(warning)
+                logger.warning("broker warning: %s", warning)
 
     def _leave_impaired(self, url: str) -> None:
         now = monotonic()
