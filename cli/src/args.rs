@@ -117,7 +117,8 @@ pub(crate) struct GlobalArgs {
     /// Show the requests that are sent to brokers
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
-    /// Request timeout; `consume` also uses it as the maximum wait for the next record
+    /// Request timeout; `consume` also uses it as the maximum wait for the next record. Backups and restores
+    /// default to 2m
     #[arg(long, global = true, value_parser = value_syntax::parse_duration, value_name = "DURATION", default_value = "10s")]
     pub(crate) timeout: Duration,
 }

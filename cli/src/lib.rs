@@ -8,6 +8,7 @@
 mod args;
 mod backslash_escapes;
 mod command;
+mod command_line;
 mod completion;
 mod completion_candidates;
 mod context;
@@ -33,9 +34,6 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use clap::Parser;
-
-use crate::args::Cli;
 use crate::error_hints::ErrorHintContext;
 use crate::exit_codes::CommandFailure;
 
@@ -64,8 +62,8 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
         Err(failure) => return report_failure(&failure, &ErrorHintContext::default()),
     }
     let is_subcommand = args.first().is_some_and(|program| program == SUBCOMMAND_NAME);
-    let mut cli = match Cli::try_parse_from(&args) {
-        Ok(cli) => cli,
+    let (mut cli, warnings) = match command_line::parse(&args) {
+        Ok(parsed) => parsed,
         Err(error) => return report_usage(&other_broker_cli_hints::improve_suggestion(error, &args)),
     };
     let program = if is_subcommand { SUBCOMMAND_NAME } else { "altair-cli" };
@@ -75,6 +73,7 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
         &cli.global.connection_flags(env),
         &cli.global.admin_flags(env),
     );
+    stderr_messages::warn(&warnings);
     let hint_context = ErrorHintContext::from_cli(&cli);
     if cli.global.addr.is_empty() {
         cli.global.addr = dev_cluster_discovery::default_addresses(broker.map(|address| address.to_string()));

@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use wire::api_error::ApiError;
 use wire::place::LogPosition;
 use wire::topic_label::{self, Selector};
+use wire::units;
 
 use crate::exit_codes::CommandFailure;
 
@@ -18,15 +19,20 @@ pub(crate) fn parse_duration_ms(text: &str) -> Result<u64, String> {
     u64::try_from(duration.as_millis()).map_err(|_| "the duration is too long".to_owned())
 }
 
-/// Parses a duration such as `7d`, `90s` or `1h30m`.
+/// Parses a duration such as `7d`, `90s` or `1h30m`, or a number of milliseconds.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|_| format!("invalid duration {text:?}; examples: 500ms, 30s, 12h, 7d"))
+    units::parse_duration(text)
+        .ok_or_else(|| format!("invalid duration {text:?}; examples: 500ms, 30s, 12h, 7d"))
 }
 
 /// Parses a duration, or `none` as zero.
 pub(crate) fn parse_duration_or_none(text: &str) -> Result<Duration, String> {
-    if text == "none" { Ok(Duration::ZERO) } else { parse_duration(text) }
+    parse_duration(units::none_as_zero(text))
+}
+
+/// Parses the age above which data is deleted at once. A warning about a missing unit would come too late.
+pub(crate) fn parse_deletion_age_ms(text: &str) -> Result<u64, String> {
+    units::missing_unit_warning(text).map_or_else(|| parse_duration_ms(text), Err)
 }
 
 /// Parses an absolute (`2026-11-20T10:00Z`) or relative (`-15m`) time. Unlike in a position, the leading `@`
@@ -38,9 +44,7 @@ pub(crate) fn parse_time(text: &str) -> Result<LogPosition, String> {
 
 /// Parses a size such as `64MiB`, `1GB` or `4096` into bytes.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    text.parse::<bytesize::ByteSize>()
-        .map(|size| size.as_u64())
-        .map_err(|_| format!("invalid size {text:?}; examples: 4096, 64MiB, 1GB"))
+    units::parse_size(text).ok_or_else(|| format!("invalid size {text:?}; examples: 4096, 64MiB, 1GB"))
 }
 
 /// Parses a `key=value` topic setting into the form that the broker expects. Sizes and durations become
@@ -56,7 +60,7 @@ pub(crate) fn parse_topic_setting(text: &str) -> Result<(String, String), String
     } else if value.parse::<i64>().is_ok_and(i64::is_negative) && key.starts_with("local_retention_") {
         // Kafka's -2 means "use the topic's retention".
         value.to_owned()
-    } else if key.ends_with("_ms") && value.parse::<u64>().is_err() {
+    } else if key.ends_with("_ms") {
         parse_duration_ms(value)?.to_string()
     } else if key.ends_with("_bytes") {
         parse_size(value)?.to_string()
@@ -198,6 +202,12 @@ mod tests {
         for text in ["x", "retention_ms=soon", "segment_bytes=much"] {
             assert!(parse_topic_setting(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn implausible_deletion_age_is_rejected() {
+        assert!(parse_deletion_age_ms("30").is_err());
+        assert_eq!(parse_deletion_age_ms("30ms"), Ok(30));
     }
 
     #[test]

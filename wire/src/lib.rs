@@ -25,3 +25,5 @@ pub mod topic_name;
 pub mod topic_pattern;
 #[cfg(feature = "grpc")]
 mod unary_call;
+#[doc(hidden)]
+pub mod units;

@@ -96,8 +96,8 @@ fn parse_offset(text: &str) -> Option<u64> {
 
 fn parse_time(text: &str) -> Result<LogPosition, &'static str> {
     if let Some(ago) = text.strip_prefix('-') {
-        let ago = humantime::parse_duration(ago)
-            .map_err(|_| "\"@-\" must be followed by a duration such as 15m or 1h30m")?;
+        let ago = crate::units::parse_duration_with_unit(ago)
+            .ok_or("\"@-\" must be followed by a duration such as 15m or 1h30m")?;
         return u64::try_from(ago.as_millis()).map(LogPosition::Ago).map_err(|_| "the duration is too long");
     }
     let time = humantime::parse_rfc3339_weak(&to_rfc3339(text))

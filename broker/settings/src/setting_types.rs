@@ -206,10 +206,7 @@ impl SettingType for MillisSetting {
         let RawConfigValue::Text(text) = raw else {
             return Err(type_mismatch(expected, raw));
         };
-        humantime::parse_duration(text)
-            .ok()
-            .and_then(|duration| u64::try_from(duration.as_millis()).ok())
-            .ok_or_else(|| type_mismatch(expected, raw))
+        wire::units::parse_millis(text).ok_or_else(|| type_mismatch(expected, raw))
     }
 
     fn show(value: &u64) -> String {
@@ -239,7 +236,7 @@ impl SettingType for ByteSizeSetting {
         let RawConfigValue::Text(text) = raw else {
             return Err(type_mismatch(expected, raw));
         };
-        text.parse::<bytesize::ByteSize>().map(|size| size.as_u64()).map_err(|_| type_mismatch(expected, raw))
+        wire::units::parse_size(text).ok_or_else(|| type_mismatch(expected, raw))
     }
 
     fn show(value: &u64) -> String {

@@ -1,7 +1,7 @@
 //! `altair health`: exits with code 0 if the broker on this host is ready. It serves as the health check of
 //! container images that have no shell or curl.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(crate) struct HealthArgs {
     #[arg(long)]
     live: bool,
     /// Timeout of the health request.
-    #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "2s", value_parser = parse_timeout)]
     timeout: Duration,
     #[command(flatten)]
     config: ConfigArgs,
@@ -98,4 +98,12 @@ fn connect_address(address: SocketAddr) -> SocketAddr {
     } else {
         address
     }
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
+    let timeout = wire::units::parse_duration(text).ok_or("expected a duration such as 2s")?;
+    if let Some(warning) = wire::units::duration_warning(text) {
+        let _ = writeln!(io::stderr(), "warning: --timeout {text}: {warning}");
+    }
+    Ok(timeout)
 }

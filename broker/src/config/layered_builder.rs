@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use settings::setting_types::{MillisSetting, SettingType as _};
 use settings::{ConfigSection, PositionedMapEntry, RawConfigValue};
 
 use super::error::{ConfigOrigin, ConfigProblem};
@@ -219,7 +220,19 @@ impl<'a> LayeredConfigBuilder<'a> {
         }
         match self.parse_into_key(name, raw) {
             Err(message) => self.add_problem(name, origin, message, ""),
-            Ok(()) => self.record_origin(name, origin, false),
+            Ok(()) => {
+                self.warn_about_months(name, raw, &origin);
+                self.record_origin(name, origin, false);
+            }
+        }
+    }
+
+    fn warn_about_months(&mut self, name: &str, raw: &RawConfigValue, origin: &ConfigOrigin) {
+        let RawConfigValue::Text(text) = raw else { return };
+        let Some(warning) = wire::units::month_warning(text) else { return };
+        let key = self.sections.iter().flat_map(|section| section.keys()).find(|key| key.path == name);
+        if key.is_some_and(|key| key.type_name.contains(MillisSetting::NAME)) {
+            self.warn(format!("{origin}: {name}: {warning}"));
         }
     }
 

@@ -163,6 +163,13 @@ fn durations_and_sizes_parse_with_and_without_units() {
 }
 
 #[test]
+fn unit_m_causes_a_warning_only_in_a_duration() {
+    let file = b"topics:\n  retention: 1M\n  retention_bytes: 900M\n";
+    let warnings = load_text(file, &[], &[]).expect("valid").warnings;
+    assert!(warnings.len() == 1 && warnings[0].contains("retention_ms: the unit M"), "{warnings:?}");
+}
+
+#[test]
 fn unknown_key_reports_its_line_and_a_suggestion() {
     let cases = [
         ("node:\n  id: 1\n  rak: a\n", 3, "node.rack"),

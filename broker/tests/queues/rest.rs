@@ -185,6 +185,45 @@ async fn disconnected_worker_is_not_leased_messages() {
     broker.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ambiguous_durations_cause_a_warning_header() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    for (path, body, expected) in [
+        ("queues", json!({"name": "a", "topics": ["t"], "ttl": "none", "lease": "30000"}), None),
+        ("queues", json!({"name": "b", "topics": ["t"], "ttl": "30"}), Some("30 milliseconds")),
+        ("messages", json!({"topic": "t", "value": "v", "ttl": "1M"}), Some("m for minutes")),
+        ("crons", json!({"name": "c", "topic": "t", "schedule": "@every 1month"}), Some("@monthly")),
+    ] {
+        let request = format!("POST /api/v1/{path}");
+        let (status, head, response) =
+            call(http(&broker), &request, "content-type: application/json\r\n", &body.to_string()).await;
+        assert!(status < 300, "{body}: {response}");
+        assert_eq!(head.contains("altair-warning"), expected.is_some(), "{body}: {head}");
+        assert!(head.contains(expected.unwrap_or_default()), "{body}: {head}");
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn endless_retries_cause_a_warning_and_are_explained() {
+    let broker = start().await;
+    let address = http(&broker);
+    broker.topic("t", 1).await;
+    let created = post(address, "queues", json!({"name": "q", "topics": ["t"]})).await;
+    assert!(created["warnings"].to_string().contains("retried forever"), "{created}");
+    produce(address, "t", &["a", "b", "c"]).await;
+    for message in receive(address, "q", 3).await {
+        let reject = format!("queue reject q {}", message["lease"].as_str().unwrap());
+        let stderr = String::from_utf8(super::cli::run(&broker, &reject, "").await.stderr).unwrap();
+        assert!(stderr.contains("no dead-letter topic"), "{stderr}");
+    }
+    let explanation =
+        String::from_utf8(super::cli::run(&broker, "explain queue q", "").await.stdout).unwrap();
+    assert!(explanation.contains("rejected records of q"), "{explanation}");
+    broker.stop().await;
+}
+
 /// A missing topic produces a warning, which reveals typos, but no error, because the topic may be created
 /// later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,7 +231,8 @@ async fn queue_warns_about_missing_topics() {
     let broker = start().await;
     let address = http(&broker);
     broker.topic("t", 1).await;
-    let created = post(address, "queues", json!({"name": "q", "topics": ["t", "tt", "pay.*"]})).await;
+    let created =
+        post(address, "queues", json!({"name": "q", "topics": ["t", "tt", "pay.*"], "discard": true})).await;
     assert_eq!(
         created["warnings"],
         json!(["these topics do not exist yet and will be read once they are created: tt"]),

@@ -73,6 +73,7 @@ struct ParsedFile<'a> {
     name: &'a str,
     documents: Vec<Document>,
     has_lists: bool,
+    warnings: Vec<LineError>,
 }
 
 impl<'a> ParsedFile<'a> {
@@ -86,11 +87,13 @@ impl<'a> ParsedFile<'a> {
             nodes.iter().flat_map(|node| node.entries().unwrap_or_default()).any(|(key, list)| {
                 matches!(list.value, NodeValue::List(_)) && key.text().is_ok_and(|key| !key.starts_with("x-"))
             });
-        Ok(Self { name, documents: documents.map_err(|error| locate(name, &error))?, has_lists })
+        let warnings = nodes.iter().flat_map(values::unit_warnings).collect();
+        Ok(Self { name, documents: documents.map_err(|error| locate(name, &error))?, has_lists, warnings })
     }
 
     fn add_to(self, set: &'a mut ResourceSet, read: &'a mut ExternalReader<'a>) -> Result<(), ApiError> {
         set.has_lists |= self.has_lists;
+        set.warnings.extend(self.warnings.iter().map(|warning| locate(self.name, warning).message));
         let mut resolver = DocumentResolver { set, file_name: self.name, read, line: 0 };
         let added = self.documents.into_iter().try_for_each(|document| resolver.add_document(document));
         added.map_err(|error| locate(resolver.file_name, &error))

@@ -32,8 +32,6 @@ use output_format::{
     TOPICS, current_rows, labels_text, mark_read_only, matches_filter, partition_json, topic_row,
 };
 
-const SECOND_MS: u64 = 1_000;
-
 pub(crate) async fn run(context: &CommandContext, command: TopicCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&TOPICS)?;
     match command {
@@ -73,21 +71,8 @@ fn collect_settings(args: &TopicConfigArgs) -> Result<BTreeMap<String, String>, 
     Ok(all)
 }
 
-/// Warns about a small retention value without a unit. It is interpreted as milliseconds, which suits scripts
-/// but is rarely what a person means.
-fn warn_unitless_retention(args: &TopicConfigArgs) {
-    let unitless_ms = args.retention.as_deref().and_then(|text| text.trim().parse::<u64>().ok());
-    if let Some(ms) = unitless_ms.filter(|ms| *ms > 0 && *ms < SECOND_MS) {
-        stderr_messages::note(&format!(
-            "warning: --retention {ms} means {ms} milliseconds; add a unit for a longer retention, for \
-                 example {ms}d"
-        ));
-    }
-}
-
 async fn create(context: &CommandContext, args: &TopicCreateArgs) -> Result<(), CommandFailure> {
     let config = collect_settings(&args.settings)?;
-    warn_unitless_retention(&args.settings);
     for name in &args.names {
         wire::topic_name::validate(name)?;
     }
@@ -270,7 +255,6 @@ fn not_overridden_note(key: &str, value: &str) -> &'static str {
 
 async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), CommandFailure> {
     let set = collect_settings(&args.settings)?;
-    warn_unitless_retention(&args.settings);
     let reset: Vec<String> = args.reset.iter().map(|key| value_syntax::normalize_setting_key(key)).collect();
     let replicas = args
         .replicas

@@ -60,6 +60,8 @@ causes! {
     DiskFailing: "disk-failing", Threatens, "A broker's disk hangs, or its reads keep failing.";
     BrokerSlow: "broker-slow", Threatens, "A broker is much slower than its peers, and gives up its leaderships.";
     LinksSlow: "links-slow", Threatens, "The round trip between brokers is longer than Altair supports.";
+    ListenerMissing: "listener-missing", Threatens, "A broker runs without a listener, because another process has its port.";
+    QuarantineLarge: "quarantine-large", Threatens, "Quarantined data takes disk space that a broker needs.";
     ReplicaFailed: "replica-failed", Threatens, "A replica cannot be opened, or is corrupt.";
     RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not consumed.";
     Paused: "paused", Stops, "The group is paused.";

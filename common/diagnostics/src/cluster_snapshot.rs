@@ -180,6 +180,8 @@ facts! {
         deleted: u64,
         /// Bytes used by the write-ahead log.
         log: u64,
+        /// Bytes used by quarantined data.
+        quarantine: u64,
     }
 
     /// Statistics of the fsync calls on a broker's write-ahead log during the last minute.

@@ -231,6 +231,12 @@
     queues: { mail: { open: 900, waiting: 1, oldest_ms: 90000, endpoint: { address: "http://mail:80", is_open: true, since_ms: 600000, error: connection refused, failed: 9 } } }
 
 - explain: queue mail
+  expect: poison-record
+  facts:
+    queues: { mail: { open: 1, waiting: 1, oldest_ms: 300000 } }
+    troubles: [{ error: no_dead_letter_topic, kind: group, about: mail, client: worker, times: 8, since_ms: 700000, last_ms: 850000 }]
+
+- explain: queue mail
   expect: lease-too-short
   facts:
     queues: { mail: { open: 900, leased: 3, oldest_ms: 90000 } }
@@ -758,6 +764,8 @@
 - { explain: cluster, expect: from-a-newer-broker, state: stopped, facts: { conditions: [{ kind: from-a-newer-broker, level: unhealthy, scope: new, message: m }] } }
 - { explain: cluster, expect: broker-slow, facts: { conditions: [{ kind: broker-slow, level: degraded, message: m }] } }
 - { explain: cluster, expect: links-slow, facts: { conditions: [{ kind: links-slow, level: degraded, message: m }] } }
+- { explain: cluster, expect: listener-missing, facts: { conditions: [{ kind: listener-missing, level: degraded, message: m }] } }
+- { explain: cluster, expect: quarantine-large, facts: { conditions: [{ kind: quarantine-large, level: degraded, message: m }] } }
 - { explain: cluster, expect: disk-failing, facts: { conditions: [{ kind: disk-failing, level: degraded, message: m }] } }
 - { explain: cluster, expect: size-limit, facts: { conditions: [{ kind: size-limit, level: degraded, message: m }] } }
 - { explain: cluster, expect: task-failing, facts: { conditions: [{ kind: task-failing, level: degraded, message: m }] } }

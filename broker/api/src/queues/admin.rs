@@ -33,6 +33,15 @@ const INIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Length of a new signing key, in bytes.
 const SIGNING_KEY_BYTES: usize = 32;
 
+/// Warns about a queue for workers that never gives up on a record.
+fn endless_retry_warning(settings: &QueueSettings) -> Option<String> {
+    (settings.push.is_none() && !settings.allows_reject() && settings.ttl_ms.is_none()).then(|| {
+        "a record that its handler rejects is retried forever; set the queue's dead-letter topic (--dlq) or \
+         discard option (--discard)"
+            .to_owned()
+    })
+}
+
 impl QueueLayer {
     /// Creates a queue and waits briefly for the partition leaders to initialize it. Records written to an
     /// initialized partition are delivered by the queue, whatever its start position.
@@ -93,6 +102,7 @@ impl QueueLayer {
             let id = QueueId(self.access.deps().env.random.uuid());
             let queue = QueueDefinition { id, name, version: 1, created_ms: self.access.now_ms(), settings };
             let warning = self.check_endpoint(&queue, push.allows_unresolved_host).await?;
+            let warning = warning.or_else(|| endless_retry_warning(&queue.settings));
             if request.dry_run {
                 let is_taken = image.queues.contains_key(&queue.name)
                     || image.consumer_groups.get(&queue.name).is_some();

@@ -55,13 +55,12 @@ fn extract_label_settings(
     Ok(warnings)
 }
 
-/// Warns about a duration that other settings read differently. Released clients depend on both readings.
+/// Warns about the unit `M`, whose meaning differs between settings. Released clients depend on both readings.
 fn ambiguous_unit_warning(name: &str, value: &str) -> Option<String> {
-    let setting = find_setting(canonical_key(name).ok()?).filter(|setting| setting.ignores_case)?;
-    let as_written = setting.value_type.canonical_value(value)?;
-    let is_ambiguous = setting.value_type.canonical_value(&value.to_ascii_lowercase())? != as_written;
-    is_ambiguous.then(|| {
-        format!("{} reads the unit M as minutes; write m for minutes, or month for months", setting.key)
+    let setting = find_setting(canonical_key(name).ok()?).filter(|setting| setting.key.ends_with("_ms"))?;
+    let meaning = if setting.ignores_case { "minutes" } else { "months" };
+    wire::units::has_unit_m(value).then(|| {
+        format!("{} reads the unit M as {meaning}; write m for minutes, or month for months", setting.key)
     })
 }
 
@@ -70,22 +69,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uppercase_m_causes_a_warning_where_it_means_minutes() {
-        for (name, value, is_ambiguous) in [
-            ("delete_retention_ms", "1M", true),
-            ("min.compaction.lag.ms", "2M", true),
-            ("max_compaction_lag_ms", "1M", true),
-            ("delete_retention_ms", "1m", false),
-            ("delete_retention_ms", "500MS", false),
-            ("retention_ms", "1M", false),
+    fn uppercase_m_in_a_duration_causes_a_warning() {
+        for (name, value, expected) in [
+            ("delete_retention_ms", "1M", Some("as minutes")),
+            ("min.compaction.lag.ms", "2M", Some("as minutes")),
+            ("max_compaction_lag_ms", "1H30M", Some("as minutes")),
+            ("retention_ms", "1M", Some("as months")),
+            ("delete_retention_ms", "1m", None),
+            ("delete_retention_ms", "500MS", None),
+            ("retention_bytes", "1M", None),
         ] {
             let mut config = BTreeMap::from([(name.to_owned(), value.to_owned())]);
-            let warnings = convert_create(&mut config, &mut BTreeMap::new()).unwrap();
-            assert_eq!(
-                warnings.concat().contains("as minutes"),
-                is_ambiguous,
-                "{name}={value}: {warnings:?}"
-            );
+            let warnings = convert_create(&mut config, &mut BTreeMap::new()).unwrap().concat();
+            let meaning = ["as minutes", "as months"].into_iter().find(|text| warnings.contains(text));
+            assert_eq!(meaning, expected, "{name}={value}: {warnings}");
         }
     }
 }

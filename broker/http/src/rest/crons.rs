@@ -13,7 +13,8 @@ use wire::error_code::ErrorCode;
 
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
-use super::framework::time_format::HumanDuration;
+use super::framework::time_format::{DurationOrNone, HumanDuration};
+use super::framework::warning_header::warn;
 use super::queues::given;
 use super::record_json::text_or_base64;
 use crate::problem_json::HttpProblem;
@@ -53,7 +54,7 @@ macro_rules! cron_body {
             /// The headers of each record.
             headers: BTreeMap<String, String>,
             /// The time after its tick at which a record expires for queues.
-            ttl: HumanDuration,
+            ttl: DurationOrNone,
             /// `ttl` in milliseconds.
             ttl_ms: u64,
             /// After an outage, the first missed tick and those within this time are written. The default is `1m`.
@@ -105,6 +106,7 @@ cron_body! {
 
 /// Returns the settings, and the names of those that the body has.
 fn parse_change(body: CronChange) -> Result<(CronSettings, Vec<String>), ApiError> {
+    warn(body.schedule.as_deref().and_then(wire::units::schedule_warning));
     let (mut settings, mut fields) = (CronSettings::default(), Vec::new());
     macro_rules! set {
         ($($field:ident = $given:expr;)*) => {$(
@@ -121,7 +123,7 @@ fn parse_change(body: CronChange) -> Result<(CronSettings, Vec<String>), ApiErro
         key = contents("key", body.key, body.key_base64)?.map(Some);
         value = contents("value", body.value, body.value_base64)?.map(Some);
         headers = body.headers;
-        ttl_ms = millis("ttl", body.ttl, body.ttl_ms)?;
+        ttl_ms = millis("ttl", body.ttl.map(|ttl| ttl.map(|ttl| HumanDuration(ttl.0))), body.ttl_ms)?;
         catch_up_ms = millis("catch_up", body.catch_up, body.catch_up_ms)?;
     }
     Ok((settings, fields))

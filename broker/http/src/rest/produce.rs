@@ -15,7 +15,7 @@ use wire::ids::{Offset, PartitionIndex};
 use super::framework::argument_lookup;
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
-use super::framework::time_format::{HumanDuration, UtcTimestamp};
+use super::framework::time_format::{DurationOrNone, HumanDuration, UtcTimestamp};
 use super::schema_conversion::{RecordSchemas, encode_records};
 use super::write_request_headers::{IDEMPOTENCY_KEY, idempotency_key, parse_time_header, record_headers};
 use crate::problem_json::{BodyErrorLocation, HttpProblem, ProblemDocument};
@@ -164,7 +164,7 @@ async fn produce_raw(req: RestRequest) -> Result<JsonResponse<ProduceRecordResul
         timestamp_ms,
         deliver_at_ms: parse_time_header(&req, "Altair-Deliver-At")?.map_or(0, |UtcTimestamp(ms)| ms),
         delay: parse_time_header::<HumanDuration>(&req, "Altair-Delay")?.unwrap_or_default().0,
-        ttl: parse_time_header::<HumanDuration>(&req, "Altair-Ttl")?.unwrap_or_default().0,
+        ttl: parse_time_header::<DurationOrNone>(&req, "Altair-Ttl")?.unwrap_or_default().0,
     };
     let (topic, schemas) = (req.path_param("topic"), RecordSchemas::default());
     let message = ValidatedProduceRecord { topic, partition, acks: Acks::All, record, schemas };

@@ -16,6 +16,23 @@ fn resources(text: impl AsRef<[u8]>) -> ResourceSet {
 }
 
 #[test]
+fn unit_m_means_months_and_causes_a_warning() {
+    let set = resources(
+        "topics: [{name: t, config: {min.compaction.lag.ms: 1M, segment_bytes: 1M}, labels: {a_ms: 1M}}]\n\
+         queues: [{name: q, topics: [t], ttl_ms: 1M}]\n\
+         crons: [{name: c, topic: t, schedule: '@every 5M'}]",
+    );
+    assert_eq!(Vec::from_iter(set.topics["t"].config.values()), ["1month", "1M"]);
+    assert_eq!(set.warnings.len(), 3, "{:?}", set.warnings);
+    for (line, warning) in (1..).zip(&set.warnings) {
+        assert!(
+            warning.starts_with(&format!("f:{line}: ")) && warning.contains("m for minutes"),
+            "{warning}"
+        );
+    }
+}
+
+#[test]
 fn equivalent_spellings_declare_the_same_resources() {
     let set = resources(SAMPLE);
     assert_eq!(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
+use wire::units;
 
 use super::yaml_node::{LineError, Node, NodeValue};
 
@@ -121,13 +122,39 @@ scalars! {
     Milliseconds<u64>: {"type": ["integer", "string"]}, "milliseconds or a duration such as 30s",
         |text| parse_millis(text).map(Milliseconds);
     ByteCount: {"type": ["integer", "string"]}, "bytes or a size such as 10MiB",
-        |text| text.parse::<bytesize::ByteSize>().ok().map(|size| ByteCount(size.as_u64()));
+        |text| units::parse_size(text).map(ByteCount);
 }
 
 fn parse_millis<T: TryFrom<u128>>(text: &str) -> Option<T> {
-    let with_unit = || Some(humantime::parse_duration(text).ok()?.as_nanos().div_ceil(1_000_000));
-    let millis: u128 = if text == "none" { 0 } else { text.parse::<u128>().ok().or_else(with_unit)? };
-    T::try_from(millis).ok()
+    T::try_from(units::parse_duration(units::none_as_zero(text))?.as_nanos().div_ceil(1_000_000)).ok()
+}
+
+/// Returns true if the key of a resource, or the topic setting, holds a duration.
+fn is_duration(key: &str) -> bool {
+    let key = key.to_ascii_lowercase().replace(['.', '-'], "_");
+    key.ends_with("_ms") || key == "retention"
+}
+
+/// Returns the warnings about the durations and schedules in a valid document, or in a part of one.
+pub(super) fn unit_warnings(node: &Node) -> Vec<LineError> {
+    let mut warnings = Vec::new();
+    for (key, value) in node.entries().unwrap_or_default() {
+        let name = key.text().unwrap_or_default();
+        let locate = |warning: String| key.error(format!("{name}: {warning}"));
+        match &value.value {
+            _ if name.starts_with("x-") => {}
+            NodeValue::List(items) => warnings.extend(items.iter().flat_map(unit_warnings)),
+            NodeValue::Map(_) if name == "config" => warnings.extend(unit_warnings(value)),
+            NodeValue::Scalar(text) if name == "schedule" => {
+                warnings.extend(units::schedule_warning(text).map(locate))
+            }
+            NodeValue::Scalar(text) if is_duration(name) => {
+                warnings.extend(units::month_warning(text).map(locate))
+            }
+            _ => {}
+        }
+    }
+    warnings
 }
 
 /// An optional key. Null is rejected, because an unset template variable in `host:` must not mean every host.
@@ -206,7 +233,12 @@ impl FileValue for TopicSettings {
                 return Err(key.error(format!("{name:?} and {other:?} are the same setting")));
             }
         }
-        FileValue::parse(node).map(Self)
+        let mut settings: BTreeMap<String, String> = FileValue::parse(node)?;
+        // Brokers read `M` as minutes in some settings.
+        for (_, value) in settings.iter_mut().filter(|(name, _)| is_duration(name)) {
+            *value = units::spell_out_months(value);
+        }
+        Ok(Self(settings))
     }
 
     fn schema() -> Value {

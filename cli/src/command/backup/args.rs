@@ -127,7 +127,7 @@ pub(crate) struct BackupCreateArgs {
     pub(crate) topics: Vec<String>,
     /// After the backup, delete restore points older than this, such as 30d, and the files that no remaining
     /// restore point needs [default: keep all]
-    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_deletion_age_ms)]
     pub(crate) keep: Option<u64>,
     /// Also back up users with their password hashes, API tokens, ACLs and quotas. Requires the alter permission
     /// on the cluster. Use --keys-file to encrypt them

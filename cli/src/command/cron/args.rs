@@ -110,7 +110,7 @@ pub(crate) struct CronDefinitionArgs {
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = parse_header)]
     pub(crate) headers: Vec<(String, String)>,
     /// Time after its tick at which a record expires for queues
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| parse_duration_ms(wire::units::none_as_zero(text)))]
     pub(crate) ttl: Option<u64>,
     /// After an outage, write the first missed tick and those within this time; a new schedule uses 1m
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]

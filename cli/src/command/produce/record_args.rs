@@ -37,7 +37,7 @@ pub(crate) struct DelayAndTtlArgs {
     pub(crate) at: Option<i64>,
     /// Time to live (TTL): after this duration, queues and subscriptions dead-letter the records, or drop
     /// them if they have no dead-letter topic, and key lookups treat their keys as absent
-    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_syntax::parse_duration_or_none)]
     pub(crate) ttl: Option<Duration>,
 }
 

@@ -27,6 +27,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         is_lagging && !findings.causes.iter().any(|cause| blockers.contains(&cause.code.as_str()));
     let rejections = rejected_clients::for_resources(facts, "group", &BTreeSet::from([name]));
     let has_expired_leases = rejections.iter().any(|cause| cause.code == Code::LeaseTooShort.name());
+    let retries_rejected = rejections.iter().any(|cause| cause.code == Code::PoisonRecord.name());
     findings.causes.extend(rejections);
     if queue.removed > 0 {
         let text = format!(
@@ -60,7 +61,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
                 .ruled_out
                 .push(format!("the endpoint ({} succeeded)", pluralize(endpoint.delivered, "request"))),
         },
-        None if blocking.is_some() => {}
+        None if blocking.is_some() || (retries_rejected && queue.waiting >= queue.open) => {}
         None if is_lagging && queue.leased == 0 && queue.waiting < queue.open && !has_expired_leases => {
             let text = format!(
                 "the backlog is {}, and no worker is receiving from the queue",

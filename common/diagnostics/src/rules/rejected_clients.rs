@@ -41,7 +41,10 @@ fn matching_causes(facts: &Facts, is_selected: impl Fn(&ClientRejection) -> bool
 }
 
 fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> {
-    if rejection.times < MIN_REJECTIONS || facts.time_ms - rejection.last_ms > REJECTION_EXPIRY_MS {
+    // A rejected record returns only after its backoff, which grows to minutes.
+    let is_expired =
+        facts.time_ms - rejection.last_ms > REJECTION_EXPIRY_MS && rejection.error != "no_dead_letter_topic";
+    if rejection.times < MIN_REJECTIONS || is_expired {
         return None;
     }
     let client = describe_client(rejection);
@@ -76,6 +79,14 @@ fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> 
                      redelivered"
             );
             (Code::LeaseTooShort, text, format!("altair-cli group describe {}", shell_quote(queue)))
+        }
+        "no_dead_letter_topic" => {
+            let queue = &rejection.about;
+            let text = format!(
+                "{client} rejected records of {queue} {times}, but they are retried, because the queue has no \
+                 dead-letter topic (--dlq) and does not discard them (--discard)"
+            );
+            (Code::PoisonRecord, text, format!("altair-cli group describe {}", shell_quote(queue)))
         }
         _ => return None,
     };

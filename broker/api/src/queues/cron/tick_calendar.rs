@@ -128,7 +128,9 @@ pub(super) fn invalid_cron(message: impl Into<String>) -> ApiError {
 }
 
 fn parse_interval(text: &str) -> Option<i64> {
-    let interval = humantime::parse_duration(text).ok().filter(|interval| interval.subsec_nanos() == 0)?;
+    // The text is replicated, and released brokers require a unit.
+    let interval =
+        wire::units::parse_duration_with_unit(text).filter(|interval| interval.subsec_nanos() == 0)?;
     i64::try_from(interval.as_millis()).ok().filter(|ms| (1..=INTERVAL_MAX_MS).contains(ms))
 }
 

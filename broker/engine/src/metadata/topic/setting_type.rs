@@ -19,11 +19,10 @@ pub enum SettingUnit {
 impl SettingUnit {
     /// Parses a number in this unit.
     pub fn parse(self, text: &str) -> Option<u64> {
-        let duration_ms = || u64::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
         match self {
             Self::Count => text.parse().ok(),
-            Self::Millis => text.parse().ok().or_else(duration_ms),
-            Self::Bytes => text.parse::<bytesize::ByteSize>().ok().map(|size| size.as_u64()),
+            Self::Millis => wire::units::parse_millis(text),
+            Self::Bytes => wire::units::parse_size(text),
         }
     }
 

@@ -238,9 +238,12 @@ impl ReadOptions {
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
         let default_position = if is_live { LogPosition::Latest } else { LogPosition::Earliest };
         let start = parse_start(last_event_id, query.text("from"), default_position)?;
+        crate::rest::framework::warning_header::warn(
+            query.text("wait").and_then(wire::units::duration_warning),
+        );
         let wait = match query.text("wait") {
             None => Duration::ZERO,
-            Some(text) => humantime::parse_duration(text).map_err(|_| {
+            Some(text) => wire::units::parse_duration(text).ok_or_else(|| {
                 HttpProblem::invalid(
                     format!("invalid value for wait: {}", quote_input(text)),
                     "use a duration such as 5s",

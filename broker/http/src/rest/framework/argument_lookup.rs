@@ -28,6 +28,7 @@ pub(crate) fn closest_match<'a>(name: &str, known: &[&'a str]) -> Option<&'a str
 
 /// Parses a log position such as `earliest`, `-100` or `@-15m`.
 pub(crate) fn parse_position(text: &str) -> Result<LogPosition, HttpProblem> {
+    super::warning_header::warn(wire::units::month_warning(text));
     text.parse().map_err(|error: PlaceError| {
         let hint = match add_missing_time_prefix(text) {
             Some(time) => format!("prefix a time with @: {time}"),

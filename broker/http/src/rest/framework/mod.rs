@@ -9,3 +9,4 @@ pub(crate) mod operation_definition;
 pub(crate) mod preconditions;
 pub(crate) mod query_params;
 pub(crate) mod time_format;
+pub(crate) mod warning_header;

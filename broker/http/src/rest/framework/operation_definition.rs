@@ -343,7 +343,10 @@ async fn serve(
     };
     let context = request_context(&http_request, principal, deadline.min(Instant::now() + timeout));
     let req = RestRequest { api, context, query, http_request, body: body.freeze(), _in_flight_guard: guard };
-    handler(req).await.unwrap_or_else(|problem| problem.to_response())
+    super::warning_header::with_warnings(async move {
+        handler(req).await.unwrap_or_else(|problem| problem.to_response())
+    })
+    .await
 }
 
 /// Rejects a compressed body, which would otherwise be mistaken for its decoded content (RFC 9110, section

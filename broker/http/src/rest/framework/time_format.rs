@@ -6,8 +6,10 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use wire::place::LogPosition;
+use wire::units;
 
 use super::query_params::quote_input;
+use super::warning_header::warn;
 
 /// 100 years. A longer duration is a mistake, and sums of such durations could overflow.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
@@ -29,11 +31,11 @@ pub(crate) struct BackoffRange {
     pub(crate) max: Option<Duration>,
 }
 
-/// The interval of a periodic action, or `none` to disable it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+/// A duration, or `none` to disable the setting.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
-pub(crate) struct RepeatInterval(pub(crate) Duration);
+pub(crate) struct DurationOrNone(pub(crate) Duration);
 
 /// A UTC time, such as `2026-12-24T18:00Z`. Stored as Unix time in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -45,10 +47,12 @@ impl FromStr for HumanDuration {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match humantime::parse_duration(text) {
-            Ok(duration) if duration <= MAX_DURATION => Ok(Self(duration)),
-            Ok(_) => Err(format!("invalid duration {}: must not exceed 100 years", quote_input(text))),
-            Err(_) => Err(format!(
+        // An implausible number is accepted only if the client can be warned.
+        let is_allowed = warn(units::duration_warning(text)) || units::missing_unit_warning(text).is_none();
+        match units::parse_duration(text).filter(|_| is_allowed) {
+            Some(duration) if duration <= MAX_DURATION => Ok(Self(duration)),
+            Some(_) => Err(format!("invalid duration {}: must not exceed 100 years", quote_input(text))),
+            None => Err(format!(
                 "invalid duration {}: expected a value such as 30s, 10m or 1h30m",
                 quote_input(text)
             )),
@@ -56,15 +60,11 @@ impl FromStr for HumanDuration {
     }
 }
 
-impl FromStr for RepeatInterval {
+impl FromStr for DurationOrNone {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "none" {
-            Ok(Self(Duration::ZERO))
-        } else {
-            text.parse().map(|HumanDuration(duration)| Self(duration))
-        }
+        units::none_as_zero(text).parse().map(|HumanDuration(duration)| Self(duration))
     }
 }
 
@@ -111,7 +111,7 @@ macro_rules! read_from_text {
     )*};
 }
 
-read_from_text!(HumanDuration, RepeatInterval, BackoffRange, UtcTimestamp);
+read_from_text!(HumanDuration, DurationOrNone, BackoffRange, UtcTimestamp);
 
 #[cfg(test)]
 mod tests {
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!("2026-11-20T10:00Z".parse(), Ok(UtcTimestamp(1_795_168_800_000)));
         assert_eq!(
             ("none".parse(), "15s".parse()),
-            (Ok(RepeatInterval(Duration::ZERO)), Ok(RepeatInterval(seconds(15))))
+            (Ok(DurationOrNone(Duration::ZERO)), Ok(DurationOrNone(seconds(15))))
         );
         for invalid in ["", "5", "-5s", "soon", "200years"] {
             assert!(

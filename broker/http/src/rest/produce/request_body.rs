@@ -9,7 +9,7 @@ use wire::ids::PartitionIndex;
 
 use crate::problem_json::{BodyErrorLocation, HttpProblem};
 use crate::rest::framework::json_body_parser;
-use crate::rest::framework::time_format::{HumanDuration, UtcTimestamp};
+use crate::rest::framework::time_format::{DurationOrNone, HumanDuration, UtcTimestamp};
 use crate::rest::record_headers_input::{RecordHeaderPairs, from_base64};
 use crate::rest::schema_conversion::{RecordSchemas, SchemaChoice};
 
@@ -73,7 +73,7 @@ macro_rules! message {
             deliver_at: Option<UtcTimestamp>,
             /// Time to live: queues and webhook subscriptions dead-letter the record once it is older than
             /// this.
-            ttl: Option<HumanDuration>,
+            ttl: Option<DurationOrNone>,
         }
 
         impl $name {

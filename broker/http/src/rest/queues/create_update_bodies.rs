@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::problem_json::HttpProblem;
 use crate::rest::framework::deprecation::merge_alias;
-use crate::rest::framework::time_format::{BackoffRange, HumanDuration, RepeatInterval};
+use crate::rest::framework::time_format::{BackoffRange, DurationOrNone, HumanDuration};
 
 /// Returns an error if a body has two fields for the same setting.
 macro_rules! check_exclusive {
@@ -48,7 +48,7 @@ macro_rules! settings {
             /// Records older than this are dead-lettered, for example `1d` (default: no limit).
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>", extend("examples" = ["1d"]))]
-            ttl: Option<Option<HumanDuration>>,
+            ttl: Option<Option<DurationOrNone>>,
             /// The dead-letter topic, which must already exist.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
@@ -208,7 +208,7 @@ settings! {
         /// Interval at which an idle endpoint is probed by connecting without sending a request (default:
         /// `15s`). `none` disables the probes.
         #[schemars(extend("examples" = ["15s", "none"]))]
-        probe_every: Option<RepeatInterval>,
+        probe_every: Option<DurationOrNone>,
         /// Send records that have a registered schema as JSON (default: false).
         decode: Option<bool>,
         /// Stored like a queue's, but unused: the lease of a delivery follows from `timeout`.
@@ -217,7 +217,7 @@ settings! {
     milliseconds {
         timeout_ms => HumanDuration(timeout),
         connect_timeout_ms => HumanDuration(connect_timeout),
-        probe_every_ms => RepeatInterval(probe_every)
+        probe_every_ms => DurationOrNone(probe_every)
     }
 }
 
@@ -256,7 +256,7 @@ settings! {
         /// disables the probes.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["15s", "none"]))]
-        probe_every: Option<Option<RepeatInterval>>,
+        probe_every: Option<Option<DurationOrNone>>,
         /// Send records that have a registered schema as JSON (default: false).
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<bool>")]
@@ -267,7 +267,7 @@ settings! {
     milliseconds {
         timeout_ms => HumanDuration(timeout),
         connect_timeout_ms => HumanDuration(connect_timeout),
-        probe_every_ms => RepeatInterval(probe_every)
+        probe_every_ms => DurationOrNone(probe_every)
     }
 }
 
