@@ -54,8 +54,11 @@ pub struct Replica {
     pub(crate) damaged_remote_segments: Mutex<DamagedRemoteSegments>,
     /// The last epoch in which this replica, as the leader, has checked the remote copies of its local records.
     pub(crate) remote_copies_epoch: Mutex<Option<LeaderEpoch>>,
+    /// The last epoch in which this replica, as the leader, has classified the unlisted segments in remote storage.
+    pub(crate) classified_epoch: Mutex<Option<LeaderEpoch>>,
     pub(crate) description_stall: UploadStallTracker,
     pub(crate) read_failure: Mutex<Option<RemoteReadFailure>>,
+    pub(crate) opened_at: Instant,
     pub(crate) read_index_rounds: ReadIndexRounds,
     pub(crate) upload_stall: UploadStallTracker,
 }
@@ -70,8 +73,10 @@ impl Replica {
             readers: FetchClientTracker::default(),
             damaged_remote_segments: Mutex::default(),
             remote_copies_epoch: Mutex::default(),
+            classified_epoch: Mutex::default(),
             description_stall: UploadStallTracker::default(),
             read_failure: Mutex::default(),
+            opened_at: Instant::now(),
             read_index_rounds: ReadIndexRounds::default(),
             upload_stall: UploadStallTracker::default(),
         }

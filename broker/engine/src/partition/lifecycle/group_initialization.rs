@@ -19,6 +19,8 @@ use crate::runtime::format_error_chain;
 /// Maximum number of attempts at a new group's first election. The other replicas may open a moment later.
 const MAX_FIRST_ELECTION_ATTEMPTS: u32 = 40;
 const FIRST_ELECTION_BACKOFF: Duration = Duration::from_millis(100);
+/// A demoted broker gives the controller this long to designate another initializer, which becomes the first leader.
+const DEMOTED_INITIALIZER_DELAY: Duration = Duration::from_secs(2);
 
 /// Initializes the Raft group on a replica that has voted for a lost one, which openraft refuses to do. Returns
 /// true if this replica was closed and must be reopened.
@@ -56,6 +58,12 @@ pub(crate) async fn initialize_group(
     local: &DesiredLocalReplica,
 ) {
     let (partition, core) = (&local.partition, replica.core());
+    if shared.groups.peers().is_demoted(shared.broker)
+        && partition.initial_members.len() > 1
+        && replica.opened_at.elapsed() < DEMOTED_INITIALIZER_DELAY
+    {
+        return;
+    }
     if !is_initializer(replica, partition) || core.group.is_initialized().await.unwrap_or(true) {
         return;
     }

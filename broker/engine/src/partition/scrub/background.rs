@@ -26,7 +26,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs the background scrub and the repairs until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
-    if let Some(id) = broker_files::lock_file_id(&shared).await {
+    if let Ok(id) = broker_files::lock_file_id(&shared).await {
         shared.scrub.lock_file_id.get_or_init(|| id);
     }
     let enabled = async {

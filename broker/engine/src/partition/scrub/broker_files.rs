@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use disk::DiskError;
 use disk::locked;
 use raft_store::{WalError, data_dir_layout};
 use tokio::sync::oneshot;
@@ -53,7 +54,9 @@ pub(super) async fn scrub(shared: &Arc<PartitionManagerContext>, pass: &ScrubPas
         }
     }
     if let Some(original) = shared.scrub.lock_file_id.get()
-        && lock_file_id(shared).await != Some(*original)
+        && lock_file_id(shared)
+            .await
+            .map_or_else(|error| matches!(error, DiskError::NotFound { .. }), |id| id != *original)
     {
         let reason =
             "the lock file is missing or was replaced, so a second broker could use the data directory";
@@ -72,9 +75,9 @@ pub(super) async fn scrub(shared: &Arc<PartitionManagerContext>, pass: &ScrubPas
     Ok(())
 }
 
-pub(super) async fn lock_file_id(shared: &PartitionManagerContext) -> Option<u128> {
+pub(super) async fn lock_file_id(shared: &PartitionManagerContext) -> Result<u128, DiskError> {
     let (disk, path) = (shared.env.disk.clone(), data_dir_layout::lock_file(&shared.root));
-    shared.env.io.run(move || disk.file_id(&path).or_else(|_| disk.file_id(&path)).ok()).await
+    shared.env.io.run(move || disk.file_id(&path).or_else(|_| disk.file_id(&path))).await
 }
 
 /// Makes the WAL independent of its current files. Returns the reason if it still needs a damaged entry.

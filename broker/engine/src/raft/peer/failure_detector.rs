@@ -30,7 +30,8 @@ const MAX_TIMEOUT_FACTOR: u32 = 4;
 /// A peer's timeout returns to the configured value this long after the last false positive.
 const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
-/// A peer counts as unstable for this long after it reconnects without a restart, or restarts twice within this time.
+/// A peer counts as unstable for this long after it reconnects without a restart, restarts twice within this time, or
+/// has had a full disk.
 const UNSTABLE_PERIOD: Duration = Duration::from_secs(10);
 /// Slow heartbeats multiply the configured interval and timeout by this factor.
 pub(crate) const SLOW_HEARTBEAT_FACTOR: u32 = 10;
@@ -236,6 +237,10 @@ impl FailureDetector {
             peer.update_pace(Instant::now());
         } else if peer.liveness == PeerLiveness::Dead {
             peer.extend_timeout_if_only_slow(self.dead_timeout);
+            peer.unstable_since = Some(Instant::now());
+        }
+        // A disk that has just been full may soon be full again.
+        if !restarted && peer.hello.as_ref().is_some_and(|old| old.rejects_writes && old.low_on_disk) {
             peer.unstable_since = Some(Instant::now());
         }
         peer.process_count += u64::from(restarted);
@@ -514,6 +519,16 @@ mod tests {
             detector.record_handshake(&received, Some("c:3")).unwrap();
             assert_eq!(detector.hello(PEER), Some(expected));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peer_is_unstable_after_its_disk_was_full() {
+        let (detector, mut full) = (FailureDetector::new(TIMEOUT, INTERVAL), Hello::clone(&hello(1)));
+        (full.identity.rejects_writes, full.identity.low_on_disk) = (true, true);
+        for hello in [Arc::new(full), hello(1)] {
+            detector.record_handshake(&hello, Some("c:3")).unwrap();
+        }
+        assert!(!detector.is_stable(PEER));
     }
 
     #[tokio::test(start_paused = true)]
