@@ -160,3 +160,25 @@ async fn missing_entries_are_not_reported_as_end_of_log() {
     assert!(log.limited_get_log_entries(4, 6).await.unwrap().is_empty());
     assert_eq!(log.limited_get_log_entries(3, 4).await.unwrap().len(), 1);
 }
+
+#[tokio::test]
+async fn repeated_starts_succeed_on_a_disk_that_is_full() {
+    let disk = FaultyDisk::new(1);
+    for index in 0..8 {
+        let config = WalConfig { file_bytes: 4 << 20, ..small_config() };
+        let (wal, thread, recovery) = open_with_thread(Arc::new(disk.clone()), Path::new(ROOT), config);
+        assert_eq!(
+            recovery.groups.get(&1).and_then(|group| group.last).map_or(0, |last| last.index + 1),
+            index
+        );
+        wal.create_group(group_spec(1)).await.unwrap();
+        append(&mut wal.log(1, 101).unwrap(), vec![entry(1, index, b"record")]).await.unwrap();
+        while index == 0 && wal.metrics().pool_files.get() < 2 {
+            tokio::task::yield_now().await;
+        }
+        thread.close();
+        if index == 0 {
+            disk.set_capacity(disk.bytes_used());
+        }
+    }
+}

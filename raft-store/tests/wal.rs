@@ -550,3 +550,25 @@ async fn corrupt_reads_are_forgotten_with_their_group() {
     wal.delete_group(1, 101).await.unwrap();
     assert!(wal.corrupt_reads().is_empty());
 }
+
+#[tokio::test]
+async fn vote_overtakes_the_backlog_of_other_groups_but_not_that_of_its_own() {
+    let (wal, mut writer, _) =
+        crate::common::open(Arc::new(FaultyDisk::new(1)), Path::new(ROOT), small_config(), 1).unwrap();
+    let mut step = || writer.step(raft_store::WriterStepWaitMode::NonBlocking);
+    let [mut busy, mut idle]: [TestLog; 2] = [1, 2].map(|group| {
+        let mut created = Box::pin(wal.create_group(group_spec(group)));
+        while (&mut created).now_or_never().is_none() {
+            step();
+        }
+        wal.log(group, 100 + group).unwrap()
+    });
+    let backlog = (0..12).map(|index| entry(1, index, &vec![7; 40 << 10])).collect();
+    assert!(append(&mut busy, backlog).now_or_never().is_none());
+    let vote = Vote::new(2, 1);
+    let mut votes = [&mut busy, &mut idle].map(|log| Box::pin(log.save_vote(&vote)));
+    let mut are_stored = || votes.each_mut().map(|vote| vote.now_or_never().is_some());
+    assert_eq!(are_stored(), [false, false]);
+    step();
+    assert_eq!(are_stored(), [false, true]);
+}

@@ -59,6 +59,14 @@ mutants! {
         "the cluster stays healthy although a segment is damaged on every replica";
     PurgeWaitsForFollower = "purge-waits-for-follower", violates "I18 a majority waits":
         "a leader keeps the entries that a stalled follower lacks, until its write-ahead log is full";
+    RotationWithoutSync = "rotation-without-sync", violates "I2 a power failure damages older writes":
+        "without fsync, the next WAL file is started before the previous one is durable";
+    PowerFailureAsRollback = "power-failure-as-rollback", violates "I2 a power failure damages older writes":
+        "without fsync, a partition's lost entries stop the broker or quarantine its data";
+    ReplacementUnchecked = "replacement-unchecked", violates "I17 a last copy is given up":
+        "an empty data directory replaces one that the cluster cannot do without";
+    ReturningDiskWaits = "returning-disk-waits", violates "I4 a replaced disk does not rejoin":
+        "a data directory that returns after a replacement waits for the leader to contact it";
     SlowLeaderStays = "slow-leader-stays", violates "I18 a majority waits":
         "a demoted broker keeps leading its partitions";
     SlowControllerStays = "slow-controller-stays", violates "I18 a majority waits":

@@ -105,6 +105,18 @@ pub(super) fn start_file(
     ))
 }
 
+/// Frees the space after the frames of each file, given its sequence number and used bytes. Every start takes a new file,
+/// so repeated starts on a full disk use up the spare ones. The newest file keeps the length that the end marker expects.
+pub(super) fn free_unused_tails(shared: &WalShared, files: &[(u64, u64)]) -> Result<(), DiskError> {
+    for (seq, used_bytes) in files.iter().rev().skip(1) {
+        let options = OpenOptions { write: true, ..OpenOptions::default() };
+        let file = shared.disk.open(&data_dir_layout::wal_file(&shared.root, *seq), options)?;
+        file.set_len(used_bytes.next_multiple_of(BLOCK_SIZE as u64).min(file.len()?))?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
 /// Durably writes the header block of a file that does not have its final name yet. Returns the file and
 /// whether it is open for direct I/O.
 fn write_header(
@@ -120,8 +132,6 @@ fn write_header(
     let mut block = AlignedBuf::with_capacity(BLOCK_SIZE);
     block.extend_from_slice(&FileHeader { direct, ..header }.encode());
     file.write_at(block.as_slice(), 0)?;
-    if shared.config.fsync {
-        file.sync_data()?;
-    }
+    file.sync_data()?;
     Ok((file, direct))
 }

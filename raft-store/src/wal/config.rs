@@ -34,7 +34,8 @@ pub struct WalConfig {
     pub reserved_bytes: u64,
     /// Approximate maximum size of one write in bytes. Default: 4 MiB.
     pub max_write_bytes: u64,
-    /// Whether to fsync each write before acknowledging it. Default: `true`.
+    /// Whether to fsync each write before acknowledging it. Otherwise, a power failure can lose the newest data entries
+    /// of partitions, but nothing else. Default: `true`.
     pub fsync: bool,
     /// Whether to use direct or buffered I/O. Default: direct I/O if supported.
     pub direct: DirectIoMode,

@@ -37,7 +37,7 @@ const COMMIT_HINT_FIELDS: usize = 4 * MAX_COMMIT_HINTS;
 pub(super) struct DurableWalEnd {
     /// The sequence number of the newest file.
     pub(super) file: u64,
-    /// The length of that file when it was started. A WAL file never shrinks.
+    /// The length of that file when it was started. The newest file never shrinks.
     pub(super) file_len: u64,
     pub(super) lsn: u64,
 }

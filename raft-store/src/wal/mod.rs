@@ -349,6 +349,12 @@ impl Wal {
         self.shared.wait_durable().await
     }
 
+    /// Returns false if a power failure can lose the acknowledged data entries of partitions.
+    #[must_use]
+    pub fn syncs_every_write(&self) -> bool {
+        self.shared.config.fsync
+    }
+
     /// Returns the size of each WAL file in bytes.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {

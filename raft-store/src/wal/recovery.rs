@@ -91,7 +91,7 @@ pub(super) fn recover(
     resume.files = replay_files(&**disk, root, &headers, &mut replay)?;
     let mut marker = StoredEndMarker::load(&**disk, root)?;
     let newest_file = needed.last().copied().unwrap_or(0);
-    // Without fsync, a checkpoint can reach the disk before the frames that it covers.
+    // Without fsync, older versions can store a checkpoint before the frames that it covers.
     let checkpointed = base.filter(|_| config.fsync).map(|base| DurableWalEnd {
         file: newest_file,
         file_len: 0,
@@ -101,7 +101,7 @@ pub(super) fn recover(
         check_end(&**disk, root, expected, newest_file, replay.next_lsn - 1)?;
     }
     marker.commit_hints.retain(|(owner, upto)| replay.apply_commit_hint(*owner, *upto));
-    if let Some((seq, LiveFile { bytes, .. })) = resume.files.last().filter(|_| config.fsync) {
+    if let Some((seq, LiveFile { bytes, .. })) = resume.files.last() {
         rewrite_last_write(&**disk, root, *seq, replay.last_write_offset..*bytes)?;
     }
     resume.next_lsn = replay.next_lsn;

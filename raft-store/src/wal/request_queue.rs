@@ -4,6 +4,7 @@
 //! the [`WalSpaceBudget`](super::WalSpaceBudget). Everything else is limited by openraft, which waits for each vote
 //! and has a bounded number of appends in flight per group.
 
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -18,11 +19,13 @@ use super::error::WalError;
 use super::file_format::{self, FRAME_HEADER_LEN};
 use super::group_state::WalGroup;
 use crate::checkpoint_format::WalCheckpoint;
+use crate::raft_type_codec::KIND_NORMAL;
 use crate::types::{LocalDurabilityNotifier, LogPosition, Vote};
 
 /// Producers and peers wait while more bytes than this are queued. A leader's entries commit without its own disk,
 /// so nothing else would bound the queue of a slow or hung disk.
 const MAX_QUEUED_BYTES: u64 = 64 << 20;
+const METADATA_GROUP: u64 = 0;
 
 /// An operation for the WAL writer: either a frame to write or an action to perform between writes.
 pub(crate) enum WalOp {
@@ -76,6 +79,16 @@ impl WalOp {
             | Self::Create { group }
             | Self::Delete { group } => Some(group.group),
             Self::Barrier | Self::CaptureCheckpoint { .. } => None,
+        }
+    }
+
+    /// Returns `false` for the operations that a WAL without fsync may lose in a power failure: new data entries of
+    /// partitions, and purges. Losing any other would let a replica vote twice, or roll back the metadata.
+    pub(crate) fn must_be_durable(&self) -> bool {
+        match self {
+            Self::Entry { group, kind, .. } => group.group == METADATA_GROUP || *kind != KIND_NORMAL,
+            Self::Purge { .. } => false,
+            _ => true,
         }
     }
 
@@ -176,7 +189,7 @@ impl QueueState {
     }
 }
 
-/// The FIFO queue of requests for the WAL writer.
+/// The queue of requests for the WAL writer.
 #[derive(Default)]
 pub(crate) struct RequestQueue {
     state: Mutex<QueueState>,
@@ -247,6 +260,26 @@ impl RequestQueue {
             self.notify.notify_one();
         }
         Ok(())
+    }
+
+    /// If the requests exceed one write, moves those of the metadata group to the front, followed by the groups that wait
+    /// for a vote, smallest first. Behind a slow disk's backlog, they would keep the broker from learning of new leaders.
+    /// The order within each group stays, and no barrier overtakes a request.
+    pub(crate) fn prioritize(&self, max_write_bytes: u64) {
+        let mut state = self.lock();
+        if state.queued_bytes <= max_write_bytes {
+            return;
+        }
+        let votes = state.requests.iter().filter(|request| matches!(request.op, WalOp::Vote { .. }));
+        let mut ranks: BTreeMap<_, u64> = votes.map(|request| (request.op.group(), 0)).collect();
+        for request in &state.requests {
+            ranks.entry(request.op.group()).and_modify(|bytes| *bytes += request.op.estimated_bytes());
+        }
+        ranks.insert(Some(METADATA_GROUP), 0);
+        state
+            .requests
+            .make_contiguous()
+            .sort_by_key(|request| ranks.get(&request.op.group()).copied().unwrap_or(u64::MAX));
     }
 
     /// Removes and returns requests from the front of the queue as long as `predicate` accepts them.

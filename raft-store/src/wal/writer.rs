@@ -13,6 +13,7 @@ use disk::{DiskError, DiskFile, locked};
 use mutant::Mutant;
 use tokio::time::Instant;
 
+use super::active_file::free_unused_tails;
 use super::active_file::{ActiveFile, start_file};
 use super::config::DirectIoMode;
 use super::end_marker::{DurableWalEnd, EndMarkerWriter, MAX_COMMIT_HINTS};
@@ -77,7 +78,7 @@ pub struct WalWriter {
     /// `None` until the end marker durably names the active file.
     end_marker: Option<EndMarkerWriter>,
     direct: bool,
-    /// All frames up to this LSN are durable. It does not advance if fsync is disabled.
+    /// All frames up to this LSN are durable.
     durable_lsn: u64,
     marker_pending: bool,
     group_commit: GroupCommitPolicy,
@@ -102,6 +103,7 @@ impl WalWriter {
         resume: WriterResumeState,
         mut random: Box<dyn FnMut() -> u64 + Send>,
     ) -> Result<Self, WalError> {
+        let used_bytes: Vec<_> = resume.files.iter().map(|(seq, file)| (*seq, file.bytes)).collect();
         for (seq, file) in resume.files {
             shared.budget.record_written(file.bytes);
             shared.files.add_live(seq, file);
@@ -113,7 +115,11 @@ impl WalWriter {
             shared.files.retire(seq)?;
         }
         let direct = shared.config.direct == DirectIoMode::Auto;
-        let (active, direct) = start_file(shared, resume.next_seq, resume.next_lsn, direct, random())?;
+        let mut start = || start_file(shared, resume.next_seq, resume.next_lsn, direct, random());
+        let (active, direct) = match start() {
+            Err(DiskError::Full { .. }) => free_unused_tails(shared, &used_bytes).and_then(|()| start()),
+            started => started,
+        }?;
         let mut writer = Self {
             shared: Arc::clone(shared),
             random,
@@ -161,7 +167,9 @@ impl WalWriter {
                 Ok(requests)
                     if needs_no_write(&requests) && !self.shared.roll_requested.load(Ordering::Relaxed) =>
                 {
-                    if let Err(error) = self.store_commit_hints() {
+                    if let Err(error) =
+                        self.sync_up_to(self.encoder.last_lsn()).and_then(|()| self.store_commit_hints())
+                    {
                         return self.fail(&error, requests);
                     }
                     self.complete(requests);
@@ -170,6 +178,12 @@ impl WalWriter {
                 Ok(requests) => {
                     self.encoder.is_direct = self.direct;
                     self.encoder.encode(requests, self.active.salt, self.durable_lsn)
+                }
+                Err(WriterStepOutcome::Closed) => {
+                    return match self.sync_up_to(self.encoder.last_lsn()) {
+                        Ok(()) => WriterStepOutcome::Closed,
+                        Err(error) => self.fail(&error, Vec::new()),
+                    };
                 }
                 Err(step) => return step,
             },
@@ -276,6 +290,7 @@ impl WalWriter {
         let max_bytes = self.shared.config.max_batch_bytes();
         let mut bytes = 0;
         let mut after_capture = false;
+        self.shared.queue.prioritize(max_bytes);
         self.shared.queue.take_while(|request| {
             let request_bytes = request.op.estimated_bytes();
             // A `CaptureCheckpoint` request ends the batch. It must see the locations of all earlier entries
@@ -289,7 +304,6 @@ impl WalWriter {
 
     /// Writes the encoded buffer. After resource exhaustion, it can be called again with the same write.
     fn write(&mut self, write: &mut EncodedRequestBatch) -> Result<WriterStepOutcome, DiskError> {
-        // All earlier writes are already durable, so it is safe to start the next file now.
         let encoded_salt = self.active.salt;
         let bytes = self.encoder.buf.len() as u64;
         if self.active.position + bytes > self.active.length
@@ -302,7 +316,9 @@ impl WalWriter {
             self.active.zero_ahead(bytes)?;
         }
         let started_at = Instant::now();
-        self.write_and_sync()?;
+        self.write_and_sync(
+            self.shared.config.fsync || write.requests.iter().any(|request| request.op.must_be_durable()),
+        )?;
         let duration = started_at.elapsed();
         self.encoder.emit_durable_events(self.active.seq);
         if self.shared.config.fsync && !write.requests.is_empty() {
@@ -327,7 +343,7 @@ impl WalWriter {
         Ok(WriterStepOutcome::Wrote { frames, bytes })
     }
 
-    fn write_and_sync(&mut self) -> Result<(), DiskError> {
+    fn write_and_sync(&mut self, must_be_durable: bool) -> Result<(), DiskError> {
         let (buf, position) = (&self.encoder.buf, self.active.position);
         let bytes = buf.len() as u64;
         assert!(position.is_multiple_of(BLOCK_SIZE as u64), "a write must start on a block boundary");
@@ -350,7 +366,7 @@ impl WalWriter {
             }
             self.active.file.write_at(direct, position)?;
         }
-        if self.shared.config.fsync {
+        if must_be_durable {
             let started_at = Instant::now();
             self.sync(&**file)?;
             let elapsed = started_at.elapsed();
@@ -381,13 +397,20 @@ impl WalWriter {
         synced
     }
 
+    /// Makes the written frames, which end at `last_lsn`, durable. With fsync enabled, they already are.
+    fn sync_up_to(&mut self, last_lsn: u64) -> Result<(), DiskError> {
+        if self.durable_lsn < last_lsn {
+            assert!(!self.shared.config.fsync, "every write must be followed by an fsync (I2)");
+            self.active.buffered.sync_data()?;
+            self.durable_lsn = last_lsn;
+        }
+        Ok(())
+    }
+
     fn rotate(&mut self, first_lsn: u64) -> Result<(), DiskError> {
-        if self.shared.config.fsync {
-            assert_eq!(
-                first_lsn,
-                self.durable_lsn + 1,
-                "all earlier frames must be durable before the next file is started"
-            );
+        // Recovery takes a file as proof that all earlier frames were durable.
+        if !mutant::is_active(Mutant::RotationWithoutSync) {
+            self.sync_up_to(first_lsn - 1)?;
         }
         let salt = (self.random)();
         let (active, direct) = start_file(&self.shared, self.active.seq + 1, first_lsn, self.direct, salt)?;

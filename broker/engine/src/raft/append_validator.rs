@@ -11,6 +11,7 @@ use super::fenced_replicas::FencedReplicas;
 use super::openraft_config::TypeConfig;
 use super::peer::state::SharedPeerContext;
 use super::safety_violation_check::{find_entry_violation, find_second_leader};
+use super::snapshot_transfer::SnapshotExchange;
 use super::transport::raft_message_codec::{AppendRequestBody, SnapshotOffer};
 
 /// Rejects fenced leaders, and leaders whose log conflicts with locally committed entries.
@@ -19,6 +20,10 @@ pub(crate) struct AppendValidator {
     pub(crate) fenced: FencedReplicas,
     pub(crate) log: RaftGroupLogStore<TypeConfig>,
     pub(crate) peers: Arc<SharedPeerContext>,
+    /// True for a partition on a broker without fsync. A power failure then explains a lost or conflicting entry, and
+    /// only this replica has to recover.
+    pub(crate) may_lose_entries: bool,
+    pub(crate) replica: Arc<dyn SnapshotExchange>,
 }
 
 impl AppendValidator {
@@ -62,7 +67,11 @@ impl AppendValidator {
             return Ok(());
         }
         if let Some(reason) = find_second_leader(&local, vote).or_else(|| find_violation(&local)) {
-            self.peers.conflicts.report_local(self.log.group(), &reason);
+            if self.may_lose_entries {
+                self.replica.mark_diverged(&reason);
+            } else {
+                self.peers.conflicts.report_local(self.log.group(), &reason);
+            }
             return Err(reason);
         }
         // After a crash, entries beyond the stored commit index may have been acknowledged. A new leader may

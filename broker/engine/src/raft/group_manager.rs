@@ -162,7 +162,15 @@ impl RaftGroups {
         if snapshots.check_space(REAPPLIED_BYTES).is_err() {
             log = log.without_committed();
         }
-        let validator = AppendValidator { fenced, log: log.clone(), peers: self.0.links.state.clone() };
+        let validator = AppendValidator {
+            fenced,
+            log: log.clone(),
+            peers: self.0.links.state.clone(),
+            may_lose_entries: profile == RaftTimingProfile::Partition
+                && !self.0.wal.syncs_every_write()
+                && !mutant::is_active(mutant::Mutant::PowerFailureAsRollback),
+            replica: snapshots.clone(),
+        };
         let stopped = |reason: String| RaftGroupError::Stopped { group, reason };
         let config = profile.config().map_err(|error| stopped(error.to_string()))?;
         let links = self.0.links.clone();

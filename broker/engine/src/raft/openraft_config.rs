@@ -105,6 +105,8 @@ impl RaftTimingProfile {
                 election_timeout_max: self.lease_ms(),
                 enable_tick: false,
                 enable_elect: false,
+                // The transport passes on only the reversions that the follower has confirmed.
+                allow_log_reversion: Some(true),
                 ..shared
             },
         };

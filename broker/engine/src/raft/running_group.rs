@@ -338,7 +338,10 @@ impl RunningGroup {
     ) -> Result<Result<(), AppendRejection>, String> {
         self.validator.check_append(&heartbeat)?;
         let result = to_append_result(self.raft.append_entries(to_raft_request(heartbeat)).await)?;
-        if result == Err(AppendRejection::Conflict) && !mutant::is_active(Mutant::RevertedLogIgnored) {
+        if result == Err(AppendRejection::Conflict)
+            && !self.validator.may_lose_entries
+            && !mutant::is_active(Mutant::RevertedLogIgnored)
+        {
             tracing::error!(raft_group = self.group, "this replica lacks entries that it has acknowledged");
             self.validator.peers.incarnations.mark_old_copy(OldCopyEvidence::LostWrites);
         }

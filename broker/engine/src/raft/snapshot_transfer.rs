@@ -58,6 +58,9 @@ pub trait SnapshotExchange: Send + Sync + 'static {
         None
     }
 
+    /// On the follower: has the replica replaced, because it has applied entries that its group has lost.
+    fn mark_diverged(&self, _reason: &str) {}
+
     /// On the follower: pulls the missing data, makes it durable, and returns the snapshot data for the state
     /// machine to install.
     fn receive(

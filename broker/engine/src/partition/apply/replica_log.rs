@@ -251,6 +251,8 @@ pub(crate) struct ReplicaLog {
     pub rewrite: tokio::sync::Mutex<()>,
     /// Corruption that cannot be repaired one segment at a time.
     pub corruption: FirstCorruptionLatch,
+    /// Why the applied entries contradict the leader's log, if they do.
+    pub divergence: std::sync::OnceLock<String>,
     /// Disk-full reports from a learner, received while this replica is the leader.
     pub learner_disk_full: LearnerDiskFullTracker,
     /// The segments that other replicas are copying.
@@ -294,6 +296,7 @@ impl ReplicaLog {
             rewrite: tokio::sync::Mutex::default(),
             snapshot_pins: SnapshotPins::default(),
             mismatched_prefix: Mutex::default(),
+            divergence: std::sync::OnceLock::new(),
             files: Arc::default(),
             env,
         };

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use disk::locked;
+use raft_store::RecoveredGroup;
 use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::retired_replica_cleanup::retire;
@@ -32,12 +33,21 @@ pub(crate) fn has_isr_majority_without(partition: &Partition, excluded: ReplicaI
     in_sync > partition.replicas.len() / 2
 }
 
-/// Requests a replacement for a running replica if it has corrupt records.
+/// Requests a replacement for a running replica if it has corrupt records, or has diverged from its leader.
 pub(crate) async fn replace_if_corrupt(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
     replica: &Replica,
 ) {
+    if let Some(reason) = replica.core().log.divergence.get() {
+        // No client may read its records. The next attempt to open the replica requests the replacement.
+        shared.close(replica).await;
+        shared.record_failure(replica.group(), reason);
+        if let Some(state) = shared.wal.group_state(replica.group().0) {
+            locked(&shared.recovered).insert(replica.group().0, RecoveredGroup { corrupt: true, ..state });
+        }
+        return;
+    }
     let Some(reason) = replica.core().log.corruption.reason() else { return };
     let Some((_, partition)) = image.group(replica.group()) else { return };
     if has_isr_majority_without(partition, replica.id()) {

@@ -137,6 +137,15 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
         self.disk_wait.check_append(bytes)
     }
 
+    fn mark_diverged(&self, reason: &str) {
+        let reason = format!(
+            "the other replicas have lost entries in a power failure, because storage.fsync is false: {reason}"
+        );
+        if self.log.divergence.set(reason).is_ok() {
+            self.log.env.corruption_found.notify_one();
+        }
+    }
+
     fn can_delay_apply(&self) -> bool {
         !self.log.high_watermark.has_waiters() && !self.log.last_stable_offset.has_waiters()
     }

@@ -141,7 +141,8 @@ impl RaftMemberRpcClient {
     }
 
     /// Fails if an intact follower cannot report a conflict at `prev_log_id`. openraft must not see such a
-    /// response: it would keep the follower's match index, and send snapshots without end.
+    /// response before the follower knows of its loss. A partition's follower that remains in the group after that runs
+    /// without fsync, and gets the entries again.
     fn check_conflict(&self, prev_log_id: Option<LogId>) -> Result<LogId, RPCError<TypeConfig>> {
         let Some(prev_log_id) = prev_log_id else {
             let reason = "follower reported a conflict for an append without a previous log ID";
@@ -153,12 +154,14 @@ impl RaftMemberRpcClient {
             else {
                 return Ok(prev_log_id);
             };
-            // Only a heartbeat proves the loss to the follower, whose broker then rebuilds its replicas.
+            // Only a heartbeat proves the loss to the follower.
             self.links.tasks.spawn(
                 "reverted-follower",
                 self.group,
                 async move { running.send_heartbeat().await },
             );
+        } else if !is_metadata(self.group) {
+            return Ok(prev_log_id);
         }
         let error = PeerRpcError::Rejected("follower has lost entries that it acknowledged".to_owned());
         Err(RPCError::Unreachable(Unreachable::new(&error)))
