@@ -210,6 +210,7 @@ impl Metadata {
             discovered: std::sync::Mutex::default(),
             joined: watch::Sender::new(false),
             wait_reason: std::sync::Mutex::default(),
+            disk_replacement: tokio::sync::Mutex::default(),
             loads: watch::Sender::default(),
         });
         core.publish_directory();
@@ -382,6 +383,10 @@ impl Metadata {
     /// Returns what this broker is waiting for before it can join the cluster. Empty if unknown.
     pub fn wait_reason(&self) -> String {
         locked(&self.core.wait_reason).clone()
+    }
+
+    pub(crate) fn local_identity(&self) -> Arc<LocalIdentity> {
+        self.core.identity.borrow().clone()
     }
 
     /// Returns this broker's id.

@@ -96,6 +96,8 @@ pub(crate) struct SharedMetadataContext {
     pub(crate) joined: watch::Sender<bool>,
     /// What this broker is waiting for before it can join the cluster. Empty if unknown.
     pub(crate) wait_reason: Mutex<String>,
+    /// Held while the leader registers a broker with another data directory.
+    pub(crate) disk_replacement: tokio::sync::Mutex<()>,
     /// The latest broker and partition loads reported to this broker.
     pub(crate) loads: watch::Sender<Arc<ClusterLoad>>,
 }

@@ -60,6 +60,9 @@ pub(super) struct BootstrapOrJoinProgress {
     last_discovery: Option<Instant>,
     last_election: Option<Instant>,
     rejected_since: Option<Instant>,
+    /// Since when the cluster has refused this broker's registration because of a conflict.
+    id_taken_since: Option<Instant>,
+    last_reclaim: Option<Instant>,
     /// Since when a different broker has been responding at this broker's advertised address.
     address_conflict_since: Option<Instant>,
     /// Whether the advertised address was checked and reached either this broker or nothing. Some networks do
@@ -129,6 +132,8 @@ impl BootstrapOrJoinProgress {
             last_discovery: None,
             last_election: None,
             rejected_since: None,
+            id_taken_since: None,
+            last_reclaim: None,
             address_conflict_since: None,
             address_checked: false,
             can_bootstrap_since: None,
@@ -226,10 +231,11 @@ impl BootstrapOrJoinProgress {
     /// Handles a broker that has a local metadata log: finds the metadata leader and registers with it.
     async fn rejoin(&mut self) -> Result<(), String> {
         let core = self.core.clone();
-        if self.started_at.elapsed() >= PEER_CONTACT_TIMEOUT
-            && let Some(problem) = core.quorum().describe_problem()
-        {
-            self.set_wait_reason(problem);
+        if self.started_at.elapsed() >= PEER_CONTACT_TIMEOUT {
+            if let Some(problem) = core.quorum().describe_problem() {
+                self.set_wait_reason(problem);
+            }
+            self.reclaim_broker_id().await?;
         }
         let Some(leader) = core.leader() else {
             self.maybe_start_election().await;
@@ -250,7 +256,14 @@ impl BootstrapOrJoinProgress {
             return Ok(());
         }
         match reply.await {
-            Ok(Err(error)) if error.code == wire::error_code::ErrorCode::Conflict => Err(error.to_string()),
+            Ok(Err(error)) if error.code == wire::error_code::ErrorCode::Conflict => {
+                // A previous process with another directory holds the ID until it is fenced.
+                let since = *self.id_taken_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= REJECTION_TIMEOUT {
+                    return Err(error.to_string());
+                }
+                self.reclaim_broker_id().await
+            }
             Ok(Err(error)) => {
                 tracing::debug!(error = %error, "failed to register broker, will retry");
                 Ok(())
@@ -261,6 +274,21 @@ impl BootstrapOrJoinProgress {
             }
             Err(_) => Ok(()),
         }
+    }
+
+    /// Joins like a new broker, which changes nothing if this data directory is the registered one. If the broker has run
+    /// on another directory meanwhile, the leader addresses that one's replica, and would never contact this one.
+    async fn reclaim_broker_id(&mut self) -> Result<(), String> {
+        let is_due = self.last_reclaim.is_none_or(|last| last.elapsed() >= MEMBERSHIP_CHECK_INTERVAL)
+            && self.address_conflict_since.is_none()
+            && !mutant::is_active(mutant::Mutant::ReturningDiskWaits);
+        // The stored addresses of a copied cluster lead to the original.
+        let (seeds, cluster_id) = (&self.core.config.seeds, self.core.cluster_id().await);
+        let is_member = |seed: &&String| matches!(self.discovery.reply_from(seed), Some(DiscoveryReply::OtherBroker(info)) if info.formed && info.cluster_id == cluster_id);
+        let Some(seed) = seeds.iter().find(is_member).filter(|_| is_due).cloned() else { return Ok(()) };
+        let result = self.join(&seed).await;
+        self.last_reclaim = Some(Instant::now());
+        result
     }
 
     /// Starts an election while there is no leader: immediately if this broker is the only voter, otherwise
@@ -432,6 +460,11 @@ impl BootstrapOrJoinProgress {
             }
             Ok(MetaResponse::Rejected { retriable: false, reason }) => {
                 Err(format!("the cluster rejected this broker: {reason}"))
+            }
+            Ok(MetaResponse::Rejected { reason, .. }) => {
+                self.set_wait_reason(reason);
+                tokio::time::sleep(DISCOVERY_INTERVAL).await;
+                Ok(())
             }
             other => {
                 tracing::debug!(response = ?other, "failed to join the cluster, will retry");
