@@ -506,10 +506,14 @@ impl DiskFile for SegmentDataFile {
             state.extents.truncate(kept);
             (kept, is_truncated)
         };
-        if is_truncated {
-            let table = self.table()?;
-            table.set_len((kept * ENTRY_LEN) as u64)?;
-            table.sync_data()?;
+        // A power failure can tear the entries, or the encryption header, of a table that has no extent to remove.
+        if is_truncated || self.disk.exists(&self.dir.join(TABLE_FILE)) {
+            let (table, table_len) = (self.table()?, (kept * ENTRY_LEN) as u64);
+            let shrinks = table.len()? > table_len;
+            table.set_len(table_len)?;
+            if shrinks {
+                table.sync_data()?;
+            }
         }
         let unused: BTreeSet<u64> = {
             let mut state = self.lock();

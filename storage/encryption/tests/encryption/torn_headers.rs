@@ -11,7 +11,7 @@ use wire::record::{Compression, RecordBatchBuilder};
 use crate::support::{new_disk, open, path, unlock, write};
 
 #[test]
-fn recovery_restores_the_header_of_a_segment_that_needs_no_truncation() {
+fn recovery_restores_the_headers_of_a_segment_that_needs_no_truncation() {
     let raw = new_disk(1);
     let disk = Arc::new(unlock(&raw, &[1]));
     disk.enable_second_header_block();
@@ -23,7 +23,11 @@ fn recovery_restores_the_header_of_a_segment_that_needs_no_truncation() {
     log.flush().unwrap();
     let state = log.state();
     drop(log);
-    open(&raw, "log/00000000000000000000.log").write_at(&[0; 4096], 0).unwrap();
+    // The only entry of the extent table was never synced, and is torn too.
+    write(&*disk, "log/00000000000000000000.extents/table", &[7; 44]);
+    for file in ["log", "extents/table"] {
+        open(&raw, &format!("log/00000000000000000000.{file}")).write_at(&[0; 4096], 0).unwrap();
+    }
     open_log(Some(state));
     assert_eq!(disk.repair_key_material().unwrap(), Vec::<PathBuf>::new());
 }
