@@ -240,3 +240,15 @@ async fn setting_turns_off_demotion() {
             .await;
     assert!(!health.to_string().contains("broker-slow"), "{health}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scrub_ends_with_the_reason_if_it_waits_for_a_disk() {
+    let (brokers, devices) = start_cluster(true).await;
+    devices.iter().for_each(|device| device.set_hanging(true));
+    produce(&brokers[0], 0, "none").await;
+    let id = send(http(&brokers[0]), "POST /api/v1/scrubs", json!({})).await.1["id"].clone();
+    let report =
+        wait_for(&brokers[0], &format!("/api/v1/scrubs/{id}"), |body| body["running"] == false).await;
+    assert!(report.to_string().contains("cannot continue while the disk hangs"), "{report}");
+    devices.iter().for_each(|device| device.set_hanging(false));
+}

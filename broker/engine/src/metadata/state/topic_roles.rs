@@ -133,6 +133,12 @@ impl MetadataState {
             let state = self.image.mirrors.topic_mut(id);
             // One log entry can change a role twice, so its index alone would not always increase.
             (state.role, state.generation) = (role, self.image.version.max(state.generation + 1));
+            if previous == TopicRole::Copy
+                && self.image.feature_level >= feature_level::PROMOTED_COPY_EPOCHS
+                && let Ok(topic) = self.topic_mut(id)
+            {
+                std::sync::Arc::make_mut(&mut topic.attributes).is_translated_copy = true;
+            }
             if [previous, role].contains(&TopicRole::Detached)
                 && self.image.feature_level >= feature_level::DETACHED_TOPICS
             {

@@ -39,8 +39,8 @@ pub struct TopicAttributes {
     pub(crate) is_placed_manually: bool,
     /// How often the topic was renamed at feature level 14 or later. The state machine maintains it.
     pub renames: u32,
-    /// True for a mirrored or restored topic that was created at feature level 14 or later. It has given Kafka clients
-    /// only translated leader epochs, so any other epoch is from its source. The state machine sets it.
+    /// True for a mirrored or restored topic that has given Kafka clients only translated leader epochs beyond its copied
+    /// records. The state machine sets it when it creates the topic, or when the mirror stops writing it.
     pub is_translated_copy: bool,
     /// Fields written by a later version, preserved unchanged.
     unknown_fields: TaggedFields,

@@ -314,6 +314,16 @@ async fn advance_reassignment(
             voters.insert(replica.id().0);
         }
     }
+    // A rebuild must not wait for the replica that it replaces.
+    if let ReassignmentStep::SetVoters(voters) = &step
+        && let Some(leaver) = partition.removing.and_then(|id| partition.replica(id))
+        && !voters.contains(&leaver.id.0)
+        && leaver.broker != new.broker
+        && !replaces_lost_voter(shared, image, partition, status)
+        && !is_ready_for_removal(replica, leaver.id, status)
+    {
+        return;
+    }
     let change = execute_step(shared, replica, partition, new, status, &step);
     let result = timeout(CHANGE_TIMEOUT, change).await;
     if let Ok(result) = &result {
@@ -331,6 +341,16 @@ async fn advance_reassignment(
             tracing::warn!(partition = %replica.name(), new = %new.id, "reassignment step timed out waiting for a majority")
         }
     }
+}
+
+/// Returns true once the leader has verified its segments and compared them with those of the leaving replica, which
+/// may have the only intact copy of a record (I17).
+fn is_ready_for_removal(leader: &Replica, leaver: ReplicaId, status: &RaftGroupStatus) -> bool {
+    let log = &leader.core().log;
+    status.members.iter().all(|member| member.replica != leaver)
+        || status.membership_changing
+        || !log.can_repair()
+        || log.damage.is_verified_for_removal(leaver, leader.leader_epoch(), &log.reader())
 }
 
 /// Returns true if an outgoing voter is already unavailable, because its broker is unresponsive or lost its
@@ -470,14 +490,7 @@ async fn advance_removal(
     if !status.membership_changing && 2 * remaining.iter().filter(is_alive).count() <= remaining.len() {
         return;
     }
-    // The leaving replica may have the only intact copy of a segment (I17).
-    let (log, is_member) =
-        (&replica.core().log, status.members.iter().any(|member| member.replica == leaver));
-    if is_member
-        && !status.membership_changing
-        && log.can_repair()
-        && !log.damage.is_verified_for_removal(leaver, replica.leader_epoch(), &log.reader())
-    {
+    if !is_ready_for_removal(replica, leaver, status) {
         return;
     }
     let change = async {

@@ -106,16 +106,26 @@ impl ReplicaScrubber<'_> {
         sources.iter().zip(checks).filter(|(_, is_intact)| !is_intact).map(|(source, _)| *source).collect()
     }
 
+    /// Another replica may have divided the offsets into other segments, each of which is checked.
     async fn has_intact_end(&self, source: RecordSource, segment: &SegmentInfo) -> bool {
-        let offsets = Some((Offset(segment.next.0 - 1)..segment.next).into());
-        let request = ReplicaReadRequest { offsets, headers_only: true, ..ReplicaReadRequest::default() };
-        let response = match source {
-            RecordSource::Local => read_replica(self.shared, self.log.clone(), request).await,
-            RecordSource::Peer(peer) => self.call(peer, request).await,
-            // Every download is verified against a replicated checksum.
-            RecordSource::Remote => return true,
+        let read = |offset: u64| async move {
+            let offsets = Some((Offset(offset)..Offset(offset + 1)).into());
+            let request = ReplicaReadRequest { offsets, headers_only: true, ..ReplicaReadRequest::default() };
+            match source {
+                RecordSource::Peer(peer) => self.call(peer, request).await,
+                _ => read_replica(self.shared, self.log.clone(), request).await,
+            }
         };
-        response.is_ok_and(|response| response.is_intact)
+        let mut from = segment.base.0;
+        // Every download from remote storage is verified against a replicated checksum.
+        while from < segment.next.0 && source != RecordSource::Remote {
+            let Ok(response) = read(from).await else { return false };
+            from = response.segment_end.filter(|end| *end > from).unwrap_or(segment.next.0);
+            if !read(from - 1).await.is_ok_and(|last| last.is_intact) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Takes the start of `offsets` from the first source whose batches `accepts` approves. If `narrows` is true,

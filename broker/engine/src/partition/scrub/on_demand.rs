@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use disk::locked;
 use futures::StreamExt as _;
@@ -28,6 +29,8 @@ const MAX_KEPT_SCRUBS: usize = 32;
 const MAX_CONCURRENT_REPLICAS: usize = 3;
 /// The maximum number of attempts to scrub a replica that is installing snapshots.
 const MAX_ATTEMPTS: usize = 3;
+/// A scrub ends if it verifies nothing for this long while the disk is full or hangs.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl PartitionManager {
     /// Starts a scrub without a rate limit.
@@ -71,6 +74,7 @@ impl PartitionManager {
             pass: pass.clone(),
             earlier_repairs: self.scrub_totals().repairs,
         });
+        shared.tasks.spawn_until_stopped("scrub-watchdog", end_if_stalled(shared.clone(), pass.clone()));
         shared.tasks.spawn("requested-scrub", 0, run(shared.clone(), pass, groups));
         Ok(())
     }
@@ -203,6 +207,7 @@ async fn run(
     groups: Vec<(RaftGroupId, ReplicaScrubKind)>,
 ) {
     let (shared, pass) = (&shared, &*pass);
+    let missing_copies = check_no_rebuild(shared, &pass.options);
     if pass.options.topic.is_none() {
         pass.record(Box::pin(broker_files::scrub(shared, pass)).await);
         pass.record(broker_files::verify_key_index(shared, pass).await);
@@ -211,11 +216,49 @@ async fn run(
         |(group, kind)| async move { pass.record(Box::pin(scrub_replica(shared, pass, group, kind)).await) };
     futures::stream::iter(groups).for_each_concurrent(MAX_CONCURRENT_REPLICAS, scrub).await;
     pass.record(progress_file::save(shared).await);
+    pass.record(missing_copies);
     let mut progress = locked(&pass.progress);
-    if pass.stop.is_cancelled() {
+    if pass.stop.is_cancelled() && progress.is_running {
         progress.error = Some("the scrub was stopped before it had finished".to_owned());
     }
     progress.is_running = false;
+}
+
+/// Fails if this broker has lost selected replicas with its previous disk, because a scrub cannot verify them.
+fn check_no_rebuild(shared: &PartitionManagerContext, scope: &ScrubOptions) -> Result<(), ScrubError> {
+    let image = shared.metadata.image();
+    let partitions = image.live_topics().flat_map(|topic| {
+        topic.partitions.iter().filter(|partition| scope.includes(&topic.name, partition.index.0))
+    });
+    let replicas = partitions.flat_map(|partition| &partition.replicas);
+    match replicas.filter(|replica| replica.broker == shared.broker && image.is_lost(**replica)).count() {
+        0 => Ok(()),
+        count => Err(ScrubError::Failed(format!(
+            "the broker has a new disk, and has not rebuilt {count} of its replicas yet"
+        ))),
+    }
+}
+
+/// Reports a scrub as failed if it waits for a full or hung disk. Its task ends when that wait does.
+async fn end_if_stalled(shared: Arc<PartitionManagerContext>, pass: Arc<ScrubPass>) {
+    let mut bytes_before = 0;
+    loop {
+        tokio::time::sleep(STALL_TIMEOUT).await;
+        let disk = &shared.disk_guard;
+        let problem =
+            disk.health().hung_for().map(|_| "hangs").or(disk.rejects_produce().then_some("is full"));
+        let mut progress = locked(&pass.progress);
+        let bytes = progress.verified_bytes + progress.remote_bytes;
+        if let Some(problem) = problem.filter(|_| progress.is_running && bytes == bytes_before) {
+            (progress.is_running, progress.error) =
+                (false, Some(format!("the scrub cannot continue while the disk {problem}")));
+            pass.stop.cancel();
+        }
+        if !progress.is_running {
+            return;
+        }
+        bytes_before = bytes;
+    }
 }
 
 async fn scrub_replica(

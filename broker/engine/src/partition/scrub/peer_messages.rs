@@ -88,4 +88,7 @@ pub(super) struct ReplicaReadResponse {
     pub batches: Vec<Bytes>,
     #[prost(bool, tag = "12")]
     pub has_segment: bool,
+    /// The end of the segment that was read. Older brokers do not set it.
+    #[prost(uint64, optional, tag = "13")]
+    pub segment_end: Option<u64>,
 }

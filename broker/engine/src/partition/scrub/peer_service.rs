@@ -105,6 +105,7 @@ fn read_blocking(log: &ReplicaLog, request: &ReplicaReadRequest) -> Result<Repli
         request.offsets.filter(|span| span.first < reader.next_offset().0 && span.first <= span.last)
     {
         let first = Offset(span.first);
+        response.segment_end = reader.segment_from(first).map(|segment| segment.next.0);
         let damage = reader.segment_from(first).and_then(|segment| log.damage.get(segment.base));
         response.is_altered = damage.is_some_and(|damage| damage.is_altered);
         match reader.read_stored(first..Offset(span.last.saturating_add(1)), READ_BYTES) {

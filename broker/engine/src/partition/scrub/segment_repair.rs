@@ -120,8 +120,7 @@ impl ReplicaScrubber<'_> {
                 reason = format!("{reason}; {UNCONFIRMED_REASON}{cause}");
                 if !ranges.unconfirmed.iter().all(|span| self.is_forced(*span)) {
                     let (first, last) = (segment.base, segment.next.0 - 1);
-                    reason =
-                        format!("{reason}; to use that copy, scrub with --skip-lost {first}-{last} --force");
+                    reason += &format!("; to use that copy, scrub with --skip-lost {first}-{last} --force");
                     self.shared.env.io.run(move || drop(rebuild)).await;
                     return Ok(finding(FindingState::Waiting, ranges.unconfirmed, reason));
                 }
