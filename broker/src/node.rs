@@ -128,10 +128,10 @@ impl Node {
         let tls = load_tls(&config)?;
         let peer_env = peer_env(&env, tls.as_ref());
         let bound = bind_listeners(frontends, &config, &env, &peer_env).await?;
-        let OpenedStorage { lock, encryption, identity, wal, thread, recovery, last_time } = storage;
+        let OpenedStorage { lock, encryption, identity, wal, thread, recovery, last_time, origin } = storage;
         check_open_files(recovery.groups.len());
         let local = watch::Sender::new(Arc::new(local_identity(&config, &identity, &bound)));
-        let BoundListeners { frontends, peer, addresses } = bound;
+        let BoundListeners { frontends, peer, addresses, missing } = bound;
         let groups = RaftGroups::start(&peer_env, wal.clone(), local.subscribe(), peer, peer_config(&config));
         groups.peers().start_persisting_time(config.storage.data_dir.clone(), last_time);
         let metadata = Metadata::start(MetadataDeps {
@@ -145,9 +145,9 @@ impl Node {
         })
         .await?;
         let encrypted_disk = encryption.as_ref().map(|encryption| encryption.disk.clone());
-        if let Some(encryption) = &encryption {
-            encryption.follow_feature_level(&metadata);
-        }
+        encryption.iter().for_each(|encryption| encryption.follow_feature_level(&metadata));
+        let remote = RemoteStorage::new(config.remote_storage.clone(), &env, &metadata, encrypted_disk);
+        remote.set_directory_origin(origin);
         let partitions = PartitionManager::start(PartitionManagerArgs {
             env: env.clone(),
             wal: wal.clone(),
@@ -156,7 +156,7 @@ impl Node {
             metadata: metadata.clone(),
             broker: BrokerId(settings.node.id),
             storage: settings.storage.clone(),
-            remote: RemoteStorage::new(config.remote_storage.clone(), &env, &metadata, encrypted_disk),
+            remote,
             replica: settings.replica.clone(),
             tail_cache_bytes: settings.limits.tail_cache_bytes,
             root: config.storage.data_dir.clone(),
@@ -179,6 +179,7 @@ impl Node {
             metrics,
         };
         let api = Api::new(dependencies, encryption.map(|encryption| encryption as _));
+        api.set_missing_listeners(&missing);
         let security_tasks = start_background_tasks(&api, &config, &env.tasks);
         let push = start_push(&api, &env, &config, groups.peers().time(), push_metrics);
         let mirrors =
@@ -274,6 +275,7 @@ impl Node {
     async fn stop(self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
+        self.api.warn_if_stop_is_unsafe();
         self.api.access.begin_shutdown();
         self.mirrors.shutdown(timeout / PUSH_DRAIN_DIVISOR).await;
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
@@ -341,6 +343,7 @@ fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &TaskScope) -
     api.queues.spawn_cron_ticker(&tasks.child("cron"));
     api.spawn_load_collector(&tasks.child("loads"));
     api.spawn_compaction_driver(&tasks.child("compaction"));
+    api.topics.spawn_internal_topic_growth(tasks);
     api.topics.spawn_remote_url_updater(tasks);
     api.topics.spawn_remote_description_writer(tasks);
     let security_tasks = tasks.child("security");

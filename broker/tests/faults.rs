@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
+use disk::{Disk as _, OpenOptions};
 use wire::pb;
 
+use crate::support::poll_until;
 use crate::support::{TEST_TIMEOUT, TestBroker, config, record, start_on};
 
 async fn produce(broker: &TestBroker, value: &str) -> pb::ProduceResult {
@@ -134,4 +136,19 @@ async fn stopped_or_killed_broker_releases_its_disk() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reports_name_the_quarantine_that_fills_a_disk() {
+    let (disk, config) = (FaultyDisk::without_crashes(), config());
+    let entry = config.storage.data_dir.join("lost+quarantine/old-copy");
+    let broker = start_on(config, Arc::new(disk.clone())).await.unwrap();
+    disk.create_dir_all(&entry).unwrap();
+    let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+    disk.open(&entry.join("file"), options).unwrap().zero_range(0, 2 * disk.bytes_used()).unwrap();
+    disk.set_capacity(disk.bytes_used());
+    let names_quarantine = |text: &String| {
+        text.contains("lost+quarantine") && text.contains("largest disk usage: quarantined data")
+    };
+    poll_until(async || broker.get("/api/v1/explain/broker/1").await.1, names_quarantine).await;
 }

@@ -196,9 +196,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # A restarted broker becomes ready when its replicas have caught up.
+          # A restarted broker becomes ready when its replicas have caught up, so that the next one can stop.
           readinessProbe:
-            httpGet: { path: /health/ready, port: http, scheme: HTTP }
+            httpGet: { path: "/health/ready?catch_up=rollout", port: http, scheme: HTTP }
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 1

@@ -23,6 +23,7 @@ use engine::runtime::{
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use wire::api_error::ApiError;
@@ -32,6 +33,8 @@ use crate::access::connection_limits::{ConnectionLimiter, ConnectionPermit};
 
 /// Time that a rejected client has for each of the handshake, its request and reading the response.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time for which a connection is served above the limits.
+const ABOVE_LIMIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The error returned when a frontend fails to start.
 pub type FrontendStartError = Box<dyn Error + Send + Sync>;
@@ -51,6 +54,12 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     /// closed immediately.
     fn rejection_response(&self, _error: &ApiError) -> Bytes {
         Bytes::new()
+    }
+
+    /// The first bytes of a rejected client that is served anyway. The handler must then restrict it to monitoring and
+    /// administration, and close the connection soon. See [`ConnectionPermit::rejection`].
+    fn administrative_prefix(&self) -> Option<&'static [u8]> {
+        None
     }
 
     /// The response to a rejected client whose first bytes are a health check, which the limits must not fail.
@@ -252,7 +261,7 @@ impl RunningFrontend {
             Arc::new(Semaphore::new(FileDescriptorBudget::current().rejected_connections()));
         let acceptor =
             ClientAcceptor { name, handler, tls, connections, tasks: tasks.clone(), rejection_permits };
-        tasks.spawn("accept", 0, acceptor.run(accept_loop));
+        tasks.spawn("accept", 0, Arc::new(acceptor).run(accept_loop));
         Ok(Self { name, address, tasks })
     }
 
@@ -287,11 +296,11 @@ struct ClientAcceptor {
 }
 
 impl ClientAcceptor {
-    async fn run(self, mut accept_loop: AcceptLoop) {
+    async fn run(self: Arc<Self>, mut accept_loop: AcceptLoop) {
         while let Some((stream, peer_addr)) = accept_loop.next().await {
             match self.connections.admit(peer_addr.ip()) {
                 Ok(admission) => self.spawn_connection(stream, peer_addr, admission),
-                Err(error) => self.reject(stream, peer_addr, &error),
+                Err(error) => self.reject(stream, peer_addr, error),
             }
         }
     }
@@ -327,40 +336,76 @@ impl ClientAcceptor {
         });
     }
 
-    fn reject(&self, stream: BoxStream, peer_addr: SocketAddr, error: &ApiError) {
+    fn reject(self: &Arc<Self>, stream: BoxStream, peer_addr: SocketAddr, error: ApiError) {
         tracing::debug!(listener = self.name, from = %peer_addr, error = %format_args!("{error:#}"), "rejected connection");
-        let response = self.handler.rejection_response(error);
-        if response.is_empty() {
+        if self.handler.rejection_response(&error).is_empty()
+            && self.handler.administrative_prefix().is_none()
+        {
             return;
         }
         let Ok(permit) = self.rejection_permits.clone().try_acquire_owned() else { return };
-        let (handler, tls) = (self.handler.clone(), self.tls.clone());
+        let acceptor = self.clone();
+        // Best effort: it does not matter whether the client receives the response.
         self.tasks.spawn("refusal", 0, async move {
-            // Best effort: it does not matter whether the client receives the response.
-            let _ = respond_to_rejected(stream, tls, &*handler, response).await;
-            drop(permit);
+            drop(acceptor.respond_to_rejected(stream, peer_addr, permit, error).await)
         });
+    }
+
+    /// Waits for the client's first bytes, and sends the rejection unless they are a health check or may be administrative.
+    async fn respond_to_rejected(
+        &self,
+        mut stream: BoxStream,
+        peer_addr: SocketAddr,
+        permit: OwnedSemaphorePermit,
+        error: ApiError,
+    ) -> io::Result<()> {
+        let (handler, mut tls_info) = (&self.handler, ConnectionTlsInfo::default());
+        if let Some(tls) = &self.tls {
+            let accepted = timeout(REJECTION_TIMEOUT, tls.accept(stream, handler.alpn_protocol())).await??;
+            (stream, tls_info) = (
+                accepted.stream,
+                ConnectionTlsInfo { is_private: accepted.is_encrypted, user: accepted.user },
+            );
+        }
+        let prefix = handler.administrative_prefix();
+        let request = read_first_bytes(&mut stream, prefix.unwrap_or_default()).await?;
+        if !prefix.is_some_and(|prefix| request.starts_with(prefix)) {
+            let response = handler
+                .health_check_response(&request)
+                .await
+                .unwrap_or_else(|| handler.rejection_response(&error));
+            return timeout(REJECTION_TIMEOUT, respond_and_close(stream, response)).await?;
+        }
+        let Some(admission) = self.connections.admit_above_limit(peer_addr.ip(), permit, error) else {
+            return Ok(());
+        };
+        let (read, write) = tokio::io::split(stream);
+        let stream = Box::new(tokio::io::join(io::Cursor::new(request).chain(read), write));
+        let client = AdmittedClientConnection {
+            stream,
+            peer_addr,
+            listener: self.name,
+            admission,
+            tasks: self.tasks.clone(),
+            tls_info,
+        };
+        Ok(timeout(ABOVE_LIMIT_TIMEOUT, handler.serve(client)).await?)
     }
 }
 
-/// Waits for the client's first bytes, and sends `rejection` unless they are a health check.
-async fn respond_to_rejected(
-    mut stream: BoxStream,
-    tls: Option<Arc<BrokerTlsContext>>,
-    handler: &dyn ConnectionHandler,
-    rejection: Bytes,
-) -> io::Result<()> {
-    if let Some(tls) = tls {
-        stream = timeout(REJECTION_TIMEOUT, tls.accept(stream, handler.alpn_protocol())).await??.stream;
-    }
+/// Reads enough to recognize a health check or `prefix`.
+async fn read_first_bytes(stream: &mut BoxStream, prefix: &[u8]) -> io::Result<Vec<u8>> {
     let mut request = Vec::with_capacity(1024);
     // Most clients ignore a response that arrives before they have sent a request.
     if timeout(REJECTION_TIMEOUT, stream.read_buf(&mut request)).await?? == 0 {
-        return Ok(());
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
     // The request line can arrive in pieces, and always does if its first byte was read to detect TLS.
     let read_line = async {
-        while request.starts_with(b"G") && !request.contains(&b'\n') && request.len() < request.capacity() {
+        while (request.starts_with(b"G") || prefix.starts_with(&request))
+            && !request.contains(&b'\n')
+            && request.len() < request.capacity()
+        {
             if stream.read_buf(&mut request).await? == 0 {
                 break;
             }
@@ -368,8 +413,7 @@ async fn respond_to_rejected(
         io::Result::Ok(())
     };
     timeout(REJECTION_TIMEOUT, read_line).await??;
-    let response = handler.health_check_response(&request).await.unwrap_or(rejection);
-    timeout(REJECTION_TIMEOUT, respond_and_close(stream, response)).await?
+    Ok(request)
 }
 
 async fn respond_and_close(mut stream: BoxStream, response: Bytes) -> io::Result<()> {

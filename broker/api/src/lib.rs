@@ -77,6 +77,7 @@ pub use backup::restore::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use cluster::metadata_quorum::{MetadataQuorumDescription, QuorumMemberDescription};
 pub use cluster::resource_validation::{ResolvedSettings, ResourceCheck};
 pub use cluster::scrub::{BrokerScrubStatus, ScrubReport};
+pub use cluster::stop_check::{PlannedStop, StopObstacle};
 pub use cluster::upgrade::{BrokerVersion, FeatureLevelChange, UpgradePhase, UpgradeStatus};
 pub use cluster::{
     Api, ApiState, BrokerDebugInfo, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,

@@ -130,7 +130,7 @@ section! {
         /// Segment size at which a partition rolls over to a new segment file. Can be overridden per topic.
         pub segment_bytes: u64 as ByteSizeSetting [AllowedRange::Between(64 * KIB, 2 * GIB - 1)] = GIB;
         /// Sync writes to disk (fsync) before acknowledging them. With `false`, a power failure can lose
-        /// acknowledged records.
+        /// the newest acknowledged records. Metadata, including committed offsets, is always synced.
         pub fsync: bool as BoolSetting [AllowedRange::Any] = true;
         /// Maximum amount of data in the shared write-ahead log that is waiting for segments to be flushed.
         /// Above this limit, backpressure slows down producers.
@@ -196,6 +196,9 @@ section! {
         /// Never upload or delete objects. Set it while you move the objects to another URL, and in a cluster that
         /// is started from copies of another cluster's data directories.
         pub read_only: bool as BoolSetting [AllowedRange::Any] = false;
+        /// Whether a broker on a copied data directory stops the deletion of objects until an operator confirms their
+        /// ownership, and whether retention waits until a new leader has listed its objects.
+        pub protect_copies: bool as BoolSetting [AllowedRange::Any] = true;
     }
 }
 
@@ -206,6 +209,8 @@ section! {
         pub default_partitions: u32 as U32Setting [AllowedRange::Between(1, 10_000)] = 10;
         /// Default replication factor for a new topic, capped at the number of brokers in the cluster.
         pub default_rf: u32 as U32Setting [AllowedRange::Between(1, 7)] = 3;
+        /// Whether the internal topics for delayed records and the audit log get more replicas as the cluster grows.
+        pub grow_internal_topics: bool as BoolSetting [AllowedRange::Any] = true;
         /// Create a topic automatically when a client first produces to it.
         pub auto_create: bool as BoolSetting [AllowedRange::Any] = false;
         /// How long records are retained, measured from their append time on the broker. `none` retains them
@@ -385,6 +390,9 @@ section! {
         /// Role in the roles claim that makes a user a cluster administrator. If empty, tokens never grant
         /// administrator permissions, even if the issuer has its own role named `admin`.
         pub admin_role: String as StringSetting [AllowedRange::Any] = String::new();
+        /// Whether an access token may have the name of an Altair user, even `admin`, and get that user's
+        /// permissions. Enable it only if clients cannot choose their `user_claim`.
+        pub allow_local_users: bool as BoolSetting [AllowedRange::Any] = false;
     }
 }
 

@@ -116,6 +116,23 @@ calls! {
     cancel_job(pb::CancelJobRequest { number, dry_run }) -> pb::CancelJobResponse within DEFAULT_METADATA_TIMEOUT {
         pb::CancelJobResponse { job: Some(jobs::job(api.cancel_job(&context, number, dry_run).await?)) }
     }
+    check_broker_stop(pb::CheckBrokerStopRequest { id, erase, allow_downtime })
+        -> pb::CheckBrokerStopResponse within DEFAULT_METADATA_TIMEOUT {
+        let stop = api::PlannedStop { broker: BrokerId(id), erases: erase, allows_downtime: allow_downtime };
+        let obstacles = api.check_broker_stop(&context, stop).await?;
+        pb::CheckBrokerStopResponse {
+            safe: obstacles.is_empty(),
+            permanent: obstacles.iter().any(|obstacle| obstacle.is_permanent),
+            reasons: obstacles.into_iter().map(|obstacle| obstacle.message).collect(),
+        }
+    }
+
+    confirm_remote_ownership(pb::ConfirmRemoteOwnershipRequest {})
+        -> pb::ConfirmRemoteOwnershipResponse within DEFAULT_METADATA_TIMEOUT {
+        api.topics.confirm_remote_ownership(&context).await?;
+        pb::ConfirmRemoteOwnershipResponse {}
+    }
+
     undrain_broker(pb::UndrainBrokerRequest { id, dry_run })
         -> pb::UndrainBrokerResponse within DEFAULT_METADATA_TIMEOUT {
         api.undrain_broker(&context, BrokerId(id), dry_run).await?;

@@ -8,6 +8,7 @@ mod config;
 mod convert;
 mod crons;
 mod deadline;
+mod excess_connection;
 mod groups;
 mod key_batches;
 mod key_listing;

@@ -20,6 +20,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::deadline::call_timeout;
+use super::excess_connection::ExcessConnection;
 use super::request_context::{ClientAddress, LISTENER, client_id};
 use api::{
     Api, ConnectionAuth, ConnectionTlsInfo, InFlightLimiter, InFlightRequestPermit, PresentedCredentials,
@@ -49,6 +50,7 @@ pub(super) struct AuthAndLimitsMiddleware {
     services: Routes,
     in_flight: InFlightLimiter,
     caller: ConnectionAuthContext,
+    excess: Option<ExcessConnection>,
 }
 
 /// The client of a connection, and the `Api` handle used to authenticate it.
@@ -91,8 +93,13 @@ impl ConnectionAuthContext {
 pub(super) struct BusyConnectionMarker;
 
 impl AuthAndLimitsMiddleware {
-    pub(super) fn new(services: Routes, in_flight: InFlightLimiter, caller: ConnectionAuthContext) -> Self {
-        Self { services, in_flight, caller }
+    pub(super) fn new(
+        services: Routes,
+        in_flight: InFlightLimiter,
+        caller: ConnectionAuthContext,
+        excess: Option<ExcessConnection>,
+    ) -> Self {
+        Self { services, in_flight, caller, excess }
     }
 }
 
@@ -108,6 +115,9 @@ impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
     }
 
     fn call(&mut self, request: http::Request<hyper::body::Incoming>) -> Self::Future {
+        if let Some(Err(error)) = self.excess.as_ref().map(|excess| excess.check(&request)) {
+            return reject(error);
+        }
         let is_busy = self.in_flight.is_congested();
         let guard = match self.in_flight.begin() {
             Ok(guard) => Arc::new(guard),

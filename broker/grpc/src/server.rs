@@ -34,6 +34,7 @@ use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
 use super::config::GrpcConfig;
+use super::excess_connection::ExcessConnection;
 use super::middleware::{AuthAndLimitsMiddleware, ConnectionAuthContext};
 use super::receive_flow_control::UnsettledLeaseRegistry;
 use super::shared_service_impl::GrpcService;
@@ -134,6 +135,10 @@ impl ConnectionHandler for GrpcServer {
         "h2"
     }
 
+    fn administrative_prefix(&self) -> Option<&'static [u8]> {
+        Some(b"PRI * HTTP/2")
+    }
+
     fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()> {
         serve_connection(self.services.clone(), self.api.clone(), client).boxed()
     }
@@ -164,7 +169,12 @@ async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConn
         tls: safety,
         connection: admission.connection().clone(),
     };
-    let service = AuthAndLimitsMiddleware::new(services, admission.in_flight(), caller);
+
+    let excess = admission
+        .rejection()
+        .map(|error| ExcessConnection { rejection: error.clone(), close: Arc::default() });
+    let expired = ExcessConnection::expired(excess.clone());
+    let service = AuthAndLimitsMiddleware::new(services, admission.in_flight(), caller, excess);
     let connection = http2::Builder::new(HttpExecutor::new(tasks, "grpc-call"))
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
@@ -180,7 +190,7 @@ async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConn
     let mut connection = pin!(connection);
     let served = tokio::select! {
         served = connection.as_mut() => served,
-        () = stop.cancelled() => {
+        _ = stop.run_until_cancelled(expired) => {
             connection.as_mut().graceful_shutdown();
             connection.as_mut().await
         }

@@ -83,8 +83,13 @@ async fn liveness() -> HttpResponse {
 }
 
 async fn readiness(api: Api, uri: Uri) -> HttpResponse {
-    let skips_catch_up = uri.query().unwrap_or_default().split('&').any(|pair| pair == "catch_up=false");
-    probe_response(if skips_catch_up { api.readiness() } else { api.readiness_after_catch_up() }, "ready")
+    let result =
+        match uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("catch_up=")) {
+            Some("false") => api.readiness(),
+            Some("rollout") => api.readiness_for_rollout(),
+            _ => api.readiness_after_catch_up(),
+        };
+    probe_response(result, "ready")
 }
 
 async fn startup(api: Api) -> HttpResponse {

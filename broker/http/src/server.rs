@@ -86,6 +86,10 @@ impl ConnectionHandler for HttpServer {
         problem_json::raw_error_response(&error.clone().into())
     }
 
+    fn administrative_prefix(&self) -> Option<&'static [u8]> {
+        Some(b"GET /metrics")
+    }
+
     fn health_check_response<'a>(&'a self, request: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
         async move { monitoring_routes::raw_probe_response(self.router.api.clone()?, request).await }.boxed()
     }
@@ -148,6 +152,7 @@ async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection)
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(None)
+        .keep_alive(state.admission.rejection().is_none())
         .max_buf_size(BUFFER_BYTES_MAX)
         .max_headers(HEADERS_MAX)
         // A client that has closed its write side can still read the response.

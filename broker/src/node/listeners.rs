@@ -25,6 +25,8 @@ pub(super) struct BoundListeners {
     pub(super) frontends: Vec<BoundFrontend>,
     pub(super) peer: Box<dyn Listener>,
     pub(super) addresses: ListenAddresses,
+    /// The address settings and addresses of the optional listeners whose ports were taken.
+    pub(super) missing: Vec<(&'static str, SocketAddr)>,
 }
 
 pub(super) async fn bind_listeners(
@@ -36,7 +38,7 @@ pub(super) async fn bind_listeners(
     let bind_error = |setting: &str, address: SocketAddr| {
         BrokerStartError::wrap(None, format!("cannot listen on {address} ({setting})"))
     };
-    let mut bound = Vec::new();
+    let (mut bound, mut missing) = (Vec::new(), Vec::new());
     // Bind explicitly configured listeners first, so that an optional listener on a default port cannot take
     // one of their ports.
     frontends.sort_by_key(UnboundFrontend::is_optional);
@@ -51,6 +53,7 @@ pub(super) async fn bind_listeners(
         match frontend.bind(env.net.as_ref()).await {
             Ok(frontend) => bound.push(frontend),
             Err(error) if is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {
+                missing.push((setting, address));
                 tracing::warn!(%address, "port is in use by another process; starting without the {listener} listener (set \
                      {setting} to use another port)");
             }
@@ -67,5 +70,5 @@ pub(super) async fn bind_listeners(
         kafka: bound_address("kafka"),
         peer: peer.local_addr().map_err(bind_error())?,
     };
-    Ok(BoundListeners { frontends: bound, peer, addresses })
+    Ok(BoundListeners { frontends: bound, peer, addresses, missing })
 }

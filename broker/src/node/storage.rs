@@ -36,6 +36,8 @@ pub(super) struct OpenedStorage {
     pub(super) recovery: WalRecoveryResult,
     /// The last cluster time persisted in this data directory. `None` if there is none, or no Raft group.
     pub(super) last_time: Option<i64>,
+    /// See `RemoteStorage::set_directory_origin`.
+    pub(super) origin: String,
 }
 
 /// A data directory that belongs to this broker and that its keys fit. Its data has not been opened yet.
@@ -61,7 +63,7 @@ pub(super) async fn open_storage(
     let (root, broker, wal_config) =
         (config.storage.data_dir.clone(), config.node.id, wal_config(config, &env.probe));
     let key_source = config.encryption.sources().next().filter(|_| config.storage.mode == StorageMode::Disk);
-    let raw = env.clone();
+    let (raw, host) = (env.clone(), configured_host_name(&config.peer.advertise).to_owned());
     let open = move || {
         if mutant::is_active(Mutant::WalBeforeKeyCheck) && key_source.is_some() && has_wal(&*raw.disk, &root)?
         {
@@ -72,11 +74,13 @@ pub(super) async fn open_storage(
         let disk = encryption.as_ref().map_or(disk, |encryption| encryption.disk.clone());
         let identity = NodeIdentity::record_start(identity, disk.as_ref(), &root, broker, || random.u64())?;
         let last_time = read_last_time(disk.as_ref(), &root)?;
-        let (wal, writer, recovery) = Wal::open(disk, io, &root, wal_config, move || random.u64()).map_err(
-            BrokerStartError::wrap(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
-        )?;
+        let (wal, writer, recovery) =
+            Wal::open(disk.clone(), io, &root, wal_config, move || random.u64()).map_err(
+                BrokerStartError::wrap(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
+            )?;
         let last_time = last_time.filter(|_| !recovery.groups.is_empty());
         log_recovery(&recovery);
+        let origin = format!("{} {host}", disk.creation_stamp(&data_dir_layout::wal_dir(&root))?);
         let thread = start_wal_writer(&tasks, driver, writer)?;
         Ok::<_, BrokerStartError>(OpenedStorage {
             lock,
@@ -86,6 +90,7 @@ pub(super) async fn open_storage(
             thread,
             recovery,
             last_time,
+            origin,
         })
     };
     let storage = env.io.run(open).await?;
@@ -93,6 +98,15 @@ pub(super) async fn open_storage(
         env.disk = encryption.disk.clone();
     }
     Ok(storage)
+}
+
+/// Returns the host of an advertised address, unless it is an IP address, which can change with every restart.
+fn configured_host_name(address: &str) -> &str {
+    if address.parse::<std::net::SocketAddr>().is_ok() {
+        ""
+    } else {
+        address.rsplit_once(':').map_or(address, |(host, _)| host)
+    }
 }
 
 /// Locks the data directory and checks its identity and keys. This call blocks.

@@ -84,6 +84,11 @@ pub(super) async fn wait_for_report(broker: &TestBroker, is_reported: bool) {
     .await;
 }
 
+pub(super) async fn confirm_ownership(broker: &TestBroker) {
+    let (status, _, body) = call(http(broker), "POST /api/v1/cluster/confirm-ownership", "", "").await;
+    assert_eq!(status, 200, "{body}");
+}
+
 /// Cleanups and purges become due several times during these probes, which outlast the wait for a running copy.
 async fn assert_nothing_is_removed(store: &MemoryStore) {
     let target_gets = store.count("get") + 24;
@@ -122,6 +127,7 @@ async fn copy_deletes_nothing_although_its_log_grows_expires_and_is_purged() {
     wait_for_report(&broker, false).await;
     assert_eq!(rest_values(&broker, "from=earliest").await, "a b");
     assert_eq!(call(http(&broker), &format!("GET {SEGMENTS}/{}/messages", ids[0]), "", "").await.0, 400);
+    confirm_ownership(&broker).await;
     update(&broker, json!({ "retention_ms": "1000" })).await;
     poll_until(async || object_names(&store).await, |names| names.len() == 1).await;
     broker.stop().await;
@@ -149,8 +155,7 @@ async fn copy_that_purges_a_topic_deletes_nothing_of_an_idle_original() {
     let broker = original.start(URL, &store).await;
     poll_until(async || broker.get("/health").await.1, |health| health.contains("a copy of")).await;
     assert_eq!(rest_values(&broker, "from=earliest").await, "a");
-    let mark = object_names(&store).await.into_iter().find(|name| name.ends_with("/running-copy"));
-    store.remove(mark.unwrap()).await.unwrap();
+    confirm_ownership(&broker).await;
     update(&broker, json!({ "retention_ms": "1000" })).await;
     poll_until(async || object_names(&store).await, |names| names.len() == 1).await;
     broker.stop().await;
@@ -250,4 +255,23 @@ async fn recovery_dry_run_reports_the_remote_records_that_the_survivor_lacks() {
     assert_mentions(&report, "missing: unknown");
     assert_mentions(&report, "remote storage has offsets 1 to 8 of t/0");
     first.stop().await;
+}
+
+#[tokio::test]
+async fn copy_of_a_stopped_original_deletes_nothing_until_it_owns_the_objects() {
+    for protects_copies in [true, false] {
+        let (_, mut copy, store) = original_and_copy().await;
+        copy.config.peer.advertise = format!("localhost:{}", copy.config.peer.addr.port());
+        copy.config.remote_storage.protect_copies = protects_copies;
+        let broker = copy.start(URL, &store).await;
+        update(&broker, json!({ "retention_ms": "1000" })).await;
+        poll_until(async || list_offset(&broker, 0, false, -2).await, |start| *start == 1).await;
+        if protects_copies {
+            assert_nothing_is_removed(&store).await;
+            assert_mentions(&get(http(&broker), "/api/v1/explain/cluster").await.1, "confirm-ownership");
+            confirm_ownership(&broker).await;
+        }
+        poll_until(async || object_names(&store).await, |names| names.len() == 1).await;
+        broker.stop().await;
+    }
 }

@@ -145,3 +145,20 @@ async fn deny_acls_of_all_roles_apply_to_a_token_whose_roles_are_unknown() {
         access.alter_acls(&context, deny(), false).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn token_with_the_name_of_a_local_user_needs_a_setting() {
+    let issuer = MockIssuer::start().await;
+    issuer.responding.send_replace(true);
+    for (allow_local_users, status) in [(false, 401), (true, 200)] {
+        let mut config = secure_config();
+        config.oidc.issuer.clone_from(&issuer.address);
+        (config.oidc.roles_claim, config.oidc.admin_role) = ("groups".into(), "admin".into());
+        config.oidc.allow_local_users = allow_local_users;
+        let broker = start_with(config).await;
+        wait_for_admin(&broker).await;
+        wait_until_accepted(&broker, &issuer.token(0, "erin", 300)).await;
+        let token = issuer.sign(0, 300, json!({ "sub": "admin", "groups": [] }));
+        assert_eq!(status_with_token(&broker, &token).await, status);
+    }
+}

@@ -329,6 +329,14 @@ pub async fn call_operation(
         }
         Operation::StartScrub => api.start_scrub(context, Default::default()).await.map(drop),
         Operation::DescribeScrub => api.describe_scrub(context, None, None).await.map(drop),
+        Operation::CheckBrokerStop => api
+            .check_broker_stop(
+                context,
+                api::PlannedStop { broker: BrokerId(1), erases: false, allows_downtime: false },
+            )
+            .await
+            .map(drop),
+        Operation::ConfirmRemoteOwnership => api.topics.confirm_remote_ownership(context).await,
         Operation::CancelScrub => api.cancel_scrub(context, 1).await.map(drop),
         Operation::EncryptionStatus => api.encryption_status(context).await.map(drop),
         Operation::RotateEncryptionKeys => api.rotate_encryption_keys(context, None).await.map(drop),

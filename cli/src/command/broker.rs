@@ -1,6 +1,7 @@
 //! The `broker` command: list, describe, drain, undrain and remove brokers.
 
 pub(crate) mod args;
+mod can_stop;
 
 use wire::error_code::ErrorCode;
 use wire::pb;
@@ -36,12 +37,16 @@ kind! {
 }
 
 pub(crate) async fn run(context: &CommandContext, command: BrokerCommand) -> Result<(), CommandFailure> {
-    if !matches!(command, BrokerCommand::Drain { .. } | BrokerCommand::Remove { .. }) {
+    if !matches!(
+        command,
+        BrokerCommand::CanStop(_) | BrokerCommand::Drain { .. } | BrokerCommand::Remove { .. }
+    ) {
         context.out.exit_if_field_help(&BROKERS)?;
     }
     match command {
         BrokerCommand::List { watch } => context.watch(&watch, || list(context)).await,
         BrokerCommand::Describe { id, watch } => context.watch(&watch, || describe(context, id)).await,
+        BrokerCommand::CanStop(args) => can_stop::run(context, args).await,
         BrokerCommand::Drain { id, manner } => job::start(context, Order::DrainBroker(id), manner).await,
         BrokerCommand::Undrain { id, dry_run } => undrain(context, id, dry_run).await,
         BrokerCommand::Remove { id, yes, manner } => {

@@ -68,12 +68,24 @@ pub(crate) async fn run(context: &CommandContext, command: ClusterCommand) -> Re
         ClusterCommand::Rebalance { manner } => {
             job::start(context, Order::Rebalance(pb::Rebalance {}), manner).await
         }
+        ClusterCommand::ConfirmOwnership { yes } => confirm_ownership(context, yes).await,
         ClusterCommand::Scrub(args) => super::scrub::run(context, args).await,
         ClusterCommand::Upgrade(command) => super::upgrade::run(context, command).await,
         ClusterCommand::Recover { accepts_loss, gone, yes, dry_run } => {
             quorum_recovery::run(context, accepts_loss, gone, yes, dry_run).await
         }
     }
+}
+
+async fn confirm_ownership(context: &CommandContext, yes: bool) -> Result<(), CommandFailure> {
+    let question = "let this cluster delete remote objects that its original or its copies may use";
+    stderr_messages::confirm(question, yes, "stop those clusters for good first")?;
+    let request = context.log_request("Admin/ConfirmRemoteOwnership", pb::ConfirmRemoteOwnershipRequest {});
+    context.client()?.admin().confirm_remote_ownership(request).await?;
+    stderr_messages::note(
+        "this cluster owns its remote objects, and deletes expired ones unless segments are quarantined",
+    );
+    Ok(())
 }
 
 async fn status(context: &CommandContext) -> Result<(), CommandFailure> {

@@ -408,6 +408,9 @@ fn describe_data_loss(response: &pb::RecoverPartitionResponse) -> String {
             format_duration_ms(response.recent_ms)
         ),
         "entries" => format!("the records of {} or more", pluralize(response.missing_entries, "write")),
+        _ if response.end_offset == 0 && response.entries_behind == 0 => {
+            "all records, because the remaining replica is empty".to_owned()
+        }
         _ => "unknown: this replica may have lagged behind the others".to_owned(),
     }
 }

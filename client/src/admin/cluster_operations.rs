@@ -61,6 +61,10 @@ calls! {
     cancel_job(CancelJobRequest) -> CancelJobResponse, IfDefinite;
     /// Returns a drained broker to service.
     undrain_broker(UndrainBrokerRequest) -> UndrainBrokerResponse, IfDefinite;
+    /// Checks whether a broker can be stopped without failing writes, or erased without losing records.
+    check_broker_stop(CheckBrokerStopRequest) -> CheckBrokerStopResponse, Always;
+    /// Confirms that no copy of this cluster needs the objects in remote storage.
+    confirm_remote_ownership(ConfirmRemoteOwnershipRequest) -> ConfirmRemoteOwnershipResponse, Always;
     /// Transfers the leadership of a partition.
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse, IfDefinite,
         |request| ms(request.timeout_ms.max(5_000));

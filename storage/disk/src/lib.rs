@@ -227,6 +227,15 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// # Errors
     /// [`DiskError::NotFound`] or [`DiskError::Io`].
     fn file_id(&self, path: &Path) -> Result<u128>;
+
+    /// Returns a value that survives renames and reboots, but differs for a copy of the file or directory. It is 0 if the
+    /// disk cannot tell.
+    ///
+    /// # Errors
+    /// [`DiskError::NotFound`] or [`DiskError::Io`].
+    fn creation_stamp(&self, _path: &Path) -> Result<u128> {
+        Ok(0)
+    }
     /// Unlinks a file. Its data is deleted if this was the last link.
     ///
     /// # Errors

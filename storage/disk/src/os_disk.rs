@@ -97,6 +97,15 @@ impl Disk for OsDisk {
         Ok(u128::from(metadata.dev()) << 64 | u128::from(metadata.ino()))
     }
 
+    fn creation_stamp(&self, path: &Path) -> Result<u128> {
+        let metadata =
+            may_block(|| std::fs::metadata(path)).map_err(|error| map_io_error("stat", path, error))?;
+        // Some file systems assign new inode numbers when they are mounted, so the creation time is preferable.
+        let created =
+            metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        Ok(created.map_or(metadata.ino().into(), |time| time.as_nanos()))
+    }
+
     fn remove(&self, path: &Path) -> Result<()> {
         may_block(|| std::fs::remove_file(path)).map_err(|error| map_io_error("remove", path, error))
     }

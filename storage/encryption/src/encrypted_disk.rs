@@ -180,6 +180,10 @@ impl Disk for EncryptedDisk {
         self.inner.link_count(path)
     }
 
+    fn creation_stamp(&self, path: &Path) -> Result<u128> {
+        self.inner.creation_stamp(path)
+    }
+
     fn file_id(&self, path: &Path) -> Result<u128> {
         self.inner.file_id(path)
     }

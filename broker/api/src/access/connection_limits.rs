@@ -134,6 +134,28 @@ impl ConnectionLimiter {
             let message = format!("too many unauthenticated connections from {from}");
             return Err(reject(CONNECTIONS_BEFORE_LOGIN, message));
         };
+        Ok(self.permit(permit, Some(address), connection))
+    }
+
+    /// Admits a connection that [`Self::admit`] has rejected, for monitoring and administration only. `reserve` bounds
+    /// the number of these connections.
+    pub(crate) fn admit_above_limit(
+        &self,
+        from: IpAddr,
+        reserve: OwnedSemaphorePermit,
+        rejection: ApiError,
+    ) -> Option<ConnectionPermit> {
+        let mut permit = self.permit(reserve, None, self.registry.register(address_limit_key(from), None)?);
+        permit.rejection = Some(rejection);
+        Some(permit)
+    }
+
+    fn permit(
+        &self,
+        permit: OwnedSemaphorePermit,
+        address: Option<PerAddressConnectionPermit>,
+        connection: Arc<ConnectionAuth>,
+    ) -> ConnectionPermit {
         self.metrics.active_connections.inc();
         let in_flight = InFlightLimiter {
             requests: Arc::new(Semaphore::new(self.requests_per_connection)),
@@ -141,13 +163,14 @@ impl ConnectionLimiter {
             bytes: InFlightByteBudget::new(self.bytes_per_connection),
             total_bytes: self.total_bytes.clone(),
         };
-        Ok(ConnectionPermit {
+        ConnectionPermit {
             _permit: permit,
             _address: address,
             metrics: self.metrics.clone(),
             in_flight,
             connection,
-        })
+            rejection: None,
+        }
     }
 
     /// Returns the number of open connections and the limit.
@@ -244,13 +267,19 @@ pub(crate) fn address_limit_key(from: IpAddr) -> IpAddr {
 #[derive(Debug)]
 pub struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    _address: PerAddressConnectionPermit,
+    _address: Option<PerAddressConnectionPermit>,
+    rejection: Option<ApiError>,
     metrics: ApiMetrics,
     in_flight: InFlightLimiter,
     connection: Arc<ConnectionAuth>,
 }
 
 impl ConnectionPermit {
+    /// The error for ordinary requests, if the connection is above a limit and serves only monitoring and administration.
+    pub fn rejection(&self) -> Option<&ApiError> {
+        self.rejection.as_ref()
+    }
+
     /// The connection's authentication state.
     pub fn connection(&self) -> &Arc<ConnectionAuth> {
         &self.connection

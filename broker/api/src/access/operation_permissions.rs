@@ -143,6 +143,10 @@ operations! {
     CancelJob: Alter Cluster,
     /// Return a drained broker to service.
     UndrainBroker: Alter Cluster,
+    /// Check whether a broker can be stopped or erased.
+    CheckBrokerStop: Describe Cluster,
+    /// Confirm that no copy of the cluster needs the objects in remote storage.
+    ConfirmRemoteOwnership: Alter Cluster,
     /// Join a consumer group.
     JoinGroup: Read Group,
     /// Send a consumer group heartbeat.

@@ -62,6 +62,7 @@ impl Api {
             storage_sampler: Default::default(),
             health_history: HealthHistory::default(),
             catch_up: Default::default(),
+            missing_listeners: Default::default(),
             process: OnceLock::new(),
             encryption,
         }));

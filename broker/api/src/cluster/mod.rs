@@ -15,6 +15,7 @@ pub(crate) mod resource_validation;
 mod rpc;
 pub(crate) mod scrub;
 mod status;
+pub(crate) mod stop_check;
 mod unclean_recovery;
 pub(crate) mod upgrade;
 
@@ -98,6 +99,7 @@ pub struct ApiState {
     counter_history: HealthCounterSnapshots,
     health_history: HealthHistory,
     catch_up: CatchUpWait,
+    missing_listeners: OnceLock<Vec<diagnostics::HealthCondition>>,
     storage_sampler: StorageSampler,
     process: OnceLock<ProcessSettingsAndLog>,
     /// `None` if the data directory is unencrypted.

@@ -78,7 +78,7 @@ impl RemoteStorageMetrics {
     pub(crate) fn set_status(&self, status: &RemoteStorageStatus) {
         self.unavailable.set(status.problem.is_some().into());
         self.quarantined_partitions.set(i64::try_from(status.quarantined_partitions).unwrap_or(i64::MAX));
-        self.shared.set(status.is_shared.into());
+        self.shared.set((status.is_shared || status.needs_owner).into());
         self.read_bytes.inner().fetch_max(status.read_bytes_total, Ordering::Relaxed);
         self.uploaded_bytes.inner().fetch_max(status.uploaded_bytes_total, Ordering::Relaxed);
         self.errors.inner().fetch_max(status.errors_total, Ordering::Relaxed);

@@ -1,8 +1,15 @@
-//! Creates the broker's internal topics, and keeps users from changing them.
+//! Creates the broker's internal topics, adds replicas to them as the cluster grows, and keeps users from changing them.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use engine::metadata::command::{Command, CreateTopic};
+use engine::metadata::feature_level;
+use engine::metadata::image::MetadataImage;
+use engine::metadata::job::{JobSpec, StartJob};
 use engine::metadata::placement::eligible_brokers;
 use engine::metadata::topic::config::TopicConfig;
+use engine::runtime::{TaskScope, TaskSubject};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -11,7 +18,74 @@ use wire::topic_name;
 
 use super::TopicLayer;
 
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A replication factor that an operator has set stays for this long, so that brokers can be removed meanwhile.
+const OPERATOR_OVERRIDE_MS: i64 = 3_600_000;
+/// The name under which the jobs for internal topics are listed.
+const JOB_STARTER: &str = "the controller";
+/// With a lower `topics.default_rf`, internal topics follow the most replicated topic up to this factor.
+const FAULT_TOLERANT_FACTOR: u32 = 3;
+
 impl TopicLayer {
+    /// Spawns the task with which the controller raises the replication factor of the internal topics.
+    pub fn spawn_internal_topic_growth(self: &Arc<Self>, tasks: &TaskScope) {
+        let topics = self.clone();
+        tasks.spawn_until_stopped("internal-topic-growth", async move {
+            while topics.access.deps().config.topics.grow_internal_topics {
+                tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
+                let result = topics.grow_internal_topics().await;
+                topics.access.task_failures().record(
+                    "adding replicas to an internal topic",
+                    TaskSubject::Broker,
+                    &result,
+                );
+            }
+        });
+    }
+
+    async fn grow_internal_topics(&self) -> Result<(), ApiError> {
+        let (image, time_ms) = (self.access.deps().metadata.image(), self.access.now_ms());
+        if self.access.controller() != Some(self.access.broker_id)
+            || image.feature_level < feature_level::REPLICA_MOVES
+        {
+            return Ok(());
+        }
+        for topic in
+            [topic_name::SCHEDULE, topic_name::AUDIT].into_iter().filter_map(|name| image.topic(name))
+        {
+            let factor = self.internal_replication_factor(&image);
+            let is_override = |start: &StartJob| {
+                matches!(start.spec, JobSpec::SetReplication { topic: id, .. } if id == topic.id)
+                    && start.started_by != JOB_STARTER
+                    && time_ms < start.time_ms + OPERATOR_OVERRIDE_MS
+            };
+            if topic.replication_factor < factor && !image.jobs.values().any(|job| is_override(&job.start)) {
+                let (id, spec) = (
+                    self.access.deps().env.random.uuid(),
+                    JobSpec::SetReplication { topic: topic.id, factor },
+                );
+                let start = StartJob { id, spec, started_by: JOB_STARTER.to_owned(), time_ms };
+                self.access
+                    .propose_metadata(Command::StartJob(start), Instant::now() + PROPOSE_TIMEOUT)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn internal_replication_factor(&self, image: &MetadataImage) -> u32 {
+        let mut factor = self.access.deps().config.topics.default_rf;
+        if factor < FAULT_TOLERANT_FACTOR {
+            let topics = image.live_topics().filter(|topic| !topic_name::is_internal(&topic.name));
+            factor = topics
+                .map(|topic| topic.replication_factor)
+                .fold(factor, u32::max)
+                .min(FAULT_TOLERANT_FACTOR);
+        }
+        eligible_brokers::max_replication_factor(image, factor)
+    }
+
     /// Creates an internal topic unless it already exists. `overridden` lists the settings in `config` that
     /// are not defaults. Errors describe the topic by its `purpose`.
     pub(crate) async fn ensure_internal_topic(

@@ -43,6 +43,15 @@ pub(crate) fn register(handlers: &mut PeerHandlers<Arc<TopicLayer>>) {
 }
 
 impl TopicLayer {
+    /// Confirms that no copy of this cluster needs the objects in remote storage, so that they may be deleted again.
+    ///
+    /// # Errors
+    /// Fails if remote storage is unavailable, read-only or not configured.
+    pub fn confirm_remote_ownership(&self, context: &RequestContext) -> BoxFuture<'_, Result<(), ApiError>> {
+        let admitted = self.access.admit(context, Operation::ConfirmRemoteOwnership, &[CLUSTER_RESOURCE]);
+        self.access.run_admitted(admitted, self.access.deps().partitions.remote_storage().confirm_ownership())
+    }
+
     /// Lists the quarantined segments of the cluster.
     ///
     /// # Errors

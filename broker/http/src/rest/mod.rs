@@ -28,6 +28,7 @@ mod reassignment_jobs;
 mod record_headers_input;
 mod record_history;
 mod record_json;
+mod recovery;
 mod scheduled_records;
 mod schema_conversion;
 mod scrubs;
@@ -68,6 +69,7 @@ fn operations() -> Vec<RestOperation> {
         ("Cluster", upgrade::operations()),
         ("Cluster", quarantined_segments::operations()),
         ("Cluster", scrubs::operations()),
+        ("Cluster", recovery::operations()),
         ("Cluster", error_code_catalog::operations()),
         ("Security", login_session::operations()),
         ("Security", encryption::operations()),

@@ -21,6 +21,12 @@ pub(crate) enum BrokerCommand {
         #[command(flatten)]
         watch: WatchArgs,
     },
+    /// Check whether a broker can be stopped or erased now; if not, the exit code is 10
+    ///
+    /// The check covers the metadata group, all partitions including internal ones, rebuilds and unrepaired damage. Its
+    /// answer holds for one broker at a time.
+    #[command(after_help = "Example: altair-cli broker can-stop 3 --wait --timeout 10m")]
+    CanStop(CanStopArgs),
     /// Move all replicas off a broker; it stays in the cluster but gets no new replicas until `undrain`
     #[command(after_help = "Example: altair-cli broker drain 3 --dry-run")]
     Drain {
@@ -50,4 +56,19 @@ pub(crate) enum BrokerCommand {
         #[command(flatten)]
         manner: CommonJobFlags,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CanStopArgs {
+    /// Broker ID
+    pub(super) id: u32,
+    /// Check whether the broker's data directory can be erased or replaced
+    #[arg(long)]
+    pub(super) erase: bool,
+    /// Accept that writes fail where too few replicas are configured to tolerate any stop; never accepts a loss
+    #[arg(long)]
+    pub(super) allow_downtime: bool,
+    /// Wait until the answer is yes, but no longer than --timeout
+    #[arg(long)]
+    pub(super) wait: bool,
 }

@@ -34,6 +34,16 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         manner: CommonJobFlags,
     },
+    /// Confirm that no copy of this cluster needs the objects in remote storage
+    ///
+    /// After a start from copied data directories, no object is deleted until you confirm this. Stop the original and
+    /// all other copies for good first.
+    #[command(after_help = "Example: altair-cli cluster confirm-ownership --yes")]
+    ConfirmOwnership {
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
     /// Verify all stored data now, and repair it from intact copies; if damage remains, the exit code is 10
     ///
     /// Each broker reads its files from the disk without a rate limit, and compares its replicas with the others.

@@ -106,10 +106,12 @@ fn disk_space(id: u32, broker: &Broker) -> Option<Cause> {
 /// Describes the largest users of the disk, as a suffix for the cause's text.
 fn disk_usage_suffix(disk: &Disk) -> String {
     let used = disk.total.saturating_sub(disk.free);
-    let broker_bytes = disk.all_topics.saturating_add(disk.deleted).saturating_add(disk.log);
+    let broker_bytes =
+        disk.all_topics.saturating_add(disk.deleted).saturating_add(disk.log).saturating_add(disk.quarantine);
     let mut parts: Vec<(String, u64)> =
         disk.topics.iter().map(|(name, bytes)| (name.clone(), *bytes)).collect();
     parts.push(("deleted topics".to_owned(), disk.deleted));
+    parts.push(("quarantined data".to_owned(), disk.quarantine));
     parts.push(("files of other applications".to_owned(), used.saturating_sub(broker_bytes)));
     parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let parts = parts.iter().take(2).filter(|(_, bytes)| percent(*bytes, disk.total) >= 5);

@@ -28,7 +28,8 @@ type DenialKey = (&'static str, &'static str, String, String, String);
 fn is_tracked(code: ErrorCode) -> bool {
     matches!(
         code,
-        ErrorCode::Denied
+        ErrorCode::NoDeadLetterTopic
+            | ErrorCode::Denied
             | ErrorCode::LoginRequired
             | ErrorCode::QuotaExceeded
             | ErrorCode::RecordTooLarge

@@ -74,7 +74,8 @@ impl AccessLayer {
                 has_credentials(security, &login.name)
             }
             AuthMethod::SsoSession { .. } => self.check_sso_user_name(security, &login.name).is_ok(),
-            AuthMethod::Certificate | AuthMethod::OidcToken => true,
+            AuthMethod::OidcToken => self.check_token_user_name(security, &login.name).is_ok(),
+            AuthMethod::Certificate => true,
         };
         let can_take_over = |name: &str| {
             let user = AuthenticatedUser {

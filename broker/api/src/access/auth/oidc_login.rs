@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engine::security::SecurityState;
 use engine::security::{OidcIssuer, TokenError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -59,6 +60,24 @@ impl AccessLayer {
                 return Err(jwks_unavailable());
             }
         }
-        result.map_err(|error| login_failed(&error.to_string()))
+        let user = result.map_err(|error| login_failed(&error.to_string()))?;
+        self.check_token_user_name(&self.security(), &user.name)?;
+        Ok(user)
+    }
+
+    /// Rejects an access token that has the name of a stored user or of a certificate.
+    pub(crate) fn check_token_user_name(&self, security: &SecurityState, name: &str) -> Result<(), ApiError> {
+        if self.deps().config.oidc.allow_local_users || !self.is_local_name(security, name) {
+            return Ok(());
+        }
+        Err(login_failed(&format!(
+            "an access token cannot use the name {name:?}, which belongs to a local user or a certificate"
+        ))
+        .hint("log in with that user's password or certificate, or set security.oidc.allow_local_users"))
+    }
+
+    pub(super) fn is_local_name(&self, security: &SecurityState, name: &str) -> bool {
+        security.users.contains_key(name)
+            || self.deps().tls.as_ref().is_some_and(|tls| tls.user_for_subject(name).is_some())
     }
 }

@@ -106,8 +106,7 @@ impl AccessLayer {
     /// can be newer.
     pub(super) fn check_sso_user_name(&self, security: &SecurityState, name: &str) -> Result<(), ApiError> {
         let is_allowed = self.auth_state.sso.get().is_some_and(|provider| provider.allows_local_users());
-        let is_subject = self.deps().tls.as_ref().is_some_and(|tls| tls.user_for_subject(name).is_some());
-        if is_allowed || !(is_subject || security.users.contains_key(name)) {
+        if is_allowed || !self.is_local_name(security, name) {
             return Ok(());
         }
         Err(login_failed(&format!(

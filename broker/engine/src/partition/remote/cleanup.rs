@@ -94,6 +94,7 @@ struct ObjectCleanup<'a> {
 impl ObjectCleanup<'_> {
     async fn run_pass(&mut self) -> Result<(), ApiError> {
         let replica = &self.leader.replica;
+        let epoch = replica.leader_epoch();
         if self.inherited_end.is_none() {
             replica.read_index(Instant::now() + PROPOSE_TIMEOUT).await?;
         }
@@ -108,6 +109,7 @@ impl ObjectCleanup<'_> {
         let found = self.list_if_due().await?;
         self.fence_unlisted(found).await.inspect_err(|_| self.last_listing = None)?;
         self.classify_unknown(inherited_end).await?;
+        *disk::locked(&replica.classified_epoch) = Some(epoch);
         self.delete(deletable).await
     }
 

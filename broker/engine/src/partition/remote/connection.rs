@@ -49,6 +49,9 @@ pub struct RemoteStorage {
     /// Why the cluster has not switched to this broker's URL. Only the metadata leader knows.
     switch_blocker: Mutex<Option<String>>,
     pub(super) process_marker: ProcessMarker,
+    pub(super) directory_origin: OnceLock<String>,
+    /// The latest start of this broker for which the ownership of the objects was checked.
+    pub(super) checked_start: tokio::sync::Mutex<Option<raft_store::BrokerStart>>,
     /// The object names of the quarantine marks that are not in the store yet.
     pub(super) unstored_marks: Mutex<BTreeSet<String>>,
 }
@@ -81,6 +84,8 @@ pub struct RemoteStorageStatus {
     pub quarantined_partitions: u64,
     /// True if a broker has detected a running copy of the cluster that uses the same objects.
     pub is_shared: bool,
+    /// True if a broker has started on a copied data directory, and no operator has confirmed the ownership since.
+    pub needs_owner: bool,
     /// Number of errors.
     pub errors_total: u64,
     /// Number of bytes downloaded.
@@ -107,6 +112,8 @@ impl RemoteStorage {
             status: Mutex::default(),
             switch_blocker: Mutex::default(),
             process_marker: ProcessMarker::default(),
+            directory_origin: OnceLock::new(),
+            checked_start: tokio::sync::Mutex::default(),
             unstored_marks: Mutex::default(),
             config,
         })
@@ -377,7 +384,9 @@ impl RemoteStorage {
 
     async fn probe(&self) -> Result<(), ApiError> {
         if self.metadata.image().remote_location_in_use().is_some() {
-            self.claim_process_marker(&self.verify().await?).await?;
+            let access = self.verify().await?;
+            self.claim_process_marker(&access).await?;
+            self.check_ownership(&access).await?;
         }
         self.sync_quarantine(&self.for_reading()?).await
     }

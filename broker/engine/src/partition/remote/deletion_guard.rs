@@ -10,15 +10,18 @@ impl RemoteStorage {
     /// Rereads the process marker and the quarantine. Returns true if objects may be deleted.
     pub(super) async fn may_delete(&self, access: &RemoteAccess) -> Result<bool, ApiError> {
         self.claim_process_marker(access).await?;
+        let is_checked = self.check_ownership(access).await?;
         self.sync_quarantine(access).await?;
-        Ok(!self.process_marker.is_contested() && !self.is_deletion_suspended())
+        Ok(is_checked && !self.process_marker.is_contested() && !self.is_deletion_suspended())
     }
 
     /// Returns true if the latest reads forbid deletions.
     pub(super) fn is_deletion_suspended(&self) -> bool {
         let status = self.status();
-        let has_marks =
-            status.quarantined_partitions > 0 || status.is_shared || !locked(&self.unstored_marks).is_empty();
+        let has_marks = status.quarantined_partitions > 0
+            || status.is_shared
+            || status.needs_owner
+            || !locked(&self.unstored_marks).is_empty();
         (has_marks && !mutant::is_active(Mutant::QuarantineIgnored)) || self.process_marker.awaits_response()
     }
 

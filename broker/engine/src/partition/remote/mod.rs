@@ -7,6 +7,7 @@ mod deletion_guard;
 mod descriptions;
 mod leader_context;
 pub(crate) mod leader_tasks;
+mod ownership;
 mod process_marker;
 pub(crate) mod purged_topics;
 pub(crate) mod quarantine;

@@ -73,6 +73,11 @@ impl RemoteAccess {
         format!("{}/running-copy", self.quarantine_dir())
     }
 
+    /// Returns the name of the mark which says that a broker has started on a copied data directory.
+    pub(super) fn copied_directory_mark(&self) -> String {
+        format!("{}/copied-directory", self.quarantine_dir())
+    }
+
     fn mark(&self, RemoteSegmentId { partition, name }: RemoteSegmentId) -> String {
         format!("{}/{}_{}/{name}", self.quarantine_dir(), partition.topic, partition.partition)
     }
@@ -101,6 +106,7 @@ impl RemoteStorage {
         if std::mem::replace(&mut status.quarantined_partitions, partitions) == 0 && partitions > 0 {
             tracing::warn!(partitions, "remote storage has quarantined segments, so no objects are deleted");
         }
+        status.needs_owner = marks.contains(&access.copied_directory_mark());
         if !std::mem::replace(&mut status.is_shared, marks.contains(&mark)) && status.is_shared {
             tracing::warn!(mark, "a copy of the cluster has used the same objects, so none are deleted");
         }

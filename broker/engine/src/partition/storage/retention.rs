@@ -96,10 +96,21 @@ pub(crate) async fn enforce_retention(replica: &Replica) {
             return discard_remote_segments(replica, revision).await;
         }
     }
-    if let Some(log_start) = retention_log_start(core, now_ms) {
+    if let Some(log_start) = retention_log_start(core, now_ms).filter(|_| !awaits_listing(replica)) {
         advance_log_start(replica, log_start).await;
     }
     schedule_compaction::request_if_due(replica).await;
+}
+
+/// Returns true while remote storage may have segments that a recovery or a restore has lost. Below the log start, they
+/// would count as expired instead of being quarantined (I17). A disk that runs low ends the wait.
+fn awaits_listing(replica: &Replica) -> bool {
+    let core = replica.core();
+    core.remote.config.protect_copies
+        && core.remote.is_configured()
+        && core.metadata.image().topic_by_id(core.topic).is_some_and(|topic| topic.is_tiered())
+        && *disk::locked(&replica.classified_epoch) != Some(replica.leader_epoch())
+        && !replica.is_any_disk_low()
 }
 
 async fn advance_local_start(replica: &Replica) {

@@ -173,6 +173,7 @@ impl Api {
             all_topics,
             deleted,
             log: parts.wal.pressure().outstanding,
+            quarantine: self.quarantine_bytes().min(space.total.saturating_sub(space.free)),
         })
     }
 

@@ -3,6 +3,7 @@
 //!
 //! Replication never depends on readiness, so brokers that start together cannot block each other.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use crate::ApiDependencies;
+use crate::PlannedStop;
 
 /// The state of the wait.
 #[derive(Debug, Default)]
@@ -21,6 +23,8 @@ pub(crate) struct CatchUpWait {
     started: OnceLock<Instant>,
     /// Never reset, because an overload could otherwise remove every broker from its load balancer.
     is_over: AtomicBool,
+    /// The same for [`CatchUpWait::check_rollout`].
+    is_rollout_over: AtomicBool,
 }
 
 impl CatchUpWait {
@@ -44,6 +48,32 @@ impl CatchUpWait {
             tracing::warn!(replicas, "ready with out-of-sync replicas: node.catch_up_timeout_ms has passed");
         }
         self.is_over.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Fails, without a timeout, while `broker` is catching up and another broker cannot be stopped.
+    pub(super) fn check_rollout(&self, deps: &ApiDependencies, broker: BrokerId) -> Result<(), String> {
+        if self.is_rollout_over.load(Ordering::Relaxed)
+            || deps.config.node.catch_up_timeout_ms == 0
+            || deps.metadata.quorum().describe_problem().is_some()
+        {
+            return Ok(());
+        }
+        let image = deps.metadata.image();
+        let leaders = leaders_of_lagging_replicas(&image, broker);
+        self.is_rollout_over.fetch_or(leaders.is_empty(), Ordering::Relaxed);
+        for other in leaders.into_iter().flatten().collect::<BTreeSet<_>>() {
+            let stop = PlannedStop { broker: other, erases: false, allows_downtime: true };
+            // Brokers that lag behind each other must not all leave their load balancer.
+            if let Some(obstacle) = stop.find_shortages(&image, &|_, _| true, &|_| false).first()
+                && leaders_of_lagging_replicas(&image, other).is_empty()
+            {
+                return Err(format!(
+                    "the broker is catching up, and broker {other} must not stop: {}",
+                    obstacle.message
+                ));
+            }
+        }
         Ok(())
     }
 }

@@ -3,9 +3,11 @@
 //! To add a condition, pass it to [`ComponentHealth::report`] in the check of its component.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use diagnostics::ConditionScope::{Cluster, Local, Peers};
+use diagnostics::format::format_size;
 use diagnostics::{Code, HealthCondition};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
@@ -48,7 +50,12 @@ impl Api {
             ("stored_data", stored_data::stored_data_health(&parts.partitions)),
             ("raft_groups", self.raft_groups_health()),
             ("metadata", self.metadata_health()),
-            ("peers", self.peers_health().report(self.slowness_conditions())),
+            (
+                "peers",
+                self.peers_health()
+                    .report(self.slowness_conditions())
+                    .report(self.0.missing_listeners.get().into_iter().flatten().cloned()),
+            ),
             ("clock", clock::clock_health(&parts.groups.peers().time(), self.access.broker_id)),
             ("disk", disk_health(parts, &storage).report(self.failing_disk())),
             ("background_tasks", self.background_tasks_health().report(self.queues.cron_conditions())),
@@ -104,6 +111,23 @@ impl Api {
                     .with_error(&disk.read_error()?),
             ),
         }
+    }
+
+    /// Records the listeners that the broker has started without, each with its address setting.
+    pub fn set_missing_listeners(&self, listeners: &[(&str, SocketAddr)]) {
+        let condition = |(setting, address): &(&str, SocketAddr)| {
+            let message = format!(
+                "clients cannot reach the broker at {address}, because another process had that port; set {setting} and \
+                 restart the broker"
+            );
+            HealthCondition::warning(Code::ListenerMissing, message)
+        };
+        self.0.missing_listeners.get_or_init(|| listeners.iter().map(condition).collect());
+    }
+
+    /// Returns the size of the quarantined data, or 0 while the disk has enough space.
+    pub(in crate::cluster) fn quarantine_bytes(&self) -> u64 {
+        self.0.storage_sampler.latest.load().quarantine_bytes
     }
 
     fn slowness_conditions(&self) -> impl Iterator<Item = HealthCondition> {
@@ -352,6 +376,20 @@ fn wal_health(parts: &ApiDependencies, recent: LastMinuteCounterDeltas) -> Compo
         .report(failed.map(|reason| HealthCondition::unhealthy(Code::DiskFailing, reason)))
 }
 
+/// Warns if the quarantine takes a twentieth of the disk, and another copy of its data would leave the disk low on space.
+fn large_quarantine(bytes: u64, space: disk::FilesystemSpace, reserve: u64) -> Option<HealthCondition> {
+    // Segments have holes, so the lengths of the files can exceed the used space.
+    let bytes = bytes.min(space.total.saturating_sub(space.free));
+    (bytes > space.total / 20 && space.free < bytes + 2 * reserve).then(|| {
+        let (size, free) = (format_size(bytes), format_size(space.free));
+        let message = format!(
+            "quarantined data takes up to {size}, and only {free} is free for replicas; move the entries of \
+             lost+quarantine in the data directory to another disk"
+        );
+        HealthCondition::warning(Code::QuarantineLarge, message)
+    })
+}
+
 fn disk_health(parts: &ApiDependencies, sample: &StorageSample) -> ComponentHealth {
     let quarantined = &sample.quarantine_entries;
     let storage = &parts.config.storage;
@@ -365,7 +403,8 @@ fn disk_health(parts: &ApiDependencies, sample: &StorageSample) -> ComponentHeal
             "total_bytes": space.total,
             "quarantine_entries": quarantined,
         }))
-        .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) })),
+        .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
+        .report(large_quarantine(sample.quarantine_bytes, *space, reserve.bytes_for(space.total))),
         Some(Err(error)) => {
             ComponentHealth::new(json!({})).report([HealthCondition::unhealthy(Code::DiskFailing, error)])
         }

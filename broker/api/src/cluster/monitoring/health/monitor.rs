@@ -26,6 +26,15 @@ impl Api {
         self.0.catch_up.check(self.access.deps(), self.access.broker_id)
     }
 
+    /// Like [`Self::readiness_after_catch_up`], but ignores the timeout while a rolling update must not continue.
+    ///
+    /// # Errors
+    /// A human-readable reason why the broker is not ready.
+    pub fn readiness_for_rollout(&self) -> Result<(), String> {
+        self.readiness_after_catch_up()?;
+        self.0.catch_up.check_rollout(self.access.deps(), self.access.broker_id)
+    }
+
     /// Spawns the task that snapshots the counters and runs the health checks every few seconds, until
     /// `tasks` shuts down.
     pub fn spawn_health_monitor(&self, tasks: &TaskScope) {

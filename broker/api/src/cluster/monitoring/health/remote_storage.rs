@@ -45,7 +45,10 @@ pub(super) fn remote_storage_health(report: &TieringReport) -> ComponentHealth {
                 "a copy of the cluster has used the same objects, so none are deleted",
             )
         })
-        .report(per_partition)
+        .report_if(report.storage.needs_owner && !report.storage.is_shared, || {
+warning(Code::RemoteStorageShared, "a data directory may have been copied, so no objects are deleted until their ownership is confirmed").with_remedy("altair-cli cluster confirm-ownership")
+})
+.report(per_partition)
 }
 
 #[cfg(test)]
