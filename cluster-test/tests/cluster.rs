@@ -23,6 +23,8 @@ mod json_fields;
 mod lagging_disk;
 #[path = "cluster/lost_disk.rs"]
 mod lost_disk;
+#[path = "cluster/operator_mistakes.rs"]
+mod operator_mistakes;
 #[path = "cluster/package_index.rs"]
 mod package_index;
 #[path = "cluster/python.rs"]

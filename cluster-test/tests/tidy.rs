@@ -18,6 +18,8 @@ mod label_settings;
 mod limits;
 #[path = "tidy/tree.rs"]
 mod tree;
+#[path = "tidy/varied_settings.rs"]
+mod varied_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,7 +73,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "diagnostics",
         ],
     ),
-    ("settings", "broker/settings", &[]),
+    ("settings", "broker/settings", &["wire"]),
     (
         "engine",
         "broker/engine",

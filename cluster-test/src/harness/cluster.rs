@@ -33,13 +33,16 @@ pub struct TestCluster {
     dir: tempfile::TempDir,
 }
 
+/// The release that does not know `kafka.addr`. Later brokers need it, or they would compete for the default port.
+const RELEASE_WITHOUT_KAFKA: &str = "3974dc9";
+
 impl TestCluster {
     /// Creates the directories and configuration files without starting any broker.
     ///
     /// # Errors
     /// Fails if the files cannot be created or no ports are free.
     pub fn prepare(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
-        Self::prepare_binary(&altair(), brokers, settings, false, |_| BTreeMap::new())
+        Self::prepare_binary(&altair(), brokers, settings, true, |_| BTreeMap::new())
     }
 
     /// Like [`TestCluster::prepare`], but each broker's binary can be replaced with
@@ -52,7 +55,11 @@ impl TestCluster {
             let spec = |id| {
                 let binary = binary_link(dir, id).display().to_string();
                 // The first argument is the binary that all brokers share by default; `shift` drops it.
-                let wrapper = ["sh", "-c", r#"shift; exec "$0" "$@""#, &binary].map(String::from).to_vec();
+                let script = format!(
+                    r#"shift; case $(readlink "$0") in *{RELEASE_WITHOUT_KAFKA}) exec "$0" "$@";; esac
+                    exec "$0" "$@" --set kafka.addr=127.0.0.1:0"#
+                );
+                let wrapper = ["sh", "-c", &script, &binary].map(String::from).to_vec();
                 (id, LocalBrokerOverrides { wrapper, ..LocalBrokerOverrides::default() })
             };
             (1..=brokers).map(spec).collect()
@@ -90,7 +97,7 @@ impl TestCluster {
             dir: dir.path().to_owned(),
             binary: binary.to_owned(),
             ports: PortAllocationMode::Free,
-            kafka,
+            kafka: kafka && !settings.contains_key("kafka.addr"),
             settings,
             overrides: broker_specs(dir.path()),
         })?;
@@ -105,17 +112,7 @@ impl TestCluster {
         Self::start_with(brokers, &[]).await
     }
 
-    /// Like [`TestCluster::start`], with the Kafka listener enabled.
-    ///
-    /// # Errors
-    /// Fails if a broker does not become ready.
-    pub async fn start_with_kafka(brokers: u32) -> Result<Self> {
-        let mut cluster = Self::prepare_binary(&altair(), brokers, &[], true, |_| BTreeMap::new())?;
-        cluster.brokers.start_all(READY_TIMEOUT).await?;
-        Ok(cluster)
-    }
-
-    /// Like [`TestCluster::start_with_kafka`], with the given broker binary.
+    /// Like [`TestCluster::start`], with the given broker binary.
     ///
     /// # Errors
     /// Fails if a broker does not become ready.

@@ -28,7 +28,7 @@ impl MirrorSourceBroker {
             dir: dir.path().to_owned(),
             binary: altair(),
             ports: PortAllocationMode::Free,
-            kafka: false,
+            kafka: true,
             settings: BTreeMap::new(),
             overrides: BTreeMap::new(),
         })?;

@@ -39,6 +39,7 @@ mod encrypted_brokers;
 mod fault_kinds;
 mod fault_trigger_points;
 mod health_surfaces;
+mod history;
 mod initial_partition_states;
 mod kafka_client;
 mod kafka_transaction;
@@ -69,6 +70,7 @@ mod workload_plan;
 mod world;
 
 pub use fault_kinds::FaultKind;
+pub use history::run_history_seed;
 pub use liveness::fault::LastingFault;
 pub use mirror::run_mirror_seed;
 pub use run_one_seed::{SeedReportWithTrace, run_seed};

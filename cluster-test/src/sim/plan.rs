@@ -90,6 +90,8 @@ pub(super) struct StorageSettings {
     flush_interval_ms: u64,
     wal_outstanding_max: u64,
     write_once_bytes: u64,
+    /// Whether the settings that other runs leave at their defaults are near their minimums.
+    pub(super) has_low_limits: bool,
 }
 
 /// How the cluster bootstraps. Bootstrap must always succeed eventually.
@@ -155,6 +157,7 @@ impl StorageSettings {
             wal_outstanding_max: pick(random, &[32 * MIB, 128 * MIB]),
             // Enables write-once storage for all batches, only for larger ones, or for none.
             write_once_bytes: pick(random, &[0, 0, 512, MIB]),
+            has_low_limits: false,
         }
     }
 
@@ -179,6 +182,12 @@ impl StorageSettings {
         config.replica.lag_max_ms = u64::try_from(MAX_REPLICA_LAG.as_millis()).unwrap_or(u64::MAX);
         config.topics.default_partitions = 3;
         config.topics.default_rf = 3;
+        if self.has_low_limits {
+            config.storage.page_cache_bytes = MIB;
+            config.storage.reject_free_percent = 0;
+            config.storage.scrub_bytes_per_second = MIB;
+            config.replica.lag_max_bytes = MIB;
+        }
     }
 }
 

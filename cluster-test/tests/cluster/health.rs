@@ -19,7 +19,7 @@ const EXIT_UNAVAILABLE: i32 = 6;
 const EXIT_UNHEALTHY: i32 = 10;
 
 /// Runs `altair-cli` against these brokers.
-async fn cli(cluster: &TestCluster, brokers: &[u32], command: &str) -> Result<Output> {
+pub(crate) async fn cli(cluster: &TestCluster, brokers: &[u32], command: &str) -> Result<Output> {
     let addresses: Vec<String> = brokers
         .iter()
         .map(|id| Ok(cluster.brokers.addresses(*id)?.grpc.to_string()))
@@ -28,7 +28,7 @@ async fn cli(cluster: &TestCluster, brokers: &[u32], command: &str) -> Result<Ou
     run(altair_cli(), ["--addr", addresses.as_str()].into_iter().chain(command.split(' ')), None).await
 }
 
-fn combined_output(output: &Output) -> String {
+pub(crate) fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 

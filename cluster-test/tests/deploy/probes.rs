@@ -68,8 +68,24 @@ async fn restarted_broker_is_ready_after_it_has_caught_up_or_timed_out() -> Resu
         cluster.brokers.kill(3).await?;
         std::fs::write(dir.join("altair.yaml"), config.replace(old, new))?;
         cluster.brokers.start(3)?;
-        wait_for_readiness_probe(&cluster, 3).await?;
+        eventually("readiness", TIMEOUT, || async {
+            (http_get(http, "/health/ready", TIMEOUT).await.ok()?.status == 200).then_some(())
+        })
+        .await?;
+        if old == ": 59m" {
+            // A rolling update and an operator keep waiting after the timeout.
+            ensure!(probe("readinessProbe", http).await == Some(503));
+            let check = client
+                .admin()
+                .check_broker_stop(pb::CheckBrokerStopRequest { id: 1, ..Default::default() })
+                .await?;
+            ensure!(
+                check.reasons.concat().contains("has not been rebuilt yet") && !check.permanent,
+                "{check:?}"
+            );
+        }
     }
+    wait_for_readiness_probe(&cluster, 3).await?;
 
     // Brokers that start together must not wait for each other's readiness.
     cluster.brokers.stop_all(TIMEOUT).await;

@@ -155,7 +155,7 @@ async fn kafka_read() -> Result<Measurements> {
 }
 
 async fn preloaded_kafka_cluster(records: u64) -> Result<TestCluster> {
-    let cluster = TestCluster::start_with_kafka(3).await?;
+    let cluster = TestCluster::start(3).await?;
     cluster.create_topic(&cluster.client().await?, "speed", 6, 3).await?;
     kafka_perf_tools::write(&cluster, records).await?;
     Ok(cluster)

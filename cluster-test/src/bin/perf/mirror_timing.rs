@@ -77,7 +77,7 @@ async fn measure() -> Result<Measurements> {
         settings: BTreeMap::new(),
         adjustable_clocks: false,
         adjustable_fsyncs: false,
-        kafka: false,
+
         disk_bytes: None,
     };
     let mut fabric = ClusterWithFaultNetwork::prepare(NetworkBackendKind::Proxy, &spec, 1).await?;

@@ -31,7 +31,7 @@ pub(super) async fn acks(acks: &'static str, seconds: u64) -> Result<Measurement
         settings: BTreeMap::new(),
         adjustable_clocks: false,
         adjustable_fsyncs: false,
-        kafka: false,
+
         disk_bytes: None,
     };
     let mut fabric = ClusterWithFaultNetwork::prepare(NetworkBackendKind::Proxy, &spec, 1).await?;

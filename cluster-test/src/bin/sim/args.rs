@@ -66,6 +66,10 @@ pub(crate) struct Args {
     /// time in which the mirror runs under random faults. Below 10, the clients send a fifth of the load.
     #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "nodes", "tiered"])]
     pub(crate) mirror: bool,
+    /// Runs a history of growth, power failures with or without fsync, missing volumes and disk replacements, with one
+    /// episode per six seconds of `--secs`.
+    #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness"])]
+    pub(crate) history: bool,
     /// Runs one seed in this process and prints its report; used for child processes.
     #[arg(long, value_name = "SEED", hide = true, value_parser = parse_seed)]
     one: Option<u64>,

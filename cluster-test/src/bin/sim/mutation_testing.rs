@@ -136,6 +136,17 @@ const fn requires_mirror(mutant: Mutant) -> bool {
     )
 }
 
+/// Returns true for mutants that only a run with `--history` can expose.
+const fn requires_history(mutant: Mutant) -> bool {
+    matches!(
+        mutant,
+        Mutant::RotationWithoutSync
+            | Mutant::PowerFailureAsRollback
+            | Mutant::ReplacementUnchecked
+            | Mutant::ReturningDiskWaits
+    )
+}
+
 /// Returns the seed at which the search starts. Few seeds detect some mutants, so their search starts at one that
 /// did with `--secs 15`. If a change to the code makes that seed pass, the search only takes longer.
 const fn first_seed(mutant: Mutant) -> u64 {
@@ -191,6 +202,8 @@ fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
     );
     if args.mirror || requires_mirror(mutant.mutant) {
         baseline_args = vec!["--mirror".to_owned()];
+    } else if args.history || requires_history(mutant.mutant) {
+        baseline_args = vec!["--history".to_owned()];
     }
     let mutant_args = [&baseline_args[..], &["--mutant".to_owned(), mutant.name.to_owned()]].concat();
     let mut seeds_tried = 0;

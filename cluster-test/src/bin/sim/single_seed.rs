@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_test::harness::{print, print_err};
+use cluster_test::sim::run_history_seed;
 use cluster_test::sim::{SimConfig, run_mirror_seed, run_seed};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use verify::history::HistoryEvent;
@@ -38,7 +39,13 @@ pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
         keep_trace: replay,
         log_filter: std::env::var("RUST_LOG").ok().filter(|_| replay),
     };
-    let outcome = if args.mirror { run_mirror_seed(seed, &config) } else { run_seed(seed, &config) }?;
+    let outcome = if args.mirror {
+        run_mirror_seed(seed, &config)
+    } else if args.history {
+        run_history_seed(seed, &config)
+    } else {
+        run_seed(seed, &config)
+    }?;
     let report = &outcome.report;
     outcome.trace.lines().iter().for_each(|line| print(line));
     if let Some(directory) = &args.keep

@@ -47,8 +47,7 @@ pub struct ChaosClusterSpec {
     pub adjustable_clocks: bool,
     /// Whether the brokers preload the library that can delay their fsyncs.
     pub adjustable_fsyncs: bool,
-    /// Whether the brokers listen on their Kafka addresses. Link faults do not affect Kafka clients.
-    pub kafka: bool,
+
     /// Size in bytes of each broker's disk image, if this machine can create images. `None` stores the data
     /// in a plain directory.
     pub disk_bytes: Option<u64>,
@@ -128,7 +127,8 @@ impl ClusterWithFaultNetwork {
             dir: spec.dir.clone(),
             binary: spec.binary.clone(),
             ports: PortAllocationMode::Free,
-            kafka: spec.kafka,
+            // In its own network namespace, each broker can use the default port.
+            kafka: kind != NetworkBackendKind::Netns,
             settings: spec.settings.clone(),
             overrides: broker_specs,
         })?;

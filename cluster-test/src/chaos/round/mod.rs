@@ -100,7 +100,7 @@ async fn run_and_check(spec: &RoundSpec, report: &mut RoundReport) -> Result<()>
         settings: spec.plan.settings.clone(),
         adjustable_clocks: spec.plan.adjustable_clocks,
         adjustable_fsyncs: spec.plan.adjustable_fsyncs,
-        kafka: false,
+
         disk_bytes: spec.plan.disk_bytes,
     };
     let fabric = ClusterWithFaultNetwork::prepare(spec.fabric, &fabric_spec, spec.plan.seed).await?;

@@ -22,7 +22,7 @@ pub(super) enum SnapshotRollback {
 
 /// A copy of a disk's contents. Hard links become separate files, as with most copying tools.
 #[derive(Debug, Default)]
-pub(super) struct DiskImage {
+pub(in crate::sim) struct DiskImage {
     directories: Vec<PathBuf>,
     files: Vec<(PathBuf, Vec<u8>)>,
 }
@@ -40,7 +40,7 @@ pub(super) enum DiskCopyState {
 }
 
 impl DiskImage {
-    pub(super) fn from_machine(machine: &SimBrokerMachine) -> Result<Self, String> {
+    pub(in crate::sim) fn from_machine(machine: &SimBrokerMachine) -> Result<Self, String> {
         let mut image = Self::default();
         image.copy_directory(&machine.disk, Path::new(DATA_DIR)).map_err(|error| error.to_string())?;
         Ok(image)
@@ -63,7 +63,11 @@ impl DiskImage {
     }
 
     /// Replaces the contents of a stopped machine's disk with this copy.
-    pub(super) fn replace_disk(self, world: &World, machine: &SimBrokerMachine) -> Result<(), String> {
+    pub(in crate::sim) fn replace_disk(
+        self,
+        world: &World,
+        machine: &SimBrokerMachine,
+    ) -> Result<(), String> {
         wipe_disk(world, machine);
         world.trace.record(format_args!("disk of {} rolled back to an old copy", machine.name));
         self.restore(&machine.disk)
@@ -103,7 +107,7 @@ pub(in crate::sim) fn free_disk_space(machine: &SimBrokerMachine) {
 }
 
 /// Deletes all data from a machine's disk.
-pub(super) fn wipe_disk(world: &World, machine: &SimBrokerMachine) {
+pub(in crate::sim) fn wipe_disk(world: &World, machine: &SimBrokerMachine) {
     // The disk is healthy and not in use, so this cannot fail.
     let _ = remove_files_durably(&machine.disk, Path::new(DATA_DIR));
     let _ = machine.disk.remove_dir_all(Path::new(DATA_DIR));

@@ -22,8 +22,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(super) use damage_scenario::run_damage_scenario;
-pub(super) use disk_helpers::free_disk_space;
-use disk_helpers::{DiskCopyState, DiskImage, SnapshotRollback};
+use disk_helpers::{DiskCopyState, SnapshotRollback};
+pub(super) use disk_helpers::{DiskImage, free_disk_space, wipe_disk};
 use engine::runtime::Random;
 pub(super) use rollback_scenarios::run_rollback_scenario;
 use verify::history::{FaultOutcome, HistoryRecorder};

@@ -9,7 +9,7 @@ mod share_session;
 mod tiered_storage;
 mod tiered_topic;
 pub(super) mod unclean_recovery;
-mod workload_client;
+pub(super) mod workload_client;
 
 use std::time::Duration;
 

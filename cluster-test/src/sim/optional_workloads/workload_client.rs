@@ -13,20 +13,20 @@ use tokio::time::{Instant, sleep};
 use crate::sim::workload_plan::REPLICATION_FACTOR;
 
 /// Timeout for each step that a healthy cluster must complete, in simulated time.
-pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(in crate::sim) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const DELIVERY_TIMEOUT_MS: u32 = 4_000;
 
 /// The client of one workload on one machine.
-pub(super) struct WorkloadClient {
-    pub(super) config: ClientConfig,
-    pub(super) sdk: Client,
-    pub(super) random: Random,
+pub(in crate::sim) struct WorkloadClient {
+    pub(in crate::sim) config: ClientConfig,
+    pub(in crate::sim) sdk: Client,
+    pub(in crate::sim) random: Random,
     producer: Producer,
 }
 
 impl WorkloadClient {
-    pub(super) fn new(config: ClientConfig) -> Result<Self> {
+    pub(in crate::sim) fn new(config: ClientConfig) -> Result<Self> {
         let sdk = Client::start(config.clone())?;
         let producer = sdk.producer(ProducerConfig {
             delivery_timeout_ms: DELIVERY_TIMEOUT_MS,
@@ -37,7 +37,7 @@ impl WorkloadClient {
         Ok(Self { random: Random::from_seed(config.random_seed.unwrap_or_default()), config, sdk, producer })
     }
 
-    pub(super) async fn create_topic(&self, topic: NewTopic) -> Result<()> {
+    pub(in crate::sim) async fn create_topic(&self, topic: NewTopic) -> Result<()> {
         let topic = topic.replication_factor(REPLICATION_FACTOR);
         retry(async || match self.sdk.admin().create_topic(topic.clone()).await {
             Err(error) if error.code() != ErrorCode::TopicExists => Err(error.into()),
@@ -47,12 +47,15 @@ impl WorkloadClient {
     }
 
     /// Writes a record and waits for the outcome.
-    pub(super) async fn write(&self, record: ProducerRecord) -> Result<RecordMetadata, DeliveryError> {
+    pub(in crate::sim) async fn write(
+        &self,
+        record: ProducerRecord,
+    ) -> Result<RecordMetadata, DeliveryError> {
         self.producer.send(record).await.map_err(|error| DeliveryError::Failed(error.into_api()))?.await
     }
 
     /// Repeats an operation after random delays, until it returns a violation.
-    pub(super) async fn repeat(
+    pub(in crate::sim) async fn repeat(
         &self,
         max_delay_ms: u64,
         operation: impl AsyncFn() -> Result<()>,
@@ -65,7 +68,7 @@ impl WorkloadClient {
 }
 
 /// Repeats `attempt` until it succeeds. After [`STEP_TIMEOUT`], fails with the last error.
-pub(super) async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(in crate::sim) async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
         let result = Box::pin(attempt()).await;
@@ -77,7 +80,7 @@ pub(super) async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> 
 }
 
 /// Runs `workload` until `condition` holds. Fails on a violation, or after [`STEP_TIMEOUT`].
-pub(super) async fn run_until(
+pub(in crate::sim) async fn run_until(
     workload: impl Future<Output = Result<()>>,
     condition: impl Fn() -> Result<()>,
 ) -> Result<()> {

@@ -125,7 +125,7 @@ impl FaultSuite {
             dir: dir.path().to_owned(),
             binary: altair(),
             adjustable_fsyncs: true,
-            kafka: true,
+
             ..ChaosClusterSpec::default()
         };
         let network = match fault.degradation() {

@@ -1,0 +1,114 @@
+//! Steps the cluster of a history, and runs the operator's requests against it.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use engine::runtime::Random;
+
+use super::workload::RecordLedger;
+use crate::sim::broker_machine::{BrokerPhase, SimBrokerMachine};
+use crate::sim::client_machine_tasks::client_config;
+use crate::sim::optional_workloads::workload_client::WorkloadClient;
+use crate::sim::sim_cluster::SimCluster;
+use crate::sim::world::{CrashKind, World};
+
+/// Every wait ends within this simulated time.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) struct HistoryCluster {
+    pub(super) world: World,
+    pub(super) random: Random,
+    pub(super) ledger: Rc<RecordLedger>,
+    /// The number of brokers that have been added so far.
+    pub(super) size: u32,
+    pub(super) has_fsync: bool,
+    client_count: u32,
+}
+
+impl HistoryCluster {
+    pub(super) fn new(mut world: World, random: Random, size: u32, has_fsync: bool) -> Self {
+        world.monitor.stop_checking();
+        for machine in world.machines.clone() {
+            machine.state().skips_fsync = !has_fsync;
+            if machine.id > size {
+                world.crash(&machine, CrashKind::Kill);
+            }
+        }
+        Self { world, random, ledger: Rc::default(), size, has_fsync, client_count: 0 }
+    }
+
+    /// Returns the brokers of the cluster in random order.
+    pub(super) fn shuffled_brokers(&self) -> Vec<Arc<SimBrokerMachine>> {
+        let mut machines: Vec<_> = (1..=self.size).map(|id| self.world.machine(id)).collect();
+        machines.sort_by_cached_key(|_| self.random.u64());
+        machines
+    }
+
+    /// Fails if a broker exits before the condition holds.
+    pub(super) fn run_until(&mut self, condition: impl Fn(&World) -> bool) -> Result<()> {
+        let deadline = self.world.elapsed() + TIMEOUT;
+        while !condition(&self.world) {
+            for machine in &self.world.machines {
+                if let BrokerPhase::Exited(reason) = machine.phase() {
+                    bail!("{} exited: {reason:?}", machine.name);
+                }
+            }
+            ensure!(self.world.elapsed() < deadline, "no progress within {TIMEOUT:?}");
+            self.world.step()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn run_for_ms(&mut self, range: std::ops::Range<u64>) -> Result<()> {
+        let end = self.world.elapsed() + Duration::from_millis(self.random.range(range));
+        self.run_until(|world| world.elapsed() >= end)
+    }
+
+    /// Starts `task` on a new client machine, and returns the place for its result.
+    pub(super) fn spawn_client<T: 'static>(
+        &mut self,
+        task: impl AsyncFnOnce(&WorkloadClient, &RecordLedger) -> Result<T> + 'static,
+    ) -> Rc<RefCell<Option<Result<T>>>> {
+        self.client_count += 1;
+        let config =
+            client_config(&self.world.plan, &self.world.clock, SimCluster::Original, self.client_count);
+        let (outcome, ledger) = (Rc::new(RefCell::new(None)), self.ledger.clone());
+        let sender = outcome.clone();
+        self.world.sim.client(format!("client-{}", self.client_count), async move {
+            sender.replace(Some(Box::pin(task(&WorkloadClient::new(config)?, &ledger)).await));
+            Ok(())
+        });
+        outcome
+    }
+
+    pub(super) fn run_client<T: 'static>(
+        &mut self,
+        task: impl AsyncFnOnce(&WorkloadClient, &RecordLedger) -> Result<T> + 'static,
+    ) -> Result<T> {
+        let outcome = self.spawn_client(task);
+        self.run_until(|_| outcome.borrow().is_some())?;
+        outcome.take().context("the client has no result")?
+    }
+
+    /// Waits until every broker reports a healthy cluster, and a scrub finds the replicas equal.
+    pub(super) fn wait_until_healthy(&mut self) -> Result<()> {
+        let deadline = self.world.elapsed() + TIMEOUT;
+        for machine in self.world.machines.clone().iter().take(self.size as usize) {
+            loop {
+                machine.state().requested_scrub = (machine.id == self.size).then(Default::default);
+                machine.health_request.notify_one();
+                self.run_until(|_| machine.state().health_problems.is_some())?;
+                let problems = machine.state().health_problems.take().unwrap_or_default();
+                if problems.is_empty() {
+                    break;
+                }
+                ensure!(self.world.elapsed() < deadline, "{} is not healthy: {problems:?}", machine.name);
+                self.run_for_ms(500..1_000)?;
+            }
+        }
+        Ok(())
+    }
+}

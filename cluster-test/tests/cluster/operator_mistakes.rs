@@ -1,0 +1,123 @@
+//! Tests what real brokers report and refuse after an operator's mistake.
+
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cluster_test::harness::{TestCluster, eventually};
+use local_cluster::supervise::http_get;
+
+use crate::health::{cli, combined_output};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Repeats a command through broker 1 until it has this exit code and prints `text`.
+async fn expect(cluster: &TestCluster, command: &str, code: i32, text: &str) -> Result<()> {
+    let last = std::sync::Mutex::new(None);
+    let result = eventually(&format!("{text:?} from {command}"), TIMEOUT, || async {
+        let output = cli(cluster, &[1], command).await.ok()?;
+        let matches = output.status.code() == Some(code) && combined_output(&output).contains(text);
+        *last.lock().unwrap() = Some(output);
+        matches.then_some(())
+    })
+    .await;
+    result.map_err(|error| error.context(format!("{last:?}")))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_that_the_cluster_needs_must_not_be_stopped_or_erased() -> Result<()> {
+    let mut cluster = TestCluster::start(3).await?;
+    expect(&cluster, "topic create orders --partitions 1", 0, "").await?;
+    expect(&cluster, "broker can-stop 2 --erase --wait", 0, "yes: broker 2 can be erased").await?;
+    expect(&cluster, "broker can-stop 9", 3, "broker 9").await?;
+    expect(&cluster, "topic create single --partitions 3 --rf 1", 0, "").await?;
+    expect(&cluster, "broker can-stop 2 --allow-downtime", 0, "yes").await?;
+    expect(&cluster, "broker can-stop 2 --erase --allow-downtime --wait", 10, "such as single/").await?;
+
+    cluster.brokers.kill(3).await?;
+    let check =
+        http_get(cluster.brokers.addresses(1)?.http, "/api/v1/brokers/2/can-stop?allow_downtime", TIMEOUT)
+            .await?;
+    ensure!(check.body.contains(r#""safe":false"#), "{}", check.body);
+    expect(&cluster, "broker can-stop 2 --allow-downtime", 10, "the metadata group would stop").await?;
+    expect(&cluster, "broker can-stop 3", 0, "yes").await?;
+
+    // The partition with one replica stays lost.
+    std::fs::remove_dir_all(cluster.brokers.dir(3)?.join("data"))?;
+    cluster.restart(3).await?;
+    expect(&cluster, "cluster scrub", 6, "has not rebuilt 1 of its replicas").await?;
+    expect(&cluster, "partition recover --all --unsafe --dry-run", 0, "all records").await?;
+    cluster.brokers.stop(2, TIMEOUT).await?;
+    ensure!(
+        cluster.brokers.log_tail(2).contains("writes will fail until this broker is back"),
+        "{}",
+        cluster.brokers.log_tail(2)
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_and_administration_work_at_the_connection_limit() -> Result<()> {
+    let cluster = TestCluster::start_with(1, &[("limits.connections", "10")]).await?;
+    let addresses = cluster.brokers.addresses(1)?;
+    let _held = (0..20).map(|_| TcpStream::connect(addresses.kafka)).collect::<Result<Vec<_>, _>>()?;
+    let is_at_limit = || async {
+        http_get(addresses.http, "/api/v1/topics", TIMEOUT)
+            .await
+            .ok()?
+            .body
+            .contains("too many connections")
+            .then_some(())
+    };
+    eventually("the connection limit", TIMEOUT, is_at_limit).await?;
+    ensure!(http_get(addresses.http, "/metrics", TIMEOUT).await?.body.contains("altair_health_status"));
+    expect(&cluster, "topic create orders --partitions 1", 0, "orders").await?;
+    ensure!(!cli(&cluster, &[1], "produce orders value --timeout 1s").await?.status.success());
+    ensure!(is_at_limit().await.is_some());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn taken_kafka_port_is_a_health_condition() -> Result<()> {
+    // Another test may hold the port already.
+    let _taken = TcpListener::bind("127.0.0.1:9092");
+    let mut cluster = TestCluster::prepare(1, &[])?;
+    let config = cluster.brokers.dir(1)?.join("altair.yaml");
+    std::fs::write(&config, std::fs::read_to_string(&config)?.replace("kafka:\n  addr:", "#"))?;
+    cluster.restart(1).await?;
+    expect(&cluster, "cluster health", 10, "set kafka.addr").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copied_data_directory_needs_an_owner_but_a_restart_does_not() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let url = format!("file://{}", store.path().display());
+    let settings = [
+        ("remote_storage.url", url.as_str()),
+        ("remote_storage.cache_bytes", "64MiB"),
+        ("remote_storage.upload_bytes_per_second", "1MiB"),
+    ];
+    let mut cluster = TestCluster::start_with(1, &settings).await?;
+    expect(&cluster, "topic create t --partitions 1 --config remote_storage_enable=true", 0, "").await?;
+    let dir = cluster.brokers.dir(1)?.to_owned();
+    let shell = |script: &str| {
+        std::process::Command::new("sh").args(["-c", script]).current_dir(&dir).status().unwrap().success()
+    };
+    let await_check_of_start = async |number: u32| {
+        let script = format!("grep -qs '^{number} ' {}/*/process-marker-*-*", store.path().display());
+        eventually("the check of the ownership", TIMEOUT, || async { shell(&script).then_some(()) }).await
+    };
+    await_check_of_start(1).await?;
+    for (number, script, code) in
+        [(2, "true", 0), (3, "mv data original && cp -a original data", 10), (4, "true", 10)]
+    {
+        cluster.brokers.stop(1, TIMEOUT).await?;
+        ensure!(shell(script));
+        cluster.restart(1).await?;
+        await_check_of_start(number).await?;
+        expect(&cluster, "cluster health", code, if code == 0 { "healthy" } else { "may have been copied" })
+            .await?;
+    }
+    expect(&cluster, "cluster confirm-ownership --yes", 0, "").await?;
+    expect(&cluster, "cluster health", 0, "healthy").await
+}
