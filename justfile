@@ -164,6 +164,11 @@ sim-many:
 sim-mirror *ARGS="--seeds 0..80":
     {{simulator}} --mirror --secs 10 {{ARGS}}
 
+# Simulate growth, power failures without fsync, missing volumes and disk replacements.
+[group('full')]
+sim-history *ARGS="--seeds 0..100":
+    {{simulator}} --history {{ARGS}}
+
 # Simulate tiered storage with a faulty object store: `just sim-tiered`, `just sim-tiered --replay 17`.
 [group('full')]
 sim-tiered *ARGS="--seeds 0..100":
@@ -235,6 +240,17 @@ s3-client-test:
 damage-matrix *ARGS:
     cargo build --release --locked --bin altair
     bash .ci/damage-matrix "${CARGO_TARGET_DIR:-target}/damage-matrix" {{release_dir}} {{ARGS}}
+
+# Run every procedure of docs/recovery.md as printed.
+[group('submission')]
+recovery-test:
+    bash .ci/run only recovery
+
+# Cut the power of one broker and of three, ten times each, on loop devices without fsync. Needs root.
+[group('full')]
+power-cuts:
+    cargo build --release --locked --bin altair --bin altair-cli
+    bash .ci/recovery "${CARGO_TARGET_DIR:-target}/power-cuts" {{release_dir}} power_cuts_of_one power_cuts_of_three
 
 # Run three brokers with 512 MiB each under churn, and require that their use of resources levels off.
 [group('full')]

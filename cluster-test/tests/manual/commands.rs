@@ -4,7 +4,7 @@
 //! Host names are replaced with loopback addresses, and each machine's `/etc` and `/var` with directories
 //! inside the test's temporary directory; see [`machines.sh`](machines.sh). The sentence before a block
 //! determines where it runs: "on each machine", "on one machine after the other", or "on `altair-2` and
-//! `altair-3`".
+//! `altair-3`". Each procedure of `docs/recovery.md` needs its own failure, so `.ci/recovery` runs that page.
 
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
@@ -118,7 +118,7 @@ fn build_script(pages: &[ManualPage], prelude: &str, dir: &Path) -> Result<Strin
                     config.context("no YAML configuration block found in these pages")?,
                 )?;
             }
-            write!(script, "\nroot='{}'\n", machine_dir.display())?;
+            write!(script, "\nid={machine} root='{}'\n", machine_dir.display())?;
             writeln!(
                 script,
                 "echo '== {path}:{} {}'",
@@ -190,7 +190,7 @@ fn quickstart_commands_succeed() -> Result<()> {
 }
 
 #[test]
-fn install_operations_and_recovery_commands_succeed() -> Result<()> {
+fn install_operations_and_backup_commands_succeed() -> Result<()> {
     let pages = [
         "docs/install.md",
         "docs/operations.md",

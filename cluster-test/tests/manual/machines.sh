@@ -34,13 +34,12 @@ systemctl() {
   esac
 }
 
-# Retries `cluster recover --dry-run` until the cluster has detected the lost brokers. A human operator types
-# slowly enough not to need this.
+# `set -e` ignores a failure before `&&`, so a failed check would only skip the restart that it guards.
 altair-cli() {
-  until command altair-cli "$@"; do
-    if [ "$*" != 'cluster recover --dry-run' ]; then return 1; fi
-    sleep 0.2
-  done
+  case $* in
+    *' can-stop '*) command altair-cli "$@" || exit ;;
+    *) command altair-cli "$@" ;;
+  esac
 }
 
 # Starts a command that an operator would stop with Ctrl-C, and waits until other commands can observe it.
