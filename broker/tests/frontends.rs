@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-use crate::support::{self, TEST_TIMEOUT, parse_response, start_with, start_with_frontends};
+use crate::support::{self, TEST_TIMEOUT, start_with, start_with_frontends};
 
 /// A client for the line-based text protocol.
 struct TextClient(BufReader<TcpStream>);
@@ -98,8 +98,7 @@ async fn per_address_connection_limit_applies_across_frontends() {
         connect_and_send(grpc, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await,
         connect_and_send(http, b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n").await,
     ];
-    let get = b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-    let (status, body) = parse_response(&broker.send_raw(http, get).await);
+    let (status, body) = broker.get("/api/v1/topics").await;
     assert_eq!(status, 429, "{body}");
     assert!(body.contains("limits.connections_per_address"), "{body}");
     assert_eq!(broker.get("/health/live").await.0, 200, "the limit does not apply to health checks");
@@ -109,13 +108,9 @@ async fn per_address_connection_limit_applies_across_frontends() {
         .await
         .expect("connection should close");
     assert_eq!(received, b"");
+    let metrics = broker.get("/metrics").await.1;
     drop(held);
-    let metrics = loop {
-        let (status, body) = parse_response(&broker.send_raw(http, get).await);
-        if status == 200 {
-            break body;
-        }
-    };
+    support::poll_until(async || broker.get("/api/v1/topics").await.0, |status| *status == 200).await;
     let metric_prefix = "altair_connections_refused_total{limit=\"connections_per_address\"} ";
     let count =
         metrics.lines().find_map(|line| line.strip_prefix(metric_prefix)).expect("metric should exist");

@@ -78,7 +78,13 @@ async fn wait_for_local_start(broker: &TestBroker, offset: i64) {
 /// Omits the process markers and the descriptions, which a broker can write at any time.
 async fn object_names(store: &MemoryStore) -> Vec<String> {
     let names = store.list_files(String::new()).await.unwrap().into_iter().map(|file| file.name);
-    names.filter(|name| !name.contains("/process-marker-") && !name.contains("/descriptions/")).collect()
+    names
+        .filter(|name| {
+            !["/process-marker-", "/directory-markers/", "/descriptions/"]
+                .iter()
+                .any(|part| name.contains(part))
+        })
+        .collect()
 }
 
 #[track_caller]

@@ -63,7 +63,7 @@ impl CommandContext {
             (self.global.timeout / 3).clamp(Duration::from_millis(1), Duration::from_secs(600));
         let config = ClientConfig {
             request_timeout_ms: millis(attempt_timeout),
-            client_id: "altair-cli".to_owned(),
+            client_id: wire::headers::CLI_CLIENT_ID.to_owned(),
             ..ClientConfig::new(self.global.addresses())
         };
         self.global

@@ -32,7 +32,9 @@ pub(crate) fn parse_duration_or_none(text: &str) -> Result<Duration, String> {
 
 /// Parses the age above which data is deleted at once. A warning about a missing unit would come too late.
 pub(crate) fn parse_deletion_age_ms(text: &str) -> Result<u64, String> {
-    units::missing_unit_warning(text).map_or_else(|| parse_duration_ms(text), Err)
+    units::parse_duration_with_unit(text)
+        .ok_or_else(|| format!("invalid age {text:?}; examples: 12h, 30d"))?;
+    parse_duration_ms(text)
 }
 
 /// Parses an absolute (`2026-11-20T10:00Z`) or relative (`-15m`) time. Unlike in a position, the leading `@`
@@ -205,8 +207,8 @@ mod tests {
     }
 
     #[test]
-    fn implausible_deletion_age_is_rejected() {
-        assert!(parse_deletion_age_ms("30").is_err());
+    fn deletion_age_needs_a_unit() {
+        assert!(parse_deletion_age_ms("2592000").is_err());
         assert_eq!(parse_deletion_age_ms("30ms"), Ok(30));
     }
 

@@ -49,11 +49,14 @@ pub fn month_warning(text: &str) -> Option<String> {
     has_unit_m(text).then(|| "the unit M means months; write m for minutes, or month for months".to_owned())
 }
 
-/// Warns about a number that is unlikely to mean milliseconds, because it is small or, like 86400, not whole seconds.
+/// Warns about a number that is unlikely to mean milliseconds, because it is small, not whole seconds, or like
+/// 2592000 a number of days in seconds.
 pub fn missing_unit_warning(text: &str) -> Option<String> {
     let ms: u64 = text.trim().parse().ok()?;
-    ((1..10_000).contains(&ms) || !ms.is_multiple_of(1_000))
-        .then(|| format!("{ms} means {ms} milliseconds; add a unit, as in {ms}ms, {ms}s or {ms}d"))
+    ((1..10_000).contains(&ms)
+        || !ms.is_multiple_of(1_000)
+        || ms.is_multiple_of(86_400) && !ms.is_multiple_of(60_000))
+    .then(|| format!("{ms} means {ms} milliseconds; add a unit, as in {ms}ms, {ms}s or {ms}d"))
 }
 
 /// Warns about a duration whose flag or field does not name a unit.

@@ -75,9 +75,9 @@ pub use backup::group_offsets::BackupGroupOffsets;
 pub use backup::reads::{BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest};
 pub use backup::restore::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use cluster::metadata_quorum::{MetadataQuorumDescription, QuorumMemberDescription};
+pub use cluster::planned_stop::{PlannedStop, StopObstacle};
 pub use cluster::resource_validation::{ResolvedSettings, ResourceCheck};
 pub use cluster::scrub::{BrokerScrubStatus, ScrubReport};
-pub use cluster::stop_check::{PlannedStop, StopObstacle};
 pub use cluster::upgrade::{BrokerVersion, FeatureLevelChange, UpgradePhase, UpgradeStatus};
 pub use cluster::{
     Api, ApiState, BrokerDebugInfo, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,

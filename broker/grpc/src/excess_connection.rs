@@ -9,7 +9,19 @@ use wire::api_error::ApiError;
 /// The connection accepts calls for this long. The CLI then reconnects.
 const MAX_AGE: Duration = Duration::from_secs(2);
 /// The beginnings of the names of the calls that transfer records, or that keep a consumer in its group.
-const DATA_CALLS: [&str; 5] = ["Produce", "Fetch", "Receive", "Join", "Heartbeat"];
+const DATA_CALLS: [&str; 11] = [
+    "Backup/",
+    "Broker/Fetch",
+    "Broker/GetKey",
+    "Broker/Produce",
+    "Broker/PutKey",
+    "Groups/Heartbeat",
+    "Groups/Join",
+    "Key",
+    "MirrorReplication/",
+    "Queues/Receive",
+    "Transactions/Produce",
+];
 
 /// A connection that the limits have rejected.
 #[derive(Debug, Clone)]
@@ -33,8 +45,8 @@ impl ExcessConnection {
         let is_cli = request
             .headers()
             .get(http::header::USER_AGENT)
-            .is_some_and(|agent| agent.as_bytes().starts_with(b"altair-cli"));
-        let call = request.uri().path().rsplit('/').next().unwrap_or_default();
+            .is_some_and(|agent| agent.as_bytes().starts_with(wire::headers::CLI_CLIENT_ID.as_bytes()));
+        let call = request.uri().path().trim_start_matches("/altair.v1.");
         if is_cli && !DATA_CALLS.iter().any(|prefix| call.starts_with(prefix)) {
             return Ok(());
         }

@@ -91,7 +91,7 @@ pub(super) async fn confirm_ownership(broker: &TestBroker) {
 
 /// Cleanups and purges become due several times during these probes, which outlast the wait for a running copy.
 async fn assert_nothing_is_removed(store: &MemoryStore) {
-    let target_gets = store.count("get") + 24;
+    let target_gets = store.count("get") + 36;
     poll_until(async || store.count("get"), |count| *count >= target_gets).await;
     assert_eq!(store.count("remove"), 0);
 }
@@ -264,6 +264,7 @@ async fn copy_of_a_stopped_original_deletes_nothing_until_it_owns_the_objects() 
         copy.config.peer.advertise = format!("localhost:{}", copy.config.peer.addr.port());
         copy.config.remote_storage.protect_copies = protects_copies;
         let broker = copy.start(URL, &store).await;
+        assert_eq!(rest_values(&broker, "from=earliest").await, "a");
         update(&broker, json!({ "retention_ms": "1000" })).await;
         poll_until(async || list_offset(&broker, 0, false, -2).await, |start| *start == 1).await;
         if protects_copies {

@@ -101,8 +101,13 @@ async fn plaintext_health_check_passes_the_connection_limit_if_tls_is_optional()
         });
     let broker = start_on(config, Arc::new(disk::faulty::FaultyDisk::without_crashes())).await.unwrap();
     let mut held = Vec::new();
-    for (path, status) in [("health/live", 200), ("health/live", 200), ("metrics", 429), ("health/live", 200)]
-    {
+    for (path, status) in [
+        ("health/live", 200),
+        ("health/live", 200),
+        ("api/v1/topics", 429),
+        ("metrics", 200),
+        ("health/live", 200),
+    ] {
         let mut stream = TcpStream::connect(broker.node.addresses().http).await.unwrap();
         stream.write_all(format!("GET /{path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
         let mut line = [0; 12];

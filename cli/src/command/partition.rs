@@ -355,7 +355,7 @@ async fn remote_records_warning(
         Some(stored_end) => Some(format!(
             "remote storage has offsets {end} to {} of {name}; segments that the recovered partition lacks are \
              kept in quarantine, and `altair-cli backup restore-tiered --from URL --prefer-quarantined` \
-             copies them into a new topic (see docs/tiered-storage-recovery.md)",
+             copies them into a new topic (see docs/recovery.md)",
             stored_end - 1
         )),
         None => {

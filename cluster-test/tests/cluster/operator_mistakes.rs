@@ -24,6 +24,29 @@ async fn expect(cluster: &TestCluster, command: &str, code: i32, text: &str) -> 
     result.map_err(|error| error.context(format!("{last:?}")))
 }
 
+/// Requires that the first answer is no.
+async fn expect_refusal(cluster: &TestCluster, arguments: &str, reason: &str) -> Result<()> {
+    let command = format!("broker can-stop {arguments}");
+    ensure!(!cli(cluster, &[1], &command).await?.status.success(), "{command} must fail");
+    expect(cluster, &command, 10, reason).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn internal_topic_gets_more_replicas_unless_that_is_turned_off() -> Result<()> {
+    let settings = [("topics.default_rf", "1"), ("topics.grow_internal_topics", "false")];
+    let mut cluster = TestCluster::start_with(3, &settings).await?;
+    expect(&cluster, "topic create orders --partitions 1 --rf 3", 0, "").await?;
+    expect(&cluster, "produce orders value --delay 1h", 0, "").await?;
+    expect_refusal(&cluster, "1 --erase", "such as __schedule/").await?;
+    cluster.brokers.stop_all(TIMEOUT).await;
+    for id in 1..=3 {
+        let config = cluster.brokers.dir(id)?.join("altair.yaml");
+        std::fs::write(&config, std::fs::read_to_string(&config)?.replace("topics: false", "topics: true"))?;
+    }
+    cluster.brokers.start_all(TIMEOUT).await?;
+    expect(&cluster, "broker can-stop 1 --erase", 0, "yes").await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_that_the_cluster_needs_must_not_be_stopped_or_erased() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
@@ -32,21 +55,30 @@ async fn broker_that_the_cluster_needs_must_not_be_stopped_or_erased() -> Result
     expect(&cluster, "broker can-stop 9", 3, "broker 9").await?;
     expect(&cluster, "topic create single --partitions 3 --rf 1", 0, "").await?;
     expect(&cluster, "broker can-stop 2 --allow-downtime", 0, "yes").await?;
-    expect(&cluster, "broker can-stop 2 --erase --allow-downtime --wait", 10, "such as single/").await?;
+    expect_refusal(&cluster, "2 --erase --allow-downtime --wait", "such as single/").await?;
 
     cluster.brokers.kill(3).await?;
     let check =
         http_get(cluster.brokers.addresses(1)?.http, "/api/v1/brokers/2/can-stop?allow_downtime", TIMEOUT)
             .await?;
     ensure!(check.body.contains(r#""safe":false"#), "{}", check.body);
-    expect(&cluster, "broker can-stop 2 --allow-downtime", 10, "the metadata group would stop").await?;
+    expect_refusal(&cluster, "2 --allow-downtime", "the metadata group would stop").await?;
     expect(&cluster, "broker can-stop 3", 0, "yes").await?;
 
     // The partition with one replica stays lost.
-    std::fs::remove_dir_all(cluster.brokers.dir(3)?.join("data"))?;
+    let dir = cluster.brokers.dir(3)?.to_owned();
+    std::fs::rename(dir.join("data"), dir.join("volume"))?;
     cluster.restart(3).await?;
     expect(&cluster, "cluster scrub", 6, "has not rebuilt 1 of its replicas").await?;
     expect(&cluster, "partition recover --all --unsafe --dry-run", 0, "all records").await?;
+
+    // The returning volume has the only copy of that partition.
+    cluster.brokers.stop(3, TIMEOUT).await?;
+    std::fs::remove_dir_all(dir.join("data"))?;
+    std::fs::rename(dir.join("volume"), dir.join("data"))?;
+    cluster.restart(3).await?;
+    expect_refusal(&cluster, "3 --erase", "such as single/").await?;
+    expect(&cluster, "cluster health", 10, "must be recovered").await?;
     cluster.brokers.stop(2, TIMEOUT).await?;
     ensure!(
         cluster.brokers.log_tail(2).contains("writes will fail until this broker is back"),
@@ -104,7 +136,7 @@ async fn copied_data_directory_needs_an_owner_but_a_restart_does_not() -> Result
         std::process::Command::new("sh").args(["-c", script]).current_dir(&dir).status().unwrap().success()
     };
     let await_check_of_start = async |number: u32| {
-        let script = format!("grep -qs '^{number} ' {}/*/process-marker-*-*", store.path().display());
+        let script = format!("grep -qs '^{number} ' {}/*/directory-markers/*", store.path().display());
         eventually("the check of the ownership", TIMEOUT, || async { shell(&script).then_some(()) }).await
     };
     await_check_of_start(1).await?;

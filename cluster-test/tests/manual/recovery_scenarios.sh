@@ -254,7 +254,7 @@ scenario_restored_tiered_topics() {
 
 scenario_copied_tiered_cluster() {
   new_tiered_cluster
-  eventually compgen -G 'altair-data/prod/*/process-marker-*'
+  eventually compgen -G 'altair-data/prod/*/directory-markers/*'
   follow backup-and-recovery.md#copy-the-data-directories
   produce 1000 1000
   await_upload 1001

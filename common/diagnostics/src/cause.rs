@@ -81,7 +81,7 @@ causes! {
     UploadsStalled: "uploads-stalled", Threatens, "Uploads to remote storage keep failing, so records accumulate on the disks.";
     RemoteSegmentLimit: "remote-segment-limit", Threatens, "A partition has the maximum number of remote segments, so its uploads have stopped.";
     RemoteSegmentsQuarantined: "remote-segments-quarantined", Threatens, "Remote storage holds records that a cluster's log lacks, so no objects are deleted.";
-    RemoteStorageShared: "remote-storage-shared", Threatens, "A copy of the cluster has used the same remote storage, so no objects are deleted.";
+    RemoteStorageShared: "remote-storage-shared", Threatens, "A data directory may be a copy, or a copy of the cluster has used the same remote storage, so no objects are deleted.";
     MirrorSourceSealed: "mirror-source-sealed", Stops, "A mirror's copy and its source topic are both read-only, so neither cluster accepts writes.";
     MirrorStopped: "mirror-stopped", Stops, "A mirror has stopped copying a topic, because the copy may differ from the topic in the source \
          cluster.";

@@ -137,6 +137,12 @@ impl HealthCondition {
         self.with_remedy("altair-cli cluster scrub --status")
     }
 
+    /// Sets the remedy to the command that confirms the ownership of the remote objects.
+    #[must_use]
+    pub fn with_ownership_remedy(self) -> Self {
+        self.with_remedy("altair-cli cluster confirm-ownership")
+    }
+
     /// Sets the remedy to the command that resets or describes the cron schedule `name`.
     #[must_use]
     pub fn with_cron_remedy(self, name: &str) -> Self {

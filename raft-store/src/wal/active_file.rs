@@ -105,13 +105,19 @@ pub(super) fn start_file(
     ))
 }
 
-/// Frees the space after the frames of each file, given its sequence number and used bytes. Every start takes a new file,
+/// Frees some space after the frames of the files, each given by its sequence number and used bytes. Every start takes a new file,
 /// so repeated starts on a full disk use up the spare ones. The newest file keeps the length that the end marker expects.
 pub(super) fn free_unused_tails(shared: &WalShared, files: &[(u64, u64)]) -> Result<(), DiskError> {
+    // Another application may take whatever this start does not need.
+    let mut needed_bytes = 4 * ZERO_AHEAD_BYTES;
     for (seq, used_bytes) in files.iter().rev().skip(1) {
         let options = OpenOptions { write: true, ..OpenOptions::default() };
         let file = shared.disk.open(&data_dir_layout::wal_file(&shared.root, *seq), options)?;
-        file.set_len(used_bytes.next_multiple_of(BLOCK_SIZE as u64).min(file.len()?))?;
+        let len = file.len()?;
+        let freed_bytes =
+            len.saturating_sub(used_bytes.next_multiple_of(BLOCK_SIZE as u64)).min(needed_bytes);
+        needed_bytes -= freed_bytes;
+        file.set_len(len - freed_bytes)?;
         file.sync_data()?;
     }
     Ok(())

@@ -33,7 +33,7 @@ pub(super) fn ensure_no_conflict(disk: &dyn Disk, root: &Path) -> Result<(), Wal
     let len = file.read_at(&mut reason, 0)?;
     reason.truncate(len);
     if reason.is_empty() {
-        reason.extend(b"do not erase this data directory. See \"Resolve a conflict\" in docs/durability.md");
+        reason.extend(b"do not erase this data directory. See \"Resolve a conflict\" in docs/recovery.md");
     }
     Err(WalError::Conflict {
         marker,

@@ -463,7 +463,7 @@ impl WalWriter {
         self.shared.metrics.cached_bytes.set(cached);
     }
 
-    /// Completes requests in submission order. For each group, only the newest coalescable append is
+    /// Completes requests in the order in which they were written. For each group, only the newest coalescable append is
     /// reported, because openraft treats it as a watermark that covers the earlier ones.
     fn complete(&self, requests: Vec<WalRequest>) {
         self.shared.queue.finish_write();

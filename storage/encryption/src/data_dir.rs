@@ -105,7 +105,11 @@ fn load_keyring(
              or use the original directory"
         )));
     }
-    let identity = NodeIdentity::load(disk, root)?;
+    let identity = match NodeIdentity::load(disk, root) {
+        // A broker does not start then, but its records can still be exported.
+        Err(raft_store::IdentityFileError::Corrupt { .. }) => None,
+        loaded => loaded?,
+    };
     // The keyring is written before the identity, and stays when an outdated directory is quarantined.
     let is_encrypted = match &identity {
         Some(identity) => identity.format == ENCRYPTED_DATA_DIR_FORMAT,

@@ -17,6 +17,8 @@ use crate::metrics::{ALL_CONNECTIONS, ApiMetrics, CONNECTIONS_BEFORE_LOGIN, CONN
 
 /// Retry delay reported to a rejected client.
 const RETRY_AFTER_MS: u32 = 100;
+/// The client that has caused a limit must not also use up the connections that are served above it.
+const MAX_ABOVE_LIMIT_PER_ADDRESS: usize = 8;
 /// Maximum in-flight request bytes across all connections. With less than 4 GiB of memory, the limit is an
 /// eighth of the memory instead. This is twice the amount that may be queued for writing.
 const MAX_TOTAL_IN_FLIGHT_BYTES: usize = 512 << 20;
@@ -31,6 +33,7 @@ pub struct ConnectionLimiter {
     max_per_address: Option<usize>,
     partitions: Option<PartitionManager>,
     addresses: Arc<PerAddressConnectionLimiter>,
+    addresses_above_limit: Arc<PerAddressConnectionLimiter>,
     metrics: ApiMetrics,
     requests_per_connection: usize,
     bytes_per_connection: u64,
@@ -78,6 +81,7 @@ impl ConnectionLimiter {
             max_per_address: limits.connections_per_address.map(count),
             partitions: None,
             addresses: Arc::default(),
+            addresses_above_limit: Arc::default(),
             metrics,
             requests_per_connection: count(limits.in_flight_requests),
             bytes_per_connection: limits.in_flight_bytes,
@@ -134,7 +138,7 @@ impl ConnectionLimiter {
             let message = format!("too many unauthenticated connections from {from}");
             return Err(reject(CONNECTIONS_BEFORE_LOGIN, message));
         };
-        Ok(self.permit(permit, Some(address), connection))
+        Ok(self.permit(permit, address, connection))
     }
 
     /// Admits a connection that [`Self::admit`] has rejected, for monitoring and administration only. `reserve` bounds
@@ -145,7 +149,9 @@ impl ConnectionLimiter {
         reserve: OwnedSemaphorePermit,
         rejection: ApiError,
     ) -> Option<ConnectionPermit> {
-        let mut permit = self.permit(reserve, None, self.registry.register(address_limit_key(from), None)?);
+        let address = self.addresses_above_limit.clone().try_acquire(from, MAX_ABOVE_LIMIT_PER_ADDRESS)?;
+        let mut permit =
+            self.permit(reserve, address, self.registry.register(address_limit_key(from), None)?);
         permit.rejection = Some(rejection);
         Some(permit)
     }
@@ -153,7 +159,7 @@ impl ConnectionLimiter {
     fn permit(
         &self,
         permit: OwnedSemaphorePermit,
-        address: Option<PerAddressConnectionPermit>,
+        address: PerAddressConnectionPermit,
         connection: Arc<ConnectionAuth>,
     ) -> ConnectionPermit {
         self.metrics.active_connections.inc();
@@ -267,7 +273,7 @@ pub(crate) fn address_limit_key(from: IpAddr) -> IpAddr {
 #[derive(Debug)]
 pub struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    _address: Option<PerAddressConnectionPermit>,
+    _address: PerAddressConnectionPermit,
     rejection: Option<ApiError>,
     metrics: ApiMetrics,
     in_flight: InFlightLimiter,

@@ -9,13 +9,14 @@ mod host_process;
 pub(crate) mod metadata_quorum;
 mod monitoring;
 mod partition_growth;
+pub(crate) mod planned_stop;
 mod reassignment_jobs;
 mod replica_admin;
 pub(crate) mod resource_validation;
 mod rpc;
 pub(crate) mod scrub;
 mod status;
-pub(crate) mod stop_check;
+mod stop_check;
 mod unclean_recovery;
 pub(crate) mod upgrade;
 

@@ -201,7 +201,7 @@ impl Api {
         (!ids.is_empty()).then(|| {
             format!(
                 "brokers {ids:?} have a conflict: they have acknowledged writes that the cluster has lost, so do not \
-                 erase their data (see docs/durability.md)"
+                 erase their data (see docs/recovery.md)"
             )
         })
     }

@@ -36,8 +36,8 @@ const SIGNING_KEY_BYTES: usize = 32;
 /// Warns about a queue for workers that never gives up on a record.
 fn endless_retry_warning(settings: &QueueSettings) -> Option<String> {
     (settings.push.is_none() && !settings.allows_reject() && settings.ttl_ms.is_none()).then(|| {
-        "a record that its handler rejects is retried forever; set the queue's dead-letter topic (--dlq) or \
-         discard option (--discard)"
+        "a record that its handler rejects is retried forever; set the queue's dead-letter topic or \
+         discard option"
             .to_owned()
     })
 }

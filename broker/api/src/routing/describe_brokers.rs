@@ -162,10 +162,7 @@ pub(crate) fn is_under_replicated(topic: &Topic, partition: &Partition) -> bool 
 
 /// True if so many voters have lost their data that only an unclean recovery can give the partition a leader.
 pub(crate) fn needs_recovery(image: &MetadataImage, partition: &Partition) -> bool {
-    // A replica is replaced on its own broker only if it is lost or corrupt.
-    let rebuilt_on = partition.adding.map(|new| new.broker);
-    let intact =
-        partition.replicas.iter().filter(|voter| !image.is_lost(**voter) && Some(voter.broker) != rebuilt_on);
+    let intact = partition.replicas.iter().filter(|voter| !image.awaits_rebuild(partition, **voter));
     intact.count() <= partition.replicas.len() / 2
 }
 

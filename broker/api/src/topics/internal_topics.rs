@@ -20,11 +20,11 @@ use super::TopicLayer;
 
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A replication factor that an operator has set stays for this long, so that brokers can be removed meanwhile.
+/// A replication factor that an operator has set stays for this long, so that brokers can be removed, or until one joins.
 const OPERATOR_OVERRIDE_MS: i64 = 3_600_000;
 /// The name under which the jobs for internal topics are listed.
 const JOB_STARTER: &str = "the controller";
-/// With a lower `topics.default_rf`, internal topics follow the most replicated topic up to this factor.
+/// With fewer brokers or a lower `topics.default_rf`, internal topics follow the most replicated topic up to this factor.
 const FAULT_TOLERANT_FACTOR: u32 = 3;
 
 impl TopicLayer {
@@ -59,6 +59,10 @@ impl TopicLayer {
                 matches!(start.spec, JobSpec::SetReplication { topic: id, .. } if id == topic.id)
                     && start.started_by != JOB_STARTER
                     && time_ms < start.time_ms + OPERATOR_OVERRIDE_MS
+                    && !image
+                        .brokers
+                        .values()
+                        .any(|broker| broker.is_eligible() && broker.since_ms > start.time_ms)
             };
             if topic.replication_factor < factor && !image.jobs.values().any(|job| is_override(&job.start)) {
                 let (id, spec) = (
@@ -75,15 +79,14 @@ impl TopicLayer {
     }
 
     fn internal_replication_factor(&self, image: &MetadataImage) -> u32 {
-        let mut factor = self.access.deps().config.topics.default_rf;
-        if factor < FAULT_TOLERANT_FACTOR {
-            let topics = image.live_topics().filter(|topic| !topic_name::is_internal(&topic.name));
-            factor = topics
-                .map(|topic| topic.replication_factor)
-                .fold(factor, u32::max)
-                .min(FAULT_TOLERANT_FACTOR);
+        let default = self.access.deps().config.topics.default_rf;
+        let possible = eligible_brokers::max_replication_factor(image, default.max(FAULT_TOLERANT_FACTOR));
+        if possible.min(default) >= FAULT_TOLERANT_FACTOR {
+            return possible;
         }
-        eligible_brokers::max_replication_factor(image, factor)
+        // Two replicas are less available than one, so only the other topics can ask for that.
+        let topics = image.live_topics().filter(|topic| !topic_name::is_internal(&topic.name));
+        topics.map(|topic| topic.replication_factor).max().unwrap_or(1).min(possible)
     }
 
     /// Creates an internal topic unless it already exists. `overridden` lists the settings in `config` that

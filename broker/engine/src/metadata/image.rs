@@ -627,6 +627,12 @@ impl MetadataImage {
         self.brokers.get(&replica.broker).is_some_and(|broker| replica.id < broker.lost_below)
     }
 
+    /// Returns true if a replica is lost or corrupt. Only such a replica is replaced on its own broker.
+    pub fn awaits_rebuild(&self, partition: &Partition, replica: Replica) -> bool {
+        self.is_lost(replica)
+            || partition.adding.is_some_and(|new| new.broker == replica.broker && new != replica)
+    }
+
     /// Returns true if a broker may delete the data of a replica that it finds in its data directory (I11).
     ///
     /// Absence from the image is not sufficient, because a stale image lacks newer replicas. Either the topic

@@ -35,7 +35,7 @@ impl LogConflicts {
             "raft group {group} conflicts with entries committed on this broker: {reason}. A majority of the \
              group's brokers has lost acknowledged writes, possibly because an old copy of a data directory \
              was restored. This broker may have the only copy of those writes, so do not erase its data \
-             directory. See \"Resolve a conflict\" in docs/durability.md"
+             directory. See \"Resolve a conflict\" in docs/recovery.md"
         );
         self.local.send_if_modified(|local| local.is_none() && local.replace(message).is_none());
     }

@@ -93,7 +93,7 @@ fn check_directory(
     if disk.exists(&data_dir_layout::conflict_marker(root)) {
         return problem(
             format!("{path} has acknowledged writes that the cluster has lost, so the broker will not start"),
-            "keep the directory, and see \"Resolve a conflict\" in docs/durability.md",
+            "keep the directory, and see \"Resolve a conflict\" in docs/recovery.md",
         );
     }
     match NodeIdentity::load(disk, root) {
@@ -119,7 +119,7 @@ fn check_directory(
         Ok(None) => ok(format!("{path} has no data yet")),
         Err(error) => {
             let message = format!("{path}: {}", engine::runtime::format_error_chain(&error));
-            problem(message, "see docs/operations.md for how to replace a disk")
+            problem(message, "see docs/recovery.md for how to replace a disk")
         }
     }
 }

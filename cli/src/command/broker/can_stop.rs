@@ -47,7 +47,8 @@ pub(super) async fn run(context: &CommandContext, args: CanStopArgs) -> Result<(
     }];
     lines.extend(check.reasons.iter().map(|reason| format!("  {reason}")));
     if check.permanent {
-        lines.push("Waiting does not help. Add replicas, or drain the broker. --allow-downtime accepts failing writes, but no loss.".to_owned());
+        let alternative = if erase { "move them to other brokers" } else { "pass --allow-downtime" };
+        lines.push(format!("Waiting does not help. Add replicas, or {alternative}."));
     }
     context.out.show(CommandOutput::single(&STOP_CHECK, row(id, &check)).detail(lines.join("\n")))?;
     if check.safe { Ok(()) } else { Err(CommandFailure::Reported(UNHEALTHY)) }

@@ -220,7 +220,9 @@ impl RemoteLogChecker {
             None if name.contains("/descriptions/") => {
                 !self.deleted_topics.iter().any(|id| name.contains(id))
             }
-            None => ["/marker-", "/process-marker-", "/keys/"].iter().any(|part| name.contains(part)),
+            None => ["/marker-", "/process-marker-", "/directory-markers/", "/keys/"]
+                .iter()
+                .any(|part| name.contains(part)),
         }
     }
 

@@ -111,7 +111,7 @@ fn outage_findings(facts: &Facts, down: &[u32], impact: &OutageImpact) -> RuleFi
                 "The cluster has lost acknowledged writes, and {} down to keep a copy.",
                 brokers_are(conflicting)
             ),
-            "Do not erase any data directory. See \"Resolve a conflict\" in docs/durability.md.".to_owned(),
+            "Do not erase any data directory. See \"Resolve a conflict\" in docs/recovery.md.".to_owned(),
         ],
     };
     RuleFindings { lines, causes: vec![cause], ..RuleFindings::default() }

@@ -39,7 +39,7 @@ pub(super) fn shared_storage_cause(facts: &Facts) -> Option<Cause> {
     facts.brokers.values().find(|broker| broker.shares_remote_storage)?;
     let text = "a copy of the cluster has used the same remote storage".to_owned();
     let effect =
-        "no objects are deleted until you stop one cluster and delete the object quarantine/running-copy";
+        "no objects are deleted until you stop one cluster and run `altair-cli cluster confirm-ownership`";
     Some(Cause::new(Code::RemoteStorageShared, text).effects(vec![effect.to_owned()]))
 }
 

@@ -206,7 +206,7 @@ async fn handle_old_copy(core: &SharedMetadataContext, image: &MetadataImage, ev
         return core.env.fatal.stop(format!(
             "broker {} was also started on a copy of this data directory (startup number {}). If both \
              instances are running, stop one. This directory may have the only copy of acknowledged writes, so do \
-             not erase it. See \"Rolled-back disks\" in docs/durability.md",
+             not erase it. See \"Rolled-back disks\" in docs/delivery-guarantees.md",
             core.broker_id(),
             missing.number
         ));

@@ -1,7 +1,7 @@
 //! Registers a broker that is new, or that has another data directory than the registered one.
 //!
 //! Registering another directory declares all replicas of the broker lost, which cannot be undone (I4). A missing mount
-//! looks like a new disk, so that step is taken only while the cluster can rebuild the replicas.
+//! looks like a new disk, so that step is taken only with a quorum, and not if an unfinished rebuild needs the replicas.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use wire::ids::BrokerId;
 use super::pending_leader_requests::ProposeOutcome;
 use super::proposer::propose_local;
 use super::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
-use super::rpc_service::PROPOSAL_TIMEOUT;
+
 use crate::metadata::command::{BrokerRegistration, Command, CommandReplies};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::coordinator;
@@ -20,6 +20,8 @@ use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::shared_context::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::PeerLiveness;
 
+/// Timeout of a forwarded proposal. The forwarding broker waits slightly longer.
+pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// Time that the registered holder of a broker id has to respond when another broker claims the same id.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1000);
 
@@ -106,38 +108,37 @@ async fn join_local(core: &SharedMetadataContext, broker: BrokerRegistration) ->
     }
 }
 
-/// Checks that the cluster can give up a broker's registered data directory, and keeps other replacements out.
-async fn begin_replacement(
+/// Checks that the cluster can give up a broker's registered data directory, and keeps other replacements out. The error
+/// completes the sentence "the broker is waiting for".
+pub(super) async fn begin_replacement(
     core: &SharedMetadataContext,
     broker: BrokerId,
 ) -> Result<tokio::sync::MutexGuard<'_, ()>, String> {
     let guard = core
         .disk_replacement
         .try_lock()
-        .map_err(|_| "another broker is joining with a new data directory")?;
-    let refusal = |reason: &str| {
+        .map_err(|_| "another broker that joins with a new data directory")?;
+    let refusal = |reason: &str, subject: &str| {
         format!(
-            "broker {broker} has another data directory than before, and {reason}. If its volume is only missing, restart the \
-             broker with that volume. Otherwise, see \"A majority is permanently lost\" in docs/recovery.md"
+            "its previous data directory, because {reason}; if that volume is missing, restart broker {broker} with it, and if it \
+             is lost, recover {subject} as docs/recovery.md describes"
         )
     };
     // Without a quorum, the entry would stay in the log until the original directories return and commit it.
-    coordinator::read_index(core, PROBE_TIMEOUT)
-        .await
-        .ok_or_else(|| refusal("the metadata group has no majority"))?;
+    let no_quorum = || refusal("the metadata group has no majority", "the cluster");
+    coordinator::read_index(core, PROPOSAL_TIMEOUT).await.ok_or_else(no_quorum)?;
     let image = core.image();
     let mut partitions = image.live_topics().flat_map(|topic| &topic.partitions);
     if partitions.any(|partition| is_needed_for_rebuild(&image, partition, broker)) {
-        return Err(refusal(
-            "some partitions need its previous replicas, because another broker has not been rebuilt yet",
-        ));
+        return Err(refusal("another broker has not been rebuilt yet", "the partitions"));
     }
     Ok(guard)
 }
 
 /// Returns true if a partition has already lost a replica, and has a majority only with the one on `broker`.
 fn is_needed_for_rebuild(image: &MetadataImage, partition: &Partition, broker: BrokerId) -> bool {
-    let intact: Vec<_> = partition.replicas.iter().filter(|replica| !image.is_lost(**replica)).collect();
+    let intact: Vec<_> =
+        partition.replicas.iter().filter(|replica| !image.awaits_rebuild(partition, **replica)).collect();
     intact.len() < partition.replicas.len()
         && intact.len() == partition.replicas.len() / 2 + 1
         && intact.iter().any(|replica| replica.broker == broker)

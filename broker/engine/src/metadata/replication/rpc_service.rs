@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::future::OptionFuture;
 use tokio::time::timeout;
 
-use super::broker_join::join;
+use super::broker_join::{PROPOSAL_TIMEOUT, begin_replacement, join};
 use super::forwarded_batches;
 use super::pending_leader_requests::ProposeOutcome;
 use super::rpc_message::{DiscoveryInfo, MetaRequest, MetaResponse, registration, to_endpoints};
@@ -19,8 +20,6 @@ use crate::metadata::coordinator::session_leases;
 use crate::metadata::shared_context::{AddressSource, SharedMetadataContext};
 use crate::raft::{Hello, PeerService};
 
-/// Timeout of a forwarded proposal. The forwarding broker waits slightly longer.
-pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// Maximum time to wait for the local image to reach a requested version.
 const VERSION_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -84,6 +83,18 @@ async fn handle_request(
         MetaRequest::Propose(commands) => {
             if !core.is_leader() {
                 return MetaResponse::NotLeader { leader: core.leader() };
+            }
+            // A returning data directory that knows the leader proposes its registration itself.
+            let is_other_directory = core
+                .image()
+                .broker(from.broker_id)
+                .is_some_and(|entry| entry.incarnation != from.directory_id);
+            let replacement = OptionFuture::from(
+                is_other_directory.then(|| Box::pin(begin_replacement(core, from.broker_id))),
+            )
+            .await;
+            if let Some(Err(reason)) = replacement {
+                return MetaResponse::Unknown(format!("the broker is waiting for {reason}"));
             }
             match forwarded_batches::propose(core, commands, bytes, PROPOSAL_TIMEOUT).await {
                 ProposeOutcome::Applied(replies) => MetaResponse::Proposed(replies),

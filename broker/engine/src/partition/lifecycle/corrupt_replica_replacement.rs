@@ -123,7 +123,10 @@ pub(crate) fn can_retire(shared: &PartitionManagerContext, older: &DesiredLocalR
 /// Closes and retires a running replica that a newer one will replace. Transfers leadership first, and does
 /// nothing while no other replica can take over.
 pub(crate) async fn step_down_and_retire(shared: &PartitionManagerContext, replica: &Replica) {
-    if replica.is_leader() {
+    // A returning disk opens its replicas from its old image. A sole voter then leads, and would never find a successor.
+    let is_lost =
+        shared.metadata.image().broker(shared.broker).is_some_and(|broker| replica.id() < broker.lost_below);
+    if replica.is_leader() && !is_lost {
         leader_transfer::step_down(shared, replica).await;
         if replica.is_leader() {
             return;

@@ -50,8 +50,8 @@ pub struct RemoteStorage {
     switch_blocker: Mutex<Option<String>>,
     pub(super) process_marker: ProcessMarker,
     pub(super) directory_origin: OnceLock<String>,
-    /// The latest start of this broker for which the ownership of the objects was checked.
-    pub(super) checked_start: tokio::sync::Mutex<Option<raft_store::BrokerStart>>,
+    /// Held while this broker reads and writes its directory marker.
+    pub(super) ownership_check: tokio::sync::Mutex<()>,
     /// The object names of the quarantine marks that are not in the store yet.
     pub(super) unstored_marks: Mutex<BTreeSet<String>>,
 }
@@ -113,7 +113,7 @@ impl RemoteStorage {
             switch_blocker: Mutex::default(),
             process_marker: ProcessMarker::default(),
             directory_origin: OnceLock::new(),
-            checked_start: tokio::sync::Mutex::default(),
+            ownership_check: tokio::sync::Mutex::default(),
             unstored_marks: Mutex::default(),
             config,
         })

@@ -1,7 +1,7 @@
 //! Stops the deletion of objects when a data directory may be a copy, until an operator confirms that this cluster owns
 //! them (I17). Unlike the process marker, this needs no response from the original, which may be stopped.
 //!
-//! The object `<cluster id>/process-marker-<directory id>` describes the last user of a data directory: its latest
+//! The object `<cluster id>/directory-markers/<directory id>` describes the last user of a data directory: its latest
 //! registered start, and its origin. A copy of the files has another origin. A snapshot of the volume has the same
 //! one unless the broker has another host name, but it lacks the starts that the original has recorded since.
 
@@ -30,13 +30,14 @@ impl RemoteStorage {
             return Ok(true);
         }
         let Some(origin) = self.directory_origin.get() else { return Ok(true) };
-        let mut checked = self.checked_start.lock().await;
+        let _only_check = self.ownership_check.lock().await;
         // A single rolled-back broker never registers its start, and is no copy of the cluster.
         let registered = image.starts.get(&identity.broker_id).map(|entry| entry.start());
-        let unchecked =
-            registered.filter(|_| registered == identity.incarnations.newest() && registered != *checked);
-        let Some(start) = unchecked else { return Ok(checked.is_some()) };
-        let name = format!("{}/process-marker-{}", access.cluster, identity.directory_id);
+        let Some(start) = registered.filter(|_| registered == identity.incarnations.newest()) else {
+            return Ok(false);
+        };
+        let name = format!("{}/{}", marker_dir(access), identity.directory_id);
+        let own = Bytes::from(format!("{} {} {origin}", start.number, start.token));
         let stored = self.get_if_exists(access, &name).await?;
         // The second download rules out a corrupt response.
         if stored.as_ref().is_some_and(|stored| !is_own_marker(stored, origin, &identity.incarnations)) {
@@ -49,11 +50,9 @@ impl RemoteStorage {
             locked(&self.unstored_marks).insert(access.copied_directory_mark());
             self.sync_quarantine(access).await?;
         }
-        self.request(
-            access.store.put(name, Bytes::from(format!("{} {} {origin}", start.number, start.token))),
-        )
-        .await?;
-        *checked = Some(start);
+        if stored.as_ref() != Some(&own) {
+            self.request(access.store.put(name, own)).await?;
+        }
         Ok(true)
     }
 
@@ -63,13 +62,22 @@ impl RemoteStorage {
     /// Fails if remote storage is unavailable, read-only or not configured.
     pub async fn confirm_ownership(&self) -> Result<(), ApiError> {
         let access = self.for_writing().await?;
-        self.check_ownership(&access).await?;
+        let _only_check = self.ownership_check.lock().await;
+        // Each broker stores its marker again at its next probe, also one that has not seen the foreign marker yet.
+        let dir = marker_dir(&access);
+        for marker in self.request(access.store.list_files(dir.clone())).await? {
+            self.request(access.store.remove(format!("{dir}/{}", marker.name))).await?;
+        }
         for mark in [access.copied_directory_mark(), access.running_copy_mark()] {
             locked(&self.unstored_marks).remove(&mark);
             self.request(access.store.remove(mark)).await?;
         }
         self.sync_quarantine(&access).await
     }
+}
+
+fn marker_dir(access: &RemoteAccess) -> String {
+    format!("{}/directory-markers", access.cluster)
 }
 
 fn is_own_marker(content: &[u8], origin: &str, starts: &StartHistory) -> bool {

@@ -25,8 +25,7 @@ use super::connection::{RemoteAccess, RemoteStorage, unavailable, with_timeout};
 use crate::metadata::feature_level;
 use crate::partition::replica::Replica;
 
-const MARK_CONTENT: &[u8] =
-    b"This object stops the deletion of remote segments. See docs/tiered-storage-recovery.md.\n";
+const MARK_CONTENT: &[u8] = b"This object stops the deletion of remote segments. See docs/recovery.md.\n";
 
 /// Identifies a remote segment within the cluster. Its text form is `<topic id>_<partition>_<segment>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

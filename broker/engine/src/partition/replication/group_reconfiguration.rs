@@ -314,13 +314,11 @@ async fn advance_reassignment(
             voters.insert(replica.id().0);
         }
     }
-    // A rebuild must not wait for the replica that it replaces.
+
     if let ReassignmentStep::SetVoters(voters) = &step
         && let Some(leaver) = partition.removing.and_then(|id| partition.replica(id))
         && !voters.contains(&leaver.id.0)
-        && leaver.broker != new.broker
-        && !replaces_lost_voter(shared, image, partition, status)
-        && !is_ready_for_removal(replica, leaver.id, status)
+        && !may_replace(shared, image, partition, replica, leaver, status)
     {
         return;
     }
@@ -341,6 +339,28 @@ async fn advance_reassignment(
             tracing::warn!(partition = %replica.name(), new = %new.id, "reassignment step timed out waiting for a majority")
         }
     }
+}
+
+/// Returns true if a move may drop the leaving replica. It does not wait for one that is lost or down, unless the leader
+/// knows that it needs another copy.
+fn may_replace(
+    shared: &PartitionManagerContext,
+    image: &MetadataImage,
+    partition: &Partition,
+    leader: &Replica,
+    leaver: MetaReplica,
+    status: &RaftGroupStatus,
+) -> bool {
+    if image.awaits_rebuild(partition, leaver) {
+        return true;
+    }
+    if shared.groups.peers().liveness(leaver.broker) != PeerLiveness::Dead {
+        return is_ready_for_removal(leader, leaver.id, status);
+    }
+    // A comparison with an unreachable replica finds no difference, so it is repeated if the replica returns.
+    let damage = &leader.core().log.damage;
+    damage.forget_removal();
+    image.broker(leaver.broker).is_none_or(|broker| broker.fenced) && !damage.is_confirmed()
 }
 
 /// Returns true once the leader has verified its segments and compared them with those of the leaving replica, which

@@ -207,7 +207,7 @@ async fn run(
     groups: Vec<(RaftGroupId, ReplicaScrubKind)>,
 ) {
     let (shared, pass) = (&shared, &*pass);
-    let missing_copies = check_no_rebuild(shared, &pass.options);
+    let missing_copies = check_replicas_complete(shared, &pass.options);
     if pass.options.topic.is_none() {
         pass.record(Box::pin(broker_files::scrub(shared, pass)).await);
         pass.record(broker_files::verify_key_index(shared, pass).await);
@@ -224,19 +224,22 @@ async fn run(
     progress.is_running = false;
 }
 
-/// Fails if this broker has lost selected replicas with its previous disk, because a scrub cannot verify them.
-fn check_no_rebuild(shared: &PartitionManagerContext, scope: &ScrubOptions) -> Result<(), ScrubError> {
+/// Fails if this broker lacks selected records because its disk is new or full. A scrub cannot verify those.
+fn check_replicas_complete(shared: &PartitionManagerContext, scope: &ScrubOptions) -> Result<(), ScrubError> {
     let image = shared.metadata.image();
     let partitions = image.live_topics().flat_map(|topic| {
         topic.partitions.iter().filter(|partition| scope.includes(&topic.name, partition.index.0))
     });
-    let replicas = partitions.flat_map(|partition| &partition.replicas);
-    match replicas.filter(|replica| replica.broker == shared.broker && image.is_lost(**replica)).count() {
-        0 => Ok(()),
-        count => Err(ScrubError::Failed(format!(
-            "the broker has a new disk, and has not rebuilt {count} of its replicas yet"
-        ))),
-    }
+    let is_full = shared.disk_guard.rejects_produce();
+    let incomplete = partitions.filter(|partition| {
+        let mut local = partition.replicas.iter().filter(|replica| replica.broker == shared.broker);
+        local.any(|replica| image.is_lost(*replica) || is_full && !partition.isr.contains(&replica.id))
+    });
+    Err(ScrubError::Failed(match incomplete.count() {
+        0 => return Ok(()),
+        count if is_full => format!("the disk is full, so {count} of the broker's replicas lack records"),
+        count => format!("the broker has a new disk, and has not rebuilt {count} of its replicas yet"),
+    }))
 }
 
 /// Reports a scrub as failed if it waits for a full or hung disk. Its task ends when that wait does.

@@ -120,7 +120,7 @@ impl ReplicaScrubber<'_> {
                 reason = format!("{reason}; {UNCONFIRMED_REASON}{cause}");
                 if !ranges.unconfirmed.iter().all(|span| self.is_forced(*span)) {
                     let (first, last) = (segment.base, segment.next.0 - 1);
-                    reason += &format!("; to use that copy, scrub with --skip-lost {first}-{last} --force");
+                    reason += &format!("; to use that copy, skip the lost offsets {first}-{last} by force");
                     self.shared.env.io.run(move || drop(rebuild)).await;
                     return Ok(finding(FindingState::Waiting, ranges.unconfirmed, reason));
                 }

@@ -108,6 +108,8 @@ fn awaits_listing(replica: &Replica) -> bool {
     let core = replica.core();
     core.remote.config.protect_copies
         && core.remote.is_configured()
+// A read-only broker never lists its objects, so only a recovered partition waits there.
+&& (!core.remote.config.read_only || core.metadata.image().fenced_replicas(replica.group()) != Default::default())
         && core.metadata.image().topic_by_id(core.topic).is_some_and(|topic| topic.is_tiered())
         && *disk::locked(&replica.classified_epoch) != Some(replica.leader_epoch())
         && !replica.is_any_disk_low()

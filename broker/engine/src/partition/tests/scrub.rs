@@ -651,11 +651,9 @@ async fn replica_with_the_only_copy_of_records_is_moved_only_after_the_differenc
     wait_until("the leader reports the difference", || has_left() || staying.iter().any(reports)).await;
     assert!(!has_left());
 
-    // The move continues as soon as the leader has the records, so the leader is last.
-    let (leaders, followers): (Vec<_>, Vec<_>) =
-        staying.iter().copied().partition(|broker| cluster.brokers[*broker].is_leader());
-    for broker in [followers, leaders].concat() {
-        let options = ScrubOptions { trusted_broker: Some(leaver.broker.0), ..ScrubOptions::default() };
+    // The move can continue as soon as one replica has the records, so the other one copies them from there.
+    for (broker, source) in [(staying[0], leaver.broker.0), (staying[1], cluster.specs[staying[0]].id)] {
+        let options = ScrubOptions { trusted_broker: Some(source), ..ScrubOptions::default() };
         cluster.scrub_with(broker, options).await;
         let replica = cluster.brokers[broker].replica().unwrap();
         assert_eq!(values(&read_all(&replica).await), expected_values(0..120));

@@ -60,13 +60,17 @@ impl CatchUpWait {
             return Ok(());
         }
         let image = deps.metadata.image();
-        let leaders = leaders_of_lagging_replicas(&image, broker);
-        self.is_rollout_over.fetch_or(leaders.is_empty(), Ordering::Relaxed);
-        for other in leaders.into_iter().flatten().collect::<BTreeSet<_>>() {
+        let awaited_leaders = |broker| {
+            leaders_of_lagging_replicas(&image, broker).into_iter().flatten().collect::<BTreeSet<_>>()
+        };
+        let leaders = awaited_leaders(broker);
+        self.is_rollout_over
+            .fetch_or(leaders.is_empty() && self.is_over.load(Ordering::Relaxed), Ordering::Relaxed);
+        for other in leaders {
             let stop = PlannedStop { broker: other, erases: false, allows_downtime: true };
             // Brokers that lag behind each other must not all leave their load balancer.
             if let Some(obstacle) = stop.find_shortages(&image, &|_, _| true, &|_| false).first()
-                && leaders_of_lagging_replicas(&image, other).is_empty()
+                && awaited_leaders(other).is_empty()
             {
                 return Err(format!(
                     "the broker is catching up, and broker {other} must not stop: {}",

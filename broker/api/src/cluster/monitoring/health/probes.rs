@@ -71,7 +71,7 @@ impl Api {
         if self.access.deps().metadata.image().is_formed() {
             Ok(())
         } else {
-            Err("the broker has not joined a cluster yet".to_owned())
+            Err(format!("the broker has not joined a cluster yet: {}", self.access.join_wait_reason()))
         }
     }
 }

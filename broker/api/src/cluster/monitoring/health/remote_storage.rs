@@ -46,9 +46,11 @@ pub(super) fn remote_storage_health(report: &TieringReport) -> ComponentHealth {
             )
         })
         .report_if(report.storage.needs_owner && !report.storage.is_shared, || {
-warning(Code::RemoteStorageShared, "a data directory may have been copied, so no objects are deleted until their ownership is confirmed").with_remedy("altair-cli cluster confirm-ownership")
-})
-.report(per_partition)
+            let message = "a data directory may have been copied, so no objects are deleted until their \
+                           ownership is confirmed";
+            warning(Code::RemoteStorageShared, message).with_ownership_remedy()
+        })
+        .report(per_partition)
 }
 
 #[cfg(test)]
