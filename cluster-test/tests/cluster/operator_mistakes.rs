@@ -17,7 +17,7 @@ async fn expect(cluster: &TestCluster, command: &str, code: i32, text: &str) -> 
     let result = eventually(&format!("{text:?} from {command}"), TIMEOUT, || async {
         let output = cli(cluster, &[1], command).await.ok()?;
         let matches = output.status.code() == Some(code) && combined_output(&output).contains(text);
-        *last.lock().unwrap() = Some(output);
+        *disk::locked(&last) = Some(output);
         matches.then_some(())
     })
     .await;
