@@ -29,7 +29,7 @@ pub struct StopObstacle {
 
 /// Why a Raft group cannot do without a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ReplicaShortage {
+enum QuorumRisk {
     TooFewConfigured,
     BelowMinInSync,
     Moving,
@@ -39,26 +39,25 @@ enum ReplicaShortage {
 
 impl PlannedStop {
     /// Checks the metadata group and every partition, including internal ones.
-    pub(super) fn find_shortages(
+    pub(super) fn find_risks(
         self,
         image: &MetadataImage,
         is_running: &dyn Fn(BrokerId, RaftGroupId) -> bool,
         is_visible: &dyn Fn(&str) -> bool,
     ) -> Vec<StopObstacle> {
-        let mut affected: BTreeMap<ReplicaShortage, (u64, Option<String>)> = BTreeMap::new();
+        let mut affected: BTreeMap<QuorumRisk, (u64, Option<String>)> = BTreeMap::new();
         let is_draining = image.broker(self.broker).is_some_and(|broker| broker.draining);
         // A deleted topic can still be restored.
         for topic in image.topics.values().filter(|topic| self.erases || topic.deleted_ms.is_none()) {
             for partition in &topic.partitions {
-                let Some(shortage) = self.partition_shortage(image, topic, partition, is_running) else {
+                let Some(risk) = self.partition_risk(image, topic, partition, is_running) else {
                     continue;
                 };
                 let is_changing = is_draining || topic.replication_factor as usize > partition.replicas.len();
-                let will_end = shortage == ReplicaShortage::TooFewConfigured
-                    && is_changing
-                    && topic.deleted_ms.is_none();
-                let shortage = if will_end { ReplicaShortage::Moving } else { shortage };
-                let (count, example) = affected.entry(shortage).or_default();
+                let will_end =
+                    risk == QuorumRisk::TooFewConfigured && is_changing && topic.deleted_ms.is_none();
+                let risk = if will_end { QuorumRisk::Moving } else { risk };
+                let (count, example) = affected.entry(risk).or_default();
                 *count += 1;
                 if example.is_none() && is_visible(&topic.name) {
                     let state = if topic.deleted_ms.is_some() { " of a deleted topic" } else { "" };
@@ -66,20 +65,19 @@ impl PlannedStop {
                 }
             }
         }
-        let partitions = affected.into_iter().map(|(shortage, (count, example))| {
-            self.describe(shortage, &(pluralize(count, "partition") + &example.unwrap_or_default()))
+        let partitions = affected.into_iter().map(|(risk, (count, example))| {
+            self.describe(risk, &(pluralize(count, "partition") + &example.unwrap_or_default()))
         });
-        let metadata = self
-            .metadata_shortage(image, is_running)
-            .map(|shortage| self.describe(shortage, "the metadata group"));
+        let metadata =
+            self.metadata_risk(image, is_running).map(|risk| self.describe(risk, "the metadata group"));
         metadata.into_iter().chain(partitions).collect()
     }
 
-    fn metadata_shortage(
+    fn metadata_risk(
         self,
         image: &MetadataImage,
         is_running: &dyn Fn(BrokerId, RaftGroupId) -> bool,
-    ) -> Option<ReplicaShortage> {
+    ) -> Option<QuorumRisk> {
         let voters: Vec<_> = image
             .metadata_voters
             .iter()
@@ -88,17 +86,17 @@ impl PlannedStop {
         let is_lost = |voter: Replica| {
             image.broker(voter.broker).is_none_or(|entry| entry.metadata_replica != voter.id)
         };
-        self.group_shortage(&voters, 1, &is_lost, &|voter| is_running(voter.broker, RaftGroupId::METADATA))
+        self.group_risk(&voters, 1, &is_lost, &|voter| is_running(voter.broker, RaftGroupId::METADATA))
     }
 
     /// A move can switch to its new voters at any time, so both sets must keep a majority.
-    fn partition_shortage(
+    fn partition_risk(
         self,
         image: &MetadataImage,
         topic: &Topic,
         partition: &Partition,
         is_running: &dyn Fn(BrokerId, RaftGroupId) -> bool,
-    ) -> Option<ReplicaShortage> {
+    ) -> Option<QuorumRisk> {
         let is_lost = |replica| image.awaits_rebuild(partition, replica);
         let is_available = |replica: Replica| {
             let is_in_sync = partition.isr.contains(&replica.id)
@@ -107,7 +105,7 @@ impl PlannedStop {
             is_in_sync && is_running(replica.broker, partition.group)
         };
         let check = |voters: &[Replica]| {
-            self.group_shortage(voters, topic.config.min_insync_replicas as usize, &is_lost, &is_available)
+            self.group_risk(voters, topic.config.min_insync_replicas as usize, &is_lost, &is_available)
         };
         check(&partition.replicas).or_else(|| {
             // The new replica of a rebuild is not needed until the lost one has left.
@@ -118,13 +116,13 @@ impl PlannedStop {
         })
     }
 
-    fn group_shortage(
+    fn group_risk(
         self,
         voters: &[Replica],
         min_in_sync: usize,
         is_lost: &dyn Fn(Replica) -> bool,
         is_available: &dyn Fn(Replica) -> bool,
-    ) -> Option<ReplicaShortage> {
+    ) -> Option<QuorumRisk> {
         let own = voters.iter().find(|voter| voter.broker == self.broker)?;
         let others = || voters.iter().copied().filter(|voter| voter.broker != self.broker);
         let (configured, majority) = (others().count(), voters.len() / 2 + 1);
@@ -133,35 +131,34 @@ impl PlannedStop {
             return None;
         }
         if configured < majority {
-            return (self.erases || !self.allows_downtime).then_some(ReplicaShortage::TooFewConfigured);
+            return (self.erases || !self.allows_downtime).then_some(QuorumRisk::TooFewConfigured);
         }
         if configured < min_in_sync && !self.allows_downtime {
-            return Some(ReplicaShortage::BelowMinInSync);
+            return Some(QuorumRisk::BelowMinInSync);
         }
         let available = others().filter(|voter| !is_lost(*voter) && is_available(*voter)).count();
-        let shortage =
-            if others().any(is_lost) { ReplicaShortage::Rebuilding } else { ReplicaShortage::OutOfSync };
-        (available < min_in_sync.clamp(majority, configured)).then_some(shortage)
+        let risk = if others().any(is_lost) { QuorumRisk::Rebuilding } else { QuorumRisk::OutOfSync };
+        (available < min_in_sync.clamp(majority, configured)).then_some(risk)
     }
 
-    fn describe(self, shortage: ReplicaShortage, subject: &str) -> StopObstacle {
+    fn describe(self, risk: QuorumRisk, subject: &str) -> StopObstacle {
         let effect = if self.erases { "could lose data" } else { "would stop" };
-        let (is_permanent, message) = match shortage {
-            ReplicaShortage::TooFewConfigured => {
+        let (is_permanent, message) = match risk {
+            QuorumRisk::TooFewConfigured => {
                 (true, format!("{subject} {effect}, because fewer than three replicas tolerate no failure"))
             }
-            ReplicaShortage::BelowMinInSync => (
+            QuorumRisk::BelowMinInSync => (
                 true,
                 format!("{subject} would reject writes, because min_insync_replicas requires every replica"),
             ),
-            ReplicaShortage::Moving => {
+            QuorumRisk::Moving => {
                 (false, format!("{subject} {effect}, because replicas are still being moved or added"))
             }
-            ReplicaShortage::Rebuilding => (
+            QuorumRisk::Rebuilding => (
                 false,
                 format!("{subject} {effect}, because a replica on another broker has not been rebuilt yet"),
             ),
-            ReplicaShortage::OutOfSync => (
+            QuorumRisk::OutOfSync => (
                 false,
                 format!("{subject} {effect}, because a replica on another broker is down or out of sync"),
             ),
@@ -187,7 +184,7 @@ impl PlannedStop {
 mod tests {
     use wire::ids::ReplicaId;
 
-    use super::ReplicaShortage::{BelowMinInSync, OutOfSync, Rebuilding, TooFewConfigured};
+    use super::QuorumRisk::{BelowMinInSync, OutOfSync, Rebuilding, TooFewConfigured};
     use super::*;
 
     const STOP: PlannedStop = PlannedStop { broker: BrokerId(0), erases: false, allows_downtime: false };
@@ -222,7 +219,7 @@ mod tests {
                 .collect();
             let is = |state| move |voter: Replica| states.as_bytes()[voter.broker.0 as usize] == state;
             assert_eq!(
-                stop.group_shortage(&voters, min_in_sync, &is(b'l'), &is(b'a')),
+                stop.group_risk(&voters, min_in_sync, &is(b'l'), &is(b'a')),
                 expected,
                 "{stop:?} {states}"
             );

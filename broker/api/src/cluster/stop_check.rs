@@ -46,7 +46,7 @@ impl Api {
             }
             let is_running = |broker, group| is_reported_running(&image, &statuses, broker, group);
             let mut obstacles =
-                stop.find_shortages(&image, &is_running, &|topic| is_visible(ResourceKind::Topic, topic));
+                stop.find_risks(&image, &is_running, &|topic| is_visible(ResourceKind::Topic, topic));
             let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
             let partners: BTreeSet<_> = partitions
                 .filter(|partition| partition.replica_on(stop.broker).is_some())
@@ -74,7 +74,7 @@ impl Api {
         let is_running = |peer, _| {
             peer == broker || self.access.deps().groups.peers().liveness(peer) != PeerLiveness::Dead
         };
-        for obstacle in stop.find_shortages(&image, &is_running, &|_| true) {
+        for obstacle in stop.find_risks(&image, &is_running, &|_| true) {
             tracing::warn!(
                 reason = obstacle.message,
                 "writes will fail until this broker is back; do not erase its data"

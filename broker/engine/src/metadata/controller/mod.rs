@@ -145,13 +145,20 @@ impl DutyCycleLimiter {
 }
 
 async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerState) {
+    let (peers, identity) = (core.groups.peers(), core.identity.borrow().clone());
+    // On a full disk, the WAL stalls sooner or later, and the pending commands would then wait for their timeout.
+    let is_full = identity.rejects_writes && identity.low_on_disk;
     // This comes first, because each of the other steps can take seconds on a slow broker.
-    if core.status().is_some_and(|status| core.groups.peers().should_give_up_leadership(&status))
+    if (is_full || core.status().is_some_and(|status| peers.should_give_up_leadership(&status)))
         && state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD
         && !mutant::is_active(Mutant::SlowControllerStays)
     {
-        // A demoted or leaving successor would give the leadership back.
-        let is_better = |broker| !core.groups.peers().is_demoted(broker) && !core.image().is_leaving(broker);
+        // A demoted, full or leaving successor would give the leadership back.
+        let is_better = |broker| {
+            !peers.is_demoted(broker)
+                && !core.full_brokers().contains(&broker)
+                && !core.image().is_leaving(broker)
+        };
         transfer_leadership_among(core, PROPOSE_TIMEOUT, is_better).await;
         if !core.is_leader() {
             return;

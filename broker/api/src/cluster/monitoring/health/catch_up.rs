@@ -69,7 +69,7 @@ impl CatchUpWait {
         for other in leaders {
             let stop = PlannedStop { broker: other, erases: false, allows_downtime: true };
             // Brokers that lag behind each other must not all leave their load balancer.
-            if let Some(obstacle) = stop.find_shortages(&image, &|_, _| true, &|_| false).first()
+            if let Some(obstacle) = stop.find_risks(&image, &|_, _| true, &|_| false).first()
                 && awaited_leaders(other).is_empty()
             {
                 return Err(format!(
