@@ -69,6 +69,8 @@ class Cluster:
             "peer.beat_ms": "300ms",
             "peer.dead_ms": "2s",
             "remote_storage.url": "file:///proc/self/cwd/remote",
+            # Each cell copies the data directories together with their remote storage.
+            "remote_storage.protect_copies": "false",
             "security.enabled": "true",
             "security.clear_passwords": "true",
             "security.admin.password": PASSWORD,

@@ -242,8 +242,9 @@ def check_damage(topic: TieredTopic, name: str, is_missing: bool) -> None:
         bucket.send("DELETE", key)
     else:
         bucket.send("PUT", key, original[:-1] + bytes([original[-1] ^ 1]))
-    waiting_consumer = topic.consumer()
+    # This read comes first, because any failed read can lead to the repair of an index.
     assert object_name in (message := remote_read_error(topic)), message
+    waiting_consumer = topic.consumer()
     result = topic.cluster.run("consume", topic.name, "--timeout", "5s")
     if name == "index" and result.returncode == 0:
         # The failed read starts a scrub, which can rebuild an index while this consumer waits.

@@ -53,6 +53,7 @@ async fn broker_that_the_cluster_needs_must_not_be_stopped_or_erased() -> Result
     expect(&cluster, "topic create orders --partitions 1", 0, "").await?;
     expect(&cluster, "broker can-stop 2 --erase --wait", 0, "yes: broker 2 can be erased").await?;
     expect(&cluster, "broker can-stop 9", 3, "broker 9").await?;
+    expect(&cluster, "cluster confirm-ownership --yes", 4, "no objects").await?;
     expect(&cluster, "topic create single --partitions 3 --rf 1", 0, "").await?;
     expect(&cluster, "broker can-stop 2 --allow-downtime", 0, "yes").await?;
     expect_refusal(&cluster, "2 --erase --allow-downtime --wait", "such as single/").await?;

@@ -46,10 +46,19 @@ impl TopicLayer {
     /// Confirms that no copy of this cluster needs the objects in remote storage, so that they may be deleted again.
     ///
     /// # Errors
-    /// Fails if remote storage is unavailable, read-only or not configured.
+    /// `Conflict` if the cluster does not use remote storage. Also fails if that is unavailable or read-only.
     pub fn confirm_remote_ownership(&self, context: &RequestContext) -> BoxFuture<'_, Result<(), ApiError>> {
         let admitted = self.access.admit(context, Operation::ConfirmRemoteOwnership, &[CLUSTER_RESOURCE]);
-        self.access.run_admitted(admitted, self.access.deps().partitions.remote_storage().confirm_ownership())
+        self.access.run_admitted(admitted, async move {
+            let deps = self.access.deps();
+            if deps.metadata.image().remote_storage.location.is_none() {
+                return Err(ApiError::new(
+                    ErrorCode::Conflict,
+                    "the cluster has no objects in remote storage",
+                ));
+            }
+            deps.partitions.remote_storage().confirm_ownership().await
+        })
     }
 
     /// Lists the quarantined segments of the cluster.
