@@ -40,7 +40,8 @@ scenario_missing_volume() {
   start 3
   await_join 3
   produce 1000 1999
-  follow a-volume-is-missing-or-wrong 1 2
+  prints 'fewer than three replicas' eval '(follow a-volume-is-missing-or-wrong 1)'
+  follow a-volume-is-missing-or-wrong 2
   await_join 3
   eventually prints 'must be recovered' cli cluster health
   cli partition recover --all --unsafe
