@@ -63,7 +63,7 @@ mutants! {
         "without fsync, the next WAL file is started before the previous one is durable";
     PowerFailureAsRollback = "power-failure-as-rollback", violates "I2 a power failure damages older writes":
         "without fsync, a partition's lost entries stop the broker or quarantine its data";
-    ReplacementUnchecked = "replacement-unchecked", violates "I17 a last copy is given up":
+    ReplacementUnchecked = "replacement-unchecked", violates "I17 a last copy is declared lost":
         "an empty data directory replaces one that the cluster cannot do without";
     ReturningDiskWaits = "returning-disk-waits", violates "I4 a replaced disk does not rejoin":
         "a data directory that returns after a replacement waits for the leader to contact it";

@@ -28,15 +28,15 @@ const SECONDS_PER_EPISODE: u64 = 6;
 pub fn run_history_seed(seed: u64, config: &SimConfig) -> Result<SeedReportWithTrace> {
     let (mut plan, random, grows) =
         (SimPlan::generate(seed, config), Random::from_seed(seed ^ 0x4157), !seed.is_multiple_of(3));
-    let founders = if grows { 1 } else { plan.nodes };
-    (plan.bootstrap.initial_voters, plan.bootstrap.seed_count) = (founders, founders);
+    let initial_voters = if grows { 1 } else { plan.nodes };
+    (plan.bootstrap.initial_voters, plan.bootstrap.seed_count) = (initial_voters, initial_voters);
     plan.tick = std::time::Duration::from_millis(5);
     plan.settings.has_low_limits = random.range(0..2) == 0;
     let world = World::new(plan, config.keep_trace);
     if let Some(level) = &config.log_filter {
         broker_logs_to_trace::install(level, &world.trace)?;
     }
-    let mut cluster = HistoryCluster::new(world, random, founders, seed.is_multiple_of(2));
+    let mut cluster = HistoryCluster::new(world, random, initial_voters, seed.is_multiple_of(2));
     let faults = config.duration.as_secs().div_ceil(SECONDS_PER_EPISODE);
     let violations =
         Vec::from_iter(cluster.run_history(faults).err().map(|finding| format!("history: {finding:#}")));
