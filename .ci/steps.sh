@@ -81,7 +81,8 @@ has_failed() { grep -qs FAILED "$logs/$1.result"; }
 
 # Prints the lines of a step's log that name what failed, for readers who see only the end of a run's output.
 print_failure_summary() {
-  { grep -aE -A1 "^thread '.*panicked at|  FAILED: |^FAIL |^AssertionError|^error(\[|: [^t])" "$logs/$1.log" || true; } |
+  local pattern="^thread '.*panicked at|  FAILED: |^FAIL |[0-9] LOST |^AssertionError|^error(\[|: [^t])"
+  { grep -aE -A1 "$pattern" "$logs/$1.log" || tail -n 4 "$logs/$1.log"; } |
     awk -v step="$1" '/[^-[:space:]]/ && count++ < 8 { print step ": " substr($0, 1, 240) }'
 }
 
