@@ -1,6 +1,7 @@
 """Runs the workload once, and saves the cluster's files in each state that cells start from."""
 
 import copy
+import json
 import signal
 import tempfile
 import time
@@ -81,6 +82,8 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         eventually(cluster.require_health)
         save({})
         workload.write_round(cluster)
+        # A rollback of the leader cannot be tolerated if a follower is also behind.
+        eventually(lambda: require_equal_replicas(cluster))
         save({"leader": LEADER})
 
         # Only two brokers have the next rounds: one in their segments, and one in their WALs.
@@ -136,6 +139,15 @@ def write_linked_record(cluster: Cluster, workload: Workload) -> None:
     for broker in (LEADER, FOLLOWER):
         links = cluster.directory.glob(f"{broker}/groups/*/*/*.extents")
         require(any(links), f"broker {broker} has linked no WAL file")
+
+
+def require_equal_replicas(cluster: Cluster) -> None:
+    """Require that all replicas of the workload's partitions have applied all entries."""
+    for topic in TOPICS:
+        listing = json.loads(cluster.run("cli", "partition", "list", topic, "--output=json"))
+        for replicas in (partition["replica_status"] for partition in listing["partitions"]):
+            indexes = {replica[name] for replica in replicas for name in ("last_log_index", "applied_index")}
+            require(len(replicas) == len(BROKERS) and len(indexes) == 1, f"{topic} lags: {replicas}")
 
 
 def require_awaited_files(cluster: Cluster) -> None:
