@@ -31,15 +31,26 @@ scenario_larger_disk() {
   test ! -e "$(data 3)/lost+quarantine"
 }
 
-scenario_missing_volume() {
-  export ALTAIR_CLUSTER__REBALANCE=false
-  new_cluster 3
-  create_unreplicated_topic
+join_without_volume() {
   crash 3
   mv "$(data 3)" altair-3/volume
   start 3
   await_join 3
   produce 1000 1999
+}
+
+scenario_missing_volume() {
+  new_cluster 3
+  join_without_volume
+  follow a-volume-is-missing-or-wrong
+  expect_recovered 0 1999
+}
+
+scenario_missing_volume_with_only_replica() {
+  export ALTAIR_CLUSTER__REBALANCE=false
+  new_cluster 3
+  create_unreplicated_topic
+  join_without_volume
   prints 'fewer than three replicas' eval '(follow a-volume-is-missing-or-wrong 1)'
   follow a-volume-is-missing-or-wrong 2
   await_join 3
