@@ -1,6 +1,7 @@
 //! Tests what real brokers report and refuse after an operator's mistake.
 
-use std::net::{TcpListener, TcpStream};
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -22,6 +23,16 @@ async fn expect(cluster: &TestCluster, command: &str, code: i32, text: &str) -> 
     })
     .await;
     result.map_err(|error| error.context(format!("{last:?}")))
+}
+
+/// Opens a connection, and fails unless the broker responds on it.
+fn open_kafka_connection(address: SocketAddr) -> Result<TcpStream> {
+    const API_VERSIONS_REQUEST: [u8; 14] = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0];
+    let mut connection = TcpStream::connect(address)?;
+    connection.set_read_timeout(Some(TIMEOUT))?;
+    connection.write_all(&API_VERSIONS_REQUEST)?;
+    connection.read_exact(&mut [0; 4])?;
+    Ok(connection)
 }
 
 /// Requires that the first answer is no.
@@ -93,21 +104,22 @@ async fn broker_that_the_cluster_needs_must_not_be_stopped_or_erased() -> Result
 async fn metrics_and_administration_work_at_the_connection_limit() -> Result<()> {
     let cluster = TestCluster::start_with(1, &[("limits.connections", "10")]).await?;
     let addresses = cluster.brokers.addresses(1)?;
-    let _held = (0..20).map(|_| TcpStream::connect(addresses.kafka)).collect::<Result<Vec<_>, _>>()?;
-    let is_at_limit = || async {
-        http_get(addresses.http, "/api/v1/topics", TIMEOUT)
-            .await
-            .ok()?
-            .body
-            .contains("too many connections")
-            .then_some(())
+    // One address may use nine of the connections. A readiness probe can still occupy one of them at first.
+    let mut held = Vec::new();
+    while held.len() < 9 {
+        let connect = || async { open_kafka_connection(addresses.kafka).ok() };
+        held.push(eventually("an admitted connection", TIMEOUT, connect).await?);
+    }
+    let require_limit = async || {
+        let response = http_get(addresses.http, "/api/v1/topics", TIMEOUT).await?;
+        ensure!(response.body.contains("too many connections"), "{}", response.body);
+        Ok(())
     };
-    eventually("the connection limit", TIMEOUT, is_at_limit).await?;
+    require_limit().await?;
     ensure!(http_get(addresses.http, "/metrics", TIMEOUT).await?.body.contains("altair_health_status"));
     expect(&cluster, "topic create orders --partitions 1", 0, "orders").await?;
-    ensure!(!cli(&cluster, &[1], "produce orders value --timeout 1s").await?.status.success());
-    ensure!(is_at_limit().await.is_some());
-    Ok(())
+    ensure!(!cli(&cluster, &[1], "produce orders value --delivery-timeout 5s").await?.status.success());
+    require_limit().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
