@@ -4,8 +4,7 @@
 //! the [`WalSpaceBudget`](super::WalSpaceBudget). Everything else is limited by openraft, which waits for each vote
 //! and has a bounded number of appends in flight per group.
 
-use std::collections::BTreeMap;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -13,8 +13,7 @@ use disk::{DiskError, DiskFile, locked};
 use mutant::Mutant;
 use tokio::time::Instant;
 
-use super::active_file::free_unused_tails;
-use super::active_file::{ActiveFile, start_file};
+use super::active_file::{ActiveFile, free_unused_tails, start_file};
 use super::config::DirectIoMode;
 use super::end_marker::{DurableWalEnd, EndMarkerWriter, MAX_COMMIT_HINTS};
 use super::error::WalError;

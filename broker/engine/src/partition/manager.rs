@@ -14,7 +14,7 @@ use wire::ids::{PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 
 use super::keys::index_state::KeyIndexStats;
 use super::keys::indexer;
-use super::lifecycle::reconcile;
+use super::lifecycle::{lost_offset_reset, reconcile};
 use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
@@ -59,6 +59,13 @@ impl PartitionManager {
         scrub::peer_service::register(&shared);
         tasks.spawn("scrub", 0, scrub::background::run(shared.clone(), stop.clone()));
         tasks.spawn("producer-expiry", 0, producer_expiry::run(shared.clone(), stop));
+        if !shared.wal.syncs_every_write() {
+            let started_ms = shared.groups.peers().time().now_ms();
+            tasks.spawn_until_stopped(
+                "lost-offset-reset",
+                lost_offset_reset::after_start(shared.clone(), started_ms),
+            );
+        }
         if shared.remote.is_configured() {
             tasks.spawn_until_stopped("remote-probe", shared.remote.clone().run_probes());
             tasks.spawn_until_stopped("remote-leaders", leader_tasks::run(shared.clone()));

@@ -3,6 +3,7 @@
 pub(crate) mod corrupt_replica_replacement;
 mod group_initialization;
 pub(crate) mod initial_offset;
+pub(crate) mod lost_offset_reset;
 pub(crate) mod open_replica;
 pub(crate) mod reconcile;
 mod replica_quarantine;

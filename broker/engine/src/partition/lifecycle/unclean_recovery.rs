@@ -13,6 +13,7 @@ use partition_log::PeerSegmentInstaller;
 use raft_store::{GroupReplicaId, LogPosition, ReplicaHostBroker};
 use wire::ids::ReplicaId;
 
+use super::lost_offset_reset;
 use crate::metadata::image::DesiredLocalReplica;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
@@ -42,6 +43,8 @@ pub(crate) async fn force_single_voter(
             group,
             &format!("unclean recovery failed, will retry: {}", format_error_chain(&error)),
         );
+    } else {
+        lost_offset_reset::after_unclean_recovery(shared, replica.topic_partition());
     }
     true
 }

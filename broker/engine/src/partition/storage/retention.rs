@@ -106,10 +106,11 @@ pub(crate) async fn enforce_retention(replica: &Replica) {
 /// would count as expired instead of being quarantined (I17). A disk that runs low ends the wait.
 fn awaits_listing(replica: &Replica) -> bool {
     let core = replica.core();
+    let is_recovered = || core.metadata.image().fenced_replicas(replica.group()) != Default::default();
+    // A read-only broker never lists its objects, so only a recovered partition waits there.
     core.remote.config.protect_copies
         && core.remote.is_configured()
-// A read-only broker never lists its objects, so only a recovered partition waits there.
-&& (!core.remote.config.read_only || core.metadata.image().fenced_replicas(replica.group()) != Default::default())
+        && (!core.remote.config.read_only || is_recovered())
         && core.metadata.image().topic_by_id(core.topic).is_some_and(|topic| topic.is_tiered())
         && *disk::locked(&replica.classified_epoch) != Some(replica.leader_epoch())
         && !replica.is_any_disk_low()
