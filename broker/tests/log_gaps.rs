@@ -1,6 +1,7 @@
 //! Tests logs in which compaction and transactions leave offset gaps: the related topic settings, seeking,
 //! and record deletion.
 
+use std::net::SocketAddr;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -23,8 +24,12 @@ pub fn context() -> RequestContext {
 }
 
 pub async fn run_cli(broker: &TestBroker, line: &str) -> Output {
+    run_cli_at(broker.node.addresses().grpc, line).await
+}
+
+pub async fn run_cli_at(grpc: SocketAddr, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
-    command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(line.split(' '));
+    command.args(["cli", "--addr", &grpc.to_string()]).args(line.split(' '));
     command.env_remove("ALTAIR_OUTPUT");
     tokio::task::spawn_blocking(move || command.output().expect("altair should start")).await.unwrap()
 }

@@ -1,10 +1,13 @@
 //! Where a consumer continues whose position is from another topic with the same name.
 
+use std::net::SocketAddr;
+
 use bytes::Buf as _;
 use kafka_server::apis::{fetch, metadata};
 use wire::ids::TopicId;
 
-use crate::log_gaps::cli;
+use crate::log_gaps::{cli, run_cli_at};
+use crate::serve::{BrokerProcess, serve_command, spawn_broker};
 use crate::support::kafka::{FETCH, METADATA, OFFSET_FOR_LEADER_EPOCH, RawKafkaClient, epoch_end_body};
 use crate::support::{TestBroker, poll_until, start};
 
@@ -25,7 +28,10 @@ async fn run_all(broker: &TestBroker, lines: &[&str]) {
 
 /// The end offset of `epoch` in the topic `t`, or -1 after an error.
 async fn epoch_end(broker: &TestBroker, epoch: i32) -> i64 {
-    let mut client = RawKafkaClient::connect(broker).await;
+    request_epoch_end(RawKafkaClient::connect(broker).await, epoch).await
+}
+
+async fn request_epoch_end(mut client: RawKafkaClient, epoch: i32) -> i64 {
     let response = client.call(OFFSET_FOR_LEADER_EPOCH, 2, &epoch_end_body("t", epoch)).await;
     response.slice(response.len() - 8..).get_i64()
 }
@@ -75,6 +81,36 @@ async fn untranslated_position_in_an_unmarked_copy_is_valid_only_up_to_the_copie
         for epoch in 1..=UNTRANSLATED_EPOCH {
             assert_eq!(epoch_end(&old, epoch).await, 2, "epoch {epoch} after {line}");
         }
+    }
+}
+
+/// At that level, a failover does not mark the copy either.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn untranslated_position_at_level_14_is_valid_only_up_to_the_copied_records() {
+    let (new, dir) = (start().await, tempfile::tempdir().unwrap());
+    let (child, _log, started) = spawn_broker(serve_command(dir.path()).env("ALTAIR_FEATURE_LEVEL", "14"));
+    let _old = BrokerProcess(child);
+    let started: serde_json::Value = serde_json::from_str(&started).unwrap();
+    let [grpc, kafka] =
+        ["grpc", "kafka"].map(|name| started[name].as_str().unwrap().parse::<SocketAddr>().unwrap());
+    let run_on_old = async |lines: &[&str]| {
+        for line in lines {
+            let output = run_cli_at(grpc, line).await;
+            assert!(output.status.success(), "{line}: {output:?}");
+        }
+    };
+    let old_epoch_end = async |epoch| request_epoch_end(RawKafkaClient::connect_to(kafka).await, epoch).await;
+
+    run_on_old(&["cluster health --wait --timeout 60s", CREATE, PRODUCE]).await;
+    cli(&new, &format!("mirror create m --topic t --from {grpc}")).await;
+    poll_until(async || epoch_end(&new, OLDER_TOPIC_EPOCH).await, |end| *end == 1).await;
+    run_all(&new, &["mirror switchover m --yes", "mirror delete m --yes", PRODUCE]).await;
+    run_on_old(&[&format!("mirror create m --topic t --failback --from {}", new.node.addresses().grpc)])
+        .await;
+    poll_until(async || old_epoch_end(OLDER_TOPIC_EPOCH).await, |end| *end == 2).await;
+    run_on_old(&["mirror failover m --yes", PRODUCE]).await;
+    for epoch in 1..=UNTRANSLATED_EPOCH {
+        assert_eq!(old_epoch_end(epoch).await, 2, "epoch {epoch}");
     }
 }
 
