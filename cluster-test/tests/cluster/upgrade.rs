@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -151,11 +152,18 @@ async fn finalize_and_check_features(client: &Client, level: u32) -> Result<()> 
             "webhook settings that older brokers would drop must be rejected before finalization"
         );
     }
+    // An attempt with an unknown outcome may have finalized the upgrade.
+    let has_unknown_outcome = AtomicBool::new(false);
     let finalized = eventually("the upgrade to be finalized", TIMEOUT, || async {
-        client.admin().finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run: false }).await.ok()
+        let result = client.admin().finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run: false }).await;
+        has_unknown_outcome.fetch_or(matches!(result, Err(ClientError::Unknown(_))), Ordering::Relaxed);
+        result.ok()
     })
     .await?;
-    assert!(finalized.before == level && finalized.after == NEWEST, "{finalized:?}");
+    assert!(
+        (finalized.before == level || has_unknown_outcome.into_inner()) && finalized.after == NEWEST,
+        "{finalized:?}"
+    );
     transfer.commit().await?;
     ensure!(
         supports_webhook_settings(client).await,
