@@ -17,7 +17,6 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::mirror::TopicRole;
 use crate::partition::fetch::request_response_types::Isolation;
 use crate::partition::manager_context::PartitionManagerContext;
-use crate::runtime::TaskSubject;
 
 const TASK: &str = "resetting a committed offset that refers to lost records";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,7 +35,7 @@ pub(crate) async fn after_start(shared: Arc<PartitionManagerContext>, started_ms
         return;
     }
     let commits = commits_by_partition(&shared.metadata.image());
-    let check = |(partition, commits)| check_partition(&shared, partition, commits, started_ms);
+    let check = |(partition, commits)| check_partition(&shared, partition, commits, Some(started_ms));
     futures::stream::iter(commits).for_each_concurrent(None, check).await;
 }
 
@@ -47,7 +46,7 @@ pub(super) fn after_unclean_recovery(shared: &Arc<PartitionManagerContext>, part
     let commits: GroupCommits =
         groups.filter_map(|(id, group)| Some((id.clone(), group.committed(partition)?.clone()))).collect();
     let context = shared.clone();
-    let check = async move { check_partition(&context, partition, commits, i64::MAX).await };
+    let check = async move { check_partition(&context, partition, commits, None).await };
     shared.tasks.spawn_until_stopped("lost-offset-reset", check);
 }
 
@@ -65,14 +64,14 @@ fn commits_by_partition(image: &MetadataImage) -> BTreeMap<TopicIdPartition, Gro
 }
 
 /// Runs until the local replica leads the partition, or has received the consumed records from another leader. A commit
-/// after `reopened_ms` can refer to the new leader's records.
+/// after the broker's start can refer to the new leader's records.
 async fn check_partition(
     shared: &PartitionManagerContext,
     partition: TopicIdPartition,
     mut commits: GroupCommits,
-    reopened_ms: i64,
+    started_ms: Option<i64>,
 ) {
-    while !commits.is_empty() && is_local_and_writable(shared, partition) {
+    while !commits.is_empty() && needs_check(shared, partition) {
         if let Some(replica) = shared.replicas.get(partition.topic, partition.partition) {
             let end = replica.readable_end(Isolation::Uncommitted);
             let epoch = replica.leader_epoch();
@@ -86,9 +85,12 @@ async fn check_partition(
                 let end = replica.readable_end(Isolation::Uncommitted);
                 drop(replica);
                 commits.retain(|(_, commit)| {
-                    commit.offset > if commit.time_ms > reopened_ms { end } else { epoch_start }
+                    let is_recent = started_ms.is_some_and(|started_ms| commit.time_ms > started_ms);
+                    commit.offset > if is_recent { end } else { epoch_start }
                 });
-                let reset = |(group, commit)| reset_offset(shared, group, partition, commit, epoch_start);
+                let reset = |(group, commit): (GroupId, OffsetAndMetadata)| {
+                    reset_offset(shared, group, partition, commit.offset, epoch_start)
+                };
                 return futures::stream::iter(commits).for_each_concurrent(None, reset).await;
             }
         }
@@ -96,39 +98,53 @@ async fn check_partition(
     }
 }
 
-/// A mirror copies the lost records again, so the offsets of its topics stay valid.
-fn is_local_and_writable(shared: &PartitionManagerContext, id: TopicIdPartition) -> bool {
+/// Returns true if this broker hosts the partition, and no mirror will copy the lost records again.
+fn needs_check(shared: &PartitionManagerContext, id: TopicIdPartition) -> bool {
     let image = shared.metadata.image();
     let partition = image.partition(id.topic, id.partition);
-    image.mirrors.role(id.topic) == TopicRole::Writable
+    image.mirrors.role(id.topic) != TopicRole::Copy
         && partition
             .is_some_and(|partition| partition.replicas.iter().any(|replica| replica.broker == shared.broker))
 }
 
-/// Kafka members prevent a reset, and validate their positions themselves. It is retried until they commit or leave.
+/// Kafka members prevent a reset, so it is retried until they leave. Once they commit, only an operator can tell whether
+/// they have skipped records, and needs the logged offset for that.
 async fn reset_offset(
     shared: &PartitionManagerContext,
     group: GroupId,
-    partition: TopicIdPartition,
-    lost: OffsetAndMetadata,
+    id: TopicIdPartition,
+    lost: Offset,
     to: Offset,
 ) {
-    let committed =
-        || Some(shared.metadata.image().consumer_groups.get(&group)?.committed(partition)?.offset);
-    let mut is_needed = committed().is_some_and(|offset| offset >= lost.offset);
-    while is_needed && is_local_and_writable(shared, partition) {
+    let committed = || Some(shared.metadata.image().consumer_groups.get(&group)?.committed(id)?.offset);
+    let replica = shared.replicas.get(id.topic, id.partition).filter(|replica| !replica.is_restoring());
+    let Some((partition, raft_group)) = replica.map(|replica| (replica.name(), replica.group())) else {
+        return;
+    };
+    if committed().is_none_or(|offset| offset < lost) {
+        return;
+    }
+    tracing::warn!(%group, partition, from = %lost, %to, "{TASK}");
+    loop {
         let time_ms = shared.groups.peers().time().now_ms();
-        let command = GroupCommand::Reset { offsets: vec![(partition, to)], time_ms };
+        let command = GroupCommand::Reset { offsets: vec![(id, to)], time_ms };
         let result =
             shared.metadata.propose(Command::Group { id: group.clone(), command }, REQUEST_TIMEOUT).await;
-        let result = result.map_err(|error| format!("group {group}: {error}"));
-        shared.tasks.failures().record(TASK, TaskSubject::Topic(partition.topic), &result);
-        if result.is_ok() {
-            let topic = shared.metadata.image().topic_by_id(partition.topic).map(|topic| topic.name.clone());
-            tracing::warn!(%group, topic, partition = partition.partition.0, from = %lost.offset, %to, "reset a committed offset that refers to lost records");
-            return;
-        }
+        let Err(error) = result else { return };
+        // The failure expires by itself. Recording a success would hide the failures of other groups.
+        shared.tasks.failures().record(
+            TASK,
+            raft_group,
+            &Err::<(), _>(format!("group {group} must continue at offset {to}: {error}")),
+        );
         sleep(REQUEST_TIMEOUT).await;
-        is_needed = committed() == Some(lost.offset);
+        match committed().filter(|_| needs_check(shared, id)) {
+            Some(offset) if offset == lost => {}
+            Some(offset) if offset > to => {
+                tracing::error!(%group, partition, %to, "the group committed before it could be reset, and may have skipped records; stop its members and reset it");
+                return;
+            }
+            _ => return,
+        }
     }
 }
