@@ -163,7 +163,7 @@ const ALLOWED_ENGINE_IMPORTS: &[(&str, &[&str])] = &[
     ("transaction", &["chunked_map", "group"]),
     ("schema", &[]),
     ("metadata", &["chunked_map", "schema", "transaction", "queue", "group", "raft", "runtime", "config"]),
-    ("partition", &["metadata", "chunked_map", "transaction", "queue", "raft", "runtime", "config"]),
+    ("partition", &["metadata", "chunked_map", "transaction", "queue", "group", "raft", "runtime", "config"]),
     ("security", &["metadata", "chunked_map"]),
 ];
 

@@ -58,7 +58,7 @@ fn run_steps(ci: &str, script: &str) -> std::io::Result<(bool, String)> {
         .current_dir(workspace_root())
         .output()?;
     let stdout = String::from_utf8_lossy(&output.stdout);
-    let rows = stdout.lines().skip_while(|line| !line.starts_with("step ")).skip(1);
+    let rows = stdout.lines().skip_while(|line| !line.starts_with("step ")).skip(1).take(3);
     let results: Vec<_> = rows.filter_map(|row| row.split_whitespace().nth(3)).collect();
     Ok((output.status.success(), results.join(" ")))
 }
