@@ -65,6 +65,12 @@ struct PendingElection {
 }
 
 impl PendingElection {
+    /// An impaired broker may not know the current leader. Its election can also wait behind a hung disk, and would depose
+    /// that leader when the disk recovers (I18).
+    fn needs_pre_vote(&self, is_impaired: bool) -> bool {
+        is_impaired || !self.skips_pre_vote || self.attempts >= ATTEMPTS_WITHOUT_PRE_VOTE
+    }
+
     /// Brings the next attempt forward to `at`, unless the fast retries are used up or a pre-vote is
     /// required.
     fn schedule_fast_retry(&mut self, at: Instant) {
@@ -433,7 +439,7 @@ impl ElectionScheduler {
             election.due = now + Duration::from_millis(RETRY_BACKOFF_MS + jitter);
             return None;
         }
-        let pre_vote = !election.skips_pre_vote || election.attempts >= ATTEMPTS_WITHOUT_PRE_VOTE;
+        let pre_vote = election.needs_pre_vote(self.links.performance.is_impaired());
         election.due = now
             + Duration::from_millis(
                 (RETRY_BACKOFF_MS << election.attempts.min(4)) + duration_ms + rank_delay_ms + jitter,
@@ -476,6 +482,18 @@ async fn run_in_batches<T, F: Future<Output = ()>>(work: Vec<T>, start: impl Fn(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn impaired_broker_never_skips_the_pre_vote() {
+        let election = PendingElection {
+            due: Instant::now(),
+            attempts: 0,
+            fast_retries: 0,
+            skips_pre_vote: true,
+            old_leader: Some(ReplicaId(1)),
+        };
+        assert!(election.needs_pre_vote(true) && !election.needs_pre_vote(false));
+    }
 
     #[test]
     fn rejected_candidate_gets_a_limited_number_of_fast_retries() {
