@@ -407,6 +407,9 @@ impl Nemesis {
         world.crash(machine, crash_kind);
         if removed {
             disk_helpers::wipe_disk(world, machine);
+            if machine.id == self.plan.victim && matches!(self.victim_copy, DiskCopyState::InUse) {
+                self.victim_copy = DiskCopyState::Absent;
+            }
             world.trace.record(format_args!("{} was removed and rejoins as a new broker", machine.name));
         } else if matches!(exit, ExitReason::StartFailed(_))
             && self.victim_corrupted
