@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::locked;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::failed_steps::{FailedScrubSteps, ScrubStep};
 use super::pass::ScrubPass;
 use super::replica_scrub::{REPLICA_COST_BYTES, ReplicaScrubKind};
 use super::report::ScrubOptions;
@@ -16,7 +17,6 @@ use super::{broker_files, progress_file, repair_queue};
 use crate::metadata::feature_level;
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::manager_context::PartitionManagerContext;
-use crate::runtime::TaskSubject;
 
 /// The maximum interval between checks for replicas that are due, and the delay after startup.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -47,10 +47,11 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         let mut corrupt_reads = BTreeMap::new();
         // With periodic scrubs off, only a corrupt read from the WAL starts one.
         let interval_ms = shared.storage.scrub_interval_ms.unwrap_or(u64::MAX);
+        let mut failed = FailedScrubSteps::new(shared.tasks.failures(), pause(interval_ms));
         while stop.run_until_cancelled(sleep(pause(interval_ms))).await.is_some() {
             let is_wal_damaged =
                 std::mem::replace(&mut corrupt_reads, shared.wal.corrupt_reads()) != corrupt_reads;
-            Box::pin(scrub_due(&shared, interval_ms, is_wal_damaged, &stop)).await;
+            Box::pin(scrub_due(&shared, interval_ms, is_wal_damaged, &mut failed, &stop)).await;
         }
     };
     tokio::join!(scrub_periodically, Box::pin(repair_queue::run(&shared, stop.clone())));
@@ -64,6 +65,7 @@ async fn scrub_due(
     shared: &Arc<PartitionManagerContext>,
     interval_ms: u64,
     is_wal_damaged: bool,
+    failed: &mut FailedScrubSteps<'_>,
     stop: &CancellationToken,
 ) {
     // A time in the future comes from a wrong clock.
@@ -71,7 +73,7 @@ async fn scrub_due(
     let is_replica_due = |log: &Arc<ReplicaLog>| is_due(shared.scrub.progress_of(log).scrubbed_ms);
     let are_broker_files_due = is_wal_damaged || is_due(locked(&shared.scrub.stored).broker_files_ms);
     let mut due: Vec<_> = shared.logs().into_iter().filter(is_replica_due).collect();
-    if due.is_empty() && !are_broker_files_due {
+    if due.is_empty() && !are_broker_files_due && failed.next_retry().is_none() {
         return;
     }
     due.sort_by_cached_key(|log| shared.scrub.progress_of(log).scrubbed_ms);
@@ -89,17 +91,26 @@ async fn scrub_due(
     ));
     *locked(&shared.scrub.background) = Some(pass.clone());
     // The pass can take days, and must not keep the files of removed replicas open.
-    let due: Vec<_> = due.into_iter().map(|log| log.group()).collect();
+    let due: Vec<_> = due.into_iter().map(|log| ScrubStep::Replica(log.group())).collect();
+    let mut steps = are_broker_files_due
+        .then_some(ScrubStep::BrokerFiles)
+        .into_iter()
+        .chain(due)
+        .chain([ScrubStep::ProgressFile]);
     let scrub = async {
-        if are_broker_files_due {
-            pass.record(broker_files::scrub(shared, &pass).await);
-        }
-        for group in due {
-            if let Some(log) = shared.log(group).filter(is_replica_due) {
-                pass.record(
-                    ReplicaScrubber::new(shared, &pass, log).scrub(ReplicaScrubKind::Background).await,
-                );
-            }
+        while let Some(step) = failed.next_retry().or_else(|| steps.next()) {
+            let result = match step {
+                ScrubStep::BrokerFiles => broker_files::scrub(shared, &pass).await,
+                ScrubStep::Replica(group) => match shared.log(group).filter(is_replica_due) {
+                    Some(log) => {
+                        ReplicaScrubber::new(shared, &pass, log).scrub(ReplicaScrubKind::Background).await
+                    }
+                    None => Ok(()),
+                },
+                ScrubStep::ProgressFile => progress_file::save(shared).await,
+            };
+            failed.record(step, &result, Duration::from_secs(cost / rate));
+            pass.record(result);
         }
         pass.stop.cancel();
     };
@@ -108,15 +119,6 @@ async fn scrub_due(
             pass.record(progress_file::save(shared).await);
         }
     };
-    let started = Instant::now();
     tokio::join!(scrub, save_periodically);
-    pass.record(progress_file::save(shared).await);
-    let mut progress = locked(&pass.progress);
-    progress.is_running = false;
-    shared.tasks.failures().record_slow(
-        "the background scrub",
-        TaskSubject::Broker,
-        started.elapsed() + pause(interval_ms),
-        &progress.error.as_ref().map_or(Ok(()), Err),
-    );
+    locked(&pass.progress).is_running = false;
 }

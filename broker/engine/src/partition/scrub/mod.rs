@@ -17,6 +17,7 @@ mod broker_files;
 pub(crate) mod broker_state;
 mod comparison;
 mod copies;
+mod failed_steps;
 mod on_demand;
 mod pass;
 mod peer_messages;
