@@ -68,6 +68,8 @@ impl DiskImage {
         world: &World,
         machine: &SimBrokerMachine,
     ) -> Result<(), String> {
+        // The copy can be larger than a disk that a fault has filled.
+        free_disk_space(machine);
         wipe_disk(world, machine);
         world.trace.record(format_args!("disk of {} rolled back to an old copy", machine.name));
         self.restore(&machine.disk)
