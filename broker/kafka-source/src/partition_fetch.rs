@@ -174,6 +174,7 @@ async fn list_offsets(
             partition_index: position.index(),
             current_leader_epoch: position.leader_epoch,
             timestamp,
+            ..Default::default()
         });
     }
     let topics =

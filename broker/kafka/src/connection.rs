@@ -112,7 +112,7 @@ impl KafkaConnection {
                 self.api.access.check_not_withdrawn().map_err(io::Error::other)?;
                 let header = match self.session.expects_raw_token() {
                     true => RequestHeader::for_raw_sasl_token(),
-                    false => RequestHeader::read(&frame.bytes).map_err(invalid_data_error)?,
+                    false => self.read_header(&frame.bytes, &mut context)?,
                 };
                 // The delays of pipelined requests would overlap.
                 let can_pipeline = is_producing
@@ -120,7 +120,7 @@ impl KafkaConnection {
                     && throttling::pending_delay(&context).is_zero();
                 if in_flight.is_empty() || can_pipeline {
                     is_producing = header.key == apis::PRODUCE;
-                    self.update_context(&mut context, &header);
+                    self.update_context(&mut context, header.client_id.as_deref());
                     in_flight.push(self.start_request(context.clone(), header, frame)?);
                 } else {
                     next_frame = Some(frame);
@@ -165,6 +165,20 @@ impl KafkaConnection {
                 }
             }
         }
+    }
+
+    /// Parses a request header, and records an unsupported version for `explain`. Clients that still have to
+    /// authenticate are not recorded, so that they cannot displace the entries of others.
+    fn read_header(&self, frame: &Bytes, context: &mut RequestContext) -> io::Result<RequestHeader> {
+        RequestHeader::read(frame).map_err(|error| {
+            if let RequestDecodeError::UnsupportedVersion { api, client_id, .. } = &error
+                && !self.needs_authentication()
+            {
+                self.update_context(context, client_id.as_deref());
+                self.api.access.record_unsupported_version(context, api.name, error.to_string());
+            }
+            invalid_data_error(error)
+        })
     }
 
     fn needs_authentication(&self) -> bool {
@@ -213,8 +227,8 @@ impl KafkaConnection {
     }
 
     /// Turns the context of the previous request into that of the next, which usually has the same client id.
-    fn update_context(&self, context: &mut RequestContext, header: &RequestHeader) {
-        let client_id = header.client_id.as_deref().unwrap_or_default();
+    fn update_context(&self, context: &mut RequestContext, client_id: Option<&str>) {
+        let client_id = client_id.unwrap_or_default();
         if *context.client_id != *client_id {
             let is_valid_id = client_id.len() <= NAME_BYTES_MAX && !client_id.contains(char::is_control);
             context.client_id = if is_valid_id { client_id.trim().into() } else { Arc::default() };

@@ -62,7 +62,8 @@ impl RequestHeader {
         let (api, first_flexible_version) = find_api(key).ok_or(RequestDecodeError::UnknownApiKey(key))?;
         if !api.supports(version) {
             if key != API_VERSIONS {
-                return Err(RequestDecodeError::UnsupportedVersion { name: api.name, version });
+                let client_id = Option::<String>::read(&mut reader).unwrap_or_default();
+                return Err(RequestDecodeError::UnsupportedVersion { api, version, client_id });
             }
             // Skip the rest of the request. The response reports the supported versions regardless of its
             // content.
@@ -87,12 +88,14 @@ pub(crate) enum RequestDecodeError {
     #[error("unsupported API key {0}")]
     UnknownApiKey(i16),
     /// The client used a version that the broker does not advertise.
-    #[error("unsupported version {version} of {name}")]
+    #[error("unsupported version {version} of {} (supported: {} to {})", .api.name, .api.min_version, .api.max_version)]
     UnsupportedVersion {
-        /// The name of the API.
-        name: &'static str,
+        /// The API and its supported versions.
+        api: SupportedApi,
         /// The requested version.
         version: i16,
+        /// The client id, if the header has a readable one.
+        client_id: Option<String>,
     },
     /// The request bytes are malformed.
     #[error("malformed request")]

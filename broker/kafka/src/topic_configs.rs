@@ -20,9 +20,10 @@ messages! {
         name: String = ..;
         value: Option<String> = ..;
         read_only: bool = ..;
-        config_source: i8 = .. => -1;
+        is_default: bool = ..=0;
+        config_source: i8 = 1.. => -1;
         is_sensitive: bool = ..;
-        synonyms: Vec<ConfigSynonym> = ..;
+        synonyms: Vec<ConfigSynonym> = 1..;
         config_type: i8 = 3..;
         documentation: Option<String> = 3..;
     }
@@ -258,6 +259,7 @@ pub(crate) fn config_entry(
         synonyms: vec![synonym],
         config_type: config_type as i8,
         documentation: Some(documentation.to_owned()),
+        ..Default::default()
     }
 }
 

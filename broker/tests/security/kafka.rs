@@ -25,7 +25,7 @@ use crate::support::kafka::{
 use crate::support::{TestBroker, start_with};
 
 /// Authenticates as the admin user with SASL/PLAIN. Returns the client and the error code.
-async fn log_in(broker: &TestBroker, password: &str) -> (RawKafkaClient, i16) {
+pub(super) async fn log_in(broker: &TestBroker, password: &str) -> (RawKafkaClient, i16) {
     let mut client = RawKafkaClient::connect(broker).await;
     let mut response = client.call(SASL_HANDSHAKE, 1, &encode_string("PLAIN")).await;
     assert_eq!((response.get_i16(), response.get_i32()), (0, 4));
@@ -86,7 +86,11 @@ async fn scram_exchange_cannot_be_replayed() {
 }
 
 /// Authenticates with SCRAM-SHA-256. Returns the client and the error code.
-async fn log_in_with_scram(broker: &TestBroker, user: &str, password: &str) -> (RawKafkaClient, i16) {
+pub(super) async fn log_in_with_scram(
+    broker: &TestBroker,
+    user: &str,
+    password: &str,
+) -> (RawKafkaClient, i16) {
     let mut client = RawKafkaClient::connect(broker).await;
     assert_eq!(client.call(SASL_HANDSHAKE, 1, &encode_string("SCRAM-SHA-256")).await.get_i16(), 0);
     let login = scram::Login::new(scram::Hash::Sha256, user, password, "nonce");
@@ -161,7 +165,7 @@ async fn client_over_quota_is_throttled_and_order_is_preserved() {
 }
 
 /// Encodes an array with a 32-bit length, as non-flexible API versions do.
-fn array(elements: &[&[u8]]) -> Vec<u8> {
+pub(super) fn array(elements: &[&[u8]]) -> Vec<u8> {
     [&u32::try_from(elements.len()).unwrap().to_be_bytes()[..], &elements.concat()].concat()
 }
 

@@ -8,6 +8,7 @@ mod authorization_matrix;
 mod crons;
 mod kafka;
 mod kafka_source;
+mod kafka_versions;
 mod oidc;
 mod producer_id_authorization;
 mod provisioning;

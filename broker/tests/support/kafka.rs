@@ -29,7 +29,7 @@ pub fn request(api_key: i16, version: i16, correlation_id: i32, body: &[u8]) -> 
     request_from(None, api_key, version, correlation_id, body)
 }
 
-fn request_from(
+pub fn request_from(
     client_id: Option<&str>,
     api_key: i16,
     version: i16,

@@ -12,7 +12,7 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from comparison import compare, load_rules
+from comparison import Rule, compare, load_rules
 from connection import TIMEOUT_SECONDS, Connection
 from definitions import load_definitions
 from report import SequenceResult, print_differences
@@ -21,6 +21,9 @@ from transcript import FAILURE, Step, Transcript, read_recording, write_recordin
 
 HERE = Path(__file__).resolve().parent
 DEFAULT_JAR = HERE / "../../../target/kafka/java/4/libraries/kafka-clients-4.4.0.jar"
+DEFAULT_JAR_3 = HERE / "../../../target/kafka/java/3/libraries/kafka-clients-3.9.2.jar"
+# The only area that uses the definitions and responses of Kafka 3.
+KAFKA_3_AREA = "old_versions"
 RECORDED_SEEDS = 3
 Sequences = dict[str, Callable[[Session], None]]
 
@@ -32,6 +35,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--altair", required=True, metavar="ADDRESS")
     add("--credentials", metavar="USER:PASSWORD", help="an Altair administrator; the area `acls` needs one")
     add("--kafka", metavar="ADDRESS", help="compare with this broker instead of the recordings")
+    add("--kafka3", metavar="ADDRESS", help=f"like --kafka: Kafka 3.9, for the area `{KAFKA_3_AREA}`")
     add("--record", action="store_true", help="rewrite the recordings of the selected areas")
     add("--seeds", type=int, default=RECORDED_SEEDS, help="number of seeded sequences per area")
     add("--jobs", type=int, default=6, help="number of concurrent sequences")
@@ -40,11 +44,10 @@ def parse_arguments() -> argparse.Namespace:
     add("--wait", type=float, default=TIMEOUT_SECONDS, help="seconds to wait for a condition")
     add("--cache", type=Path, help="directory that keeps Kafka's transcripts until a source file changes")
     add("--jar", type=Path, default=os.environ.get("KAFKA_CLIENTS_JAR", DEFAULT_JAR))
+    add("--jar3", type=Path, default=DEFAULT_JAR_3)
     arguments = parser.parse_args()
-    if arguments.record and (
-        not arguments.kafka or arguments.seeds < RECORDED_SEEDS or "/" in "".join(arguments.selection)
-    ):
-        parser.error(f"--record needs --kafka, whole areas and at least {RECORDED_SEEDS} seeds")
+    if arguments.record and (arguments.seeds < RECORDED_SEEDS or "/" in "".join(arguments.selection)):
+        parser.error(f"--record needs whole areas and at least {RECORDED_SEEDS} seeds")
     return arguments
 
 
@@ -59,8 +62,8 @@ def select_sequences(selector: str, seeds: int) -> Sequences:
     return {f"{area}/{name}": found[name] for name in ([only] if only else found)}
 
 
-def discover_altair(arguments: argparse.Namespace) -> Target:
-    definitions = load_definitions(arguments.jar)
+def discover_altair(arguments: argparse.Namespace, jar: Path) -> Target:
+    definitions = load_definitions(jar)
     with closing(Connection(arguments.altair, definitions)) as connection:
         advertised = {api["ApiKey"]: api for api in connection.call("ApiVersions", {}, 0)["ApiKeys"]}
     versions = {}
@@ -97,7 +100,8 @@ def run_on_kafka(kafka: Target, sequences: Sequences, jobs: int, cache: Path | N
     # Kafka creates the internal topic of a coordinator when a client first looks for it.
     session = Session(kafka, "")
     with session.cleanup:
-        for key_type, key in enumerate(["group", "transaction", "group:AAAAAAAAAAAAAAAAAAAAAQ:0"]):
+        share_keys = ["group:AAAAAAAAAAAAAAAAAAAAAQ:0"] if session.supports("ShareFetch") else []
+        for key_type, key in enumerate(["group", "transaction", *share_keys]):
             session.call("FindCoordinator", {"KeyType": key_type, "CoordinatorKeys": [key]}, 6)
     if not cache:
         return run_sequences(kafka, sequences, jobs)
@@ -116,15 +120,20 @@ def recording_path(selector: str) -> Path:
     return HERE / "recordings" / f"{selector.partition('/')[0]}.txt"
 
 
-def main() -> int:
-    arguments, rules = parse_arguments(), load_rules()
-    selection = arguments.selection or sorted(path.stem for path in HERE.glob("areas/[!_]*.py"))
+def compare_with_release(
+    arguments: argparse.Namespace, selection: list[str], rules: list[Rule], jar: Path, address: str | None
+) -> list[SequenceResult]:
+    """Compares Altair with the Kafka broker at `address`, or else with the recordings."""
+    if not selection:
+        return []
+    if arguments.record and not address:
+        sys.exit(f"--record needs --kafka3 for {KAFKA_3_AREA}, and --kafka for the other areas")
     sequences = {
         name: run for item in selection for name, run in select_sequences(item, arguments.seeds).items()
     }
-    altair = discover_altair(arguments)
-    if arguments.kafka:
-        kafka = replace(altair, address=arguments.kafka, is_kafka=True, credentials=None)
+    altair = discover_altair(arguments, jar)
+    if address:
+        kafka = replace(altair, address=address, is_kafka=True, credentials=None)
         expected = run_on_kafka(kafka, sequences, arguments.jobs, arguments.cache)
     else:
         expected = {
@@ -140,10 +149,19 @@ def main() -> int:
             write_recording(recording_path(area), recording)
 
     actual = run_sequences(altair, sequences, arguments.jobs)
-    results = [
+    return [
         SequenceResult(name, expected[name], compare(name, expected[name], actual[name], rules))
         for name in actual
     ]
+
+
+def main() -> int:
+    arguments, rules = parse_arguments(), load_rules()
+    selection = arguments.selection or sorted(path.stem for path in HERE.glob("areas/[!_]*.py"))
+    old = [item for item in selection if item.partition("/")[0] == KAFKA_3_AREA]
+    current = [item for item in selection if item not in old]
+    results = compare_with_release(arguments, current, rules, arguments.jar, arguments.kafka)
+    results += compare_with_release(arguments, old, rules, arguments.jar3, arguments.kafka3)
     print_differences(results, arguments.context, first_only=arguments.first)
     failed = [result.name for result in results if result.comparison.unlisted]
     print(

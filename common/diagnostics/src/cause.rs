@@ -70,6 +70,7 @@ causes! {
     CertificateExpired: "certificate-expired", Stops, "A certificate has expired, or expires within 7 days.";
     RecordsTooLarge: "records-too-large", Stops, "Records are rejected because they exceed the topic's size limit.";
     SchemaViolation: "schema-violation", Stops, "Records are rejected because they violate the topic's schema.";
+    UnsupportedVersion: "unsupported-version", Stops, "A Kafka client is disconnected because it uses an unsupported request version.";
     DelayedRecordRejected: "delayed-record-rejected", Stops, "A delayed record is overdue because its destination topic rejects the write.";
     DeadEndpoint: "dead-endpoint", Stops, "Deliveries to a webhook endpoint or to a route's target topic are failing.";
     NobodyReads: "nobody-reads", Stops, "No consumer is assigned to the partition, or the queue has no workers.";
@@ -115,7 +116,7 @@ causes! {
     PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";
     BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, cache or write-ahead log.";
     CronOverdue: "cron-overdue", Threatens, "A tick of a cron schedule is more than 30 seconds late.";
-    CronSkipped: "cron-skipped", Threatens, "A cron schedule has skipped ticks, because of an outage or because its topic rejects the record.";
+    CronSkipped: "cron-skipped", Threatens, "A cron schedule skips ticks, because of an outage or because its topic is missing or rejects the record.";
     CronAhead: "cron-ahead", Threatens, "A cron schedule waits for a distant tick, because the clocks were set back.";
     SizeLimit: "size-limit", Threatens, "The cluster or a partition has reached at least 80% of a size limit.";
     ReplicaLimit: "replica-limit", Threatens, "A broker has reached at least 90% of its replica limit.";

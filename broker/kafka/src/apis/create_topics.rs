@@ -22,7 +22,7 @@ messages! {
     struct Request {
         topics: Vec<CreatableTopic> = ..;
         timeout_ms: i32 = .. => 60_000;
-        validate_only: bool = ..;
+        validate_only: bool = 1..;
     }
 
     struct CreatableTopic {
@@ -39,7 +39,7 @@ messages! {
     }
 
     struct Response {
-        throttle_time_ms: i32 = ..;
+        throttle_time_ms: i32 = 2..;
         topics: Vec<TopicResult> = ..;
     }
 
@@ -47,7 +47,7 @@ messages! {
         name: String = ..;
         topic_id: Uuid = 7..;
         error_code: i16 = ..;
-        error_message: Option<String> = ..;
+        error_message: Option<String> = 1..;
         num_partitions: i32 = 5.. => -1;
         replication_factor: i16 = 5.. => -1;
         configs: Option<Vec<CreatedTopicConfigEntry>> = 5..;

@@ -21,7 +21,7 @@ messages! {
     }
 
     struct Response {
-        throttle_time_ms: i32 = ..;
+        throttle_time_ms: i32 = 1..;
         responses: Vec<TopicResult> = ..;
     }
 

@@ -10,13 +10,13 @@ use wire::error_code::ErrorCode;
 
 use crate::admin_batch::describe_topic;
 use crate::request_context::KafkaRequestContext;
-use crate::topic_configs::{ConfigEntry, describe_topic_configs};
+use crate::topic_configs::{ConfigEntry, SOURCE_DEFAULT, describe_topic_configs};
 use crate::{broker_configs, error_code_mapping, group_configs};
 
 messages! {
     struct Request {
         resources: Vec<DescribeConfigsResource> = ..;
-        include_synonyms: bool = ..;
+        include_synonyms: bool = 1..;
         include_documentation: bool = 3..;
     }
 
@@ -82,6 +82,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         let requested_keys = requested_keys.unwrap_or_default();
         configs.retain(|config| requested_keys.is_empty() || requested_keys.contains(&config.name));
         for config in &mut configs {
+            config.is_default = config.config_source == SOURCE_DEFAULT;
             if !request.include_synonyms {
                 config.synonyms.clear();
             }

@@ -21,6 +21,7 @@ messages! {
         partition_index: i32 = ..;
         current_leader_epoch: i32 = 4.. => -1;
         timestamp: i64 = ..;
+        max_num_offsets: i32 = ..=0 => 1;
     }
 
     struct Response {
@@ -31,8 +32,9 @@ messages! {
     struct PartitionResponse {
         partition_index: i32 = ..;
         error_code: i16 = ..;
-        timestamp: i64 = .. => -1;
-        offset: i64 = .. => -1;
+        old_style_offsets: Vec<i64> = ..=0;
+        timestamp: i64 = 1.. => -1;
+        offset: i64 = 1.. => -1;
         leader_epoch: i32 = 4.. => -1;
     }
 }
@@ -52,9 +54,43 @@ const UNKNOWN_LEADER_EPOCH: i16 = 75;
 pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let isolation = if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stable };
-    let handle_partition = |topic, partition| list_partition_offset(&call, topic, partition, isolation);
-    let topics = map_partitions(request.topics, handle_partition).await;
+    let topics = if call.version == 0 {
+        map_partitions(request.topics, |topic, partition| list_v0_offsets(&call, topic, partition)).await
+    } else {
+        let handle_partition = |topic, partition| list_partition_offset(&call, topic, partition, isolation);
+        map_partitions(request.topics, handle_partition).await
+    };
     Response { topics, ..Default::default() }
+}
+
+/// Version 0 returns offsets in descending order. Kafka lists its segment boundaries; this lists the requested
+/// offset and the start of the log.
+async fn list_v0_offsets(
+    call: &KafkaRequestContext,
+    topic: String,
+    partition: ListOffsetsRequestPartition,
+) -> PartitionResponse {
+    let ListOffsetsRequestPartition { partition_index, timestamp, max_num_offsets, .. } = partition;
+    let topic_partition = to_topic_partition(topic, partition_index);
+    let failed = |error_code| PartitionResponse { partition_index, error_code, ..Default::default() };
+    let max_offsets = usize::try_from(max_num_offsets).unwrap_or_default();
+    let (requested, max_offsets) = match timestamp {
+        LATEST => (OffsetSpec::End, max_offsets),
+        EARLIEST => (OffsetSpec::Earliest, max_offsets.min(1)),
+        0.. => (OffsetSpec::UncommittedTimestamp(timestamp), max_offsets),
+        _ => return failed(UNSUPPORTED_VERSION),
+    };
+    let mut offsets: Vec<i64> = Vec::new();
+    // Even an empty result needs one lookup, which checks the partition and the caller's permission.
+    for spec in [requested, OffsetSpec::Earliest].into_iter().take(max_offsets.max(1)) {
+        match find_offset(call, topic_partition.clone(), spec).await {
+            Ok(found) => offsets.extend(found.map(|found| i64::try_from(found.offset.0).unwrap_or(i64::MAX))),
+            Err(error) => return failed(error_code_mapping::fetch_error_code(&error)),
+        }
+    }
+    offsets.dedup_by(|next, previous| *next >= *previous);
+    offsets.truncate(max_offsets);
+    PartitionResponse { partition_index, old_style_offsets: offsets, ..Default::default() }
 }
 
 async fn list_partition_offset(
@@ -63,7 +99,7 @@ async fn list_partition_offset(
     partition: ListOffsetsRequestPartition,
     isolation: Isolation,
 ) -> PartitionResponse {
-    let ListOffsetsRequestPartition { partition_index, timestamp, current_leader_epoch } = partition;
+    let ListOffsetsRequestPartition { partition_index, timestamp, current_leader_epoch, .. } = partition;
     let known_epoch = leader_epoch_mapping::from_client(&call.api, &topic, current_leader_epoch);
     let response = PartitionResponse { partition_index, ..Default::default() };
     let topic_partition = to_topic_partition(topic, partition_index);

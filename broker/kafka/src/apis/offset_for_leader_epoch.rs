@@ -15,19 +15,19 @@ messages! {
 
     struct OffsetForLeaderPartition {
         partition: i32 = ..;
-        current_leader_epoch: i32 = .. => -1;
+        current_leader_epoch: i32 = 2.. => -1;
         leader_epoch: i32 = ..;
     }
 
     struct Response {
-        throttle_time_ms: i32 = ..;
+        throttle_time_ms: i32 = 2..;
         topics: Vec<TopicWithPartitions<EpochEndOffset>> = ..;
     }
 
     struct EpochEndOffset {
         error_code: i16 = ..;
         partition: i32 = ..;
-        leader_epoch: i32 = .. => -1;
+        leader_epoch: i32 = 1.. => -1;
         end_offset: i64 = .. => -1;
     }
 }

@@ -33,7 +33,7 @@ fn unsupported_keys_and_versions_are_rejected() {
     assert!(RequestHeader::read(&frame(produce, produce.supported.max_version, &[])).is_ok());
     let newer = RequestHeader::read(&frame(produce, produce.supported.max_version + 1, &[]));
     assert!(
-        matches!(newer, Err(RequestDecodeError::UnsupportedVersion { name: "Produce", .. })),
+        matches!(&newer, Err(RequestDecodeError::UnsupportedVersion { api, .. }) if api.name == "Produce"),
         "{newer:?}"
     );
     let unknown = RequestHeader::read(&Bytes::from_static(&[0x7f, 0, 0, 0, 0, 0, 0, 1]));

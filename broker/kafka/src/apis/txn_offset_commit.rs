@@ -52,6 +52,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         committed_offset: offset.committed_offset,
         committed_leader_epoch: offset.committed_leader_epoch,
         committed_metadata: offset.committed_metadata,
+        ..Default::default()
     };
     let topics = request.topics.into_iter().map(|TxnOffsetTopic { name, topic_id, partitions }| {
         OffsetTopic { name, topic_id, partitions: partitions.into_iter().map(offset).collect() }

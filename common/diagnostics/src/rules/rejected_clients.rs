@@ -44,7 +44,9 @@ fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> 
     // A rejected record returns only after its backoff, which grows to minutes.
     let is_expired =
         facts.time_ms - rejection.last_ms > REJECTION_EXPIRY_MS && rejection.error != "no_dead_letter_topic";
-    if rejection.times < MIN_REJECTIONS || is_expired {
+    // A client with an unsupported version may exit after its first request.
+    let min_rejections = if rejection.error == "unsupported_version" { 1 } else { MIN_REJECTIONS };
+    if rejection.times < min_rejections || is_expired {
         return None;
     }
     let client = describe_client(rejection);
@@ -87,6 +89,14 @@ fn rejection_cause(facts: &Facts, rejection: &ClientRejection) -> Option<Cause> 
                  dead-letter topic (--dlq) and does not discard them (--discard)"
             );
             (Code::PoisonRecord, text, format!("altair-cli group describe {}", shell_quote(queue)))
+        }
+        "unsupported_version" if rejection.kind == "cluster" => {
+            // Applications often share a user, and only the client id tells which one to upgrade.
+            let has_both_names = !rejection.user.is_empty() && !rejection.client.is_empty();
+            let client =
+                if has_both_names { format!("client {} of {client}", rejection.client) } else { client };
+            let text = format!("{client} was disconnected {times}: {}", rejection.text);
+            return Some(Cause::new(Code::UnsupportedVersion, text).with_since(Some(rejection.since_ms)));
         }
         _ => return None,
     };

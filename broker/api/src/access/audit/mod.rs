@@ -168,6 +168,12 @@ impl AccessLayer {
         self.recent_denials.record(self.now_ms(), context, resource, error);
     }
 
+    /// Records that a client used an unsupported version of a Kafka API, so that `explain` can report it.
+    pub fn record_unsupported_version(&self, context: &RequestContext, api_name: &str, message: String) {
+        let error = ApiError::new(ErrorCode::UnsupportedVersion, message);
+        self.record_rejection(context, (ResourceKind::Cluster, api_name), &error);
+    }
+
     /// Records an authorization failure in the audit log and for `explain`.
     pub(crate) fn audit_denial(
         &self,

@@ -35,6 +35,7 @@ fn is_tracked(code: ErrorCode) -> bool {
             | ErrorCode::RecordTooLarge
             | ErrorCode::SchemaViolation
             | ErrorCode::LeaseLost
+            | ErrorCode::UnsupportedVersion
     )
 }
 
