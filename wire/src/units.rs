@@ -64,8 +64,26 @@ pub fn duration_warning(text: &str) -> Option<String> {
     month_warning(text).or_else(|| missing_unit_warning(text))
 }
 
-/// Warns about a cron schedule with an interval in months or years.
+/// Warns about a cron schedule whose ticks are easy to misread.
 pub fn schedule_warning(schedule: &str) -> Option<String> {
+    interval_warning(schedule).or_else(|| day_fields_warning(schedule))
+}
+
+/// Warns about day fields that Vixie cron combines differently: it requires both if one starts with `*`.
+fn day_fields_warning(schedule: &str) -> Option<String> {
+    let fields: Vec<&str> = schedule.split_whitespace().collect();
+    let [_, _, day, _, weekday] = fields[..] else { return None };
+    let is_restricted = |field: &str| !matches!(field.split(',').next(), Some("*" | "?"));
+    let matches_either = is_restricted(day) && is_restricted(weekday) && !weekday.starts_with('+');
+    (matches_either && (day.starts_with('*') || weekday.starts_with('*'))).then(|| {
+        "the schedule ticks when either day field matches, but Vixie cron would require both; to require both, put + \
+         before the day of week"
+            .to_owned()
+    })
+}
+
+/// Warns about an interval in months or years.
+fn interval_warning(schedule: &str) -> Option<String> {
     const ADVICE: &str = "@every counts months and years of average length from 1970, so its ticks do not follow \
         the calendar; use @monthly or @yearly";
     let interval = schedule.trim_start().strip_prefix("@every")?;

@@ -1,11 +1,15 @@
 //! Cron schedules together with topic changes, schemas, mirrors, resource files and backups.
 
+use std::sync::Arc;
+
+use disk::faulty::FaultyDisk;
+use engine::runtime::Clock;
 use serde_json::{Value, json};
 
 use super::mirror_cluster::TestCluster;
 use crate::queues::cli::{run, run_err, run_json, run_ok};
-use crate::support::poll_until;
 use crate::support::rest::{http, send};
+use crate::support::{config, poll_until, start_with_clock};
 
 fn every_second(name: &str, topic: &str) -> Value {
     json!({ "name": name, "topic": topic, "schedule": "@every 1s", "value": "v" })
@@ -166,4 +170,82 @@ async fn resource_files_and_backups_carry_schedules() {
     assert_eq!(run_json(&cluster.0[0], "cron list").await["crons"], json!([]));
     cluster.stop().await;
     restored.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_newest_missed_tick_is_written_after_an_outage() {
+    const HOUR_MS: i64 = 3_600_000;
+    let disk = Arc::new(FaultyDisk::without_crashes());
+    let start =
+        async |clock| TestCluster(vec![start_with_clock(config(), disk.clone(), clock).await.unwrap()]);
+    let cluster = start(Clock::system()).await;
+    run_ok(&cluster.0[0], "topic create t --partitions 1").await;
+    let schedule = format!("{} * * * *", (Clock::system().now_ms() / 60_000 + 30) % 60);
+    let created =
+        cluster.send("POST crons", json!({ "name": "c", "topic": "t", "schedule": schedule })).await;
+    let newest = &created["next_ticks_ms"][2];
+    cluster.stop().await;
+
+    let cluster = start(Clock::simulated(|| Clock::system().now_ms() + 3 * HOUR_MS)).await;
+    let record = wait_for_record(&cluster, "t").await;
+    assert_eq!(str::from_utf8(&record.headers.last().unwrap().1).unwrap(), newest.to_string());
+    let cron = wait_for(&cluster, "c", |cron| cron["last_tick_ms"] == *newest).await;
+    assert!(cron["skipped_ticks"] == 2 && cron["skip_reason"].is_string(), "{cron}");
+    assert_eq!(cluster.records("t", 0, 0).await.unwrap().len(), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn apply_checks_a_record_against_the_declared_topic_before_any_change() {
+    let cluster = TestCluster::start(1).await;
+    let apply = async |config: &str, record: &str| {
+        let file = format!(
+            "topics: [{{name: t, partitions: 1, config: {{{config}}}}}]\n\
+             crons: [{{name: c, topic: t, schedule: '@yearly', {record}}}]"
+        );
+        let output = run(&cluster.0[0], "apply --yes -f -", &file).await;
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    let large = format!("value: {}", "v".repeat(950));
+    for (config, record, expected) in [
+        ("cleanup_policy: compact", "value: v", "has no key"),
+        ("max_batch_bytes: 1024", large.as_str(), "at most 1024"),
+        ("key_schema_validation: id", "key: k", "key_base64"),
+        ("value_schema_validation: full", "value: v", "value_base64"),
+    ] {
+        let (is_applied, errors) = apply(config, record).await;
+        assert!(!is_applied && errors.contains(expected), "{errors}");
+        assert_eq!(run_json(&cluster.0[0], "topic list").await["topics"], json!([]));
+    }
+    assert!(apply("cleanup_policy: compact", "key: k").await.0);
+    assert!(apply("", "value: v").await.0, "only the topic's old settings require a key");
+    let (is_applied, errors) = apply("cleanup_policy: compact", "value: v").await;
+    assert!(is_applied && errors.contains("cron c: its ticks will be skipped"), "{errors}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn export_topic_delete_and_explain_name_the_affected_schedules() {
+    let cluster = TestCluster::start(1).await;
+    let broker = &cluster.0[0];
+    run_ok(broker, "topic create t u --partitions 1").await;
+    run_ok(broker, "cron create running --topic t --schedule @yearly").await;
+    run_ok(broker, "cron create stopped --topic u --schedule @yearly --paused").await;
+    for (args, expected, unexpected) in [
+        ("export", "cron stopped is paused", "running"),
+        ("topic delete t --dry-run", "cron delete running", "stopped"),
+        ("topic delete t --yes", "cron delete running", "stopped"),
+        ("export", "cron running needs topic t", "topic u"),
+    ] {
+        let output = run(broker, args, "").await;
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            output.status.success() && errors.contains(expected) && !errors.contains(unexpected),
+            "{args}: {errors}"
+        );
+    }
+    let explain = async || String::from_utf8(run(broker, "explain -o json", "").await.stdout).unwrap();
+    poll_until(explain, |text| text.contains("cron describe running") && text.contains("does not exist"))
+        .await;
+    cluster.stop().await;
 }

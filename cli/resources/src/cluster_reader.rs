@@ -67,6 +67,7 @@ impl ClusterState {
         for queue in client.queues().list_queues(pb::ListQueuesRequest::default()).await?.queues {
             if !queue.name.starts_with(INTERNAL_PREFIX) {
                 self.incarnations.insert(ResourceKind::Queue.id(&queue.name), queue.created_ms.to_string());
+                self.paused.extend((!queue.paused.is_empty()).then(|| ResourceKind::Queue.id(&queue.name)));
                 self.resources.queues.insert(queue.name, queue.settings.unwrap_or_default().into());
             }
         }
@@ -74,10 +75,10 @@ impl ClusterState {
     }
 
     pub(crate) async fn read_crons(&mut self, client: &Client) -> Result<(), ClientError> {
-        let crons = client.crons().list().await?;
-        self.resources
-            .crons
-            .extend(crons.into_iter().map(|cron| (cron.name, cron.settings.unwrap_or_default())));
+        for cron in client.crons().list().await? {
+            self.paused.extend((cron.state == "paused").then(|| ResourceKind::Cron.id(&cron.name)));
+            self.resources.crons.insert(cron.name, cron.settings.unwrap_or_default());
+        }
         Ok(())
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct ClusterState {
     pub registry_config: pb::SchemaConfig,
     /// The reason why a topic must not be pruned, such as a mirror or an active consumer group.
     pub topics_in_use: BTreeMap<String, String>,
+    /// The paused cron schedules, queues and subscriptions.
+    pub paused: BTreeSet<ResourceId>,
     /// The authenticated user. The name is empty without authentication.
     pub caller: pb::User,
 }

@@ -113,6 +113,10 @@ fn independent_operations(plan: &Plan) -> Vec<(ResourceId, Operation)> {
         [Phase::Topics, Phase::AddReplicas].map(|phase| {
             plan.operations.get(&phase).into_iter().flatten().map(|(id, _)| id.name.as_str()).collect()
         });
+    let topics_with_new_rules: BTreeSet<&str> = (plan.operations.values().flatten())
+        .filter(|(_, operation)| changes_accepted_records(operation))
+        .map(|(id, _)| id.name.as_str())
+        .collect();
     let mut operations = Vec::new();
     for (id, mut operation) in plan.operations.values().flatten().cloned() {
         let adds_replicas = growing_topics.contains(id.name.as_str());
@@ -120,7 +124,7 @@ fn independent_operations(plan: &Plan) -> Vec<(ResourceId, Operation)> {
             Operation::UpdateTopic(request) if adds_replicas => _ = request.set.remove("min_insync_replicas"),
             Operation::SetReplicationFactor(_) if !adds_replicas => continue,
             Operation::PutCron { settings, .. }
-                if changed_topics.contains(settings.topic.as_str())
+                if topics_with_new_rules.contains(settings.topic.as_str())
                     || plan.operations.contains_key(&Phase::Subjects) =>
             {
                 continue;
@@ -131,6 +135,18 @@ fn independent_operations(plan: &Plan) -> Vec<(ResourceId, Operation)> {
         operations.push((id, operation));
     }
     operations
+}
+
+/// True if a topic may accept a record after the operation that it rejects before.
+fn changes_accepted_records(operation: &Operation) -> bool {
+    const SUFFIXES: [&str; 4] = ["cleanup_policy", "max_batch_bytes", "_schema_validation", "_strategy"];
+    match operation {
+        Operation::CreateTopic(_) => true,
+        Operation::UpdateTopic(request) => {
+            request.set.keys().chain(&request.reset).any(|key| SUFFIXES.iter().any(|end| key.ends_with(*end)))
+        }
+        _ => false,
+    }
 }
 
 fn remove_outputs(queue: &mut QueueSpec, topics: &BTreeSet<&str>) {

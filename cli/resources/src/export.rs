@@ -36,6 +36,7 @@ impl ClusterExport {
         state.read_crons(client).await?;
         state.read_subjects(client).await?;
         warnings.extend(registry_warnings(&state));
+        warnings.extend(state_warnings(&state));
         match state.read_security(client).await {
             Err(error) if error.code() == ErrorCode::Denied => {
                 warnings.push(format!("users, ACLs and quotas are omitted: {error}"));
@@ -56,6 +57,21 @@ fn declare_inherited_settings(state: &mut ClusterState) {
             }
         }
     }
+}
+
+/// Names the resources that the file would not recreate in their current state.
+fn state_warnings(state: &ClusterState) -> Vec<String> {
+    let (resources, mut warnings) = (&state.resources, Vec::new());
+    for id in &state.paused {
+        let kind =
+            if resources.subscriptions().any(|other| other == *id) { "subscription" } else { id.kind.name() };
+        warnings.push(format!("{kind} {} is paused, but the file would create it active", id.name));
+    }
+    for (name, cron) in resources.crons.iter().filter(|(_, cron)| !resources.topics.contains_key(&cron.topic))
+    {
+        warnings.push(format!("cron {name} needs topic {}, which is not in the file", cron.topic));
+    }
+    warnings
 }
 
 /// Names the registry settings that differ from their defaults, and that a file cannot declare.

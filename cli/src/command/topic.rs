@@ -356,7 +356,9 @@ async fn delete(
     yes: bool,
     dry_run: bool,
 ) -> Result<(), CommandFailure> {
-    if !dry_run {
+    if dry_run {
+        data_loss_confirmation::warn_about_crons(context, names).await;
+    } else {
         data_loss_confirmation::delete(context, names, yes).await?;
     }
     let admin = context.client()?.admin();

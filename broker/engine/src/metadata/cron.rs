@@ -32,7 +32,7 @@ pub struct CronSettings {
     pub headers: BTreeMap<String, String>,
     /// The time after its tick at which a record expires. With 0, the queue's setting applies.
     pub ttl_ms: u64,
-    /// After an outage, the first missed tick and those within this time are written.
+    /// After an outage, the newest missed tick and those within this time are written.
     pub catch_up_ms: u64,
 }
 

@@ -57,7 +57,7 @@ macro_rules! cron_body {
             ttl: DurationOrNone,
             /// `ttl` in milliseconds.
             ttl_ms: u64,
-            /// After an outage, the first missed tick and those within this time are written. The default is `1m`.
+            /// After an outage, the newest missed tick and those within this time are written. The default is `1m`.
             catch_up: HumanDuration,
             /// `catch_up` in milliseconds.
             catch_up_ms: u64,
@@ -205,7 +205,7 @@ document! {
         headers: BTreeMap<String, String> = settings.headers,
         /// The time after its tick at which a record expires, in milliseconds. With 0, the queue's setting applies.
         ttl_ms: u64 = settings.ttl_ms,
-        /// After an outage, the first missed tick and those within this many milliseconds are written.
+        /// After an outage, the newest missed tick and those within this many milliseconds are written.
         catch_up_ms: u64 = settings.catch_up_ms,
         /// `active`, `paused`, or `read-only` while mirroring makes the topic read-only.
         state: &'static str = description.state,

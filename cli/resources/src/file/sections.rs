@@ -196,7 +196,7 @@ sections! {
         headers: BTreeMap<String, String>,
         /// The time after its tick at which a record expires.
         ttl_ms: Option<Milliseconds<u64>>,
-        /// After an outage, the first missed tick and those within this time are written.
+        /// After an outage, the newest missed tick and those within this time are written.
         catch_up_ms: Option<Milliseconds<u64>>,
     }
 

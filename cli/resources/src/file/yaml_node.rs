@@ -12,6 +12,7 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 const EXPANDED_BYTES_MAX: usize = 128 << 20;
 const NODE_BYTES: usize = 64;
 const DEPTH_MAX: usize = 32;
+const SCHEDULE_HINT: &str = "quote the schedule, as in `schedule: \"*/5 * * * *\"`";
 
 /// A problem in a file. It never contains a value that can be a secret.
 #[derive(Debug)]
@@ -64,10 +65,34 @@ pub(super) fn parse_documents(text: &str) -> Result<Vec<Node>, LineError> {
     let events = Parser::new_from_str(escaped.as_deref().unwrap_or(text)).map(|parsed| match parsed {
         Ok((event, span)) => Ok((event, span.start.line())),
         Err(error) => {
-            Err(LineError { line: error.marker().line(), message: format!("invalid YAML: {}", error.info()) })
+            let line = error.marker().line();
+            let source = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+            let hint = quoting_hint(source, error.marker().col()).unwrap_or_default();
+            Err(LineError { line, message: format!("invalid YAML: {}{hint}", error.info()) })
         }
     });
     TreeBuilder { events, anchors: BTreeMap::new(), expanded_bytes: 0 }.read_nodes(0)
+}
+
+/// The end of the message for a syntax error at a value that starts with a character that YAML reserves.
+fn quoting_hint(line: &str, column: usize) -> Option<String> {
+    if line.split_once("schedule:").is_some_and(|(_, value)| value.trim_start().starts_with(['*', '@'])) {
+        return Some(format!("; {SCHEDULE_HINT}"));
+    }
+    matches!(line.chars().nth(column)?, '*' | '@' | '%' | '`')
+        .then(|| "; quote a value that starts with *, @, % or a backtick".to_owned())
+}
+
+/// Rejects `{topic: t, schedule: 0 9,17 * * *}`, in which the comma starts a key without a value.
+fn reject_split_schedule(entries: &[(Node, Node)]) -> Result<(), LineError> {
+    let position = |name: &str| entries.iter().position(|(key, _)| key.text().is_ok_and(|key| key == name));
+    if let Some((key, value)) = position("topic").and(position("schedule")).and_then(|at| entries.get(at + 1))
+        && matches!(value.value, NodeValue::Null)
+        && key.text()?.starts_with(|first: char| first.is_ascii_digit() || first.is_ascii_uppercase())
+    {
+        return Err(key.error(format!("a comma ends a value inside braces; {SCHEDULE_HINT}")));
+    }
+    Ok(())
 }
 
 /// Escapes the characters that JSON allows in strings but the YAML parser does not. Returns `None` if `text` has
@@ -151,6 +176,7 @@ fn build_map(nodes: &[Node]) -> Result<NodeValue, LineError> {
             _ => entries.push((key.clone(), value.clone())),
         }
     }
+    reject_split_schedule(&entries)?;
     for map in merged {
         for entry in map.entries()? {
             if keys.insert(entry.0.text()?) {

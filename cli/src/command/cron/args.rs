@@ -112,7 +112,7 @@ pub(crate) struct CronDefinitionArgs {
     /// Time after its tick at which a record expires for queues
     #[arg(long, value_name = "DURATION", value_parser = |text: &str| parse_duration_ms(wire::units::none_as_zero(text)))]
     pub(crate) ttl: Option<u64>,
-    /// After an outage, write the first missed tick and those within this time; a new schedule uses 1m
+    /// After an outage, write the newest missed tick and those within this time; a new schedule uses 1m
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
     pub(crate) catch_up: Option<u64>,
     /// Check the request and print the next ticks without changing anything

@@ -1,6 +1,7 @@
 //! Confirmations before topic commands delete records.
 
 use std::io::{self, IsTerminal as _};
+use std::time::Duration;
 
 use wire::pb;
 
@@ -10,6 +11,8 @@ use crate::stderr_messages;
 
 /// Prefix of the broker's warnings that an update would delete existing records.
 const DATA_LOSS_PREFIX: &str = "data loss: ";
+/// Limits how much later a deletion reports that the cluster is unavailable.
+const CRON_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// On a terminal, shows how many records an update would delete and asks for confirmation. Scripts are never asked. Returns true if
 /// the user confirmed a data loss.
@@ -48,6 +51,9 @@ pub(super) async fn delete(
     names: &[String],
     yes: bool,
 ) -> Result<(), CommandFailure> {
+    if yes || is_interactive() {
+        warn_about_crons(context, names).await;
+    }
     if !yes && is_interactive() {
         let admin = context.client()?.admin();
         for name in names {
@@ -64,6 +70,21 @@ pub(super) async fn delete(
     }
     let question = format!("delete {} and all records", names.join(", "));
     stderr_messages::confirm(&question, yes, "use --dry-run to preview the result")
+}
+
+/// Names the cron schedules of topics that are about to be deleted. The deletion itself reports errors.
+pub(super) async fn warn_about_crons(context: &CommandContext, topics: &[String]) {
+    let Ok(client) = context.client() else { return };
+    let admin = client.crons();
+    let Ok(Ok(crons)) = tokio::time::timeout(CRON_LOOKUP_TIMEOUT, admin.list()).await else { return };
+    for pb::Cron { name, settings, .. } in crons {
+        if let Some(topic) = settings.map(|settings| settings.topic).filter(|topic| topics.contains(topic)) {
+            stderr_messages::warn(&[format!(
+                "cron schedule {name} skips its ticks while topic {topic} is deleted; to delete it too: altair-cli \
+                 cron delete {name}"
+            )]);
+        }
+    }
 }
 
 pub(super) fn no_undo_warning(name: &str) -> String {

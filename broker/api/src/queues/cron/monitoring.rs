@@ -2,6 +2,7 @@
 
 use diagnostics::{Code, HealthCondition};
 use engine::metadata::cron::Cron;
+use engine::metadata::image::MetadataImage;
 use wire::place::time_text;
 
 use crate::queues::QueueLayer;
@@ -15,16 +16,25 @@ pub(super) fn is_ahead(cron: &Cron, now_ms: i64) -> bool {
     cron.evaluated_ms.saturating_sub(now_ms) > AHEAD_AFTER_MS
 }
 
-fn condition(cron: &Cron, now_ms: i64) -> Option<HealthCondition> {
+/// Why the next tick will be skipped. Validating the whole record would be too slow for a health check.
+fn topic_problem(image: &MetadataImage, cron: &Cron) -> Option<&'static str> {
+    let Some(topic) = image.topic(&cron.settings.topic) else { return Some("its topic does not exist") };
+    (topic.is_compacted() && cron.settings.key.is_none())
+        .then_some("its topic is compacted and it has no key")
+}
+
+fn condition(cron: &Cron, topic_problem: Option<&str>, now_ms: i64) -> Option<HealthCondition> {
     let next = time_text(cron.next_ms);
     let (code, message, detail) = if is_ahead(cron, now_ms) {
         let detail = format!("has no tick until {next}");
         (Code::CronAhead, "a cron schedule is ahead of the clocks", detail)
     } else if now_ms.saturating_sub(cron.next_ms) > OVERDUE_AFTER_MS {
         (Code::CronOverdue, "a cron schedule is overdue", format!("was due at {next}"))
+    } else if let Some(reason) = &cron.skip_reason {
+        (Code::CronSkipped, "a cron schedule has skipped ticks", format!("skipped them because {reason}"))
     } else {
-        let detail = format!("skipped them because {}", cron.skip_reason.as_ref()?);
-        (Code::CronSkipped, "a cron schedule has skipped ticks", detail)
+        let detail = format!("is due at {next}, but {}", topic_problem?);
+        (Code::CronSkipped, "a cron schedule will skip its next tick", detail)
     };
     let condition = HealthCondition::warning(code, message).with_error(&format!("{} {detail}", cron.name));
     Some(condition.with_topic(&cron.settings.topic, None).with_cron_remedy(&cron.name))
@@ -32,7 +42,10 @@ fn condition(cron: &Cron, now_ms: i64) -> Option<HealthCondition> {
 
 impl QueueLayer {
     pub(crate) fn cron_conditions(&self) -> Vec<HealthCondition> {
-        self.map_active_crons(condition).into_iter().flatten().collect()
+        let image = self.access.deps().metadata.image();
+        let conditions =
+            self.map_active_crons(|cron, now_ms| condition(cron, topic_problem(&image, cron), now_ms));
+        conditions.into_iter().flatten().collect()
     }
 
     pub(crate) fn update_cron_metrics(&self) {
@@ -56,7 +69,8 @@ mod tests {
     #[test]
     fn late_or_future_schedule_has_a_condition() {
         let cron = Cron { evaluated_ms: 100_000, next_ms: 200_000, ..Cron::default() };
-        let kinds = [39_999, 40_000, 230_000, 230_001].map(|now_ms| Some(condition(&cron, now_ms)?.kind));
+        let kinds =
+            [39_999, 40_000, 230_000, 230_001].map(|now_ms| Some(condition(&cron, None, now_ms)?.kind));
         assert_eq!(kinds, [Some("cron-ahead".to_owned()), None, None, Some("cron-overdue".to_owned())]);
     }
 }

@@ -108,18 +108,34 @@ impl TickCalendar {
         std::iter::successors(Some(first_ms), |tick_ms| self.next_after(*tick_ms))
     }
 
-    /// The tick that follows `due_ms` if the ticks up to `oldest_ms` are too late, and the number that this skips.
-    pub(super) fn advance(&self, due_ms: i64, oldest_ms: i64) -> (i64, u64) {
-        let next_ms = self.next_after(due_ms.max(oldest_ms)).unwrap_or(i64::MAX);
+    /// The first tick from `first_ms` on that gets a record, and the number of ticks that this skips. A due tick gets
+    /// a record if it is within the catch-up time, or is the newest one.
+    pub(super) fn skip_missed(&self, first_ms: i64, now_ms: i64, catch_up_ms: u64) -> (i64, u64) {
+        let oldest_ms = now_ms.saturating_sub_unsigned(catch_up_ms);
+        let due_after = |time_ms: i64| self.next_after(time_ms).filter(|tick_ms| *tick_ms <= now_ms);
+        if first_ms > oldest_ms || due_after(first_ms).is_none() {
+            return (first_ms, 0);
+        }
+        let kept_ms = due_after(oldest_ms).unwrap_or_else(|| {
+            // A binary search, in which no tick after `end_ms` is due.
+            let (mut newest_ms, mut end_ms) = (first_ms, oldest_ms);
+            while newest_ms < end_ms {
+                let middle_ms = newest_ms + (end_ms - newest_ms) / 2;
+                match due_after(middle_ms) {
+                    Some(tick_ms) => newest_ms = tick_ms,
+                    None => end_ms = middle_ms,
+                }
+            }
+            newest_ms
+        });
         let skipped = match self {
-            _ if oldest_ms <= due_ms => 0,
-            Self::Interval(ms) => oldest_ms.div_euclid(*ms).abs_diff(due_ms.div_euclid(*ms)),
+            Self::Interval(ms) => kept_ms.div_euclid(*ms).abs_diff(first_ms.div_euclid(*ms)),
             Self::Expression(..) => {
-                let missed = self.ticks_from(due_ms).skip(1).take_while(|tick_ms| *tick_ms <= oldest_ms);
+                let missed = self.ticks_from(first_ms).take_while(|tick_ms| *tick_ms < kept_ms);
                 missed.take(COUNTED_TICKS_MAX).count() as u64
             }
         };
-        (next_ms, skipped)
+        (kept_ms, skipped)
     }
 }
 

@@ -1,11 +1,15 @@
 //! The loop on the metadata leader that writes due ticks.
 //!
-//! **Invariant:** a tick is written exactly once. A schedule advances only after its tick is in the schedule topic,
+//! **Invariant:** a tick is written exactly once. A tick counts as written only once it is in the schedule topic,
 //! and every leader writes that tick under the same idempotency key to the same partition. The partition's
 //! producer table outlives the compaction of the record, but evicts a key after 61,440 newer ones, which takes
 //! at least a minute. A round therefore writes only for [`ROUND_TIMEOUT`] after it has confirmed that its metadata
 //! is current: a leader that was frozen or isolated cannot repeat a tick whose key is gone. A tick that is written
 //! but not advanced is retried in every round of its partition, and thus before newer keys can accumulate.
+//!
+//! A leader writes only the tick that the metadata names as the next one. After an outage, one round therefore skips
+//! the missed ticks, and the following round writes the tick that remains. Leaders cannot repeat a tick, even if
+//! their clocks or versions make them skip different ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,10 +41,27 @@ const POLL_INTERVAL_MS: u64 = 500;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const SKIP_REASON_CHARS_MAX: usize = 300;
+const LATE_REASON: &str = "they were later than its catch-up time";
+/// How long a due tick that a round has selected cannot be skipped. If rounds take longer than a schedule's interval,
+/// each would otherwise skip the tick that the previous one selected. This covers two slow rounds.
+const SELECTION_VALID_MS: i64 = 20_000;
 
 /// The partition of the schedule topic that deduplicates the ticks of a schedule.
 fn schedule_partition(cron: &Cron) -> PartitionIndex {
     partition_for_key(cron.id.as_bytes(), SCHEDULE_PARTITIONS)
+}
+
+/// True if the next tick was already due when the schedule advanced to it.
+fn is_catching_up(cron: &Cron) -> bool {
+    cron.next_ms <= cron.evaluated_ms
+}
+
+/// True if the due tick is skipped in favor of a newer one.
+fn is_superseded(cron: &Cron, calendar: &TickCalendar, now_ms: i64) -> bool {
+    let is_selected = is_catching_up(cron) && now_ms.saturating_sub(cron.evaluated_ms) < SELECTION_VALID_MS;
+    !is_selected
+        && cron.next_ms <= now_ms.saturating_sub_unsigned(cron.settings.catch_up_ms)
+        && calendar.next_after(cron.next_ms).is_some_and(|tick_ms| tick_ms <= now_ms)
 }
 
 impl QueueLayer {
@@ -129,8 +150,8 @@ impl QueueLayer {
         deadline: Instant,
     ) -> Result<CronAdvance, ApiError> {
         let calendar = TickCalendar::parse(&cron.settings.schedule, &cron.settings.time_zone)?;
-        let (to_ms, missed) =
-            calendar.advance(cron.next_ms, now_ms.saturating_sub_unsigned(cron.settings.catch_up_ms));
+        let following_ms = calendar.next_after(cron.next_ms).unwrap_or(i64::MAX);
+        let (to_ms, missed) = calendar.skip_missed(following_ms, now_ms, cron.settings.catch_up_ms);
         let (is_written, skip_reason) = match image.topic(&cron.settings.topic) {
             None => (false, Some("its topic does not exist".to_owned())),
             // Both clusters of a mirror may have the schedule, so this needs no attention.
@@ -138,9 +159,12 @@ impl QueueLayer {
                 (false, None)
             }
             Some(_) => match self.validate_cron_record(image, cron) {
+                Ok(_) if is_superseded(cron, &calendar, now_ms) => (false, Some(LATE_REASON.to_owned())),
                 Ok(topic) => {
                     Box::pin(self.write_tick(cron, topic, deadline)).await?;
-                    (true, (missed > 0).then(|| "they were later than its catch-up time".to_owned()))
+                    let keeps_reason =
+                        is_catching_up(cron) && cron.skip_reason.as_deref() == Some(LATE_REASON);
+                    (true, (missed > 0 || keeps_reason).then(|| LATE_REASON.to_owned()))
                 }
                 Err(error) if error.retriable() => return Err(error),
                 Err(error) => {
@@ -184,5 +208,20 @@ impl QueueLayer {
             (&key, None),
         );
         timeout_at(deadline, write).await.map_err(|_| timed_out())?.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selected_tick_survives_a_slow_round_but_not_another_outage() {
+        let calendar = TickCalendar::parse("@every 1s", "UTC").unwrap();
+        let is_skipped = |evaluated_ms: i64, now_ms: i64| {
+            is_superseded(&Cron { evaluated_ms, next_ms: 1_000, ..Cron::default() }, &calendar, now_ms)
+        };
+        assert_eq!([is_skipped(0, 60_999), is_skipped(0, 61_000)], [false, true]);
+        assert_eq!([is_skipped(60_000, 70_000), is_skipped(60_000, 600_000)], [false, true]);
     }
 }

@@ -32,12 +32,41 @@ fn daylight_saving_time_neither_drops_nor_repeats_a_fixed_time() {
 }
 
 #[test]
-fn advance_skips_only_the_ticks_before_the_catch_up_time() {
+fn newest_tick_and_those_within_the_catch_up_time_are_kept() {
     for schedule in ["@every 1m", "* * * * *"] {
         let calendar = TickCalendar::parse(schedule, "UTC").unwrap();
-        let advances =
-            [-MINUTE_MS, MINUTE_MS - 1, MINUTE_MS, 10 * MINUTE_MS + 1].map(|ms| calendar.advance(0, ms));
-        assert_eq!(advances, [(MINUTE_MS, 0), (MINUTE_MS, 0), (2 * MINUTE_MS, 1), (11 * MINUTE_MS, 10)]);
+        for (now_ms, catch_up_ms, minute) in [
+            (-1, 0, 0_i64),
+            (MINUTE_MS - 1, 0, 0),
+            (MINUTE_MS, 0, 1),
+            (11 * MINUTE_MS - 1, 1_000, 10),
+            (10 * MINUTE_MS, 150_000, 8),
+            (10 * MINUTE_MS, u64::MAX, 0),
+        ] {
+            let expected = (minute * MINUTE_MS, minute.unsigned_abs());
+            assert_eq!(calendar.skip_missed(0, now_ms, catch_up_ms), expected, "{schedule} at {now_ms}");
+        }
+        assert_eq!(calendar.skip_missed(0, 5_000 * MINUTE_MS + 1, 0).0, 5_000 * MINUTE_MS);
+    }
+}
+
+#[test]
+fn either_day_field_is_enough_without_a_plus_and_a_step_causes_a_warning() {
+    // 1 January 2027 is a Friday.
+    for (days, day, warns) in [
+        ("1-7 * */7", 1, true),
+        ("*/2 * MON", 1, true),
+        ("1-7 * SUN", 1, false),
+        ("1-7 * +SUN", 3, false),
+        ("1-7 * +*/7", 3, false),
+        ("*/2 * +MON", 11, false),
+        ("* * */7", 3, false),
+        ("*/2 * *", 1, false),
+    ] {
+        let schedule = format!("0 9 {days}");
+        let tick_ms = TickCalendar::parse(&schedule, "UTC").unwrap().next_after(ms("2027-01-01T00:00"));
+        assert_eq!(tick_ms, Some(ms(&format!("2027-01-{day:02}T09:00"))), "{schedule}");
+        assert_eq!(wire::units::schedule_warning(&schedule).is_some(), warns, "{schedule}");
     }
 }
 
@@ -99,6 +128,8 @@ proptest! {
         }
         prop_assert_eq!(&calendar.ticks_from(start_ms).skip(1).take(expected.len()).collect::<Vec<_>>(), &expected);
         let probe_ms = start_ms + probe_ms;
+        let newest = expected.iter().rposition(|tick_ms| *tick_ms <= probe_ms).unwrap_or(0);
+        prop_assert_eq!(calendar.skip_missed(expected[0], probe_ms, 0), (expected[newest], newest as u64));
         prop_assert_eq!(calendar.next_after(probe_ms), expected.into_iter().find(|tick_ms| *tick_ms > probe_ms));
     }
 
