@@ -21,12 +21,11 @@ type lease struct {
 	isRevoked bool
 	// isOverdue is set once the handler has reached its time limit, which fails the message.
 	isOverdue bool
-	// isSettled is set once the outcome is confirmed, or the worker has stopped sending it.
-	isSettled bool
 
-	// cancelHandler and expiryTimer are set while the handler runs.
-	cancelHandler context.CancelCauseFunc
-	expiryTimer   *time.Timer
+	// These fields are set while the handler runs.
+	handlerContext context.Context
+	cancelHandler  context.CancelCauseFunc
+	expiryTimer    *time.Timer
 }
 
 func (l *lease) String() string { return fmt.Sprintf("%s/%d@%d", l.Topic, l.Partition, l.offset) }
@@ -36,7 +35,7 @@ func (l *lease) isLost(now time.Time) bool { return l.isRevoked || now.After(l.e
 // openContext returns the handler's context, which is canceled when the lease is lost.
 func (l *lease) openContext(parent context.Context) context.Context {
 	ctx, cancel := context.WithCancelCause(parent)
-	l.cancelHandler = cancel
+	l.handlerContext, l.cancelHandler = ctx, cancel
 	l.expiryTimer = time.AfterFunc(time.Until(l.expires), func() { cancel(ErrLeaseLost) })
 	return ctx
 }
@@ -46,7 +45,7 @@ func (l *lease) closeContext(cause error) {
 	if l.cancelHandler != nil {
 		l.expiryTimer.Stop()
 		l.cancelHandler(cause)
-		l.cancelHandler, l.expiryTimer = nil, nil
+		l.handlerContext, l.cancelHandler, l.expiryTimer = nil, nil, nil
 	}
 }
 
@@ -55,6 +54,18 @@ func (l *lease) extend(expires time.Time) {
 	if l.expiryTimer != nil {
 		l.expiryTimer.Reset(time.Until(expires))
 	}
+}
+
+// tryAdopt continues a running job with the lease of a redelivery. It fails if the handler may have given up early,
+// because its result must then not settle the new lease.
+func (l *lease) tryAdopt(redelivery *lease, now time.Time) bool {
+	// A late renewal can extend a lease whose context is already canceled.
+	if l.isOverdue || l.isLost(now) || l.handlerContext.Err() != nil || !l.expiryTimer.Stop() {
+		return false
+	}
+	l.token = redelivery.token
+	l.extend(redelivery.expires)
+	return true
 }
 
 func (l *lease) revoke() {

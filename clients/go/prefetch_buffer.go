@@ -24,7 +24,6 @@ type prefetchBuffer struct {
 	release func(l *lease, delay time.Duration)
 
 	// resumed holds runs whose key was just handled, and ready those that have not begun. Both can hold ended runs.
-	// The worker starts a last attempt itself, so its run is in neither.
 	resumed, ready []*keyRun
 	// newest holds the latest unfinished run of each key, and running the lease of the key's running handler.
 	newest  map[orderingKey]*keyRun
@@ -45,18 +44,19 @@ type prefetchBuffer struct {
 }
 
 // orderingKey identifies messages that are handled one at a time. A message that has no order is identified by its
-// own lease token instead of a key.
+// offset instead of a key, and by its timestamp in case the topic was deleted and created again.
 type orderingKey struct {
 	topicPartition
-	key, token string
+	isOrdered           bool
+	key                 string
+	offset, timestampMs int64
 }
 
 // keyRun holds the messages of one response that have the same orderingKey and have not been started.
 type keyRun struct {
-	key           orderingKey
-	jobs          []job
-	received      time.Time
-	isLastAttempt bool
+	key      orderingKey
+	jobs     []job
+	received time.Time
 }
 
 type job struct {
@@ -99,23 +99,29 @@ func (b *prefetchBuffer) acceptsFollowers(count int, now time.Time) bool {
 	return now.Sub(b.lastStale) > followerBackoff || time.Duration(count)*b.meanDuration < stalePrefetchAge/2
 }
 
-// add buffers the messages of one response.
-func (b *prefetchBuffer) add(jobs []job, isKeyed bool) {
+// add buffers the messages of one response. It calls hold for each lease, unless a running job adopts it.
+func (b *prefetchBuffer) add(jobs []job, isKeyed bool, hold func(*lease)) {
 	b.hasShrunk = false
 	now := time.Now()
 	if b.waiting == 0 || b.oldest.IsZero() {
 		b.oldest = now
 	}
-	b.waiting += len(jobs)
 	runs := map[orderingKey]*keyRun{}
 	for _, next := range jobs {
-		key := orderingKey{token: next.lease.token}
-		if isKeyed && next.message.Key != nil {
-			key = orderingKey{topicPartition: next.lease.topicPartition, key: string(next.message.Key)}
+		key := orderingKey{topicPartition: next.lease.topicPartition, isOrdered: isKeyed && next.message.Key != nil}
+		if key.isOrdered {
+			key.key = string(next.message.Key)
+		} else {
+			key.offset, key.timestampMs = next.lease.offset, next.message.Timestamp.UnixMilli()
+			if running := b.running[key]; running != nil && running.tryAdopt(next.lease, now) {
+				continue
+			}
 		}
+		hold(next.lease)
+		b.waiting++
 		run := runs[key]
 		if run == nil {
-			run = &keyRun{key: key, received: now, isLastAttempt: next.message.LastAttempt}
+			run = &keyRun{key: key, received: now}
 			b.beginRun(run)
 			runs[key] = run
 		}
@@ -132,7 +138,7 @@ func (b *prefetchBuffer) beginRun(run *keyRun) {
 	b.newest[run.key] = run
 	if running := b.running[run.key]; running != nil {
 		running.revoke()
-	} else if !run.isLastAttempt {
+	} else {
 		b.ready = append(b.ready, run)
 	}
 }
@@ -152,17 +158,12 @@ func (b *prefetchBuffer) take(now time.Time) (job, bool) {
 		if !b.hasShrunk && now.Sub(run.received) > maxPrefetchWait {
 			b.window, b.hasShrunk = b.window/2, true
 		}
-		return b.takeFrom(run, now), true
+		next := popFront(&run.jobs)
+		b.waiting--
+		b.running[run.key], next.lease.started = next.lease, now
+		return next, true
 	}
 	return job{}, false
-}
-
-// takeFrom returns the first message of a run whose key has no running handler.
-func (b *prefetchBuffer) takeFrom(run *keyRun, now time.Time) job {
-	next := popFront(&run.jobs)
-	b.waiting--
-	b.running[run.key], next.lease.started = next.lease, now
-	return next
 }
 
 // finish unblocks the key of a handled message. Its run continues only after an acknowledgement.
@@ -176,7 +177,7 @@ func (b *prefetchBuffer) finish(handled *lease, isAcknowledged bool, duration ti
 	if !isAcknowledged || len(run.jobs) == 0 || handled.isLost(time.Now()) {
 		b.endRun(run)
 	}
-	if next := b.newest[run.key]; next != nil && !next.isLastAttempt {
+	if next := b.newest[run.key]; next != nil {
 		b.resumed = append(b.resumed, next)
 	}
 }
@@ -213,7 +214,7 @@ func (b *prefetchBuffer) releaseStale(now time.Time) bool {
 	b.oldest = time.Time{}
 	for _, run := range b.newest {
 		switch {
-		case len(run.jobs) == 0 || run.isLastAttempt:
+		case len(run.jobs) == 0:
 		case now.Sub(run.received) >= stalePrefetchAge:
 			delay := b.blockedDelay(run, now)
 			b.endRunWithDelay(run, delay)

@@ -40,6 +40,11 @@ type leasedDocument struct {
 	LastAttempt bool `json:"last_attempt"`
 }
 
+type receiveResponse struct {
+	Messages  []leasedDocument
+	IsolateMs int64 `json:"isolate_ms"`
+}
+
 // openQueue reads the queue's settings. It retries transient errors until ctx is done.
 func (c *Client) openQueue(ctx context.Context, name string, o WorkOptions) (*queueClient, error) {
 	path := "/queues/" + url.PathEscape(name)
@@ -76,25 +81,29 @@ func (c *Client) openQueue(ctx context.Context, name string, o WorkOptions) (*qu
 }
 
 // receive makes one attempt to lease up to count messages. With inOrder, several can have the same key.
-func (q *queueClient) receive(ctx context.Context, count int, inOrder bool) ([]leasedDocument, error) {
-	var response struct{ Messages []leasedDocument }
+func (q *queueClient) receive(ctx context.Context, status string, count int, inOrder bool, wait time.Duration) (receiveResponse, error) {
+	var response receiveResponse
 	path := fmt.Sprintf("%s/receive?decode=%t", q.path, q.decode)
-	request := &call{method: http.MethodPost, path: path, result: &response, isSingleAttempt: true, wait: receiveWait}
+	request := &call{method: http.MethodPost, path: path, result: &response, isSingleAttempt: true, wait: wait}
+	request.header = http.Header{"Altair-Worker": {status}}
 	request.isComplete = func() bool {
 		return response.Messages != nil && !slices.ContainsFunc(response.Messages, func(d leasedDocument) bool {
 			return d.Lease == "" || !d.isComplete()
 		})
 	}
-	body := object{"max": count, "wait": formatDuration(receiveWait), "lease": formatDuration(q.lease), "in_order": inOrder}
+	body := object{"max": count, "lease": formatDuration(q.lease), "in_order": inOrder}
+	if wait > 0 {
+		body["wait"] = formatDuration(wait)
+	}
 	broker, started := q.client.brokers.current(), time.Now()
 	if err := q.client.sendJSON(ctx, request, body); err != nil {
-		return nil, err
+		return receiveResponse{}, err
 	}
-	if len(response.Messages) == 0 && time.Since(started) < receiveWait/2 {
+	if len(response.Messages) == 0 && response.IsolateMs == 0 && time.Since(started) < wait/2 {
 		q.client.brokers.failOver(broker)
-		return nil, sleep(ctx, brokerSwitchBackoff)
+		return response, sleep(ctx, brokerSwitchBackoff)
 	}
-	return response.Messages, nil
+	return response, nil
 }
 
 // settle makes one attempt to settle or extend leases, and returns the errors of rejected leases by token. The broker

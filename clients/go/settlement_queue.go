@@ -32,6 +32,8 @@ type settlementQueue struct {
 type settlement struct {
 	outcome.Outcome
 	lease *lease
+	// token is the token that was sent for the lease.
+	token string
 	// deadline ends the retries of an outcome.
 	deadline time.Time
 	// isRetry is set if an earlier attempt may have taken effect.
@@ -96,8 +98,9 @@ func (b *settleBatch) tryAdd(s settlement) bool {
 	if field != "" {
 		b.body[field] = value
 	}
+	s.token = s.lease.token
 	tokens, _ := b.body[string(s.Action)].([]string)
-	b.body[string(s.Action)] = append(tokens, s.lease.token)
+	b.body[string(s.Action)] = append(tokens, s.token)
 	b.settlements = append(b.settlements, s)
 	return true
 }
@@ -107,21 +110,21 @@ func (b *settleBatch) tryAdd(s settlement) bool {
 func (q *settlementQueue) complete(batch *settleBatch) (confirmed int, transient error) {
 	var retries []settlement
 	for _, s := range batch.settlements {
-		err := cmp.Or(batch.err, batch.rejections[s.lease.token])
+		err := cmp.Or(batch.err, batch.rejections[s.token])
 		if err != nil && isTransient(err) {
 			transient = err
 		}
 		switch {
+		case s.token != s.lease.token:
+			// The job has adopted a newer lease since this renewal was sent.
 		case s.Action == outcome.Extend:
 			q.completeRenewal(s.lease, batch.created, err)
 		case err == nil:
 			confirmed++
-			s.lease.isSettled = true
 			q.forget(s.lease)
 		case q.prepareRetry(&s, err):
 			retries = append(retries, s)
 		default:
-			s.lease.isSettled = true
 			q.forget(s.lease)
 			q.abandon(s.lease)
 		}

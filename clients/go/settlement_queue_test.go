@@ -35,6 +35,27 @@ func TestRejectedRenewalCancelsOnlyItsHandler(t *testing.T) {
 	}
 }
 
+func TestLateRejectionOfTheOldTokenDoesNotAffectAnAdoptedLease(t *testing.T) {
+	queue, leases := holdLeases(1)
+	ctx, batch := leases[0].openContext(context.Background()), queue.nextBatch()
+	leases[0].tryAdopt(&lease{token: "new", expires: leases[0].expires}, time.Now())
+	batch.err = &Error{Code: ErrLeaseLost, Definite: true}
+	queue.complete(batch)
+	queue.scheduleRenewals()
+	if ctx.Err() != nil || queue.nextBatch().settlements[0].token != "new" {
+		t.Fatalf("the adopted lease is not renewed (cause: %v)", context.Cause(ctx))
+	}
+}
+
+func TestCanceledHandlerAdoptsNoLeaseAfterALateRenewal(t *testing.T) {
+	l := &lease{expires: time.Now()}
+	<-l.openContext(context.Background()).Done()
+	l.extend(time.Now().Add(time.Hour))
+	if l.tryAdopt(&lease{token: "new", expires: l.expires}, time.Now()) {
+		t.Fatal("the lease was adopted")
+	}
+}
+
 func TestConfirmedRenewalCountsFromWhenItWasSent(t *testing.T) {
 	queue, leases := holdLeases(1)
 	ctx := leases[0].openContext(context.Background())

@@ -92,18 +92,6 @@ func testSlowHandlersGetNoSurplus(t *testing.T, client *altair.Client, _ string)
 	}
 }
 
-// produceLastAttempts writes messages and fails each once. The queue must allow two attempts.
-func (q testQueue) produceLastAttempts(keys string) {
-	q.produce(keys)
-	var leases []string
-	for len(leases) < len(keys) {
-		var response struct{ Messages []struct{ Lease string } }
-		must(q.t, q.client.Request(testContext(q.t), "POST", "/queues/"+q.name+"/receive", fields{"max": 1, "wait": "20s"}, &response))
-		leases = append(leases, response.Messages[0].Lease)
-	}
-	must(q.t, q.client.Request(testContext(q.t), "POST", "/queues/"+q.name+"/settle", fields{"failed": leases}, nil))
-}
-
 // countReleases returns a client that counts its settle requests with a release that contain text.
 func countReleases(t *testing.T, broker, text string) (*altair.Client, *atomic.Int32) {
 	var releases atomic.Int32
@@ -113,41 +101,6 @@ func countReleases(t *testing.T, broker, text string) (*altair.Client, *atomic.I
 		}
 		return body
 	})), &releases
-}
-
-func testOneLastAttempt(t *testing.T, client *altair.Client, broker string) {
-	settings := fields{"max_attempts": 2, "discard": true}
-	high, low := createQueue(t, client, "last-high", settings), createQueue(t, client, "last-low", settings)
-	high.produceLastAttempts("a")
-	low.produceLastAttempts("a")
-	proxied, releases := countReleases(t, broker, `"after":"5000ms"`)
-	worker := startWorker(t, proxied, altair.WorkOptions{Queues: []string{high.name, low.name}, Concurrency: 3}, nil)
-	first := next(t, worker.calls)
-	waitFor(t, "the release of the other last attempt", func() bool { return releases.Load() > 0 })
-	// A long last attempt does not keep the other handlers idle.
-	high.produce("b")
-	ordinary := next(t, worker.calls)
-	first.result <- nil
-	second := next(t, worker.calls)
-	wantEqual(t, [3]bool{first.LastAttempt, ordinary.LastAttempt, second.LastAttempt}, [3]bool{true, false, true})
-}
-
-func testLastAttemptAwaitsOutcomes(t *testing.T, client *altair.Client, broker string) {
-	// The wait is bounded, so the last attempt also starts if every settle request is dropped.
-	for _, dropped := range []int32{2, 1000} {
-		queue := createQueue(t, client, fmt.Sprint("flush-", dropped), fields{"max_attempts": 2, "discard": true})
-		queue.produce("a")
-		var requests atomic.Int32
-		proxy := startSettleProxy(t, broker, func() bool { return requests.Add(1) > dropped })
-		worker := startWorker(t, altair.New(proxy), altair.WorkOptions{Queue: queue.name, Prefetch: altair.NoPrefetch}, nil)
-		earlier := next(t, worker.calls)
-		queue.produceLastAttempts("b")
-		earlier.result <- nil
-		wantEqual(t, next(t, worker.calls).LastAttempt, true)
-		if sent := requests.Swap(dropped); sent < 3 {
-			t.Fatalf("the last attempt started after %d settle requests", sent)
-		}
-	}
 }
 
 func testBlockedLastAttempt(t *testing.T, client *altair.Client, broker string) {
@@ -171,22 +124,6 @@ func testHungKey(t *testing.T, client *altair.Client, broker string) {
 	waitFor(t, "the release of the last attempt", func() bool { return releases.Load() > 0 })
 	queue.produce("b")
 	wantEqual(t, string(next(t, worker.calls).Key), "b")
-}
-
-func testJobsAwaitLastAttempt(t *testing.T, client *altair.Client, broker string) {
-	queue := createQueue(t, client, "unconfirmed", fields{"max_attempts": 2, "discard": true})
-	queue.produceLastAttempts("a")
-	var isReachable atomic.Bool
-	defer isReachable.Store(true)
-	worker := startWorker(t, altair.New(startSettleProxy(t, broker, isReachable.Load)), altair.WorkOptions{Queue: queue.name}, nil)
-	last := next(t, worker.calls)
-	queue.produce("b")
-	finished := time.Now()
-	last.result <- nil
-	next(t, worker.calls)
-	if waited := time.Since(finished); waited < 2*time.Second {
-		t.Fatalf("the next job started %s after the last attempt", waited)
-	}
 }
 
 // The driver handles signals as the README recommends.

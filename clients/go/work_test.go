@@ -35,11 +35,8 @@ func TestWork(t *testing.T) {
 		"a result after the time limit is ignored":           testLateResult,
 		"a message names its queue":                          testQueueList,
 		"slow handlers cause no releases":                    testSlowHandlersGetNoSurplus,
-		"a worker holds one last attempt":                    testOneLastAttempt,
-		"a last attempt waits for earlier outcomes":          testLastAttemptAwaitsOutcomes,
 		"a last attempt that cannot start is released":       testBlockedLastAttempt,
 		"a hung key does not keep the worker from others":    testHungKey,
-		"other jobs wait for a last attempt's outcome":       testJobsAwaitLastAttempt,
 	} {
 		cases.Add(1)
 		go func() {
@@ -77,7 +74,7 @@ func testOutcomes(t *testing.T, client *altair.Client, _ string) {
 	}
 	queue.produce(strings.Repeat("k", len(cases)))
 	options := altair.WorkOptions{Queue: queue.name, Concurrency: len(cases)}
-	// Attempt can exceed the number of runs, because the worker releases a last attempt while it holds another.
+	// Attempt can exceed the number of runs, because it also counts deliveries that were released.
 	runs := make([]atomic.Int32, len(cases))
 	worker := startWorker(t, client, options, func(_ context.Context, m altair.QueueMessage) error {
 		if runs[m.Offset].Add(1) == 4 {

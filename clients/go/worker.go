@@ -19,6 +19,7 @@ const (
 // runs on its own goroutine, which sends its results to a channel that has capacity for them.
 type worker struct {
 	WorkOptions
+	id string
 	// queues is in priority order.
 	queues   []*workerQueue
 	handlers *handlerPool
@@ -33,9 +34,8 @@ type worker struct {
 	received chan receiveResult
 	settled  chan settleResult
 
-	lastAttempt *lastAttempt
-	// receivesResume is the time before which no queue sends a receive request.
-	receivesResume time.Time
+	// isolation is nil while the worker receives as usual.
+	isolation *crashIsolation
 	// flushDeadline is set while only outcomes remain to be sent.
 	flushDeadline time.Time
 }
@@ -47,7 +47,7 @@ func runWorker(ctx context.Context, clients []*queueClient, o WorkOptions, handl
 	defer abort()
 	w := &worker{
 		WorkOptions: o, handlers: newHandlerPool(lifetime, o, handle), alarm: alarm{timer: time.NewTimer(0)},
-		stopping: stopping, stop: stop, lifetime: lifetime,
+		id: newWorkerID(), stopping: stopping, stop: stop, lifetime: lifetime,
 		received: make(chan receiveResult, len(clients)), settled: make(chan settleResult, len(clients)),
 	}
 	defer w.alarm.timer.Stop()
@@ -88,7 +88,8 @@ func (w *worker) advance() bool {
 		w.fail(err)
 	}
 	isStopping := w.stopping.Err() != nil
-	if !isStopping && !w.advanceLastAttempt() {
+	if !isStopping {
+		w.expireIsolation()
 		w.dispatch()
 	}
 	for _, q := range w.queues {
@@ -112,6 +113,12 @@ func (w *worker) dispatch() {
 				break
 			}
 			w.handlers.start(q, next)
+		}
+		if w.isolation != nil {
+			if state, isDue := w.takeIsolationRequest(q); isDue {
+				w.sendReceive(q, state, 1, false)
+			}
+			continue
 		}
 		w.startReceive(q)
 		if q.hasBacklog && q.receiving.isInFlight && !w.alarm.isDue(q.receiveSent.Add(maxPriorityWait)) {

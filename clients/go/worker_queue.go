@@ -18,14 +18,16 @@ type workerQueue struct {
 
 	receiving, settling      requestState
 	receiveSent, nextRenewal time.Time
+	// reportedState is the state in the latest receive request.
+	reportedState workerState
 	// hasBacklog is set if the next receive request will probably return messages at once.
 	hasBacklog bool
 }
 
 type receiveResult struct {
+	receiveResponse
 	queue     *workerQueue
 	requested int
-	messages  []leasedDocument
 	arrived   time.Time
 	err       error
 }
@@ -73,19 +75,30 @@ func (q *workerQueue) abandon(l *lease) {
 	q.buffer.endRun(l.run)
 }
 
+func (q *workerQueue) isReceiving(state workerState) bool {
+	return q.receiving.isInFlight && q.reportedState == state
+}
+
 func (w *worker) startReceive(q *workerQueue) {
-	if !q.receiving.canSend(&w.alarm) || !w.alarm.isDue(w.receivesResume) {
+	if !q.receiving.canSend(&w.alarm) {
 		return
 	}
 	count := min(q.buffer.demand(w.handlers.idle), maxLeasesPerRequest)
 	if count <= 0 || len(q.settlements.outcomes) >= maxQueuedOutcomes || w.handlers.isStalled(w.alarm.now) {
 		return
 	}
-	inOrder := q.isKeyed && q.buffer.acceptsFollowers(count, w.alarm.now)
-	q.receiving.isInFlight, q.receiveSent = true, w.alarm.now
+	w.sendReceive(q, stateWorking, count, q.isKeyed && q.buffer.acceptsFollowers(count, w.alarm.now))
+}
+
+func (w *worker) sendReceive(q *workerQueue, state workerState, count int, inOrder bool) {
+	q.receiving.isInFlight, q.receiveSent, q.reportedState = true, w.alarm.now, state
+	status, wait := w.formatStatus(state), receiveWait
+	if state != stateWorking {
+		wait = 0
+	}
 	go func() {
-		messages, err := q.receive(w.lifetime, count, inOrder)
-		w.received <- receiveResult{queue: q, requested: count, messages: messages, arrived: time.Now(), err: err}
+		response, err := q.receive(w.lifetime, status, count, inOrder, wait)
+		w.received <- receiveResult{receiveResponse: response, queue: q, requested: count, arrived: time.Now(), err: err}
 	}()
 }
 
@@ -97,29 +110,24 @@ func (w *worker) finishReceive(result receiveResult) {
 	} else if q.receiving.failures == 1 {
 		w.OnError(result.err)
 	}
-	q.hasBacklog = len(result.messages) >= result.requested
-	if 2*len(result.messages) >= result.requested && w.handlers.idle > 0 {
+	w.updateIsolation(result)
+	isOrdinary := q.reportedState == stateWorking && result.IsolateMs == 0
+	// A backlog can build up during an isolation.
+	q.hasBacklog = !isOrdinary || len(result.Messages) >= result.requested
+	if isOrdinary && 2*len(result.Messages) >= result.requested && w.handlers.idle > 0 {
 		q.buffer.grow()
 	}
-	jobs := make([]job, 0, len(result.messages))
-	for _, document := range result.messages {
+	jobs := make([]job, 0, len(result.Messages))
+	for _, document := range result.Messages {
 		l := &lease{
 			token: document.Lease, topicPartition: topicPartition{document.Topic, document.Partition},
 			offset: document.Offset, expires: result.arrived.Add(q.lease),
 		}
-		q.settlements.hold(l)
-		next := job{l, QueueMessage{
+		jobs = append(jobs, job{l, QueueMessage{
 			Message: document.toMessage(), Attempt: document.Attempt, LastAttempt: document.LastAttempt, Queue: q.name,
-		}}
-		if document.LastAttempt {
-			// The broker delivers such a message alone, however many others are ready.
-			q.hasBacklog = true
-			w.admitLastAttempt(q, next)
-		} else {
-			jobs = append(jobs, next)
-		}
+		}})
 	}
-	q.buffer.add(jobs, q.isKeyed)
+	q.buffer.add(jobs, q.isKeyed, q.settlements.hold)
 }
 
 // releaseStale gives other workers the messages that no handler has started in time.

@@ -22,7 +22,7 @@ async function handle(message) {
   const delivery = `${id} ${message.attempt}`;
   await print(`start ${delivery}`);
   try {
-    if (action === "fail") throw new Error("poison");
+    if (action === "fail" && (times === 0 || message.attempt <= times)) throw new Error("poison");
     if (action === "reject") throw new Reject("unwanted");
     if (action === "retry" && message.attempt <= times) throw new Retry(ms);
     if (action === "hold") {
@@ -35,7 +35,7 @@ async function handle(message) {
       await print(`lost ${delivery}`);
       await new Promise(() => {});
     }
-    if ((!action || action === "crash") && ms > 0) await sleep(ms);
+    if ((!action || action === "fail" || action === "crash") && ms > 0) await sleep(ms);
     if (action === "crash") process.kill(process.pid, "SIGKILL");
   } finally {
     await print(`end ${delivery}`);

@@ -79,7 +79,7 @@ function startWorker(context, settings, handler, client = altair) {
 /**
  * Returns a client whose requests pass through a proxy, and the exchanges that the proxy forwarded.
  * @param {TestContext} context
- * @param {(request: any, path: string) => unknown} [shouldDrop]
+ * @param {(request: any) => unknown} [shouldDrop]
  */
 async function startProxy(context, shouldDrop) {
   /** @type {{ request: any, response: any }[]} */
@@ -88,7 +88,7 @@ async function startProxy(context, shouldDrop) {
     try {
       const body = (await text(incoming)) || undefined;
       const request = JSON.parse(body ?? "{}");
-      if (await shouldDrop?.(request, incoming.url ?? "")) return void outgoing.destroy();
+      if (await shouldDrop?.(request)) return void outgoing.destroy();
       const headers = { "content-type": "application/json" };
       const upstream = await fetch(broker.address + incoming.url, { method: incoming.method, headers, body });
       const response = await upstream.json();
@@ -128,6 +128,13 @@ describe("a worker", { concurrency: true }, () => {
       letters.map((/** @type {any} */ { value, reason, error }) => `${value} ${reason} ${error.slice(0, 3)}`).sort(),
       ["1 rejected unw", "2 attempts a😀", "3 attempts nul", "4 attempts the"],
     );
+  });
+
+  test("tells the handler which attempt is the last", options, async (context) => {
+    await createQueue("last", numbered(1), { max_attempts: 2, discard: true });
+    const worker = startWorker(context, { queue: "last" }, ({ lastAttempt }) => Promise.reject(lastAttempt));
+    await worker.drain();
+    assert.deepEqual(worker.errors, [false, true]);
   });
 
   test("turns an outcome that the broker rejects into a failed attempt", options, async (context) => {
@@ -299,109 +306,6 @@ describe("a worker", { concurrency: true }, () => {
     const [output, [exitCode]] = await Promise.all([text(child.stdout), once(child, "exit")]);
     assert.deepEqual([output, exitCode], ["start 7 1\nend 7 1\nstopped\n", 0]);
     assert.equal((await describeQueue("exiting")).lag_records, 0);
-  });
-});
-
-/** Creates a queue with one message on its last attempt, and pauses it. @param {string} name */
-async function createLastAttempt(name) {
-  await createQueue(name, [{ value: name }], { max_attempts: 2, discard: true });
-  const { messages } = await altair.request("POST", `/queues/${name}/receive`, { wait: "20s" });
-  await altair.request("POST", `/queues/${name}/settle`, { failed: [messages[0].lease] });
-  await altair.request("POST", `/queues/${name}/pause`);
-}
-
-/** @param {string} queue */
-const resume = (queue) => altair.request("POST", `/queues/${queue}/resume`);
-
-describe("a worker with a message on its last attempt", { concurrency: true }, () => {
-  test("releases a second one until the first one's outcome is confirmed", options, async (context) => {
-    const queues = ["last-a", "last-b"];
-    await Promise.all(queues.map(createLastAttempt));
-    const delays = () => proxy.exchanges.filter(({ request }) => request.release).map(({ request }) => request.after);
-    /** @type {[string, boolean][]} */
-    const started = [];
-    let startedBeforeConfirmation = 0;
-    /** @type {Awaited<ReturnType<typeof startProxy>>} */
-    const proxy = await startProxy(context, async (request, path) => {
-      if (!request.done || !path.includes("last-a")) return;
-      await resume("last-b");
-      await waitUntil(context, () => delays().length > 0 || started.length > 1);
-      startedBeforeConfirmation = started.length;
-    });
-    const handler = (/** @type {QueueMessage} */ { queue, lastAttempt }) => started.push([queue, lastAttempt]);
-    await resume("last-a");
-    await startWorker(context, { queues, concurrency: 4 }, handler, proxy.client).drain();
-    assert.deepEqual([startedBeforeConfirmation, delays()[0]], [1, "5000ms"]);
-    assert.deepEqual(started, [
-      ["last-a", true],
-      ["last-b", true],
-    ]);
-  });
-
-  test("sends earlier outcomes first, but does not wait for them indefinitely", options, async (context) => {
-    await Promise.all([createQueue("unflushed", numbered(1)), createLastAttempt("flushing")]);
-    let [receiptTime, startTime] = [0, 0];
-    const { client, received } = await startProxy(context, async (request, path) => {
-      if (!request.done || !path.includes("unflushed") || startTime > 0) return;
-      await resume("flushing");
-      await waitUntil(context, () => received().length === 2);
-      receiptTime ||= performance.now();
-      await waitUntil(context, () => startTime > 0);
-    });
-    const handler = (/** @type {QueueMessage} */ { lastAttempt }) => {
-      if (lastAttempt) startTime = performance.now();
-    };
-    await startWorker(context, { queues: ["unflushed", "flushing"] }, handler, client).drain();
-    assert.ok(receiptTime > 0 && startTime - receiptTime > 300, `started after ${startTime - receiptTime} ms`);
-    assert.equal(received().length, 2);
-  });
-
-  test("starts no other job until its outcome is confirmed, or for 2 s", options, async (context) => {
-    await createLastAttempt("unconfirmed");
-    await resume("unconfirmed");
-    let [finishTime, startTime] = [0, 0];
-    const { client } = await startProxy(context, (request) => request.done && startTime === 0);
-    const handler = async (/** @type {QueueMessage} */ { lastAttempt }) => {
-      if (lastAttempt) {
-        await altair.produce({ topic: "unconfirmed", value: "other" });
-        finishTime = performance.now();
-      } else {
-        startTime = performance.now();
-      }
-    };
-    await startWorker(context, { queue: "unconfirmed" }, handler, client).drain();
-    assert.ok(startTime - finishTime >= 2000, `started after ${startTime - finishTime} ms`);
-  });
-
-  test("releases it without a failure if no handler becomes free", options, async (context) => {
-    await Promise.all([createQueue("occupying", numbered(1)), createLastAttempt("crowded")]);
-    let [isOccupied, isPolling] = [false, false];
-    // The first receive of each queue is forwarded late, so that the last attempt arrives while the handler is busy.
-    const { client, exchanges } = await startProxy(context, async (request, path) => {
-      isPolling ||= path.endsWith("crowded/receive");
-      if (request.max) await waitUntil(context, () => (path.includes("crowded") ? isOccupied : isPolling));
-    });
-    await resume("crowded");
-    /** @type {string[]} */
-    const started = [];
-    const handler = async (/** @type {QueueMessage} */ { queue }) => {
-      started.push(queue);
-      isOccupied = true;
-      await waitUntil(context, () => exchanges.some(({ request }) => request.release));
-    };
-    await startWorker(context, { queues: ["crowded", "occupying"] }, handler, client).drain();
-    assert.deepEqual(started, ["occupying", "crowded"]);
-  });
-
-  test("serves other messages while it runs for long", options, async (context) => {
-    await createLastAttempt("long-last");
-    await resume("long-last");
-    let hasServedOther = false;
-    await startWorker(context, { queue: "long-last", concurrency: 2 }, async ({ lastAttempt }) => {
-      hasServedOther ||= !lastAttempt;
-      if (lastAttempt) await altair.produce({ topic: "long-last", value: "other" });
-      await waitUntil(context, () => hasServedOther);
-    }).drain();
   });
 });
 

@@ -31,7 +31,7 @@ def perform(message: QueueMessage) -> Generator[float, None, None]:
     report(f"start {delivery}")
     try:
         match job.get("action"):
-            case "fail":
+            case "fail" if message.attempt <= job.get("times", message.attempt):
                 raise RuntimeError("poison")
             case "reject":
                 raise Reject("unwanted")

@@ -1,13 +1,22 @@
 """Tests the orders of events that a broker cannot be made to produce on demand. The clock is simulated."""
 
+import asyncio
+import itertools
+import json
+import re
+from unittest.mock import MagicMock
+
 import pytest
 
+from altair_client import AltairError
 from altair_client._worker import jobs, scheduler
 from altair_client._worker.jobs import QueueBuffer
 from altair_client._worker.outcome import DONE, RELEASE, Outcome
+from altair_client._worker.receiver import Receiver
+from altair_client._worker.settler import Settler
 
-LAST = {"last_attempt": True}
-KEYED = {"topic": "t", "partition": 0, "key": ""}
+KEYED = {"key": ""}
+OLD, NEW = {"offset": 0, "lease": "old"}, {"offset": 0, "lease": "new"}
 
 
 class Worker:
@@ -15,6 +24,7 @@ class Worker:
 
     def __init__(self, concurrency):
         self.now, self.wakeups = 1000.0, 0
+        self.offsets, self.plans = itertools.count(1), {}
         self.high, self.low = QueueBuffer("high"), QueueBuffer("low")
         self.scheduler = scheduler.JobScheduler(
             [self.high, self.low], concurrency, 100, self.wake, lambda: None
@@ -24,11 +34,24 @@ class Worker:
     def wake(self):
         self.wakeups += 1
 
-    def receive(self, queue, *documents, requested=1000, lease=3600):
-        return self.scheduler.add(queue, list(documents), requested, lease, is_keyed=True)
+    def request(self, queue):
+        """Return the state of the request that is due, if any."""
+        plan = self.plans[queue] = self.scheduler.plan_receive(queue, is_keyed=False)
+        return plan and plan.state
+
+    def receive(self, queue, *documents, requested=1000, lease=3600, **response):
+        plan = self.plans.pop(queue, None) or scheduler.ReceivePlan("working", "", requested, False)
+        defaults = {"topic": "t", "partition": 0, "timestamp_ms": 1}
+        response["messages"] = [defaults | {"offset": next(self.offsets)} | each for each in documents]
+        return self.scheduler.add(queue, response, plan, lease, is_keyed=True)
+
+    def exchange(self, queue, state, *documents, **response):
+        assert self.request(queue) == state
+        return self.receive(queue, *documents, **response)
 
     def capacity(self, queue):
-        return self.scheduler.plan_receive(queue, is_keyed=False)[0]
+        plan = self.scheduler.plan_receive(queue, is_keyed=False)
+        return plan.max_count if plan else 0
 
     def start(self):
         """Return the jobs that the woken handlers start."""
@@ -84,75 +107,119 @@ def test_a_redelivered_key_waits_for_the_handler_that_it_supersedes(create):
     assert worker.start() == new[:1]
 
 
-def test_a_last_attempt_goes_first_and_is_separated_from_unconfirmed_outcomes(create):
+def test_a_suspect_is_requested_only_after_all_outcomes_are_confirmed(create):
     worker = create(1)
+    assert worker.request(worker.low) == "working"
     first, prefetched = worker.receive(worker.high, {}, {})
     assert worker.start() == [first]
-    (last,) = worker.receive(worker.low, LAST)
+    worker.receive(worker.low, isolate_ms=60_000)
+    for queue in (worker.high, worker.low):
+        worker.exchange(queue, "isolating")
+        assert worker.request(queue) is None
     worker.finish(first)
-    assert worker.start() == []
-    assert worker.settle() == {first: DONE}
-    assert worker.start() == [last]
-    worker.finish(last)
-    assert worker.start() == [], "a crash of the next job would dead-letter the finished one"
-    assert worker.settle() == {last: DONE}
-    assert worker.start() == [prefetched]
+    worker.settle()
+    assert (worker.request(worker.low), worker.start()) == (None, [prefetched])
+    worker.advance(1)
+    worker.request(worker.high)
+    status = worker.plans[worker.high].status
+    assert re.fullmatch(r"id=[\w.-]+-\d+-[0-9a-f]{8}, state=isolating, oldest_job_ms=1000", status)
+    worker.finish(prefetched)
+    worker.exchange(worker.low, "isolating")
+    worker.settle()
+    (suspect,) = worker.exchange(worker.low, "empty", {}, isolate_ms=60_000)
+    assert worker.start() == [suspect], "the higher queue must not delay the suspect"
 
 
-def test_the_waits_for_outcomes_around_a_last_attempt_are_bounded(create):
-    worker = create(1)
-    worker.receive(worker.high, {})
-    worker.finish(*worker.start())
-    (last,) = worker.receive(worker.high, LAST)
-    worker.advance(1.5)
-    assert worker.start() == []
-    worker.advance(0.5)
-    assert worker.start() == [last]
-    worker.finish(last)
-    worker.advance(2)
-    assert worker.receive(worker.high, {}) == worker.start()
-
-
-@pytest.mark.parametrize("is_long", [False, True])
-def test_receiving_resumes_when_a_last_attempt_is_confirmed_or_after_a_second(create, is_long):
+@pytest.mark.parametrize("ending", ["no suspect", "error", "timeout"])
+def test_an_isolation_covers_all_queues_and_does_not_end_during_an_empty_request(create, ending):
     worker = create(2)
-    worker.receive(worker.low, LAST)
-    (last,) = worker.start()
-    assert worker.capacity(worker.high) == 0
-    if is_long:
-        worker.advance(1)
+    assert worker.request(worker.low) == "working"
+    worker.exchange(worker.high, "working", isolate_ms=2000)
+    worker.exchange(worker.high, "isolating")
+    worker.receive(worker.low, isolate_ms=60_000)
+    assert worker.request(worker.high) == "empty"
+    worker.advance(5)
+    worker.exchange(worker.low, "isolating")
+    if ending == "no suspect":
+        worker.receive(worker.high)
+    elif ending == "error":
+        worker.scheduler.skip_queue(worker.high)
     else:
-        worker.finish(last)
-        assert worker.capacity(worker.high) == 0
-        worker.settle()
-    assert worker.capacity(worker.high) > 0
+        worker.receive(worker.high, {}, isolate_ms=2000)
+        worker.start()
+        worker.advance(1)
+        worker.exchange(worker.high, "isolating")
+        worker.advance(1)
+    assert worker.request(worker.high) == "working"
 
 
-def test_a_second_last_attempt_is_released_until_the_first_is_confirmed(create):
-    worker = create(4)
-    first, same_response = worker.receive(worker.high, LAST, LAST)
-    assert worker.settle() == {same_response: Outcome("release", delay=5)}
-    assert worker.start() == [first]
-    worker.finish(first)
-    other_queue = worker.receive(worker.low, KEYED | LAST, KEYED)
-    assert worker.settle() == {first: DONE} | dict.fromkeys(other_queue, Outcome("release", delay=5))
-    assert (worker.start(), worker.capacity(worker.high)) == ([], 0)
-    worker.advance(1)
-    assert worker.capacity(worker.high) == 4
-    assert worker.receive(worker.high, LAST) == worker.start()
-
-
-def test_a_last_attempt_without_a_free_handler_is_released(create):
-    worker = create(1)
+@pytest.mark.parametrize(("concurrency", "state"), [(1, "isolating"), (2, "empty")])
+def test_an_overdue_job_does_not_count_as_running_but_a_suspect_needs_a_handler(create, concurrency, state):
+    worker = create(concurrency)
+    worker.request(worker.low)
     worker.receive(worker.high, {})
-    (running,) = worker.start()
-    (last,) = worker.receive(worker.low, LAST)
-    worker.advance(1)
-    assert worker.settle() == {last: RELEASE}
-    worker.finish(running)
-    assert (worker.start(), worker.capacity(worker.high)) == ([], 0)
-    worker.advance(1)
-    assert worker.capacity(worker.high) == 1
+    worker.start()
+    worker.advance(60)
+    worker.scheduler.fail_overdue(60, Outcome("failed"))
+    worker.settle()
+    worker.receive(worker.low, isolate_ms=1000)
+    worker.request(worker.low)
+    assert worker.plans[worker.low].status.endswith(f"state={state}, oldest_job_ms=0")
+
+
+def test_the_quick_responses_of_an_isolation_cause_no_failover(create):
+    worker, requests = create(2), []
+
+    async def send(request, *_):
+        body = json.loads(request.body)
+        requests.append((request.headers["altair-worker"].split(", ")[1], body["max"], body["wait"]))
+        worker.scheduler.is_stopping = len(requests) == 2
+        return {"messages": []} | ({"isolate_ms": 1000} if len(requests) == 1 else {})
+
+    pool = MagicMock(send=send)
+    receiver = Receiver(pool, MagicMock(), worker.scheduler, worker.high, asyncio.Event())
+    asyncio.run(receiver.run(3600, is_keyed=False, decode=False, has_lower_queues=False, on_received=list))
+    assert requests == [("state=working", 2, "1000ms"), ("state=empty", 1, "0ms")]
+    pool.fail_over.assert_not_called()
+
+
+def test_a_running_job_adopts_the_lease_of_its_redelivery_despite_a_late_refusal(create):
+    worker, requests = create(2), []
+    worker.receive(worker.high, OLD, lease=10)
+    (job,) = worker.start()
+
+    async def send(request, *_):
+        requests.append(json.loads(request.body))
+        if len(requests) == 2:
+            raise EOFError
+        assert (worker.receive(worker.high, NEW), worker.start()) == ([], [])
+        worker.advance(10)
+        worker.finish(job)
+        raise AltairError({"code": "ALT-8102", "definite": True})
+
+    settler = Settler(MagicMock(send=send), "", 3600, worker.scheduler, worker.high, pytest.fail)
+    settler.unsettled.add(job)
+    with pytest.raises(EOFError):
+        asyncio.run(settler.run(asyncio.Event()))
+    assert (requests[0]["extend"], requests[1], job.is_lost()) == (["old"], {"done": ["new"]}, False)
+
+
+def test_a_redelivery_waits_for_a_handler_that_has_lost_its_lease(create):
+    worker = create(2)
+    worker.receive(worker.high, OLD, lease=10)
+    (old,) = worker.start()
+    worker.advance(10)
+    (new,) = worker.receive(worker.high, NEW)
+    assert worker.start() == []
+    worker.finish(old)
+    assert (worker.start(), old.document["lease"]) == ([new], "old")
+
+
+def test_a_redelivery_replaces_only_the_same_prefetched_record(create):
+    worker = create(4)
+    (old,) = worker.receive(worker.high, OLD)
+    others = worker.receive(worker.high, NEW, NEW | {"timestamp_ms": 2}) + worker.receive(worker.low, NEW)
+    assert (worker.start(), worker.settle()) == (others, {old: RELEASE})
 
 
 def test_an_overdue_job_keeps_its_handler_and_its_key(create):
@@ -163,11 +230,11 @@ def test_an_overdue_job_keeps_its_handler_and_its_key(create):
     assert worker.scheduler.fail_overdue(60, failure) == [hung]
     assert worker.settle() == {hung: failure, follower: RELEASE}
     assert hung.is_lost() and worker.capacity(worker.high) == 1
-    (retry,) = worker.receive(worker.high, KEYED | LAST)
+    (retry,) = worker.receive(worker.high, KEYED)
     assert worker.receive(worker.high, {}, {})[:1] == worker.start()
     worker.advance(1)
     assert worker.settle()[retry].delay > 1, "an immediate release would return to this worker"
-    (retry,) = worker.receive(worker.high, KEYED | LAST)
+    (retry,) = worker.receive(worker.high, KEYED)
     worker.finish(hung)
     assert (worker.start(), worker.settle()) == ([retry], {})
 
@@ -182,7 +249,7 @@ def test_only_fast_handlers_prefetch(create, seconds, prefetches):
             worker.now += seconds
             worker.finish(*started)
     assert (worker.capacity(worker.high) > 1) == prefetches
-    assert worker.scheduler.plan_receive(worker.high, is_keyed=True)[1] == prefetches
+    assert worker.scheduler.plan_receive(worker.high, is_keyed=True).in_order == prefetches
 
 
 @pytest.mark.parametrize("event", ["response", "error", "timeout"])

@@ -126,7 +126,10 @@ func handle(ctx context.Context, m altair.QueueMessage) error {
 	duration := time.Duration(job.Ms) * time.Millisecond
 	switch job.Action {
 	case "fail":
-		return errors.New("poison")
+		if job.Times == 0 || m.Attempt <= job.Times {
+			return errors.New("poison")
+		}
+		time.Sleep(duration)
 	case "reject":
 		return altair.Reject(errors.New("unwanted"))
 	case "retry":

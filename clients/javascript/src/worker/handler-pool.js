@@ -1,6 +1,5 @@
 import { AltairError } from "../error.js";
 import { describeDuration } from "../serialize.js";
-import { LastAttemptGate } from "./last-attempt-gate.js";
 import { callHandler, outcomeFromThrown } from "./outcome.js";
 import { PrefetchBuffer } from "./prefetch-buffer.js";
 import { PrefetchWindow } from "./prefetch-window.js";
@@ -14,9 +13,10 @@ import { PrefetchWindow } from "./prefetch-window.js";
  * @property {number | undefined} timeLimitMs
  * @property {(message: QueueMessage) => unknown} handler
  * @property {() => boolean} isStopping
+ * @property {() => boolean} isIsolating
  * @property {(error: unknown, message: QueueMessage) => void} onError
  * @property {(error: unknown) => void} onFatalError
- * @property {() => void} onProgress Called when `demand` or `isIdle` may have changed.
+ * @property {() => void} onProgress Called when `demand`, `isIdle` or `isDrained` may have changed, and periodically.
  */
 
 const CHECK_INTERVAL_MS = 100;
@@ -30,11 +30,10 @@ const TIME_SLICE_MS = 20;
 /** Runs handlers concurrently on the messages of an ordered list of queues, and decides how many to receive. */
 export class HandlerPool {
   #settings;
-  #gate = new LastAttemptGate();
   /** In priority order. @type {PrefetchBuffer[]} */
   #buffers = [];
-  /** The messages whose handlers are running and have no outcome yet. @type {Set<QueueMessage>} */
-  #running = new Set();
+  /** The start times of the running messages that have no outcome, oldest first. @type {Map<QueueMessage, number>} */
+  #running = new Map();
   /** The number of handlers that are still running after their time limit. */
   #overdueCount = 0;
   /** The time since which overdue handlers have occupied every slot. */
@@ -56,8 +55,18 @@ export class HandlerPool {
     return this.#running.size === 0;
   }
 
+  /** True if a crash suspect would start at once, and its crash would affect no other message. */
+  get isDrained() {
+    return this.isIdle && this.freeCount > 0 && this.#buffers.every((buffer) => buffer.isDrained);
+  }
+
+  get oldestJobMs() {
+    const [startTime] = this.#running.values();
+    return startTime === undefined ? 0 : Math.floor(performance.now() - startTime);
+  }
+
   get runningMessages() {
-    return [...this.#running];
+    return [...this.#running.keys()];
   }
 
   get freeCount() {
@@ -67,7 +76,7 @@ export class HandlerPool {
   /** Adds a queue with a lower priority than the earlier ones. @param {BufferedQueue} queue */
   addQueue(queue) {
     const { prefetch, concurrency } = this.#settings;
-    const buffer = new PrefetchBuffer(queue, new PrefetchWindow(prefetch, concurrency), this.#gate);
+    const buffer = new PrefetchBuffer(queue, new PrefetchWindow(prefetch, concurrency));
     this.#buffers.push(buffer);
     return buffer;
   }
@@ -79,7 +88,7 @@ export class HandlerPool {
   demand(buffer) {
     const now = performance.now();
     const isStalled = this.freeCount === 0 && now - this.#lastStartTime > STALLED_AFTER_MS;
-    if (isStalled || this.#gate.isReceivingPaused(now) || this.#gate.isAwaitingConfirmation(now)) return 0;
+    if (isStalled) return 0;
     const demand = this.#idleCount(buffer, now) + buffer.window.demand(buffer.waitingCount);
     // Handlers that are busy with a lower queue's prefetched messages never become idle.
     const hasLowerWork =
@@ -91,11 +100,12 @@ export class HandlerPool {
    * Accepts the messages of one response.
    * @param {PrefetchBuffer} buffer
    * @param {LeasedDocument[]} documents
-   * @param {number} requestedCount
+   * @param {number} requestedCount 0 for a response that belongs to an isolation, during which a backlog can build up.
    * @param {number} leaseStartTime
    */
   add(buffer, documents, requestedCount, leaseStartTime) {
-    if (documents.length >= requestedCount / 2 && this.#idleCount(buffer, performance.now()) > 0) buffer.window.grow();
+    const isHalfFull = requestedCount > 0 && documents.length >= requestedCount / 2;
+    if (isHalfFull && this.#idleCount(buffer, performance.now()) > 0) buffer.window.grow();
     buffer.add(documents, documents.length >= requestedCount, leaseStartTime);
     this.startJobs();
   }
@@ -140,15 +150,9 @@ export class HandlerPool {
 
   /** Returns the buffer that a free handler takes from, or undefined if the handler must wait. @param {number} now */
   #selectBuffer(now) {
-    if (this.#gate.isAwaitingConfirmation(now)) return undefined;
-    const lastAttempt = this.#buffers.find((buffer) => buffer.hasStartableLastAttempt);
-    if (lastAttempt) {
-      const hasUnconfirmedOutcomes = this.#buffers.some((buffer) => buffer.hasUnconfirmedOutcomes);
-      return this.#gate.canStart(hasUnconfirmedOutcomes, now) ? lastAttempt : undefined;
-    }
     for (const buffer of this.#buffers) {
       if (buffer.startableCount > 0) return buffer;
-      const waitMs = buffer === this.#buffers.at(-1) ? 0 : buffer.claimPriority(now);
+      const waitMs = buffer === this.#buffers.at(-1) || this.#settings.isIsolating() ? 0 : buffer.claimPriority(now);
       if (waitMs === 0) continue;
       clearTimeout(this.#priorityTimer);
       this.#priorityTimer = setTimeout(this.startJobs, waitMs);
@@ -161,7 +165,7 @@ export class HandlerPool {
   #start(buffer, job, message, startTime) {
     const { handler, timeLimitMs, onError } = this.#settings;
     this.#lastStartTime = startTime;
-    this.#running.add(message);
+    this.#running.set(message, startTime);
     const timer = timeLimitMs && setTimeout(() => this.#expire(buffer, job, message, timeLimitMs), timeLimitMs);
     callHandler(handler, message).then(({ outcome, error }) => {
       const durationMs = performance.now() - startTime;

@@ -5,7 +5,7 @@ import { Notifier } from "./notifier.js";
 import { backoffMs, isTransient } from "./queue-endpoint.js";
 
 /** @import { Outcome } from "./outcome.js" */
-/** @typedef {{ lease: Lease, outcome: Outcome, deadline: number, onSettled: (() => void) | undefined }} Settlement */
+/** @typedef {{ lease: Lease, outcome: Outcome, deadline: number }} Settlement */
 /**
  * @typedef {object} LeaseKeeperListener
  * @property {(error: unknown) => void} onError
@@ -72,14 +72,10 @@ export class LeaseKeeper {
     return lease;
   }
 
-  /**
-   * @param {Lease} lease
-   * @param {Outcome} outcome
-   * @param {() => void} [onSettled] Called when the outcome is confirmed, or is no longer retried.
-   */
-  settle(lease, outcome, onSettled) {
+  /** @param {Lease} lease @param {Outcome} outcome */
+  settle(lease, outcome) {
     const deadline = performance.now() + Math.max(this.#leaseMs, MIN_RETRY_PERIOD_MS);
-    this.#settlements.push({ lease, outcome, deadline, onSettled });
+    this.#settlements.push({ lease, outcome, deadline });
     this.#changes.notify();
   }
 
@@ -144,11 +140,13 @@ export class LeaseKeeper {
     const errorFor = (/** @type {Lease} */ lease) => error ?? refusals.get(lease.token);
     const retries = batch.flatMap((settlement) => this.#finishSettlement(settlement, errorFor(settlement.lease)) ?? []);
     this.#settlements = retries.concat(this.#settlements.slice(batch.length));
-    for (const lease of renewals) this.#finishRenewal(lease, errorFor(lease), sendTime);
+    // The response does not apply to a lease that has adopted a newer token.
+    const renewed = [...renewals].filter((lease, index) => lease.token === request.extend[index]);
+    for (const lease of renewed) this.#finishRenewal(lease, errorFor(lease), sendTime);
     // A message that was only released is redelivered whether or not the broker accepts the release.
     const handled = batch.filter(({ outcome }) => outcome.list !== "release" || outcome.afterMs);
     if (error?.code && (error.status === 401 || error.status === 403)) this.#listener.onFatalError(error);
-    else this.#reportRefusals([...handled.map(({ lease }) => lease), ...renewals].map(errorFor));
+    else this.#reportRefusals([...handled.map(({ lease }) => lease), ...renewed].map(errorFor));
     return { transientError: (error ? [error] : [...refusals.values()]).find(isTransient), retryAfterMs };
   }
 
@@ -168,7 +166,6 @@ export class LeaseKeeper {
     this.#forget(lease);
     if (error) lease.markLost();
     else lease.markSettled();
-    settlement.onSettled?.();
     return undefined;
   }
 
@@ -194,10 +191,9 @@ export class LeaseKeeper {
     const now = performance.now();
     const count = this.#settlements.findLastIndex(({ deadline }) => Math.min(deadline, this.#closeDeadline) <= now) + 1;
     if (count === 0) return;
-    for (const { lease, onSettled } of this.#settlements.splice(0, count)) {
+    for (const { lease } of this.#settlements.splice(0, count)) {
       this.#forget(lease);
       lease.markLost();
-      onSettled?.();
     }
     const detail = `no broker confirmed the outcome of ${count} message(s), which may be redelivered`;
     this.#listener.onError(new AltairError({ detail, reason: cause.message }, { cause }));

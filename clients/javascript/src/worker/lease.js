@@ -30,6 +30,18 @@ export class Lease {
     this.#renewsAt = startTime + this.#durationMs / 3;
   }
 
+  /**
+   * Continues with the lease of a redelivery. Returns false if the handler may have given up early, because its result
+   * must then not settle the new lease.
+   * @param {string} token @param {number} startTime
+   */
+  tryAdopt(token, startTime) {
+    if (this.signal.aborted) return false;
+    this.token = token;
+    this.restart(startTime);
+    return true;
+  }
+
   /** Returns true once per third of the duration. @param {number} now */
   takeRenewal(now) {
     if (now < this.#renewsAt) return false;

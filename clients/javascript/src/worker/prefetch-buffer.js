@@ -8,13 +8,12 @@ import { QueueMessage } from "./queue-message.js";
  * @property {LeasedDocument} document
  * @property {Lease} lease
  * @property {KeyRun} run
- * @property {(() => void) | undefined} onSettled Set if the job holds the `LastAttemptGate`.
  */
 /**
  * The messages of one key in one response, which are handled in order. Without an ordering key, it has one message.
  *
  * @typedef {object} KeyRun
- * @property {string | undefined} key
+ * @property {string} key The ordering key, or the identity of a message that has none.
  * @property {Job[]} waiting The messages that have not started.
  * @property {{ time: number, isLate: boolean }} response Shared by the runs of one response.
  * @property {{ lease: Lease, startTime: number }} [current] The message whose handler is running.
@@ -28,19 +27,14 @@ const STALE_AFTER_MS = 1000;
 const BLOCKED_RELEASE_DELAY_MS = 1000;
 /** The delay grows up to this limit while the handler of an earlier delivery of the key keeps running. */
 const MAX_BLOCKED_RELEASE_DELAY_MS = 30_000;
-/** Delays a second message on its last attempt. After only the pause in receiving, the worker would get nothing else. */
-const SURPLUS_LAST_ATTEMPT_DELAY_MS = 5000;
 /** After a full response, a free handler waits this long for the next one before it turns to a lower queue. */
 const PRIORITY_WAIT_MS = 100;
 
 /** Holds the messages of one queue until they start, and lets at most one message per key run. */
 export class PrefetchBuffer {
   #queue;
-  #gate;
   /** The runs that wait only for a free handler. @type {KeyRun[]} */
   #startable = [];
-  /** Like `#startable`, for a message on its last attempt. @type {KeyRun | undefined} */
-  #lastAttempt;
   /** All runs that have messages that have not started, oldest first. @type {Set<KeyRun>} */
   #unfinished = new Set();
   /** The startable or running run of each key. @type {Map<string, KeyRun>} */
@@ -52,24 +46,18 @@ export class PrefetchBuffer {
   /**
    * @param {BufferedQueue} queue
    * @param {import("./prefetch-window.js").PrefetchWindow} window
-   * @param {import("./last-attempt-gate.js").LastAttemptGate} gate Shared by all queues of the worker.
    */
-  constructor(queue, window, gate) {
+  constructor(queue, window) {
     this.#queue = queue;
-    this.#gate = gate;
     this.window = window;
   }
 
   get startableCount() {
-    return this.#startable.length + (this.#lastAttempt ? 1 : 0);
+    return this.#startable.length;
   }
 
-  get hasStartableLastAttempt() {
-    return this.#lastAttempt !== undefined;
-  }
-
-  get hasUnconfirmedOutcomes() {
-    return this.#queue.leases.unconfirmedCount > 0;
+  get isDrained() {
+    return this.waitingCount === 0 && this.#queue.leases.unconfirmedCount === 0;
   }
 
   /** Begins the wait for the next response. Returns the time left for which lower queues yield. @param {number} now */
@@ -87,25 +75,22 @@ export class PrefetchBuffer {
   add(documents, isFull, leaseStartTime) {
     this.#priorityDeadline = isFull ? Number.POSITIVE_INFINITY : 0;
     const response = { time: performance.now(), isLate: false };
-    /** @type {Map<string | LeasedDocument, KeyRun>} */
+    /** @type {Map<string, KeyRun>} */
     const runs = new Map();
-    /** @type {Set<KeyRun>} */
-    const refused = new Set();
     for (const document of documents) {
-      const key = this.#queue.isKeyed ? orderingKey(document) : undefined;
-      const run = runs.get(key ?? document) ?? { key, waiting: [], response };
-      runs.set(key ?? document, run);
+      let key = this.#queue.isKeyed ? orderingKey(document) : undefined;
+      if (key === undefined) {
+        key = messageIdentity(document);
+        if (this.#runsByKey.get(key)?.current?.lease.tryAdopt(document.lease, leaseStartTime)) continue;
+      }
+      const run = runs.get(key) ?? { key, waiting: [], response };
+      runs.set(key, run);
       const lease = this.#queue.leases.hold(document.lease, leaseStartTime);
       lease.onLost = () => this.#release(run);
-      const holdsGate = document.last_attempt && this.#gate.tryAcquire(response.time);
-      if (document.last_attempt && !holdsGate) refused.add(run);
-      run.waiting.push({ document, lease, run, onSettled: holdsGate ? this.#gate.release : undefined });
+      run.waiting.push({ document, lease, run });
+      this.waitingCount += 1;
     }
-    this.waitingCount += documents.length;
-    for (const run of runs.values()) {
-      if (refused.has(run)) this.#release(run, SURPLUS_LAST_ATTEMPT_DELAY_MS);
-      else this.#schedule(run);
-    }
+    for (const run of runs.values()) this.#schedule(run);
   }
 
   /**
@@ -113,12 +98,11 @@ export class PrefetchBuffer {
    * @param {number} now
    */
   take(now) {
-    const run = this.#lastAttempt ?? this.#startable[0];
+    const run = this.#startable[0];
     const job = run?.waiting[0];
     // A lost lease removes its run from the buffer.
     if (!run || !job || job.lease.checkLost(now)) return undefined;
-    if (run === this.#lastAttempt) this.#lastAttempt = undefined;
-    else this.#startable.shift();
+    this.#startable.shift();
     run.waiting.shift();
     this.waitingCount -= 1;
     if (run.waiting.length === 0) this.#unfinished.delete(run);
@@ -128,17 +112,16 @@ export class PrefetchBuffer {
   }
 
   /** Sends the outcome of a started job. @param {Job} job @param {Outcome} outcome */
-  settle({ lease, run, onSettled }, outcome) {
-    if (onSettled) this.#gate.recordFinish(performance.now());
-    this.#queue.leases.settle(lease, outcome, onSettled);
+  settle({ lease, run }, outcome) {
+    this.#queue.leases.settle(lease, outcome);
     if (outcome.list !== "done") this.#release(run);
   }
 
   /** Frees the key of a job whose handler has returned. @param {Job} job */
   finish({ run }) {
     run.current = undefined;
-    if (run.waiting.length > 0) this.#makeStartable(run, true);
-    else if (run.key !== undefined) this.#runsByKey.delete(run.key);
+    if (run.waiting.length > 0) this.#startable.unshift(run);
+    else this.#runsByKey.delete(run.key);
     if (run.successor?.waiting.length) this.#schedule(run.successor);
   }
 
@@ -150,10 +133,9 @@ export class PrefetchBuffer {
    */
   releaseStale(now, freeCount, precedingCount) {
     const starting = new Set(this.#startable.slice(0, Math.max(0, freeCount - precedingCount)));
-    if (this.#lastAttempt && freeCount > 0) starting.add(this.#lastAttempt);
     for (const run of this.#unfinished) {
       if (now - run.response.time < STALE_AFTER_MS || starting.has(run)) continue;
-      const active = run.key === undefined ? undefined : this.#runsByKey.get(run.key);
+      const active = this.#runsByKey.get(run.key);
       if (active?.current && active !== run) {
         const delayMs = BLOCKED_RELEASE_DELAY_MS + Math.round((now - active.current.startTime) / 4);
         this.#release(run, Math.min(delayMs, MAX_BLOCKED_RELEASE_DELAY_MS));
@@ -172,7 +154,7 @@ export class PrefetchBuffer {
   /** @param {KeyRun} run */
   #schedule(run) {
     this.#unfinished.add(run);
-    const previous = run.key === undefined ? undefined : this.#runsByKey.get(run.key);
+    const previous = this.#runsByKey.get(run.key);
     if (previous) {
       // The broker delivers a key again only after the earlier leases of that key have ended.
       previous.current?.lease.markLost();
@@ -182,16 +164,9 @@ export class PrefetchBuffer {
     if (previous?.current) {
       previous.successor = run;
     } else {
-      if (run.key !== undefined) this.#runsByKey.set(run.key, run);
-      this.#makeStartable(run, false);
+      this.#runsByKey.set(run.key, run);
+      this.#startable.push(run);
     }
-  }
-
-  /** @param {KeyRun} run @param {boolean} hasStarted A run that has started continues before the others. */
-  #makeStartable(run, hasStarted) {
-    if (run.waiting[0]?.onSettled) this.#lastAttempt = run;
-    else if (hasStarted) this.#startable.unshift(run);
-    else this.#startable.push(run);
   }
 
   /** @param {KeyRun} run @param {number} [delayMs] Applies to the first message, which blocks the later ones. */
@@ -199,15 +174,13 @@ export class PrefetchBuffer {
     if (run.waiting.length === 0) return;
     this.#unfinished.delete(run);
     if (!run.current) {
-      if (run === this.#lastAttempt) this.#lastAttempt = undefined;
       const index = this.#startable.indexOf(run);
       if (index >= 0) this.#startable.splice(index, 1);
-      if (run.key !== undefined && this.#runsByKey.get(run.key) === run) this.#runsByKey.delete(run.key);
+      if (this.#runsByKey.get(run.key) === run) this.#runsByKey.delete(run.key);
     }
     this.waitingCount -= run.waiting.length;
-    for (const [index, { document, lease, onSettled }] of run.waiting.splice(0).entries()) {
-      if (document.last_attempt) this.#gate.pauseReceiving(performance.now());
-      this.#queue.leases.settle(lease, { list: "release", afterMs: index === 0 ? delayMs : 0 }, onSettled);
+    for (const [index, { lease }] of run.waiting.splice(0).entries()) {
+      this.#queue.leases.settle(lease, { list: "release", afterMs: index === 0 ? delayMs : 0 });
     }
   }
 }
@@ -216,4 +189,12 @@ export class PrefetchBuffer {
 function orderingKey({ topic, partition, key, key_base64: keyBase64 }) {
   if (keyBase64 !== undefined) return `${topic}/${partition} bytes ${keyBase64}`;
   return key == null ? undefined : `${topic}/${partition} text ${key}`;
+}
+
+/**
+ * The timestamp distinguishes the messages of a topic that was deleted and created again.
+ * @param {LeasedDocument} document
+ */
+function messageIdentity({ topic, partition, offset, timestamp_ms: timestampMs }) {
+  return `${topic}/${partition}@${offset} ${timestampMs}`;
 }

@@ -25,11 +25,12 @@ export class QueueEndpoint {
    * @param {import("../response-shapes.js").ResponseShape} shape
    * @param {number} timeoutMs
    * @param {boolean} isRetry
+   * @param {Record<string, string>} [extraHeaders]
    * @returns {Promise<QueueResponse>}
    */
-  async send(path, body, shape, timeoutMs, isRetry) {
+  async send(path, body, shape, timeoutMs, isRetry, extraHeaders) {
     const { cursor, metrics } = this.#brokers;
-    const headers = { "content-type": "application/json" };
+    const headers = { "content-type": "application/json", ...extraHeaders };
     const init = { method: body ? "POST" : "GET", headers, body: JSON.stringify(body), shape };
     metrics.requests += 1;
     if (isRetry) metrics.retries += 1;

@@ -1,10 +1,12 @@
 import { isDelivery, isQueue } from "../response-shapes.js";
+import { CrashIsolation, createWorkerId } from "./crash-isolation.js";
 import { HandlerPool } from "./handler-pool.js";
 import { LeaseKeeper } from "./lease-keeper.js";
 import { Notifier } from "./notifier.js";
 import { backoffMs, isTransient, QueueEndpoint } from "./queue-endpoint.js";
 import { MAX_RECEIVE_MESSAGES, validateOptions } from "./work-options.js";
 
+/** @import { WorkerState } from "./crash-isolation.js" */
 /** @import { PrefetchBuffer } from "./prefetch-buffer.js" */
 /** @import { QueueResponse } from "./queue-endpoint.js" */
 /** @import { QueueMessage } from "./queue-message.js" */
@@ -27,6 +29,8 @@ export class QueueWorker {
   #endpoints;
   #options;
   #handler;
+  #id = createWorkerId();
+  #isolation = new CrashIsolation();
   #progress = new Notifier();
   #stopRequest = new Notifier();
   /** @type {unknown} */
@@ -87,6 +91,7 @@ export class QueueWorker {
       timeLimitMs,
       handler: this.#handler,
       isStopping: this.#isStopping,
+      isIsolating: () => this.#isolation.isActive,
       onError: (error, message) => this.#report(message.queue, error, message),
       onFatalError: this.#fail,
       onProgress: () => this.#progress.notify(),
@@ -114,36 +119,45 @@ export class QueueWorker {
   async #receiveLoop(queue, pool) {
     let failures = 0;
     while (!this.#isStopping()) {
-      const max = Math.min(pool.demand(queue.buffer), MAX_RECEIVE_MESSAGES);
-      if (max === 0 || queue.leases.unconfirmedCount >= MAX_UNCONFIRMED_OUTCOMES) {
+      const state = this.#isolation.selectState(queue.endpoint.queue, pool.isDrained, performance.now());
+      const limit = queue.leases.unconfirmedCount < MAX_UNCONFIRMED_OUTCOMES ? MAX_RECEIVE_MESSAGES : 0;
+      const max = state === "working" ? Math.min(pool.demand(queue.buffer), limit) : 1;
+      if (!state || max === 0) {
         await this.#progress.wait();
         continue;
       }
-      const response = await this.#receive(queue, pool, max, failures > 0);
+      const response = await this.#receive(queue, pool, state, max, failures > 0);
       failures = response.error ? failures + 1 : 0;
       if (response.error) await this.#backOff(queue.endpoint, response, failures);
     }
   }
 
-  /** @param {ActiveQueue} queue @param {HandlerPool} pool @param {number} max @param {boolean} isRetry */
-  async #receive({ endpoint, leaseMs, isKeyed, leases, buffer }, pool, max, isRetry) {
+  /**
+   * @param {ActiveQueue} queue @param {HandlerPool} pool
+   * @param {WorkerState} state @param {number} max @param {boolean} isRetry
+   */
+  async #receive({ endpoint, leaseMs, isKeyed, leases, buffer }, pool, state, max, isRetry) {
     const [sendTime, blockedMsBefore, cursor] = [performance.now(), leases.blockedMs, this.#brokers.cursor];
     const path = this.#options.decode ? "/receive?decode=true" : "/receive";
     const waitMs = pool.freeCount > buffer.startableCount ? RECEIVE_WAIT_MS : BUSY_RECEIVE_WAIT_MS;
     const request = {
       max,
-      wait: `${waitMs}ms`,
+      wait: `${state === "working" ? waitMs : 0}ms`,
       lease: `${leaseMs}ms`,
       in_order: isKeyed && buffer.window.allowsKeyRuns,
     };
+    const headers = { "altair-worker": `id=${this.#id}, state=${state}, oldest_job_ms=${pool.oldestJobMs}` };
     buffer.claimPriority(sendTime);
-    const response = await endpoint.send(path, request, isDelivery, ATTEMPT_TIMEOUT_MS, isRetry);
+    this.#isolation.recordRequest(endpoint.queue, state, sendTime);
+    const response = await endpoint.send(path, request, isDelivery, ATTEMPT_TIMEOUT_MS, isRetry, headers);
+    const { messages, isolate_ms: isolateMs } = response.body ?? {};
+    this.#isolation.recordResponse(endpoint.queue, state, isolateMs, performance.now());
     if (response.error) return response;
-    const { messages } = response.body;
+    const isOrdinary = state === "working" && isolateMs === undefined;
     // The response may have been unread for as long as the event loop was blocked, while its leases were running.
-    pool.add(buffer, messages, max, performance.now() - (leases.blockedMs - blockedMsBefore));
+    pool.add(buffer, messages, isOrdinary ? max : 0, performance.now() - (leases.blockedMs - blockedMsBefore));
     // A broker that is shutting down responds without waiting.
-    if (messages.length === 0 && performance.now() - sendTime < waitMs / 2) {
+    if (isOrdinary && messages.length === 0 && performance.now() - sendTime < waitMs / 2) {
       this.#brokers.failOver(cursor);
       await this.#stopRequest.wait(EARLY_RESPONSE_BACKOFF_MS);
     }

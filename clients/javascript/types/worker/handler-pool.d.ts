@@ -10,10 +10,11 @@ export type HandlerPoolSettings = {
     timeLimitMs: number | undefined;
     handler: (message: QueueMessage) => unknown;
     isStopping: () => boolean;
+    isIsolating: () => boolean;
     onError: (error: unknown, message: QueueMessage) => void;
     onFatalError: (error: unknown) => void;
     /**
-     * Called when `demand` or `isIdle` may have changed.
+     * Called when `demand`, `isIdle` or `isDrained` may have changed, and periodically.
      */
     onProgress: () => void;
 };
@@ -24,6 +25,9 @@ export declare class HandlerPool {
     constructor(settings: HandlerPoolSettings);
     /** True if no handler is running, other than those that exceeded the time limit. */
     get isIdle(): boolean;
+    /** True if a crash suspect would start at once, and its crash would affect no other message. */
+    get isDrained(): boolean;
+    get oldestJobMs(): number;
     get runningMessages(): QueueMessage[];
     get freeCount(): number;
     /** Adds a queue with a lower priority than the earlier ones. @param {BufferedQueue} queue */
@@ -37,7 +41,7 @@ export declare class HandlerPool {
      * Accepts the messages of one response.
      * @param {PrefetchBuffer} buffer
      * @param {LeasedDocument[]} documents
-     * @param {number} requestedCount
+     * @param {number} requestedCount 0 for a response that belongs to an isolation, during which a backlog can build up.
      * @param {number} leaseStartTime
      */
     add(buffer: PrefetchBuffer, documents: LeasedDocument[], requestedCount: number, leaseStartTime: number): void;

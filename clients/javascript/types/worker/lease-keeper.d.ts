@@ -4,7 +4,6 @@ export type Settlement = {
     lease: Lease;
     outcome: Outcome;
     deadline: number;
-    onSettled: (() => void) | undefined;
 };
 export type LeaseKeeperListener = {
     onError: (error: unknown) => void;
@@ -31,12 +30,8 @@ export declare class LeaseKeeper {
     get blockedMs(): number;
     /** Renews a lease until its outcome is confirmed. @param {string} token @param {number} startTime */
     hold(token: string, startTime: number): Lease;
-    /**
-     * @param {Lease} lease
-     * @param {Outcome} outcome
-     * @param {() => void} [onSettled] Called when the outcome is confirmed, or is no longer retried.
-     */
-    settle(lease: Lease, outcome: Outcome, onSettled?: () => void): void;
+    /** @param {Lease} lease @param {Outcome} outcome */
+    settle(lease: Lease, outcome: Outcome): void;
     /** Sends the remaining outcomes. Every lease must have one. */
     close(): Promise<void>;
 }

@@ -9,6 +9,12 @@ export declare class Lease {
     get signal(): AbortSignal;
     /** @param {number} startTime */
     restart(startTime: number): void;
+    /**
+     * Continues with the lease of a redelivery. Returns false if the handler may have given up early, because its result
+     * must then not settle the new lease.
+     * @param {string} token @param {number} startTime
+     */
+    tryAdopt(token: string, startTime: number): boolean;
     /** Returns true once per third of the duration. @param {number} now */
     takeRenewal(now: number): boolean;
     /** Marks an expired lease as lost, and returns true if the lease is lost for any reason. */

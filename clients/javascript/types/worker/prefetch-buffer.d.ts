@@ -6,13 +6,12 @@ export type Job = {
     document: LeasedDocument;
     lease: Lease;
     run: KeyRun;
-    /**
-     * Set if the job holds the `LastAttemptGate`.
-     */
-    onSettled: (() => void) | undefined;
 };
 export type KeyRun = {
-    key: string | undefined;
+    /**
+     * The ordering key, or the identity of a message that has none.
+     */
+    key: string;
     /**
      * The messages that have not started.
      */
@@ -49,12 +48,10 @@ export declare class PrefetchBuffer {
     /**
      * @param {BufferedQueue} queue
      * @param {import("./prefetch-window.js").PrefetchWindow} window
-     * @param {import("./last-attempt-gate.js").LastAttemptGate} gate Shared by all queues of the worker.
      */
-    constructor(queue: BufferedQueue, window: import("./prefetch-window.js").PrefetchWindow, gate: import("./last-attempt-gate.js").LastAttemptGate);
+    constructor(queue: BufferedQueue, window: import("./prefetch-window.js").PrefetchWindow);
     get startableCount(): number;
-    get hasStartableLastAttempt(): boolean;
-    get hasUnconfirmedOutcomes(): boolean;
+    get isDrained(): boolean;
     /** Begins the wait for the next response. Returns the time left for which lower queues yield. @param {number} now */
     claimPriority(now: number): number;
     /**
@@ -73,7 +70,7 @@ export declare class PrefetchBuffer {
         message: QueueMessage;
     } | undefined;
     /** Sends the outcome of a started job. @param {Job} job @param {Outcome} outcome */
-    settle({ lease, run, onSettled }: Job, outcome: Outcome): void;
+    settle({ lease, run }: Job, outcome: Outcome): void;
     /** Frees the key of a job whose handler has returned. @param {Job} job */
     finish({ run }: Job): void;
     /**

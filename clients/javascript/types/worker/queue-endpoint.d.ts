@@ -18,9 +18,10 @@ export declare class QueueEndpoint {
      * @param {import("../response-shapes.js").ResponseShape} shape
      * @param {number} timeoutMs
      * @param {boolean} isRetry
+     * @param {Record<string, string>} [extraHeaders]
      * @returns {Promise<QueueResponse>}
      */
-    send(path: string, body: object | undefined, shape: import("../response-shapes.js").ResponseShape, timeoutMs: number, isRetry: boolean): Promise<QueueResponse>;
+    send(path: string, body: object | undefined, shape: import("../response-shapes.js").ResponseShape, timeoutMs: number, isRetry: boolean, extraHeaders?: Record<string, string>): Promise<QueueResponse>;
 }
 /** Only a broker's own error, which has a code, can be permanent. @param {AltairError} error */
 export declare function isTransient({ retriable, definite, code }: AltairError): boolean;

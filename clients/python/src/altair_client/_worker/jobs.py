@@ -38,6 +38,8 @@ class JobRun:
 
     queue: "QueueBuffer"
     key: object
+    """The ordering key, or the identity of a record that has none."""
+    is_ordered: bool
     received_at: float
     waiting: deque[Job] = field(default_factory=deque)
     current: Job | None = None

@@ -11,14 +11,12 @@ from .._errors import AltairError, logger
 from .._io_thread import wait_for_event
 from .._retries import FailoverPolicy, backoff
 from .jobs import Job, QueueBuffer
-from .options import MAX_RECEIVE
 from .scheduler import JobScheduler
 
 # Short, because a stop awaits the receive in flight. Aborting it would let the leases in transit expire.
 _RECEIVE_WAIT = 1.0
 # Lower queues wait for a response from a queue that may have a backlog, so an empty one must come soon.
 _BACKLOG_RECEIVE_WAIT = 0.02
-_MAX_UNSENT_OUTCOMES = 15_000
 
 
 class Receiver:
@@ -58,22 +56,30 @@ class Receiver:
         path, queue = f"{self.path}/receive" + ("?decode=true" if decode else ""), self._queue
         lease_text = format_duration(lease)
         while not self._scheduler.is_stopping:
-            count, in_order = self._scheduler.plan_receive(queue, is_keyed)
-            if count <= 0 or len(queue.finished) >= _MAX_UNSENT_OUTCOMES:
+            if not (plan := self._scheduler.plan_receive(queue, is_keyed)):
                 await self._wakeup.wait()
                 self._wakeup.clear()
                 continue
-            count = min(count, MAX_RECEIVE)
             wait = _BACKLOG_RECEIVE_WAIT if has_lower_queues and queue.may_have_backlog else _RECEIVE_WAIT
-            body = {"wait": format_duration(wait), "lease": lease_text, "in_order": in_order, "max": count}
+            wait = wait if plan.state == "working" else 0
+            body = {
+                "wait": format_duration(wait),
+                "lease": lease_text,
+                "in_order": plan.in_order,
+                "max": plan.max_count,
+            }
+            headers = {"altair-worker": plan.status}
             sent_at, cursor = monotonic(), self._pool.cursor
-            response = await self._send(Request("POST", path, encode_json(body), shape=_responses.RECEIVED))
+            response = await self._send(
+                Request("POST", path, encode_json(body), headers, shape=_responses.RECEIVED)
+            )
             if response is None:
                 continue
             documents = response["messages"]
             self._pool.metrics.messages_consumed += len(documents)
-            on_received(self._scheduler.add(queue, documents, count, lease, is_keyed))
-            if not documents and wait == _RECEIVE_WAIT and monotonic() - sent_at < wait / 2:
+            on_received(self._scheduler.add(queue, response, plan, lease, is_keyed))
+            is_empty = not documents and "isolate_ms" not in response
+            if is_empty and wait == _RECEIVE_WAIT and monotonic() - sent_at < wait / 2:
                 self._pool.fail_over(cursor)  # A broker that is shutting down responds without waiting.
                 await asyncio.sleep(0.1)
 

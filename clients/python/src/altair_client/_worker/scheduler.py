@@ -4,15 +4,27 @@ import threading
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from time import monotonic
+from typing import NamedTuple
 
 from .._encoding import Json
+from .isolation import CrashIsolation, WorkerState, create_worker_id
 from .jobs import Job, JobRun, QueueBuffer
-from .last_attempt import SURPLUS_DELAY, LastAttemptGuard
+from .options import MAX_RECEIVE
 from .outcome import DONE, RELEASE, Outcome
 from .prefetch import PrefetchWindow
 
 _MAX_WAIT = 1.0
 _MAX_RELEASE_DELAY = 30
+_MAX_UNSENT_OUTCOMES = 15_000
+
+
+class ReceivePlan(NamedTuple):
+    state: WorkerState
+    status: str
+    """The value of the header `altair-worker`."""
+    max_count: int
+    in_order: bool
+    """Several of the messages may have the same key."""
 
 
 class JobScheduler:
@@ -35,7 +47,8 @@ class JobScheduler:
         self._notify = notify
         self._lock = threading.Lock()
         self._window = PrefetchWindow(prefetch)
-        self._last_attempt = LastAttemptGuard()
+        self._worker_id = create_worker_id()
+        self._isolation = CrashIsolation()
         self._runs: dict[object, JobRun] = {}
         """The run of each key that is ready or has a running handler."""
         self._free_handlers = self._idle_handlers = concurrency
@@ -45,35 +58,49 @@ class JobScheduler:
         self.overdue = 0
         self.is_stopping = False
 
-    def plan_receive(self, queue: QueueBuffer, is_keyed: bool) -> tuple[int, bool]:
-        """Return how many messages to request, and whether several of them may have the same key."""
+    def plan_receive(self, queue: QueueBuffer, is_keyed: bool) -> ReceivePlan | None:
+        """Return the request that is due, if any. It is in flight until `add` or `skip_queue`."""
         with self._lock:
-            count = self._capacity(queue, monotonic())
-            queue.may_have_backlog |= count <= 0
-            run_length = self._window.max_run_length()
-            if is_keyed and run_length > 1:
-                return min(count, queue.key_count * run_length), True
-            return count, False
+            now, count, in_order = monotonic(), 1, False
+            state = self._isolation.select_state(queue, self._is_drained(), now)
+            if state == "working":
+                count = min(self._capacity(queue, now), MAX_RECEIVE)
+                queue.may_have_backlog |= count <= 0
+                if is_keyed and (run_length := self._window.max_run_length()) > 1:
+                    count, in_order = min(count, queue.key_count * run_length), True
+            if state is None or count <= 0:
+                return None
+            self._isolation.record_request(queue, state, now)
+            oldest = next((now - job.started_at for job in self.running), 0)
+            status = f"id={self._worker_id}, state={state}, oldest_job_ms={int(oldest * 1000)}"
+            return ReceivePlan(state, status, count, in_order)
 
     def add(
-        self, queue: QueueBuffer, documents: list[Json], requested: int, lease: float, is_keyed: bool
+        self, queue: QueueBuffer, response: Json, plan: ReceivePlan, lease: float, is_keyed: bool
     ) -> list[Job]:
+        """Return the new jobs, without the redeliveries whose lease a running job has adopted."""
         now = monotonic()
         runs: dict[object, JobRun] = {}
-        jobs = []
+        jobs: list[Job] = []
+        documents, isolate_ms = response["messages"], response.get("isolate_ms")
         for document in documents:
-            key = (is_keyed and _ordering_key(queue, document)) or object()
-            run = runs.get(key) or runs.setdefault(key, JobRun(queue, key, now))
-            jobs.append(Job(document, run, now + lease))
-            run.waiting.append(jobs[-1])
+            ordering_key = is_keyed and _ordering_key(queue, document)
+            key = ordering_key or _record_identity(queue, document)
+            run = runs.get(key) or runs.setdefault(key, JobRun(queue, key, bool(ordering_key), now))
+            run.waiting.append(Job(document, run, now + lease))
         with self._lock:
-            if 2 * len(jobs) >= requested and len(queue.ready) < self._free_handlers:
-                self._window.grow()
-            queue.record_response(len(jobs) >= requested)
-            queue.key_count = len(runs) or queue.key_count
-            queue.waiting += len(jobs)
+            self._isolation.record_response(queue, isolate_ms, now)
+            if plan.state == "working" and isolate_ms is None:
+                if 2 * len(documents) >= plan.max_count and len(queue.ready) < self._free_handlers:
+                    self._window.grow()
+                queue.record_response(len(documents) >= plan.max_count)
+                queue.key_count = len(runs) or queue.key_count
+            else:
+                queue.record_response(is_full=True)  # A backlog can build up during an isolation.
             for run in runs.values():
-                self._enqueue(run, now)
+                if self._enqueue(run):
+                    jobs += run.waiting
+            queue.waiting += len(jobs)
             self._dispatch(now)
         self._notify()
         return jobs
@@ -81,6 +108,7 @@ class JobScheduler:
     def skip_queue(self, queue: QueueBuffer) -> None:
         """Stop waiting for a queue whose request has failed."""
         with self._lock:
+            self._isolation.record_response(queue, None, monotonic())
             queue.record_response(is_full=False)
             self._dispatch(monotonic())
         self._notify()
@@ -127,10 +155,6 @@ class JobScheduler:
         """Record that the outcomes of these jobs need no further request."""
         with self._lock:
             self._unconfirmed -= len(jobs)
-            if self._last_attempt.job:
-                if self._last_attempt.job in jobs:
-                    self._last_attempt.job = None
-                self._dispatch(monotonic())
         self._notify()
 
     def mark_lost(self, job: Job) -> None:
@@ -162,8 +186,13 @@ class JobScheduler:
             self._dispatch(now)
         self._notify()
 
+    def _is_drained(self) -> bool:
+        """Return whether a suspect would start at once, and its crash would affect no other job."""
+        holds_jobs = self.running or self._unconfirmed or any(queue.waiting for queue in self._queues)
+        return not holds_jobs and self._free_handlers > 0
+
     def _capacity(self, queue: QueueBuffer, now: float) -> int:
-        if not self._last_attempt.can_receive(now):
+        if len(queue.finished) >= _MAX_UNSENT_OUTCOMES:
             return 0
         for higher in self._queues:
             if higher is queue:
@@ -179,15 +208,10 @@ class JobScheduler:
         """Return the runs from which a free handler takes its next job."""
         if self.is_stopping:
             return None
-        if self._last_attempt.job:
-            if self._last_attempt.blocks_handlers(now, self._unconfirmed > 0):
-                return None
-            if self._last_attempt.ready:
-                return self._last_attempt.ready
         for queue in self._queues:
             if queue.ready:
                 return queue.ready
-            if queue.blocks_lower_queues(now):
+            if not self._isolation.queue and queue.blocks_lower_queues(now):
                 break
         return None
 
@@ -197,41 +221,35 @@ class JobScheduler:
             self._idle_handlers -= 1
             self._wake_handler()
 
-    def _enqueue(self, run: JobRun, now: float) -> None:
+    def _enqueue(self, run: JobRun) -> bool:
+        """Return False if the record is still running, and its job adopts the new lease instead."""
         # The broker delivers a key again only after the earlier leases on that key have ended.
         if superseded := self._runs.get(run.key):
             self._release_waiting(superseded.successor or superseded)
-            if superseded.current:
-                superseded.current.lease_deadline = 0
-        first = run.waiting[0]
-        if first.document.get("last_attempt") and not self._last_attempt.admit(first):
-            self._last_attempt.pause_receiving(now)
-            self._release_waiting(run, Outcome("release", delay=SURPLUS_DELAY))
-        elif superseded and superseded.current:
-            superseded.successor = run
-        else:
+        if not superseded or not (job := superseded.current):
             self._activate(run)
+        elif run.is_ordered or job.is_lost():
+            # The handler may give up early, so its result must not settle the new lease.
+            job.lease_deadline, superseded.successor = 0, run
+        else:
+            job.document["lease"] = run.waiting[-1].document["lease"]
+            job.lease_deadline = run.waiting[-1].lease_deadline
+            return False
+        return True
 
     def _activate(self, run: JobRun) -> None:
         self._runs[run.key] = run
-        is_last_attempt = run.waiting[0] is self._last_attempt.job
-        (self._last_attempt.ready if is_last_attempt else run.queue.ready).append(run)
+        run.queue.ready.append(run)
 
     def _record_outcome(self, job: Job, outcome: Outcome, now: float) -> None:
         del self.running[job]
         job.outcome = outcome
         job.run.queue.finished.append(job)
         self._unconfirmed += 1
-        if job is self._last_attempt.job:
-            self._last_attempt.record_finish(now)
         if outcome is not DONE or now >= job.lease_deadline:
             self._release_waiting(job.run)
 
     def _release_stale(self, run: JobRun, active: JobRun, now: float) -> None:
-        if run in self._last_attempt.ready and self._free_handlers:
-            return  # The job waits only for earlier outcomes, and that wait is bounded.
-        if run.waiting[0] is self._last_attempt.job:
-            self._last_attempt.pause_receiving(now)
         if run is not active and active.current:
             # The broker does not know that this worker still runs the key, and would return it at once.
             delay = min(1 + (now - active.current.started_at) // 4, _MAX_RELEASE_DELAY)
@@ -245,7 +263,7 @@ class JobScheduler:
             return
         if run.current is None and self._runs.get(run.key) is run:
             del self._runs[run.key]
-            (self._last_attempt.ready if run in self._last_attempt.ready else run.queue.ready).remove(run)
+            run.queue.ready.remove(run)
         for job in run.waiting:
             job.outcome = outcome
         run.queue.waiting -= len(run.waiting)
@@ -258,3 +276,8 @@ class JobScheduler:
 def _ordering_key(queue: QueueBuffer, document: Json) -> object:
     key = document.get("key"), document.get("key_base64")
     return None if key == (None, None) else (queue, document["topic"], document["partition"], key)
+
+
+def _record_identity(queue: QueueBuffer, document: Json) -> object:
+    """Include the timestamp, because a topic that is deleted and created again reuses its offsets."""
+    return queue, document["topic"], document["partition"], document["offset"], document["timestamp_ms"]

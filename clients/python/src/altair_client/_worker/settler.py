@@ -65,12 +65,14 @@ class Settler:
         body, finished = self._take_outcomes()
         self._due_renewals.difference_update(finished)
         renewed = list(islice(self._due_renewals, _MAX_BATCH))
+        tokens = [job.document["lease"] for job in renewed]
         if renewed:
-            body |= {"extend": [job.document["lease"] for job in renewed], "by": format_duration(self._lease)}
+            body |= {"extend": tokens, "by": format_duration(self._lease)}
         sent_at = monotonic()
         errors = await self._send(body, finished + renewed, cursor)
-        for job in renewed:
-            self._record_renewal(job, errors.get(job), sent_at)
+        for job, token in zip(renewed, tokens, strict=True):
+            if job.document["lease"] == token:  # Otherwise, the job has adopted a newer lease.
+                self._record_renewal(job, errors.get(job), sent_at)
         retries = [job for job in finished if job in errors and self._handle_refusal(job, errors[job])]
         confirmed = set(finished).difference(retries)
         self.unsettled -= confirmed
