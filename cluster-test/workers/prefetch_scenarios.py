@@ -72,22 +72,6 @@ def prefetch_limit(fixture: ScenarioFixture) -> None:
         assert prefetched <= 10, f"{worker.queue} prefetched {prefetched} records"
 
 
-def long_last_attempts(fixture: ScenarioFixture) -> None:
-    """Check that a worker runs one last attempt at a time, and that the waiting one blocks no other job."""
-    fixture.create_queues(mode="queue", backoff="0s..0s", max_attempts=2, discard=True)
-    fixture.produce([fixture.held_job(None)] * 2)
-    for language in fixture.drivers:
-        queue = f"queues/{fixture.topic}-{language}"
-        messages = fixture.api.call("POST", f"{queue}/receive", max=2, wait="20s")["messages"]
-        fixture.api.call("POST", f"{queue}/settle", failed=[message["lease"] for message in messages])
-    fixture.produce([{}] * 20)
-    for worker in fixture.start_workers():
-        worker.wait_for("end", count=20)
-        worker.expect("running last attempts", len(worker.attempts("start", range(2))), 1)
-    fixture.open_gate()
-    fixture.finish()
-
-
 def crashing_job(fixture: ScenarioFixture) -> None:
     """Check that a job that kills its workers is the only dead letter of a plain queue."""
     check_crashing_job(fixture, [{}] * fixture.job_count, "queue")
@@ -100,31 +84,43 @@ def crashing_keyed_job(fixture: ScenarioFixture) -> None:
 
 
 def check_crashing_job(fixture: ScenarioFixture, jobs: list[Document], mode: str) -> None:
-    """Make one of the jobs crash, and restart killed workers as a supervisor would."""
-    api, crashing = fixture.api, len(jobs) * 3 // 4
+    """Make one of the jobs crash."""
+    crashing = len(jobs) * 3 // 4
     jobs[crashing] = {**jobs[crashing], "action": "crash", "ms": 300}
     # The next jobs occupy the other handlers until the crash, so that later jobs are still prefetched.
     for neighbor in range(crashing + 1, crashing + 4):
         jobs[neighbor] = {**jobs[neighbor], "ms": 500}
+    check_crashes(fixture, jobs, mode, max_attempts=3)
+
+
+def check_crashes(fixture: ScenarioFixture, jobs: list[Document], mode: str, max_attempts: int) -> None:
+    """Restart killed workers as a supervisor would, and check that only crashing jobs are dead letters."""
+    api, crashing = fixture.api, {number for number, job in enumerate(jobs) if job.get("action") == "crash"}
     api.create_topic(dead_letters := f"{fixture.topic}.dlq")
     # Without a backoff and its jitter, the records of a killed worker become ready together.
-    fixture.create_queues(mode=mode, lease="10s", backoff="0s..0s", max_attempts=3, dead_letters=dead_letters)
+    fixture.create_queues(
+        mode=mode, lease="10s", backoff="0s..0s", max_attempts=max_attempts, dead_letters=dead_letters
+    )
     fixture.produce(jobs)
     languages = [*fixture.drivers] * WORKERS_PER_QUEUE
     workers = [fixture.start_worker(language) for language in languages]
+    backlogs = {worker.queue: len(jobs) for worker in workers}
 
     def supervise(queue: str) -> bool:
         for index, worker in enumerate(workers):
             if (code := worker.process.poll()) is not None:
                 assert -code in (signal.SIGKILL, signal.SIGABRT), f"{worker.queue} exited with {code}"
                 workers[index] = fixture.start_worker(languages[index])
-        return bool(api.call("GET", f"queues/{queue}")["lag_records"] == 0)
+        previous, backlogs[queue] = backlogs[queue], api.call("GET", f"queues/{queue}")["lag_records"]
+        return backlogs[queue] < previous
 
     for worker in workers[: len(fixture.drivers)]:
-        wait_until(f"{worker.queue} is empty", supervise, worker.queue)
+        # Suspects run one at a time, so the total time depends on how many records were prefetched.
+        while backlogs[worker.queue]:
+            wait_until(f"{worker.queue} makes progress", supervise, worker.queue)
         letters = fixture.dead_letters(worker)
-        origins = [letter["origin"] for letter in letters]
-        worker.expect("dead letters", origins, [f"{fixture.topic}/0@{crashing}"])
+        origins = sorted(letter["origin"] for letter in letters)
+        worker.expect("dead letters", origins, sorted(f"{fixture.topic}/0@{job}" for job in crashing))
         finished = {event.job for event in worker.events() if event.kind == "end"}
-        worker.expect("unfinished jobs", set(range(len(jobs))) - finished, {crashing})
-        assert "lease expired" in (letters[0].get("error") or ""), letters
+        worker.expect("unfinished jobs", set(range(len(jobs))) - finished, crashing)
+        assert all("lease expired" in (letter.get("error") or "") for letter in letters), letters

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import examples
+import isolation_scenarios
 import job_scenarios
 import network_scenarios
 import prefetch_scenarios
@@ -25,16 +26,18 @@ MIN_JOBS = 200
 EXAMPLES = [examples.readme_examples, examples.manual_examples, examples.application]
 # These scenarios mostly wait, so they run in other threads beside the rest.
 BACKGROUND_SCENARIOS = [
+    isolation_scenarios.crashes_among_failures,
     prefetch_scenarios.slow_handler,
     job_scenarios.hung_handlers,
+    isolation_scenarios.hanging_suspect,
     prefetch_scenarios.crashing_job,
     prefetch_scenarios.crashing_keyed_job,
     network_scenarios.dropped_connections,
     prefetch_scenarios.stale_prefetch,
-    prefetch_scenarios.long_last_attempts,
+    isolation_scenarios.held_suspects,
     scenarios.blocking_key,
 ]
-BACKGROUND_THREADS = 3
+BACKGROUND_THREADS = 4
 SCENARIOS = [
     scenarios.poison_record,
     scenarios.refused_rejection,
@@ -43,6 +46,7 @@ SCENARIOS = [
     scenarios.killed_worker,
     scenarios.consumer_on_queue,
     prefetch_scenarios.prefetch_limit,
+    isolation_scenarios.concurrent_last_attempts,
     job_scenarios.time_limit,
     job_scenarios.overdue_handler,
     job_scenarios.blocked_stop,
@@ -61,6 +65,7 @@ def parse_arguments() -> argparse.Namespace:
         *BACKGROUND_SCENARIOS,
         *EXAMPLES,
         *SCENARIOS,
+        isolation_scenarios.restarted_single_broker,
         *FAILOVER_SCENARIOS,
         scenarios.revoked_credentials,
     ]
@@ -134,6 +139,8 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
                 run_scenario(scenario, cluster)
         for future in background:
             future.result()
+        if isolation_scenarios.restarted_single_broker.__name__ in arguments.only:
+            run_scenario(isolation_scenarios.restarted_single_broker, cluster)
     if selected := [scenario for scenario in FAILOVER_SCENARIOS if scenario.__name__ in arguments.only]:
         with Cluster(3) as cluster:
             for scenario in selected:

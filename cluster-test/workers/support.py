@@ -61,9 +61,12 @@ class RestApi:
         """Return the HTTP address of a running broker."""
         return next(f"127.0.0.1:{broker.ports['http']}" for broker in self.cluster.brokers if broker.process)
 
-    def call(self, method: str, path: str, **body: object) -> Document:
+    def call(
+        self, method: str, path: str, extra_headers: dict[str, str] | None = None, /, **body: object
+    ) -> Document:
         """Send a request, and repeat it while the broker reports a retriable error."""
         headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
+        headers |= extra_headers or {}
         if password := self.cluster.environment.get("ALTAIR_PASSWORD"):
             headers["Authorization"] = "Basic " + base64.b64encode(f"admin:{password}".encode()).decode()
         url, data = f"http://{self.address()}/api/v1/{path}", json.dumps(body).encode() if body else None

@@ -101,7 +101,7 @@ async fn handle(record: QueueRecord) -> Result<Outcome> {
 async fn perform(job: &Job, record: &QueueRecord) -> Result<Outcome> {
     let duration = Duration::from_millis(job.ms);
     match job.action.as_str() {
-        "fail" => bail!("poison"),
+        "fail" if job.times == 0 || record.attempt() <= job.times => bail!("poison"),
         "reject" => return Ok(Outcome::Rejected("unwanted".to_owned())),
         "retry" if record.attempt() <= job.times => return Ok(Outcome::Release(duration)),
         "crash" => {
@@ -112,7 +112,7 @@ async fn perform(job: &Job, record: &QueueRecord) -> Result<Outcome> {
         }
         "hang" => std::future::pending().await,
         "hold" => hold(job, record).await,
-        "" if job.ms > 0 => tokio::time::sleep(duration).await,
+        "" | "fail" if job.ms > 0 => tokio::time::sleep(duration).await,
         _ => {}
     }
     Ok(Outcome::Done)

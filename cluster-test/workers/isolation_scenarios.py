@@ -1,0 +1,126 @@
+"""Scenarios for the three rules in docs/adr/0025-the-broker-isolates-crash-suspects.md."""
+
+import signal
+from dataclasses import replace
+
+from fixture import ScenarioFixture
+from prefetch_scenarios import check_crashes
+from support import TIMEOUT_SECS, Document, wait_until
+
+OTHER_JOBS = 20
+
+
+def lease_all_jobs(fixture: ScenarioFixture, language: str, lease: str) -> list[str]:
+    """Receive the jobs as a worker that never renews its leases, and return the lease tokens."""
+    path, count = f"queues/{fixture.topic}-{language}/receive", len(fixture.keys)
+    headers = {"altair-worker": "id=zz-crashed, state=working, oldest_job_ms=0"}
+    messages = fixture.api.call("POST", path, headers, max=count, wait="20s", lease=lease)["messages"]
+    assert len(messages) == count, messages
+    return [message["lease"] for message in messages]
+
+
+def check_held_jobs_block_nothing(fixture: ScenarioFixture, running: int) -> None:
+    """Check that new jobs finish while exactly this many of the jobs so far are running."""
+    held = range(len(fixture.keys))
+    for worker in fixture.workers:
+        worker.wait_for("start", held, running)
+    fixture.produce([{}] * OTHER_JOBS)
+    for worker in fixture.workers:
+        worker.wait_for("end", count=OTHER_JOBS)
+        worker.expect("running held jobs", len(worker.attempts("start", held)), running)
+    fixture.open_gate()
+    fixture.finish()
+
+
+def concurrent_last_attempts(fixture: ScenarioFixture) -> None:
+    """Check that jobs that failed by themselves run their last attempts together, and beside other jobs."""
+    fixture.create_queues(mode="queue", max_attempts=2, discard=True)
+    fixture.produce([fixture.held_job(None)] * 15)
+    for language in fixture.drivers:
+        leases = lease_all_jobs(fixture, language, "1h")
+        fixture.api.call("POST", f"queues/{fixture.topic}-{language}/settle", failed=leases)
+    fixture.start_workers(concurrency=20)
+    check_held_jobs_block_nothing(fixture, running=15)
+
+
+def held_suspects(fixture: ScenarioFixture) -> None:
+    """Check that one of two workers runs one suspect alone, while the other runs the other jobs.
+
+    An isolation lasts at least as long as the queue's lease, so it cannot end before the check.
+    """
+    fixture.create_queues(mode="queue", max_attempts=2, discard=True)
+    suspects = range(4)
+    fixture.produce([fixture.held_job(None) for _ in suspects])
+    for language in fixture.drivers:
+        lease_all_jobs(fixture, language, "1s")
+    (directory := fixture.directory / "second").mkdir()
+    second_workers = replace(fixture, directory=directory).start_workers()
+    pairs = {pair[0].queue: pair for pair in zip(fixture.start_workers(), second_workers, strict=True)}
+
+    def has_reported(queue: str, kind: str, count: int) -> bool:
+        return sum(len(worker.attempts(kind)) for worker in pairs[queue]) >= count
+
+    # This lease ends later than the others, so the second worker has several chances to receive a suspect.
+    with fixture.outlasting_lease("5s"):
+        for queue in pairs:
+            wait_until(f"{queue} starts a suspect", has_reported, queue, "start", 1)
+    fixture.produce([{}] * OTHER_JOBS)
+    for queue, pair in pairs.items():
+        wait_until(f"{queue} finishes the other jobs", has_reported, queue, "end", OTHER_JOBS)
+        counts = [(len(worker.attempts("start", suspects)), len(worker.attempts("end"))) for worker in pair]
+        pair[0].expect("suspects and other jobs per worker", sorted(counts), [(0, OTHER_JOBS), (1, 0)])
+    fixture.open_gate()
+    for queue in pairs:
+        wait_until(f"{queue} finishes the suspects", has_reported, queue, "end", len(fixture.keys))
+
+
+def hanging_suspect(fixture: ScenarioFixture) -> None:
+    """Check that the only worker returns to other jobs while a suspect keeps running."""
+    fixture.create_queues(mode="queue", lease="10s", max_attempts=1, discard=True)
+    fixture.produce([fixture.held_job(None)])
+    for language in fixture.drivers:
+        lease_all_jobs(fixture, language, "1s")
+    fixture.start_workers()
+    check_held_jobs_block_nothing(fixture, running=1)
+
+
+def crashes_among_failures(fixture: ScenarioFixture) -> None:
+    """Check that five jobs that kill their workers are the only dead letters, although 5% fail once."""
+    count = fixture.job_count
+    failing: Document = {"action": "fail", "times": 1}
+    jobs = [{} if number % 20 else failing for number in range(count)]
+    crashing = [count * sixth // 6 // 20 * 20 + 1 for sixth in range(1, 6)]
+    for number in crashing:
+        # The preceding job is on its last attempt during the crash.
+        jobs[number - 1 : number + 1] = [{**failing, "ms": 500}, {"action": "crash", "ms": 300}]
+    check_crashes(fixture, jobs, mode="queue", max_attempts=2)
+
+
+def restarted_single_broker(fixture: ScenarioFixture) -> None:
+    """Check that a running job starts once through a kill and a graceful restart of the only broker."""
+    cluster = fixture.api.cluster
+    (broker,) = cluster.brokers
+    fixture.create_queues()
+    fixture.start_workers(concurrency=8)
+    # A kill loses the leases, and only a job without a key adopts the new one. A graceful stop stores them.
+    for key, stop_signal in ((None, signal.SIGKILL), ("a", signal.SIGTERM)):
+        held = len(fixture.keys)
+        fixture.produce([fixture.held_job(key)])
+        for worker in fixture.workers:
+            worker.wait_for("start", held)
+        assert broker.process
+        broker.process.send_signal(stop_signal)
+        broker.process.wait(TIMEOUT_SECS)
+        cluster.start(broker.number)
+        cluster.cli("cluster", "health", "--wait", "--brokers", "1")
+        # A worker receives this job after any redelivery of the held ones.
+        fixture.produce([{}])
+        for worker in fixture.workers:
+            worker.wait_for("end", held + 1)
+    fixture.open_gate()
+    fixture.finish()
+    for worker in fixture.workers:
+        worker.expect(
+            "starts of the held jobs", [worker.attempts("start", job) for job in (0, 2)], [[1], [1]]
+        )
+        worker.expect("lost leases", worker.attempts("lost"), [])
