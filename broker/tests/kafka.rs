@@ -238,8 +238,40 @@ async fn batch_is_a_duplicate_only_if_its_records_are_the_same() {
     ] {
         let mut records = batch(&[value], compression);
         set_producer(&mut records, id, epoch, sequence);
+        // The leader epoch of Java's batches.
+        records[12..16].fill(0xff);
         assert_eq!(client.produce("orders", 0, -1, &records).await, expected, "{step}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_that_cannot_bump_its_epoch_gets_reused_sequences_stored() {
+    let broker = start_with(support::config()).await;
+    broker.topic("orders", 1).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    let mut response = client.call(INIT_PRODUCER_ID, 0, &[0xff, 0xff, 0, 0, 0, 0]).await;
+    response.advance(4 + 2);
+    let id = ProducerId(response.get_u64());
+    for (step, epoch, sequence, values, expected) in [
+        ("first batch", 0, 0, "a", (0, 0)),
+        ("lost response", 0, 1, "b c", (0, 1)),
+        ("retry", 0, 1, "b c", (0, 1)),
+        ("gap", 0, 4, "x", (45, -1)),
+        ("shorter batch with the same first sequence", 0, 1, "d", (0, 3)),
+        ("equal records after a conflict", 0, 1, "d", (0, 4)),
+        ("gap after a conflict", 0, 9, "e", (0, 5)),
+        ("new epoch", 1, 0, "f", (0, 6)),
+        ("retry in the new epoch", 1, 0, "f", (0, 6)),
+        ("other records with the same sequence", 1, 0, "g", (0, 7)),
+    ] {
+        let mut records = batch(&values.split(' ').collect::<Vec<_>>(), Compression::None);
+        set_producer(&mut records, id, epoch, sequence);
+        // The leader epoch of KafkaJS's batches.
+        records[12..16].fill(0);
+        assert_eq!(client.produce("orders", 0, -1, &records).await, expected, "{step}");
+    }
+    let is_counted = |text: &String| text.contains("altair_producer_sequence_conflicts_total 2\n");
+    support::poll_until(async || broker.get("/metrics").await.1, is_counted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

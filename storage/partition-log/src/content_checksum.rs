@@ -16,8 +16,11 @@ const CHECKSUM_BIT: u32 = 1 << 31;
 const LEADER_EPOCH_FIELD: Range<usize> = 12..16;
 /// The leader epoch that marks a batch whose checksum excludes the timestamps.
 const EXCLUDE_TIMESTAMPS: i32 = -2;
+/// The leader epoch that marks a batch whose checksum excludes the timestamps and the headers.
+const EXCLUDE_HEADERS: i32 = -3;
 
-/// A 31-bit checksum of the records in an idempotent producer's batch.
+/// A 31-bit checksum of the records in an idempotent producer's batch. The highest bit is clear if the batch
+/// [tolerates conflicts](Self::tolerates_conflicts).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ContentChecksum(NonZeroU32);
 
@@ -34,18 +37,42 @@ impl ContentChecksum {
         };
         let records = uncompressed.get(BATCH_HEADER_LEN..)?;
         let crc = crc32c::crc32c(&stamp.first_sequence.to_le_bytes());
-        let crc = if header.leader_epoch == EXCLUDE_TIMESTAMPS {
-            append_without_timestamps(crc, records)?
-        } else {
-            crc32c::crc32c_append(crc32c::crc32c_append(crc, &header.base_timestamp.to_le_bytes()), records)
-        };
+        if let EXCLUDE_TIMESTAMPS | EXCLUDE_HEADERS = header.leader_epoch {
+            let crc = append_without_timestamps(crc, records, header.leader_epoch != EXCLUDE_HEADERS)?;
+            return Self::from_entry_bits(crc & !CHECKSUM_BIT).or(Self::from_bits(CHECKSUM_BIT));
+        }
+        let crc =
+            crc32c::crc32c_append(crc32c::crc32c_append(crc, &header.base_timestamp.to_le_bytes()), records);
         Self::from_bits(crc | CHECKSUM_BIT)
+    }
+
+    /// True if the batch is stored even if it reuses sequence numbers. That holds for the producers that assign new
+    /// timestamps to a retry, because several of them never recover from a rejection.
+    #[must_use]
+    pub fn tolerates_conflicts(self) -> bool {
+        self.0.get() & CHECKSUM_BIT == 0
+    }
+
+    /// Returns the same checksum for a batch that is rejected if it reuses sequence numbers.
+    #[must_use]
+    pub fn rejecting_conflicts(self) -> Self {
+        Self(self.0 | CHECKSUM_BIT)
     }
 
     /// Marks concatenated batches so that their checksums exclude the timestamps. This is for producers that
     /// assign new timestamps when they retry.
     #[must_use]
     pub fn exclude_timestamps(batches: Bytes) -> Bytes {
+        Self::mark(batches, EXCLUDE_TIMESTAMPS)
+    }
+
+    /// Like [`ContentChecksum::exclude_timestamps`], for producers that can also change the headers.
+    #[must_use]
+    pub fn exclude_timestamps_and_headers(batches: Bytes) -> Bytes {
+        Self::mark(batches, EXCLUDE_HEADERS)
+    }
+
+    fn mark(batches: Bytes, leader_epoch: i32) -> Bytes {
         if !BatchHeader::parse(&batches).is_ok_and(|header| header.producer().is_some()) {
             return batches;
         }
@@ -53,7 +80,7 @@ impl ContentChecksum {
         while let Some(batch) = marked.get_mut(position..)
             && let Ok(header) = BatchHeader::parse(batch)
         {
-            batch[LEADER_EPOCH_FIELD].copy_from_slice(&EXCLUDE_TIMESTAMPS.to_be_bytes());
+            batch[LEADER_EPOCH_FIELD].copy_from_slice(&leader_epoch.to_be_bytes());
             position += header.total_len();
         }
         marked.freeze()
@@ -68,20 +95,47 @@ impl ContentChecksum {
     /// Returns the stored form.
     #[must_use]
     pub fn to_bits(self) -> u32 {
+        self.0.get() | CHECKSUM_BIT
+    }
+
+    /// Decodes the form in a Raft entry, in which 0 means no checksum.
+    #[must_use]
+    pub fn from_entry_bits(bits: u32) -> Option<Self> {
+        NonZeroU32::new(bits).map(Self)
+    }
+
+    /// Returns the form in a Raft entry, which also says whether the batch tolerates conflicts.
+    #[must_use]
+    pub fn to_entry_bits(self) -> u32 {
         self.0.get()
     }
 }
 
 /// Extends `crc` with the fields of each record that follow its length, attributes and timestamp delta.
-fn append_without_timestamps(mut crc: u32, mut records: &[u8]) -> Option<u32> {
+fn append_without_timestamps(mut crc: u32, mut records: &[u8], with_headers: bool) -> Option<u32> {
     while !records.is_empty() {
-        let (length, rest) = split_varint(records)?;
-        let zigzag = length.iter().rev().fold(0, |value, byte| (value << 7) | usize::from(byte & 0x7f));
-        let (record, rest) = rest.split_at_checked(zigzag / 2)?;
+        let (record, rest) = split_field(records)?;
         let (_, fields) = split_varint(record.get(1..)?)?;
-        (crc, records) = (crc32c::crc32c_append(crc, fields), rest);
+        records = rest;
+        if with_headers {
+            crc = crc32c::crc32c_append(crc, fields);
+            continue;
+        }
+        let (_, after_offset) = split_varint(fields)?;
+        let (_, after_key) = split_field(after_offset)?;
+        let (_, headers) = split_field(after_key)?;
+        // With a header count of 0, a record without headers has the same checksum in both cases.
+        crc =
+            crc32c::crc32c_append(crc32c::crc32c_append(crc, &fields[..fields.len() - headers.len()]), &[0]);
     }
     Some(crc)
+}
+
+/// Splits off a field that starts with its length. A null field is empty.
+fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = split_varint(bytes)?;
+    let zigzag = length.iter().rev().fold(0, |value, byte| (value << 7) | usize::from(byte & 0x7f));
+    rest.split_at_checked(zigzag / 2)
 }
 
 fn split_varint(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -123,6 +177,10 @@ mod tests {
         assert!([&shifted, &spread, &other].iter().all(|batch| checksum(batch) != checksum(&original)));
         let untimed = |batch| checksum(&ContentChecksum::exclude_timestamps(batch));
         assert_eq!([original, shifted, spread].map(untimed), [0x9fba_d017; 3]);
+        assert_eq!(
+            checksum(&ContentChecksum::exclude_timestamps_and_headers(other.clone())),
+            untimed(other.clone())
+        );
         assert_ne!(untimed(other), 0x9fba_d017);
     }
 }

@@ -90,7 +90,7 @@ impl ProducerBatchSequenceRange {
         match (ContentChecksum::from_bits(self.fingerprint), checksum) {
             (None, _) => (self.fingerprint == stamp.first_sequence).then_some(duplicate),
             (Some(stored), Some(sent))
-                if stored != sent && !mutant::is_active(Mutant::ContentNotCompared) =>
+                if stored.to_bits() != sent.to_bits() && !mutant::is_active(Mutant::ContentNotCompared) =>
             {
                 Some(SequenceCheckResult::Conflict)
             }
@@ -105,7 +105,7 @@ impl ProducerBatchSequenceRange {
 pub struct ProducerEntry {
     /// The producer's latest epoch.
     pub epoch: u16,
-    /// True if that epoch accepts no new batches. See [`ProducerStateTable::record_conflict`].
+    /// True if the producer has reused sequence numbers in that epoch. See [`ProducerStateTable::record_conflict`].
     pub has_conflict: bool,
     /// Append time of the producer's last batch, in Unix milliseconds.
     pub last_append_ms: i64,
@@ -231,7 +231,7 @@ impl ProducerStateTable {
     }
 
     /// Records a batch that was appended at `base_offset` at `time_ms`. [`ProducerStateTable::check`] must have
-    /// returned [`SequenceCheckResult::Append`].
+    /// returned [`SequenceCheckResult::Append`], unless the batch tolerates conflicts.
     pub fn record(
         &mut self,
         stamp: &ProducerStamp,
@@ -274,7 +274,29 @@ impl ProducerStateTable {
         }
     }
 
-    /// Rejects all new batches in a producer's current epoch, after [`SequenceCheckResult::Conflict`].
+    /// True if the producer has reused sequence numbers in its current epoch.
+    #[must_use]
+    pub fn has_conflict(&self, producer: ProducerId) -> bool {
+        self.get(producer.0).is_some_and(|entry| entry.has_conflict)
+    }
+
+    /// True if an out-of-order batch starts inside the tracked batches, or restarts at 0 and was created after them.
+    /// Any other batch follows a gap, or may be a late retry of one that is no longer tracked.
+    #[must_use]
+    pub fn is_rewound(&self, stamp: &ProducerStamp, created_ms: i64) -> bool {
+        let Some(entry) = self.get(stamp.id.0).filter(|entry| entry.epoch == stamp.epoch) else {
+            return false;
+        };
+        let Some((oldest, newest)) = entry.batches.first().zip(entry.batches.last()) else { return false };
+        let is_history_complete = entry.batches.len() < MAX_TRACKED_BATCHES
+            && ContentChecksum::from_bits(oldest.fingerprint).is_some();
+        let distance = |sequence: u32| sequence.wrapping_sub(oldest.last_sequence) & SEQUENCE_MAX;
+        stamp.first_sequence == 0 && created_ms > entry.last_append_ms
+            || is_history_complete && stamp.first_sequence <= oldest.last_sequence
+            || (1..=distance(newest.last_sequence)).contains(&distance(stamp.first_sequence))
+    }
+
+    /// Makes every new batch in a producer's current epoch a [`SequenceCheckResult::Conflict`].
     ///
     /// A batch that is in flight behind the rejected one can have the expected sequence number. Appending it would
     /// reorder the records, and librdkafka would take its acknowledgement as proof that the rejected batch is stored.
@@ -579,6 +601,20 @@ mod tests {
         let retries = [source(0, 8), source(0, 9), source(0, 0), source(1, 8)];
         assert_eq!(retries.map(|retry| state.check(&retry, None)), [1, 2, 1, 3].map(duplicate));
         assert_eq!(state.internal_len(), 2);
+    }
+
+    #[test]
+    fn a_late_retry_or_a_gap_is_no_rewind() {
+        let state = state_with_batches(18);
+        for (first, created_ms, expected) in
+            [(0, 0, false), (2, 99, false), (37, 99, false), (0, 99, true), (33, 0, true)]
+        {
+            assert_eq!(
+                state.is_rewound(&stamp(3, first, first), created_ms),
+                expected,
+                "{first} at {created_ms}"
+            );
+        }
     }
 
     #[test]

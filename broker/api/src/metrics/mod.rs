@@ -84,6 +84,7 @@ struct LimitLabel {
 pub struct ApiMetrics {
     pub(crate) messages_received: Counter,
     pub(crate) messages_stored: Counter,
+    pub(crate) sequence_conflicts: Counter,
     messages_failed: Family<FailureReasonLabel, Counter>,
     /// Records that failed because of overload or a server error, not because of the client. Not exported.
     pub(crate) messages_failed_by_broker: Counter,
@@ -138,6 +139,7 @@ impl ApiMetrics {
         let metrics = Self {
             messages_received: Counter::default(),
             messages_stored: Counter::default(),
+            sequence_conflicts: Counter::default(),
             messages_failed: Family::default(),
             messages_failed_by_broker: Counter::default(),
             batch_size: Histogram::new(exponential_buckets(1.0, 2.0, 16)),
@@ -228,6 +230,11 @@ impl ApiMetrics {
         let counters = [
             ("altair_messages_received", "Records received from producers", &self.messages_received),
             ("altair_messages_stored", "Records acknowledged to producers", &self.messages_stored),
+            (
+                "altair_producer_sequence_conflicts",
+                "Producers that began to reuse sequence numbers in a replica",
+                &self.sequence_conflicts,
+            ),
             ("altair_produced_bytes", "Size of the batches received from producers", &self.produced_bytes),
             ("altair_fetched_bytes", "Size of the batches sent to consumers", &self.fetched_bytes),
             ("altair_messages_fetched", "Records sent to consumers", &self.messages_fetched),

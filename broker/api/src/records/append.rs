@@ -32,6 +32,13 @@ const PRODUCER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const INTERNAL_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RecordsLayer {
+    /// True if the feature level allows storing a batch that reuses sequence numbers.
+    #[must_use]
+    pub fn stores_sequence_conflicts(&self) -> bool {
+        self.access.deps().metadata.image().feature_level
+            >= engine::metadata::feature_level::STORED_SEQUENCE_CONFLICTS
+    }
+
     /// Writes an internal record of the broker. Retries with the same idempotency `key` and `source` record
     /// write it only once.
     pub(crate) async fn write_internal_record(

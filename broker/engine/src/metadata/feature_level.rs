@@ -179,6 +179,10 @@ features! {
     /// A topic gets `is_translated_copy` when its mirror stops writing it.
     PROMOTED_COPY_EPOCHS = 15, "running Kafka consumers skip no records after a failover to a copy that an older version created";
     REMOTE_OWNERSHIP = 15, "a cluster on copied data directories deletes no remote objects until an operator confirms that it owns them";
+    /// Forwarded receive requests carry the worker's status, and partition leaders list their jobs.
+    CRASH_ISOLATION = 15, "queue workers run crash suspects alone, and operators can list the jobs of a queue";
+    /// A content checksum in a Raft entry can say that its batch tolerates conflicts.
+    STORED_SEQUENCE_CONFLICTS = 15, "KafkaJS and similar producers keep working after they reuse sequence numbers";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -207,6 +207,20 @@ impl PartitionManager {
         self.active_leaders().len()
     }
 
+    /// Returns how often a producer has begun to reuse sequence numbers in a local replica, since the broker started.
+    #[must_use]
+    pub fn sequence_conflicts(&self) -> u64 {
+        self.0.sequence_conflicts.load(Ordering::Relaxed)
+    }
+
+    /// Lets the queues store their leases in the partitions that no other replica has taken over. Workers must no longer
+    /// be able to receive records. The caller keeps the guards until the replicas have stopped.
+    pub async fn announce_stop(&self, timeout: Duration) -> Vec<tokio_util::sync::DropGuard> {
+        let leaders = self.active_leaders();
+        let prepared = leaders.iter().map(|replica| replica.transfer_subscribers.prepare(replica.group()));
+        tokio::time::timeout(timeout, futures::future::join_all(prepared)).await.unwrap_or_default()
+    }
+
     /// Returns the leader replicas, except those of deleted topics, which need no leader.
     fn active_leaders(&self) -> Vec<Arc<Replica>> {
         let is_needed =

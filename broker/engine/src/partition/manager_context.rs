@@ -105,6 +105,7 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) dirty: Arc<AtomicU64>,
     /// Two permits for each worker thread, so that they run out only if writes to segments stall.
     pub(crate) apply_permits: Arc<tokio::sync::Semaphore>,
+    pub(crate) sequence_conflicts: Arc<AtomicU64>,
     /// When the last non-empty flush finished.
     pub(crate) last_flush: Mutex<Option<Instant>>,
     /// False if the filesystem does not support hard links.
@@ -162,6 +163,7 @@ impl PartitionManagerContext {
             key_index: BrokerKeyIndex::default(),
             scrub: BrokerScrubState::default(),
             dirty: Arc::default(),
+            sequence_conflicts: Arc::default(),
             apply_permits: Arc::new(tokio::sync::Semaphore::new(
                 2 * tokio::runtime::Handle::current().metrics().num_workers(),
             )),

@@ -178,10 +178,7 @@ impl ResponseBuilder {
                     (_, _, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
                     (.., None) => INVALID_RECORD,
                     (Ok(_), Some(name), Ok(partition), Some(records)) => {
-                        let mut records = clear_stray_producer_fields(records);
-                        if !retries_keep_timestamps(call, &records) {
-                            records = ContentChecksum::exclude_timestamps(records);
-                        }
+                        let records = exclude_unstable_fields(call, clear_stray_producer_fields(records));
                         builder.submitted.push((topic_pos, partition_pos, records.clone()));
                         let (topic, partition) = (name.clone(), Some(PartitionIndex(partition)));
                         let payload = ProducePayload::Batches(records);
@@ -235,6 +232,18 @@ impl ResponseBuilder {
         partitions
             .filter(|partition| partition.error_code == NONE)
             .for_each(|partition| set_partition_error(call, partition, "", &Bytes::new(), error));
+    }
+}
+
+/// Marks batches so that their checksums exclude what the client can change when it retries.
+fn exclude_unstable_fields(call: &KafkaRequestContext, records: Bytes) -> Bytes {
+    if retries_keep_timestamps(call, &records) {
+        records
+    } else if &*call.context.client_id == "sarama" && call.api.records.stores_sequence_conflicts() {
+        // Older versions run their interceptors again, which add tracing headers.
+        ContentChecksum::exclude_timestamps_and_headers(records)
+    } else {
+        ContentChecksum::exclude_timestamps(records)
     }
 }
 

@@ -398,7 +398,7 @@ fn decode_append_with_checksums(time_ms: i64, items: &[Bytes]) -> Result<Command
         return Err(CommandDecodeError::Malformed);
     }
     let bits = first.as_chunks().0.iter().copied().map(u32::from_le_bytes);
-    let checksums = bits.map(ContentChecksum::from_bits).collect();
+    let checksums = bits.map(ContentChecksum::from_entry_bits).collect();
     Ok(Command::AppendWithChecksums { time_ms, checksums, batches: batches.to_vec() })
 }
 
@@ -453,7 +453,7 @@ pub(crate) fn encode_append_with_checksums(
     checksums: &[Option<ContentChecksum>],
     batches: &[Bytes],
 ) -> EntryData {
-    let bits = checksums.iter().map(|checksum| checksum.map_or(0, ContentChecksum::to_bits));
+    let bits = checksums.iter().map(|checksum| checksum.map_or(0, ContentChecksum::to_entry_bits));
     let first: Bytes = bits.flat_map(u32::to_le_bytes).collect();
     encode_batch_items(KIND_APPEND, FLAG_CHECKSUMS, time_ms, &[&[first], batches].concat())
 }

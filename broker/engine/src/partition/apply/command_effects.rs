@@ -316,8 +316,9 @@ fn apply_batch(
     if inner.write_mode.mode != WriteMode::Writable {
         // A producer that retries a stored batch must learn that it is stored. It would otherwise write the
         // batch again to the cluster that takes over.
-        let earlier =
-            stamp.and_then(|stamp| inner.check_producer(&stamp, checksum, header.is_transactional()));
+        let earlier = stamp
+            .and_then(|stamp| inner.check_producer(&stamp, checksum, header.is_transactional()))
+            .filter(|outcome| !inner.tolerates_conflict(&header, checksum, *outcome));
         let duplicate = earlier.filter(|outcome| matches!(outcome, BatchOutcome::Duplicate { .. }));
         return Ok(duplicate.unwrap_or(BatchOutcome::ReadOnly { mode: inner.write_mode.mode }));
     }
@@ -327,10 +328,16 @@ fn apply_batch(
         && !unchecked
         && let Some(outcome) = inner.check_producer(stamp, checksum, header.is_transactional())
     {
-        if outcome == BatchOutcome::SequenceConflict {
+        let is_tolerated = inner.tolerates_conflict(&header, checksum, outcome);
+        if is_tolerated || outcome == BatchOutcome::SequenceConflict {
+            if !inner.log.producers().has_conflict(stamp.id) {
+                inner.sequence_conflicts.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            }
             inner.log.producers_mut().record_conflict(stamp.id);
         }
-        return Ok(outcome);
+        if !is_tolerated {
+            return Ok(outcome);
+        }
     }
     let end = inner.log.next_offset();
     let appended = match mutant::is_active_once(Mutant::ReplicaDiverges, 50) {

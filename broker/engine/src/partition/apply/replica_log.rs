@@ -36,6 +36,8 @@ const FORCE_FLUSH_BYTES: usize = 1 << 40;
 /// The applied state, protected by the lock.
 #[derive(Debug)]
 pub(crate) struct AppliedReplicaState {
+    /// See [`ReplicaLogEnv::sequence_conflicts`].
+    pub sequence_conflicts: Arc<AtomicU64>,
     /// The partition log.
     pub log: PartitionLog,
     /// The last applied entry; always updated together with the log (I7).
@@ -110,6 +112,32 @@ impl AppliedReplicaState {
             SequenceCheckResult::Fenced { current } => Some(BatchOutcome::Fenced { current }),
             SequenceCheckResult::UnknownProducer => Some(BatchOutcome::UnknownProducer),
             SequenceCheckResult::Conflict => Some(BatchOutcome::SequenceConflict),
+        }
+    }
+
+    /// True if a batch is stored despite this outcome of [`Self::check_producer`], because it tolerates conflicts and
+    /// may have new records under used sequence numbers.
+    pub(crate) fn tolerates_conflict(
+        &self,
+        header: &wire::record::BatchHeader,
+        checksum: Option<ContentChecksum>,
+        outcome: BatchOutcome,
+    ) -> bool {
+        let Some(stamp) =
+            header.producer().filter(|_| checksum.is_some_and(ContentChecksum::tolerates_conflicts))
+        else {
+            return false;
+        };
+        match outcome {
+            BatchOutcome::SequenceConflict => true,
+            BatchOutcome::OutOfOrder { .. } => self.log.producers().is_rewound(&stamp, header.base_timestamp),
+            // The producer repeats the records of an aborted transaction.
+            BatchOutcome::Duplicate { base_offset } if header.is_transactional() => {
+                self.transactions.is_aborted(stamp.id, base_offset)
+            }
+            // Two sends of this producer can have equal records and equal sequence numbers.
+            BatchOutcome::Duplicate { .. } => self.log.producers().has_conflict(stamp.id),
+            _ => false,
         }
     }
 
@@ -216,6 +244,8 @@ pub(crate) struct ReplicaLogEnv {
     pub dirty: Arc<AtomicU64>,
     /// Limits the replicas of the broker that apply an entry at once, and so the threads that a stalled disk blocks.
     pub apply_permits: Arc<tokio::sync::Semaphore>,
+    /// Counts the producers that have begun to reuse sequence numbers, for the whole broker.
+    pub sequence_conflicts: Arc<AtomicU64>,
     /// Notified when stored records turn out to be corrupt.
     pub corruption_found: Arc<Notify>,
     /// Notified when a segment needs a verification or a repair.

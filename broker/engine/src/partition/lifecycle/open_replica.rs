@@ -149,6 +149,7 @@ async fn open_intact_log(
             metadata: shared.metadata.clone(),
             dirty: shared.dirty.clone(),
             apply_permits: shared.apply_permits.clone(),
+            sequence_conflicts: shared.sequence_conflicts.clone(),
             corruption_found: shared.corruption_found.clone(),
             repair_requested: shared.scrub.repair_requested.clone(),
             compaction_requested: shared.compaction_requested.clone(),
@@ -361,6 +362,7 @@ fn open_log(
     log.set_initial_offset(initial_offset).map_err(failed)?;
     tracing::debug!(raft_group = %identity.group, ?report, "opened partition log");
     let inner = AppliedReplicaState {
+        sequence_conflicts: env.sequence_conflicts.clone(),
         log,
         applied: manifest.as_ref().and_then(|manifest| manifest.last_applied),
         membership: manifest

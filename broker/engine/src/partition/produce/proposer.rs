@@ -242,8 +242,14 @@ impl Proposer {
             }
             None => {
                 self.pipeline.begin_draining();
-                let checksums: Vec<_> =
+                let mut checksums: Vec<_> =
                     requests.iter().flat_map(|request| &request.checksums).copied().collect();
+                if level < feature_level::STORED_SEQUENCE_CONFLICTS {
+                    checksums
+                        .iter_mut()
+                        .flatten()
+                        .for_each(|checksum| *checksum = checksum.rejecting_conflicts());
+                }
                 if level >= feature_level::CONTENT_CHECKSUMS && checksums.iter().any(Option::is_some) {
                     encode_append_with_checksums(self.core.now_ms(), &checksums, &batches)
                 } else {

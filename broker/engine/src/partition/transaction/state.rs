@@ -180,6 +180,13 @@ impl PartitionTransactions {
         &self.aborted
     }
 
+    /// Returns true if the producer's batch at `offset` belongs to an aborted transaction.
+    #[must_use]
+    pub fn is_aborted(&self, producer: ProducerId, offset: Offset) -> bool {
+        let next = self.aborted.values_from(&offset.0).find(|range| range.producer == producer);
+        next.is_some_and(|range| range.first <= offset.0)
+    }
+
     /// Checks a batch against the transaction state. Returns the rejection, or `None` if the batch may be
     /// stored.
     #[must_use]

@@ -45,6 +45,8 @@ impl Api {
         }
         metrics.set_limit_usage(&self.storage_sampler.latest.load().limits.used_ratios);
         metrics.scrub.update(&self.access.deps().partitions);
+        let conflicts = self.access.deps().partitions.sequence_conflicts();
+        metrics.sequence_conflicts.inner().fetch_max(conflicts, std::sync::atomic::Ordering::Relaxed);
         self.queues.update_cron_metrics();
         self.schemas.update_metrics();
         // These gauges need locks that a hung write may hold, and the alerts depend on a response.
