@@ -281,6 +281,7 @@ impl Node {
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
         self.transfer_leaderships(TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
         self.close_frontends(DRAIN_TIMEOUT.min(remaining() / 2)).await;
+        let _leasing_pause = self.partitions.announce_stop(remaining() / 4).await;
         // With the frontends closed, no new denials or changes can occur. Flush the audit log while the
         // partitions still accept writes.
         let mut clean = self.security_tasks.shutdown(remaining() / 4).await;

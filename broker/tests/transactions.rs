@@ -229,7 +229,7 @@ async fn queue_skips_aborted_records_and_drains_completely() {
             wait: TEST_TIMEOUT,
             in_order: false,
         };
-        for leased in api.queues.receive(&context(), request).await.unwrap() {
+        for leased in api.queues.receive(&context(), request, None).await.unwrap().records {
             values.push(String::from_utf8(leased.record.value.clone().unwrap().to_vec()).unwrap());
             let settlements = vec![Settlement { lease: leased.lease, outcome: RequestedSettlement::Done }];
             let request = SettleRequest { queue: "pack".to_owned(), settlements };

@@ -167,6 +167,7 @@ impl ErrorHintContext {
 fn queue_name(command: &QueueSubcommand) -> &str {
     match command {
         QueueSubcommand::Receive(args) => &args.name,
+        QueueSubcommand::Jobs(args) => &args.name,
         QueueSubcommand::Ack { leases }
         | QueueSubcommand::Release { leases, .. }
         | QueueSubcommand::Fail { leases, .. }

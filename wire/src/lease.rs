@@ -1,7 +1,7 @@
 //! What a worker can learn from the text of a lease, such as `orders/3@4711:1f000000025e6c1a2b.1267.50`. The colon is
 //! followed by the lease number and a checksum of eight digits, both in hex.
 
-/// Flag bit in a lease number, set if the record is delivered alone because this is its last attempt.
+/// Flag bit in a lease number, set if this is the record's last attempt.
 pub const LAST_ATTEMPT_FLAG: u64 = 1 << 63;
 
 /// Returns true if the record becomes a dead letter unless this delivery succeeds, and has failed before.

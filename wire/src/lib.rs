@@ -27,3 +27,4 @@ pub mod topic_pattern;
 mod unary_call;
 #[doc(hidden)]
 pub mod units;
+pub mod worker_status;

@@ -132,12 +132,12 @@ pub use queues::{
     PartitionSeekResult, PauseInfo, PauseQueueRequest, PushSettings, PushSettingsUpdate, PutQueueRequest,
     QueueDefinition, QueueDescription, QueueId, QueueLayer, QueueMode, QueuePartitionDescription,
     QueuePartitionStatus, QueueSettings, QueueSettingsUpdate, QueueStartPosition, ReceiveRequest,
-    RecordHistoryEvent, RecordWithHistory, RedriveOrDropRequest, RequestedSettlement, RotateSecretRequest,
-    ScheduledRecord, ScheduledRecordPage, Secret, SeekQueueRequest, SetAckProgressRequest, SettleRequest,
-    Settlement, SigningSecret, UnfinishedRecords, WebhookAttempt, WebhookConnectionOptions,
-    WebhookHealthReport, WebhookPusher,
+    ReceiveResponse, RecordHistoryEvent, RecordWithHistory, RedriveOrDropRequest, RequestedSettlement,
+    RotateSecretRequest, ScheduledRecord, ScheduledRecordPage, Secret, SeekQueueRequest,
+    SetAckProgressRequest, SettleRequest, Settlement, SigningSecret, UnfinishedRecords, WebhookAttempt,
+    WebhookConnectionOptions, WebhookHealthReport, WebhookPusher,
 };
-pub use queues::{CronDescription, CronPage, TriggeredRecord};
+pub use queues::{CronDescription, CronPage, ListQueueJobsRequest, QueueJob, QueueJobPage, TriggeredRecord};
 pub use records::RecordsLayer;
 pub use records::epoch_end::{EpochEndOffsetQuery, PositionEpoch};
 pub use records::fetch_filter::parse_filter;

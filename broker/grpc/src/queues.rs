@@ -11,6 +11,7 @@ use wire::api_error::ApiError;
 use wire::ids::Offset;
 use wire::pb;
 use wire::pb::queues_server::Queues;
+use wire::worker_status::{ISOLATE_HEADER, WORKER_HEADER, WorkerStatus};
 
 use super::convert::{queues, topic_partition};
 use super::middleware::BusyConnectionMarker;
@@ -71,6 +72,12 @@ calls! {
         let (_, members) = api.queues.list_queue_members(&context, name).await?;
         pb::ListQueueMembersResponse { members: members.into_iter().map(|entry| entry.member.into()).collect() }
     }
+    list_queue_jobs(pb::ListQueueJobsRequest { queue, state, limit, after })
+        -> pb::ListQueueJobsResponse within LEADER_TIMEOUT {
+        let page = api.queues.list_queue_jobs(&context, api::ListQueueJobsRequest { queue, state, limit, after }).await?;
+        let jobs = page.jobs.into_iter().map(Into::into).collect();
+        pb::ListQueueJobsResponse { jobs, next: page.next, unavailable_partitions: page.unavailable_partitions }
+    }
     pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         queues::description_to_proto(api.queues.pause_queue(&context, PauseQueueRequest { name, paused }).await?)
     }
@@ -118,12 +125,18 @@ calls! {
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(max_wait);
         let context = request_context(&request, wait + LEADER_TIMEOUT);
         let max_bytes = queues::max_response_bytes(request.get_ref());
+        let worker = request.metadata().get(WORKER_HEADER);
+        let worker = worker.map(|text| text.to_str().unwrap_or_default().parse::<WorkerStatus>()).transpose()?;
         let request = queues::receive_request(request.into_inner(), wait);
         let queue = request.queue.clone();
-        let records = self.api.queues.receive(&context, request).await?;
-        let (response, unsent) = queues::receive_response(records, max_bytes);
+        let received = self.api.queues.receive(&context, request, worker).await?;
+        let (response, unsent) = queues::receive_response(received.records, max_bytes);
         release_unsent(&self.api, &context, queue, unsent).await;
-        Ok(Response::new(response))
+        let mut response = Response::new(response);
+        if let Some(isolate_ms) = received.isolate_ms {
+            response.metadata_mut().insert(ISOLATE_HEADER, isolate_ms.into());
+        }
+        Ok(response)
     }
 
     type ReceiveStreamStream = ReceiveResponseStream;
@@ -181,8 +194,10 @@ impl LeasedRecordStream {
             let Some(capacity) = self.wait_for_capacity().await else { return Ok(None) };
             let context = self.context.with_deadline(Instant::now() + STREAM_WAIT + LEADER_TIMEOUT);
             let request = ReceiveRequest { max_records: capacity, ..self.request.clone() };
-            let (response, unsent) =
-                queues::receive_response(self.api.queues.receive(&context, request).await?, self.max_bytes);
+            let (response, unsent) = queues::receive_response(
+                self.api.queues.receive(&context, request, None).await?.records,
+                self.max_bytes,
+            );
             release_unsent(&self.api, &context, self.request.queue.clone(), unsent).await;
             if !response.records.is_empty() {
                 self.unsettled.track(&response.records, self.api.access.now_ms());

@@ -21,6 +21,7 @@ import { openDeleteGroupDialog, openPauseDialog, openResetOffsetsDialog } from "
 import { pageUrl } from "./hash-routes.js";
 import { listPage } from "./list-page.js";
 import { permissionButtons } from "./permissions.js";
+import { pollQueueJobs } from "./queue-jobs.js";
 import { queueNav } from "./queue-nav.js";
 import { parseTopicList, QUEUE_SETTINGS, settingsForm } from "./queue-settings.js";
 import { cliCommand, curlCommand } from "./shell-commands.js";
@@ -130,7 +131,9 @@ export function queueOrSubscriptionPage(page, { collection, listRoute, kind, ren
   const deadLetterContainer = h("div", { class: "stack" });
   const diagnosis = h("section");
   const header = h("div");
-  setChildren(page.container, page.title(name), header, diagnosis, body, deadLetterContainer);
+  const jobContainer = h("div", { class: "stack" });
+  setChildren(page.container, page.title(name), header, diagnosis, body, jobContainer, deadLetterContainer);
+  if (kind === "queue") pollQueueJobs(page, name, jobContainer);
   pollDiagnosis(page, kind, name, diagnosis);
   let polledDeadLetterTopic = "";
   const refresh = page.poll({

@@ -51,7 +51,7 @@ fn for_topic(topic: &str) -> QueueSettingsUpdate {
 }
 
 async fn receive(api: &Api, queue: &str, max_records: usize, wait: Duration) -> Vec<LeasedRecord> {
-    api.queues.receive(&context(), receive_request(queue, max_records, wait)).await.unwrap()
+    api.queues.receive(&context(), receive_request(queue, max_records, wait), None).await.unwrap().records
 }
 
 fn receive_request(queue: &str, max_records: usize, wait: Duration) -> ReceiveRequest {
@@ -232,7 +232,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     .await
     .unwrap();
     let request = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
-    let batch = api.queues.receive(&context(), request).await.unwrap();
+    let batch = api.queues.receive(&context(), request, None).await.unwrap().records;
     assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["a1", "a2", "b1"]);
     let mut settlements: Vec<Settlement> = batch
         .iter()
@@ -246,7 +246,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     let codes: Vec<_> = results.into_iter().map(|result| result.err().map(|error| error.code)).collect();
     assert_eq!(codes, [Some(ErrorCode::LeaseLost), None, None]);
     let retry = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
-    let redelivered = api.queues.receive(&context(), retry).await.unwrap();
+    let redelivered = api.queues.receive(&context(), retry, None).await.unwrap().records;
     assert_eq!(redelivered.iter().map(value).collect::<Vec<_>>(), ["a1", "a2"]);
 
     // Records of other keys are interleaved in the log. No record is skipped when all of them are
@@ -255,7 +255,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     produce(api, "orders", mixed.map(|(key, text)| record(key, text)).into()).await;
     for _ in 0..2 {
         let request = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
-        let batch = api.queues.receive(&context(), request).await.unwrap();
+        let batch = api.queues.receive(&context(), request, None).await.unwrap().records;
         assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["c1", "c2", "c3", "d1"]);
         let settlements = batch
             .iter()

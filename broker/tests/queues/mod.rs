@@ -8,6 +8,7 @@ mod cli_safeguards;
 mod cli_webhook_subscriptions;
 mod grpc;
 mod internal_api;
+mod jobs;
 mod leader_changes;
 mod replica_limit;
 mod rest;

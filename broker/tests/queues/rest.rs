@@ -437,13 +437,13 @@ async fn invalid_requests_return_specific_errors() {
     broker.stop().await;
 }
 
-fn durable_config() -> broker::config::BrokerConfig {
+pub(super) fn durable_config() -> broker::config::BrokerConfig {
     let mut config = config();
     config.storage.mode = StorageMode::Disk;
     config
 }
 
-async fn restart(broker: TestBroker) -> TestBroker {
+pub(super) async fn restart(broker: TestBroker) -> TestBroker {
     let disk = broker.disk.clone();
     broker.stop().await;
     start_on(durable_config(), disk).await.expect("failed to restart the broker")

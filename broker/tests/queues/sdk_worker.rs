@@ -76,7 +76,7 @@ async fn invalid_options_fail_at_once() {
 }
 
 #[tokio::test]
-async fn worker_runs_one_last_attempt_at_a_time_over_all_its_queues() {
+async fn worker_runs_last_attempts_concurrently() {
     const QUEUES: [&str; 2] = ["urgent", "bulk"];
     let (broker, client) = start_with_queues(&QUEUES, |queue| queue.dead_letters(2, "dead")).await;
     for queue in QUEUES {
@@ -95,12 +95,7 @@ async fn worker_runs_one_last_attempt_at_a_time_over_all_its_queues() {
         }
     };
     let check = async {
-        // Each release of the second record delays it.
-        let delayed =
-            async || describe(&client, "urgent").await.waiting + describe(&client, "bulk").await.waiting;
-        poll_until(async || events.lock().unwrap().len(), |started| *started > 0).await;
-        poll_until(delayed, |delayed| *delayed == 1).await;
-        assert_eq!(events.lock().unwrap().len(), 1);
+        poll_until(async || events.lock().unwrap().len(), |started| *started == 2).await;
         gate.add_permits(2);
         wait_until_empty(&client, &QUEUES).await;
     };

@@ -146,6 +146,7 @@ pub async fn call_operation(
         | Operation::ShareAcknowledge
         | Operation::ListShareGroups
         | Operation::ListQueueMembers
+        | Operation::ListQueueJobs
         | Operation::DescribeShareGroupConfig
         | Operation::AlterShareGroupConfig
         | Operation::AlterShareGroupOffsets
@@ -502,6 +503,10 @@ async fn call_share_group_operation(
         Operation::ShareFetch => queues.share_fetch(context, session, Default::default()).await.map(drop),
         Operation::ShareAcknowledge => queues.share_acknowledge(context, session, Vec::new()).await.map(drop),
         Operation::ListShareGroups => queues.list_share_groups(context).map(drop),
+        Operation::ListQueueJobs => queues
+            .list_queue_jobs(context, api::ListQueueJobsRequest { queue: group, ..Default::default() })
+            .await
+            .map(drop),
         Operation::ListQueueMembers => queues.list_queue_members(context, group).await.map(drop),
         Operation::DescribeShareGroupConfig => {
             queues.describe_group_config(context, group, Default::default()).await.map(drop)
@@ -566,7 +571,7 @@ async fn call_queue_operation(
                 wait: Duration::ZERO,
                 in_order: false,
             };
-            api.queues.receive(context, request).await.map(drop)
+            api.queues.receive(context, request, None).await.map(drop)
         }
         Operation::Settle => {
             api.queues.settle(context, SettleRequest { queue: name, settlements: Vec::new() }).await.map(drop)

@@ -58,7 +58,7 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
     assert_eq!(fetch(&eve, Duration::ZERO).await, Some(Err(ErrorCode::Denied)));
     let (queue, wait) = (GROUP.to_owned(), Duration::ZERO);
     let receive = ReceiveRequest { queue, max_records: 1, max_bytes: 0, lease: None, wait, in_order: false };
-    assert_eq!(api.queues.receive(&eve, receive).await.unwrap_err().code, ErrorCode::Denied);
+    assert_eq!(api.queues.receive(&eve, receive, None).await.unwrap_err().code, ErrorCode::Denied);
 
     let quota = Quota { fetched: Some(1), ..generous_quota(QuotaKind::User, "carol") };
     api.access.set_quota(&broker_context(), quota.into()).await.unwrap();
@@ -70,6 +70,13 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
     );
     assert_eq!(fetch(&carol, Duration::ZERO).await, None);
     assert_eq!(fetch(&broker_context(), TEST_TIMEOUT).await, Some(Ok(1)));
+
+    for (context, may_read) in [(&eve, false), (&broker_context(), true)] {
+        let request = api::ListQueueJobsRequest { queue: GROUP.to_owned(), ..Default::default() };
+        let list = async || api.queues.list_queue_jobs(context, request.clone()).await.unwrap().jobs;
+        let jobs = crate::support::poll_until(list, |jobs| jobs[0].failures > 0).await;
+        assert_eq!(jobs[0].last_error.is_some(), may_read, "{jobs:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -168,8 +175,8 @@ async fn check_copied_permissions(api: &api::Api) {
         let (queue, wait) = (queue.to_owned(), Duration::ZERO);
         let request =
             ReceiveRequest { queue, max_records: 1, max_bytes: 0, lease: None, wait, in_order: false };
-        let received = api.queues.receive(&context_for(cert_principal("eve")), request).await;
-        received.map(|records| records.len()).map_err(|error| error.code)
+        let received = api.queues.receive(&context_for(cert_principal("eve")), request, None).await;
+        received.map(|response| response.records.len()).map_err(|error| error.code)
     };
     grant(ResourceKind::Group, GROUP).await;
     grant(ResourceKind::Group, OPERATOR_QUEUE).await;

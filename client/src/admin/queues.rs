@@ -40,6 +40,8 @@ calls! {
     describe_queue(DescribeQueueRequest) -> QueueDescription, Always;
     /// Lists the Kafka share consumers of a queue. Other workers are not members.
     list_queue_members(ListQueueMembersRequest) -> ListQueueMembersResponse, Always;
+    /// Lists a page of the records that have been delivered and are not finished.
+    list_queue_jobs(ListQueueJobsRequest) -> ListQueueJobsResponse, Always;
     /// Pauses or resumes delivery.
     pause_queue(PauseQueueRequest) -> QueueDescription, IfDefinite;
     /// Resets the position of a queue. Every record from the new position onwards is delivered again, and

@@ -15,9 +15,8 @@ use super::lease::Lease;
 use super::leased_record::{QueueRecord, settle};
 use super::settlement_sender::SettlementSender;
 
-/// Completes when the broker has responded to a record's outcome, or the settler has stopped retrying. Yields
-/// the record's lease.
-pub(super) type Confirmation = BoxFuture<'static, Arc<Lease>>;
+/// Completes when the broker has responded to a record's outcome, or the settler has stopped retrying.
+pub(super) type Confirmation = BoxFuture<'static, ()>;
 
 /// The parts of a record that the worker needs while a handler owns the record.
 #[derive(Clone)]
@@ -58,8 +57,7 @@ impl Job {
         let settled = settle(&self.settler, &self.lease, outcome);
         Box::pin(async move {
             let Err(error) = settled.await else {
-                self.lease.wait_until_confirmed().await;
-                return self.lease;
+                return self.lease.wait_until_confirmed().await;
             };
             self.warn(&format!(
                 "failed to report the outcome of a processed record to the broker; the record may be \
@@ -73,7 +71,6 @@ impl Job {
                         .await,
                 );
             }
-            self.lease
         })
     }
 }

@@ -1,19 +1,18 @@
 //! Decides which record a free handler starts, which queue the worker receives from, and which records it
 //! releases.
-//!
-//! A crash fails every record that the worker holds. So that it dead-letters no healthy record, the worker holds at
-//! most one record on its last attempt, and starts it only after the earlier outcomes are confirmed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use wire::worker_status::{WorkerState, WorkerStatus};
 
 use super::handler_outcome::Outcome;
+use super::isolation::{Isolation, new_worker_id};
 use super::job::{Confirmation, Job};
 use super::lease::Lease;
-use super::leased_record::QueueRecord;
+use super::leased_record::{QueueRecord, ReceivedRecords};
 use super::prefetch_buffer::{PartitionKey, PrefetchBuffer};
 use super::prefetch_size::{PrefetchSize, ReceiveSize};
 use super::settlement_sender::SettlementSender;
@@ -24,12 +23,8 @@ const MAX_UNCONFIRMED: usize = 20_000;
 const MAX_START_DELAY: Duration = Duration::from_secs(1);
 /// How long lower queues wait for the receive of a higher queue whose last response was full.
 const MAX_PRIORITY_WAIT: Duration = Duration::from_millis(100);
-/// How long receives pause after a last attempt is received or released.
-const LAST_ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
-/// Delays a second last attempt. After only the pause, the worker would receive nothing else.
-const SURPLUS_LAST_ATTEMPT_DELAY: Duration = Duration::from_secs(5);
-/// How long a last attempt waits for earlier outcomes to be confirmed.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest delay of a record that is released because its previous handler is still running.
+const MAX_REDELIVERY_DELAY: Duration = Duration::from_secs(30);
 /// A handler that is still running this long after its time limit blocks its thread, so it cannot be dropped.
 const OVERDUE_MARGIN: Duration = Duration::from_millis(100);
 
@@ -65,17 +60,18 @@ pub(super) struct JobId(u64);
 struct RunningJob {
     job: Job,
     queue: usize,
+    record: RecordId,
     key: Option<PartitionKey>,
     started_at: Instant,
     /// When the record was failed because its handler could not be dropped at the time limit.
     overdue_since: Option<Instant>,
 }
 
-/// The record on its last attempt that the worker holds, from its receipt until its outcome is confirmed.
-struct HeldLastAttempt {
-    lease: Arc<Lease>,
-    /// When it starts even if outcomes are unconfirmed. Set once a handler is free.
-    start_deadline: Option<Instant>,
+/// The offset, partition, queue index, timestamp and topic of a record. A recreated topic reuses the offsets.
+type RecordId = (u64, u32, usize, i64, Arc<str>);
+
+fn record_id(queue: usize, record: &QueueRecord) -> RecordId {
+    (record.offset, record.partition, queue, record.timestamp_ms, Arc::clone(&record.topic))
 }
 
 pub(super) struct JobScheduler {
@@ -84,8 +80,10 @@ pub(super) struct JobScheduler {
     queues: Vec<QueueState>,
     running: BTreeMap<JobId, RunningJob>,
     next_id: u64,
-    last_attempt: Option<HeldLastAttempt>,
-    receives_paused_until: Option<Instant>,
+    /// The running jobs that no key protects from a second handler.
+    unordered_jobs: BTreeMap<RecordId, JobId>,
+    worker_id: Arc<str>,
+    isolation: Option<Isolation>,
     /// Confirmations that the pool has not taken yet.
     confirmations: Vec<Confirmation>,
     unconfirmed: usize,
@@ -121,8 +119,9 @@ impl JobScheduler {
             queues: queues.iter().map(state).collect(),
             running: BTreeMap::new(),
             next_id: 0,
-            last_attempt: None,
-            receives_paused_until: None,
+            unordered_jobs: BTreeMap::new(),
+            worker_id: new_worker_id(&queues[0].settler.rpc.core),
+            isolation: None,
             confirmations: Vec::new(),
             unconfirmed: 0,
             is_stopping: false,
@@ -133,15 +132,39 @@ impl JobScheduler {
         self.options.parallel as usize - self.running.len()
     }
 
-    fn can_receive(&self, now: Instant) -> bool {
-        let is_paused = self.receives_paused_until.is_some_and(|until| now < until);
-        !is_paused && !self.is_stopping && self.unconfirmed < MAX_UNCONFIRMED
+    fn can_receive(&self) -> bool {
+        self.isolation.is_none() && !self.is_stopping && self.unconfirmed < MAX_UNCONFIRMED
     }
 
-    /// Returns the index of a queue that needs records and the size of its receive, which the caller must start.
-    pub(super) fn next_receive(&mut self, now: Instant) -> Option<(usize, ReceiveSize)> {
-        if !self.can_receive(now) {
-            return None;
+    fn status(&self, state: WorkerState, now: Instant) -> WorkerStatus {
+        let oldest = self.running.values().find(|running| running.overdue_since.is_none());
+        let oldest_job_ms = oldest.map_or(0, |running| crate::time::to_ms(now - running.started_at));
+        WorkerStatus::new(Arc::clone(&self.worker_id), state, oldest_job_ms.into())
+    }
+
+    /// Returns the status that the caller must now send to every queue, if the worker is isolating.
+    pub(super) fn next_isolation_report(&mut self, now: Instant) -> Option<WorkerStatus> {
+        self.isolation.as_mut()?.take_due_report(now).then(|| self.status(WorkerState::Isolating, now))
+    }
+
+    /// Returns the queue to ask for a crash suspect, once an isolating worker holds no record.
+    fn next_suspect_queue(&mut self) -> Option<usize> {
+        let is_empty = self.is_drained()
+            && self.queues.iter().all(|queue| queue.receive.is_none() && queue.buffer.is_empty());
+        let can_start = is_empty && !self.is_stopping && self.free_handlers() > 0;
+        let isolation = self.isolation.as_mut().filter(|_| can_start)?;
+        isolation.deadline.take().map(|_| isolation.queue)
+    }
+
+    /// Returns the index of a queue that needs records and the arguments of its receive, which the caller must start.
+    pub(super) fn next_receive(&mut self, now: Instant) -> Option<(usize, ReceiveSize, WorkerStatus)> {
+        self.isolation.take_if(|isolation| isolation.deadline.is_some_and(|deadline| deadline <= now));
+        if !self.can_receive() {
+            return Some((
+                self.next_suspect_queue()?,
+                ReceiveSize::ONE,
+                self.status(WorkerState::Empty, now),
+            ));
         }
         for index in 0..self.queues.len() {
             // Handlers that run prefetched records of lower queues are never free, but would prefer this queue.
@@ -155,7 +178,7 @@ impl JobScheduler {
                     queue.prefetch.next_receive(free_handlers, queue.buffer.ready_count() + blocked)
             {
                 queue.receive = Some((now, size));
-                return Some((index, size));
+                return Some((index, size, self.status(WorkerState::Working, now)));
             }
             if queue.blocks_lower_queues(now, true) {
                 break;
@@ -170,28 +193,49 @@ impl JobScheduler {
         higher.filter_map(QueueState::priority_deadline).filter(|deadline| now < *deadline).min()
     }
 
-    pub(super) fn on_received(&mut self, index: usize, records: Vec<QueueRecord>, now: Instant) {
+    pub(super) fn on_received(
+        &mut self,
+        index: usize,
+        (records, isolation_time): ReceivedRecords,
+        now: Instant,
+    ) {
         let has_free_handler = self.free_handlers() > 0;
         let queue = &mut self.queues[index];
-        let is_full =
-            queue.receive.take().is_some_and(|(_, size)| records.len() >= size.max_records as usize);
-        // A last attempt is delivered alone, so its response says nothing about the backlog.
-        queue.may_have_backlog = is_full || records.first().is_some_and(QueueRecord::is_last_attempt);
-        if is_full && has_free_handler && queue.buffer.ready_count() == 0 {
-            queue.prefetch.grow();
+        match (queue.receive.take(), isolation_time) {
+            (Some((_, size)), None) => {
+                queue.may_have_backlog = records.len() >= size.max_records as usize;
+                if queue.may_have_backlog && has_free_handler && queue.buffer.ready_count() == 0 {
+                    queue.prefetch.grow();
+                }
+            }
+            (Some(_), Some(duration)) => {
+                _ = self.isolation.get_or_insert(Isolation::new(index, duration, now))
+            }
+            // The worker has asked for a suspect.
+            (None, Some(duration)) => {
+                self.isolation.iter_mut().for_each(|isolation| isolation.deadline = Some(now + duration))
+            }
+            (None, None) => self.isolation = None,
         }
         for record in records {
-            if record.is_last_attempt() {
-                self.receives_paused_until = Some(now + LAST_ATTEMPT_PAUSE);
-                if self.last_attempt.is_some() {
-                    self.release(record, SURPLUS_LAST_ATTEMPT_DELAY);
-                    continue;
-                }
-                self.last_attempt =
-                    Some(HeldLastAttempt { lease: Arc::clone(&record.lease), start_deadline: None });
+            if let Some(record) = self.merge_redelivery(index, record, now) {
+                self.queues[index].buffer.push(record, now);
             }
-            self.queues[index].buffer.push(record, now);
         }
+    }
+
+    /// Returns the record, unless a handler is running it. That handler adopts the new lease if it has not lost its own.
+    /// Otherwise it may return early, so the record is released for a later delivery.
+    fn merge_redelivery(&mut self, index: usize, record: QueueRecord, now: Instant) -> Option<QueueRecord> {
+        let id = self.unordered_jobs.get(&record_id(index, &record));
+        let Some(running) = id.and_then(|id| self.running.get_mut(id)) else { return Some(record) };
+        if running.job.lease.replace_with(&record.lease) {
+            running.job.lease = record.lease;
+        } else {
+            let delay = (MAX_START_DELAY + (now - running.started_at) / 4).min(MAX_REDELIVERY_DELAY);
+            self.release(record, delay);
+        }
+        None
     }
 
     /// Assigns the next record to a free handler. The caller must run the handler and call
@@ -208,32 +252,40 @@ impl JobScheduler {
                 self.finish_key(index, key, &lease);
                 continue;
             }
-            let (id, job) = (JobId(self.next_id), Job::new(&record, &queue.settler));
+            let Some(record) = self.merge_redelivery(index, record, now) else { continue };
+            let (id, job) = (JobId(self.next_id), Job::new(&record, &self.queues[index].settler));
             self.next_id += 1;
-            self.running
-                .insert(id, RunningJob { job, queue: index, key, started_at: now, overdue_since: None });
+            let running = RunningJob {
+                job,
+                queue: index,
+                record: record_id(index, &record),
+                key,
+                started_at: now,
+                overdue_since: None,
+            };
+            if running.key.is_none() {
+                self.unordered_jobs.insert(running.record.clone(), id);
+            }
+            self.running.insert(id, running);
             return Some((id, record));
         }
         None
     }
 
     /// Returns the index of the queue that a free handler takes from or waits for.
-    fn choose_queue(&mut self, now: Instant) -> Option<usize> {
-        if let Some(held) = &mut self.last_attempt
-            && let Some(index) = self.queues.iter().position(|queue| queue.buffer.has_last_attempt())
-        {
-            let deadline = *held.start_deadline.get_or_insert(now + CONFIRMATION_TIMEOUT);
-            return (self.unconfirmed == 0 || now >= deadline).then_some(index);
-        }
-        let can_receive = self.can_receive(now);
+    fn choose_queue(&self, now: Instant) -> Option<usize> {
+        let can_receive = self.can_receive();
         self.queues.iter().position(|queue| queue.blocks_lower_queues(now, can_receive))
     }
 
     /// Settles a job and frees its handler. `outcome` is `None` if the handler exceeded the time limit.
     pub(super) fn finish(&mut self, id: JobId, outcome: Option<Outcome>, now: Instant) {
-        let Some(RunningJob { job, queue, key, started_at, overdue_since }) = self.running.remove(&id) else {
+        let Some(RunningJob { job, queue, record, key, started_at, overdue_since }) =
+            self.running.remove(&id)
+        else {
             return;
         };
+        self.unordered_jobs.remove(&record);
         self.queues[queue].prefetch.record_job(now - started_at);
         let lease = Arc::clone(&job.lease);
         if overdue_since.is_none() {
@@ -253,15 +305,8 @@ impl JobScheduler {
 
     /// Releases a record that has not started. If that fails, its lease expires.
     fn release(&mut self, record: QueueRecord, delay: Duration) {
-        let lease = Arc::clone(&record.lease);
-        if self.last_attempt.take_if(|held| Arc::ptr_eq(&held.lease, &lease)).is_some() {
-            self.receives_paused_until = Some(Instant::now() + LAST_ATTEMPT_PAUSE);
-        }
         let released = record.release_after(delay);
-        self.track(Box::pin(async move {
-            drop(released.await);
-            lease
-        }));
+        self.track(Box::pin(async move { drop(released.await) }));
     }
 
     fn track(&mut self, confirmation: Confirmation) {
@@ -269,28 +314,20 @@ impl JobScheduler {
         self.unconfirmed += 1;
     }
 
-    /// Returns the new confirmations. The caller must pass their results to [`on_confirmed`](Self::on_confirmed).
+    /// Returns the new confirmations. The caller must report their completion to [`on_confirmed`](Self::on_confirmed).
     pub(super) fn take_confirmations(&mut self) -> impl Iterator<Item = Confirmation> {
         self.confirmations.drain(..)
     }
 
-    pub(super) fn on_confirmed(&mut self, leases: &[Arc<Lease>]) {
-        self.unconfirmed -= leases.len();
-        if self
-            .last_attempt
-            .take_if(|held| leases.iter().any(|lease| Arc::ptr_eq(lease, &held.lease)))
-            .is_some()
-        {
-            self.receives_paused_until = None;
-        }
+    pub(super) fn on_confirmed(&mut self, count: usize) {
+        self.unconfirmed -= count;
     }
 
     /// Releases the records that have waited too long for a handler.
     pub(super) fn release_stale(&mut self, now: Instant) {
         let Some(cutoff) = now.checked_sub(MAX_START_DELAY).filter(|_| !self.is_stopping) else { return };
-        let has_free_handler = self.free_handlers() > 0;
         for index in 0..self.queues.len() {
-            for record in self.queues[index].buffer.take_stale(cutoff, has_free_handler) {
+            for record in self.queues[index].buffer.take_stale(cutoff) {
                 self.queues[index].prefetch.reset();
                 self.release(record, Duration::ZERO);
             }

@@ -1,7 +1,7 @@
 //! Client-side state of a record's lease: its token, its expiry, and whether it has been settled or lost.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
@@ -26,6 +26,8 @@ pub(super) struct Lease {
     is_lost: Arc<AtomicBool>,
     /// `None` if the client does not know the lease duration.
     expires_at: Mutex<Option<Instant>>,
+    /// The lease of a redelivery that the running handler has adopted. It is set while `expires_at` is locked.
+    successor: OnceLock<Arc<Self>>,
 }
 
 /// The separator positions and the offset in a lease token. Used to refer to consecutive leases as one range.
@@ -58,6 +60,7 @@ impl Lease {
             is_overdue: AtomicBool::new(false),
             is_lost: Arc::default(),
             expires_at: Mutex::new(expires_at),
+            successor: OnceLock::new(),
         }
     }
 
@@ -90,6 +93,39 @@ impl Lease {
             }
             _ => self.token.clone(),
         }
+    }
+
+    /// Returns this lease, or the one that has replaced it.
+    pub(super) fn current(self: &Arc<Self>) -> &Arc<Self> {
+        self.successor.get().map_or(self, Self::current)
+    }
+
+    /// Replaces a lease that has neither ended nor been settled. Returns false otherwise.
+    pub(super) fn replace_with(&self, successor: &Arc<Self>) -> bool {
+        let expires_at = self.expires_at.lock();
+        let is_replaced = !self.has_ended_at(*expires_at)
+            && !self.is_settled()
+            && self.successor.set(Arc::clone(successor)).is_ok();
+        if is_replaced {
+            self.mark_lost();
+        }
+        is_replaced
+    }
+
+    /// Returns true if the current lease is lost, overdue or expired.
+    pub(super) fn has_ended(&self) -> bool {
+        let expires_at = self.expires_at.lock();
+        self.successor.get().map_or_else(|| self.has_ended_at(*expires_at), |successor| successor.has_ended())
+    }
+
+    fn has_ended_at(&self, expires_at: Option<Instant>) -> bool {
+        self.is_lost() || self.is_overdue() || expires_at.is_some_and(|expiry| expiry <= Instant::now())
+    }
+
+    /// Marks the current lease as settled and returns it, unless it was already settled.
+    pub(super) fn settle_current(self: &Arc<Self>) -> Option<&Arc<Self>> {
+        let _no_replacement = self.expires_at.lock();
+        self.successor.get().map_or_else(|| self.mark_settled().then_some(self), Self::settle_current)
     }
 
     /// Marks the lease as settled. Returns false if it was already settled.

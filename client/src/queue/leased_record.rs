@@ -14,9 +14,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::settlement::Outcome as SettleAction;
+use wire::worker_status::WorkerStatus;
 
 use super::handler_outcome::Outcome;
 use super::lease::Lease;
+use super::prefetch_size::ReceiveSize;
 use super::settlement_sender::SettlementSender;
 use crate::consumer::ConsumedRecord;
 use crate::error::ClientError;
@@ -122,16 +124,14 @@ impl QueueRecord {
     /// The lease token. [`QueueAdmin::settle`](crate::QueueAdmin::settle) and `altair-cli queue ack` accept
     /// it, even in another process.
     pub fn lease(&self) -> &str {
-        self.lease.token()
+        self.lease.current().token()
     }
 
     /// Returns true if another worker may have received the record: the broker has ended the lease, or has not
     /// confirmed a renewal in time, or the handler has exceeded its time limit. A long-running handler can check
     /// this to stop early.
     pub fn is_lease_lost(&self) -> bool {
-        self.lease.is_lost()
-            || self.lease.is_overdue()
-            || self.lease.expires_at().is_some_and(|expiry| expiry <= Instant::now())
+        self.lease.has_ended()
     }
 
     /// Acknowledges the record as successfully processed.
@@ -165,7 +165,9 @@ impl QueueRecord {
     pub fn extend(&self, duration: Duration) -> Settled {
         let action = SettleAction::ExtendMs(to_ms(duration));
         match &self.source {
-            RecordSource::Broker(settler) => Settled(Some(settler.submit(Arc::clone(&self.lease), action))),
+            RecordSource::Broker(settler) => {
+                Settled(Some(settler.submit(Arc::clone(self.lease.current()), action)))
+            }
             RecordSource::Test(delivery) => delivery.respond(),
         }
     }
@@ -186,6 +188,9 @@ impl QueueRecord {
     }
 }
 
+/// The records of a response, and its isolation time.
+pub(super) type ReceivedRecords = (Vec<QueueRecord>, Option<Duration>);
+
 /// Leases records, returning none if the long poll expires. Retries indefinitely while no broker responds.
 /// With `in_order`, records with the same key are consecutive in the response and must be processed
 /// sequentially.
@@ -194,12 +199,12 @@ impl QueueRecord {
 /// Only non-retriable errors.
 pub(super) async fn receive(
     settler: &Arc<SettlementSender>,
-    max_records: u32,
+    size: ReceiveSize,
     lease: Option<Duration>,
-    in_order: bool,
     wait: Duration,
-) -> Result<Vec<QueueRecord>, ClientError> {
-    let response = settler.rpc.receive(max_records, lease, in_order, wait).await?;
+    status: Option<&WorkerStatus>,
+) -> Result<ReceivedRecords, ClientError> {
+    let (response, isolation_time) = settler.rpc.receive(size, lease, wait, status).await?;
     // This expiry is a local estimate and may differ from the broker's.
     let expires_at = lease.map(|lease| Instant::now() + lease);
     let mut topic: Arc<str> = Arc::default();
@@ -211,19 +216,19 @@ pub(super) async fn receive(
         let lease = Lease::new(std::mem::take(&mut leased.lease), expires_at);
         let mut record =
             QueueRecord::new(Arc::clone(&topic), leased, lease, RecordSource::Broker(Arc::clone(settler)));
-        if let Some(previous) = records.last().filter(|previous| in_order && record.has_same_key(previous)) {
+        if let Some(previous) =
+            records.last().filter(|previous| size.in_order && record.has_same_key(previous))
+        {
             record.lease = Arc::new(record.lease.join_key_batch(&previous.lease));
         }
         records.push(record);
     }
-    Ok(records)
+    Ok((records, isolation_time))
 }
 
 /// Settles a record with `outcome`. Only the first settlement of a lease takes effect.
 pub(super) fn settle(settler: &Arc<SettlementSender>, lease: &Arc<Lease>, outcome: Outcome) -> Settled {
-    if !lease.mark_settled() {
-        return Settled(None);
-    }
+    let Some(lease) = lease.settle_current() else { return Settled(None) };
     let action = match outcome.truncate_reason() {
         Outcome::Done => {
             lease.mark_acknowledged();

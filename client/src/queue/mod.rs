@@ -9,6 +9,7 @@
 //! ```
 
 mod handler_outcome;
+mod isolation;
 mod job;
 mod job_scheduler;
 mod lease;
@@ -28,7 +29,7 @@ use futures::future::{BoxFuture, try_join_all};
 
 use self::job_scheduler::{WorkOptions, WorkerQueue};
 use self::leased_record::receive;
-use self::rpc::BATCH_MAX;
+use self::prefetch_size::BATCH_MAX;
 use self::settlement_sender::SettlementSender;
 use self::worker_pool::{RecordHandler, WorkerPool};
 use crate::error::{ClientError, ConfigProblem, ConfigProblems};
@@ -144,7 +145,8 @@ impl QueueWorker {
         };
         let max_records = self.batch.unwrap_or(DEFAULT_RECEIVE_BATCH);
         loop {
-            let records = receive(settler, max_records, self.lease, false, LONG_POLL_DURATION).await?;
+            let size = prefetch_size::ReceiveSize { max_records, in_order: false };
+            let (records, _) = receive(settler, size, self.lease, LONG_POLL_DURATION, None).await?;
             if !records.is_empty() {
                 return Ok(records);
             }

@@ -36,8 +36,6 @@ struct ActiveKey {
 pub(super) struct PrefetchBuffer {
     is_keyed: bool,
     ready: VecDeque<PrefetchedRecord>,
-    /// A ready record on its last attempt. The scheduler admits only one at a time.
-    last_attempt: Option<PrefetchedRecord>,
     keys: BTreeMap<PartitionKey, ActiveKey>,
     /// Number of records that are blocked by their keys.
     blocked_count: usize,
@@ -58,10 +56,6 @@ impl PrefetchBuffer {
 
     pub(super) fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.blocked_count == 0
-    }
-
-    pub(super) fn has_last_attempt(&self) -> bool {
-        self.last_attempt.is_some()
     }
 
     /// Returns the key that orders the record, if there is one.
@@ -90,24 +84,12 @@ impl PrefetchBuffer {
             }
             None => {}
         }
-        self.make_ready(PrefetchedRecord { record, received_at, is_redelivery: false }, VecDeque::push_back);
-    }
-
-    fn make_ready(
-        &mut self,
-        prefetched: PrefetchedRecord,
-        push: fn(&mut VecDeque<PrefetchedRecord>, PrefetchedRecord),
-    ) {
-        if prefetched.record.is_last_attempt() {
-            self.last_attempt = Some(prefetched);
-        } else {
-            push(&mut self.ready, prefetched);
-        }
+        self.ready.push_back(PrefetchedRecord { record, received_at, is_redelivery: false });
     }
 
     /// Removes the next ready record. Its key stays blocked until [`finish_key`](Self::finish_key).
     pub(super) fn pop(&mut self) -> Option<QueueRecord> {
-        self.last_attempt.take().or_else(|| self.ready.pop_front()).map(|prefetched| prefetched.record)
+        self.ready.pop_front().map(|prefetched| prefetched.record)
     }
 
     /// Unblocks a key after the record with `lease`. Unless that record was acknowledged, it may be redelivered,
@@ -124,7 +106,7 @@ impl PrefetchBuffer {
         match active.blocked.pop_front() {
             Some(next) => {
                 self.blocked_count -= 1;
-                self.make_ready(next, VecDeque::push_front);
+                self.ready.push_front(next);
             }
             None => drop(self.keys.remove(key)),
         }
@@ -137,27 +119,18 @@ impl PrefetchBuffer {
         }
     }
 
-    /// Removes the records that have waited since `cutoff`, with the later records of their keys. A ready record
-    /// on its last attempt stays if a handler is free, because it only waits for outcomes to be confirmed.
-    pub(super) fn take_stale(&mut self, cutoff: Instant, has_free_handler: bool) -> Vec<QueueRecord> {
+    /// Removes the records that have waited since `cutoff`, with the later records of their keys.
+    pub(super) fn take_stale(&mut self, cutoff: Instant) -> Vec<QueueRecord> {
         let is_stale = |prefetched: &PrefetchedRecord| prefetched.received_at <= cutoff;
         let mut stale = Vec::new();
         for ActiveKey { blocked, is_overdue, .. } in self.keys.values_mut() {
             // A released redelivery would come straight back, or run on another worker beside its key's handler.
-            let is_kept = |next: &PrefetchedRecord| {
-                next.is_redelivery
-                    && !*is_overdue
-                    && !next.record.is_last_attempt()
-                    && !next.record.is_lease_lost()
-            };
+            let is_kept =
+                |next: &PrefetchedRecord| next.is_redelivery && !*is_overdue && !next.record.is_lease_lost();
             stale.extend(extract(blocked, |next| is_stale(next) && !is_kept(next)));
         }
         self.blocked_count -= stale.len();
-        let mut ready = extract(&mut self.ready, is_stale);
-        ready.extend(
-            self.last_attempt.take_if(|last| !has_free_handler && is_stale(last)).map(|last| last.record),
-        );
-        for record in ready {
+        for record in extract(&mut self.ready, is_stale) {
             let revoked = self.ordering_key(&record).map(|key| self.finish_key(&key, &record.lease));
             stale.push(record);
             stale.extend(revoked.into_iter().flatten());
@@ -167,9 +140,9 @@ impl PrefetchBuffer {
 
     /// Removes all records. No record may start afterwards, because the running keys are forgotten.
     pub(super) fn take_all(&mut self) -> Vec<QueueRecord> {
-        let Self { ready, last_attempt, keys, .. } = std::mem::take(self);
+        let Self { ready, keys, .. } = std::mem::take(self);
         let blocked = keys.into_values().flat_map(|key| key.blocked);
-        last_attempt.into_iter().chain(ready).chain(blocked).map(|prefetched| prefetched.record).collect()
+        ready.into_iter().chain(blocked).map(|prefetched| prefetched.record).collect()
     }
 }
 

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use super::rpc::BATCH_MAX;
+/// Maximum number of records that a broker delivers in one response.
+pub(super) const BATCH_MAX: u32 = 10_000;
 
 /// A worker prefetches at most as many records as its handlers process in this time.
 const MAX_PREFETCH_WAIT: Duration = Duration::from_millis(100);
@@ -17,6 +18,10 @@ pub(super) struct ReceiveSize {
     pub(super) max_records: u32,
     /// True if the response may have several records per key.
     pub(super) in_order: bool,
+}
+
+impl ReceiveSize {
+    pub(super) const ONE: Self = Self { max_records: 1, in_order: false };
 }
 
 pub(super) struct PrefetchSize {

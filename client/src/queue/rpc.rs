@@ -9,7 +9,9 @@ use tonic::{Response, Status};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
+use wire::worker_status::{ISOLATE_HEADER, WORKER_HEADER, WorkerState, WorkerStatus};
 
+use super::prefetch_size::ReceiveSize;
 use crate::any_broker_rpc::call_any_broker;
 use crate::connection_pool::CheckedOutConnection;
 use crate::error::{CallFailure, ClientError};
@@ -18,8 +20,6 @@ use crate::retry::Backoff;
 use crate::shared_client_state::ClientCore;
 use crate::time::{ms, to_ms};
 
-/// Maximum number of records that a broker delivers in one response.
-pub(super) const BATCH_MAX: u32 = 10_000;
 /// Backoff before switching brokers after a long poll returned early with no records, which indicates that
 /// the broker is shutting down.
 const BROKER_SWITCH_BACKOFF: Duration = Duration::from_millis(100);
@@ -50,17 +50,19 @@ impl QueueRpcClient {
     }
 
     /// Leases records, returning none if the long poll expires. Retries indefinitely while no broker
-    /// responds.
+    /// responds, except for an isolating worker. Also returns the isolation time.
     ///
     /// # Errors
     /// Only non-retriable errors.
     pub(super) async fn receive(
         &self,
-        max_records: u32,
+        ReceiveSize { max_records, in_order }: ReceiveSize,
         lease: Option<Duration>,
-        in_order: bool,
         wait: Duration,
-    ) -> Result<pb::ReceiveResponse, ClientError> {
+        status: Option<&WorkerStatus>,
+    ) -> Result<(pb::ReceiveResponse, Option<Duration>), ClientError> {
+        let is_isolating = status.is_some_and(|status| status.state != WorkerState::Working);
+        let wait = if is_isolating { Duration::ZERO } else { wait };
         let request = pb::ReceiveRequest {
             queue: self.queue.clone(),
             max_records,
@@ -70,19 +72,31 @@ impl QueueRpcClient {
             in_order,
         };
         let attempt = || async {
-            let (started_at, request) = (Instant::now(), request.clone());
-            let call =
-                |connection: CheckedOutConnection| async move { connection.queues().receive(request).await };
+            let (started_at, mut request) = (Instant::now(), tonic::Request::new(request.clone()));
+            if let Some(status) = status.and_then(|status| status.to_string().parse().ok()) {
+                request.metadata_mut().insert(WORKER_HEADER, status);
+            }
+            let call = |connection: CheckedOutConnection| async move {
+                let response = connection.queues().receive(request).await?;
+                let isolate_ms = response
+                    .metadata()
+                    .get(ISOLATE_HEADER)
+                    .and_then(|text| text.to_str().ok()?.parse::<u32>().ok());
+                Ok(response.map(|message| (message, isolate_ms.map(ms))))
+            };
             // Report a definite failure even if the outcome is unknown, because any leased records are
             // redelivered.
-            let response =
+            let (response, isolation_time) =
                 self.call(wait, call).await.map_err(|failure| ClientError::Failed(failure.error))?;
-            if response.records.is_empty() && started_at.elapsed() < wait / 2 {
+            if response.records.is_empty() && isolation_time.is_none() && started_at.elapsed() < wait / 2 {
                 self.switch_broker();
                 tokio::time::sleep(BROKER_SWITCH_BACKOFF).await;
             }
-            Ok(response)
+            Ok((response, isolation_time))
         };
+        if is_isolating {
+            return Ok(Box::pin(attempt()).await.unwrap_or_default());
+        }
         self.retry_indefinitely(attempt).await
     }
 

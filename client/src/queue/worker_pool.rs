@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
+use wire::worker_status::WorkerStatus;
 
 use super::handler_outcome::Outcome;
 use super::job::{Confirmation, run_with_limit};
 use super::job_scheduler::{JobId, JobScheduler, WorkOptions, WorkerQueue};
-use super::lease::Lease;
 use super::lease_renewer::LeaseRenewer;
-use super::leased_record::{QueueRecord, receive};
+use super::leased_record::{QueueRecord, ReceivedRecords, receive};
 use super::prefetch_size::ReceiveSize;
 use crate::error::ClientError;
 use crate::non_poisoning_locks::Mutex;
@@ -44,7 +44,7 @@ const ALL_OVERDUE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) type RecordHandler = Box<dyn Fn(QueueRecord) -> BoxFuture<'static, Outcome> + Send + Sync>;
 
 /// Yields the index of the queue and its response.
-type ReceiveFuture = BoxFuture<'static, (usize, Result<Vec<QueueRecord>, ClientError>)>;
+type ReceiveFuture = BoxFuture<'static, (usize, Result<ReceivedRecords, ClientError>)>;
 
 /// The state that the pool shares with its handler tasks.
 struct SharedPoolState {
@@ -134,12 +134,12 @@ impl WorkerPool {
             biased;
             () = timer => return self.tick(),
             Some((queue, response)) = self.receives.next() => {
-                let records = response?;
-                self.renewers[queue].add(&records);
-                self.shared.scheduler.lock().on_received(queue, records, Instant::now());
+                let received = response?;
+                self.renewers[queue].add(&received.0);
+                self.shared.scheduler.lock().on_received(queue, received, Instant::now());
             }
-            leases = poll_fn(|cx| poll_confirmations(&mut self.confirmations, cx)) => {
-                self.shared.scheduler.lock().on_confirmed(&leases);
+            count = poll_fn(|cx| poll_confirmations(&mut self.confirmations, cx)) => {
+                self.shared.scheduler.lock().on_confirmed(count);
             }
             () = self.shared.job_finished.notified() => {}
         }
@@ -154,8 +154,16 @@ impl WorkerPool {
             let runtime = &self.renewers[0].settler.rpc.core.runtime;
             self.handler_tasks.spawn_on(run_jobs(Arc::clone(&self.shared), job), runtime);
         }
-        while let Some((queue, size)) = scheduler.next_receive(now) {
-            self.receives.push(start_receive(queue, &self.renewers[queue], size));
+        while let Some((queue, size, status)) = scheduler.next_receive(now) {
+            self.receives.push(start_receive(queue, &self.renewers[queue], size, status));
+        }
+        if let Some(status) = scheduler.next_isolation_report(now) {
+            for renewer in &self.renewers {
+                let (settler, status) = (Arc::clone(&renewer.settler), status.clone());
+                renewer.settler.rpc.core.tasks.spawn(async move {
+                    drop(settler.rpc.receive(ReceiveSize::ONE, None, Duration::ZERO, Some(&status)).await);
+                });
+            }
         }
         self.confirmations.extend(scheduler.take_confirmations());
         scheduler.next_priority_deadline(now).map_or(self.next_tick, |deadline| deadline.min(self.next_tick))
@@ -207,13 +215,17 @@ async fn run_jobs(shared: Arc<SharedPoolState>, (mut id, mut record): (JobId, Qu
     }
 }
 
-fn start_receive(queue: usize, renewer: &LeaseRenewer, size: ReceiveSize) -> ReceiveFuture {
+fn start_receive(
+    queue: usize,
+    renewer: &LeaseRenewer,
+    size: ReceiveSize,
+    status: WorkerStatus,
+) -> ReceiveFuture {
     let (settler, lease) = (Arc::clone(&renewer.settler), Some(renewer.duration));
     let (mut sender, response) = oneshot::channel();
     // Use a separate task, so that records in transit are released immediately if the worker is dropped.
     renewer.settler.rpc.core.tasks.spawn(async move {
-        let mut call =
-            Box::pin(receive(&settler, size.max_records, lease, size.in_order, LONG_POLL_DURATION));
+        let mut call = Box::pin(receive(&settler, size, lease, LONG_POLL_DURATION, Some(&status)));
         let received = tokio::select! {
             received = &mut call => received,
             () = sender.closed() => match tokio::time::timeout(RECEIVE_DRAIN_TIMEOUT, call).await {
@@ -221,7 +233,7 @@ fn start_receive(queue: usize, renewer: &LeaseRenewer, size: ReceiveSize) -> Rec
                 Err(_) => return,
             },
         };
-        if let Err(Ok(records)) = sender.send(received) {
+        if let Err(Ok((records, _))) = sender.send(received) {
             records.into_iter().for_each(|record| drop(record.release()));
         }
     });
@@ -229,14 +241,14 @@ fn start_receive(queue: usize, renewer: &LeaseRenewer, size: ReceiveSize) -> Rec
     async move { (queue, response.await.unwrap_or(Err(ClientError::Closed))) }.boxed()
 }
 
-/// Returns the leases of all completed confirmations, once there is one.
+/// Returns the number of completed confirmations, once there is one.
 fn poll_confirmations(
     confirmations: &mut FuturesUnordered<Confirmation>,
     cx: &mut Context<'_>,
-) -> Poll<Vec<Arc<Lease>>> {
-    let mut leases = Vec::new();
-    while let Poll::Ready(Some(lease)) = confirmations.poll_next_unpin(cx) {
-        leases.push(lease);
+) -> Poll<usize> {
+    let mut count = 0;
+    while confirmations.poll_next_unpin(cx) == Poll::Ready(Some(())) {
+        count += 1;
     }
-    if leases.is_empty() { Poll::Pending } else { Poll::Ready(leases) }
+    if count == 0 { Poll::Pending } else { Poll::Ready(count) }
 }

@@ -364,6 +364,10 @@ facts! {
         error: Option<String>,
         /// In a keyed queue with nothing to deliver, the record that blocks the most others.
         blocking: Option<BlockingQueueRecord>,
+        /// Number of crash suspects that wait for a worker to run them alone.
+        suspects: u64,
+        /// True if workers ask for records, and no partition has any to deliver.
+        has_idle_workers: bool,
     }
 
     /// A record that keeps later records with its key from being delivered.

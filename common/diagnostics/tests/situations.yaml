@@ -312,6 +312,14 @@
     queues:
       mail: { open: 900, leased: 8, oldest_ms: 90000, blocking: { partition: jobs/2, offset: 17, key: eu, blocked: 1 } }
 
+- explain: queue mail
+  expect: poison-record
+  also: []
+  says: ['workers are idle', '3 waiting to run alone']
+  facts:
+    queues:
+      mail: { open: 9, waiting: 6, suspects: 3, has_idle_workers: true, oldest_ms: 90000 }
+
 - explain: broker 2
   expect: slow-disk
   facts: &slow-disk
@@ -366,6 +374,12 @@
   facts:
     partitions: { orders/0: { leader: 1 } }
     troubles: [{ error: schema_violation, kind: topic, about: orders, client: app, times: 12, since_ms: 900000, last_ms: 999000, text: no schema id }]
+
+- explain: cluster
+  expect: unsupported-version
+  says: [client billing of user apps (10.0.0.7) was disconnected 1 time, unsupported version 2 of Produce]
+  facts:
+    troubles: [{ error: unsupported_version, kind: cluster, about: Produce, client: billing, user: apps, host: 10.0.0.7, times: 1, since_ms: 999000, last_ms: 999000, text: unsupported version 2 of Produce }]
 
 - explain: topic orders
   expect: cold-reads

@@ -239,6 +239,8 @@ operations! {
     ListShareGroups: Describe Group,
     /// List the share consumers of a queue.
     ListQueueMembers: Describe Group,
+    /// List the running and retrying records of a queue.
+    ListQueueJobs: Describe Group,
     /// Read the settings of a share group.
     DescribeShareGroupConfig: DescribeConfigs Group,
     /// Change the settings of a share group.

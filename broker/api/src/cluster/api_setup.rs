@@ -141,6 +141,8 @@ mod tests {
             "60 Bulk ScrubCall",
             "76 Control ListQueueMembersRequest",
             "77 Bulk CopyAcksRequest",
+            "78 Bulk WorkerReceiveRequest",
+            "79 Bulk ListQueueJobsRequest",
         ];
         let handlers = PeerHandlers::new(register);
         let rows = handlers.methods().map(|(number, connection, request)| {

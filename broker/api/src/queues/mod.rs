@@ -16,6 +16,8 @@ mod cron;
 mod dead_letters;
 mod delayed_admin;
 mod describe;
+mod job_listing;
+mod job_listing_types;
 mod lease_token;
 mod metrics;
 mod position_admin;
@@ -50,13 +52,14 @@ pub use dead_letters::{
 };
 pub use delayed_admin::{ListScheduledRecordsQuery, ScheduledRecord, ScheduledRecordPage};
 pub(crate) use describe::{LeaderQueueReport, QueueReportOptions};
+pub use job_listing_types::{ListQueueJobsRequest, QueueJob, QueueJobPage};
 pub(crate) use position_admin::AdminAckStateChange;
 pub use position_admin::{PartitionSeekResult, SeekQueueRequest};
 pub use record_history::{RecordHistoryEvent, RecordWithHistory};
 pub use request_response_types::{
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushSettingsUpdate,
     PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,
-    ReceiveRequest, RequestedSettlement, RotateSecretRequest, SettleRequest, Settlement,
+    ReceiveRequest, ReceiveResponse, RequestedSettlement, RotateSecretRequest, SettleRequest, Settlement,
 };
 pub(crate) use runtime::actor::command::DelayedRecordDueEntry;
 pub use share::{

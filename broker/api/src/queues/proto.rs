@@ -1,4 +1,4 @@
-//! Converts queue settings from protobuf, for the gRPC frontend and for mirrors.
+//! Converts queue settings and jobs from and to protobuf, for the gRPC frontend and for mirrors.
 
 use std::time::Duration;
 
@@ -43,6 +43,28 @@ impl From<pb::PushSettings> for PushSettingsUpdate {
             connect_timeout: push.connect_timeout_ms.map(duration_from_ms),
             probe_every: push.probe_every_ms.map(duration_from_ms),
             decode: push.decode,
+        }
+    }
+}
+
+impl From<super::QueueJob> for pb::QueueJob {
+    fn from(job: super::QueueJob) -> Self {
+        Self {
+            topic: job.topic,
+            partition: job.partition,
+            offset: job.offset,
+            state: job.state,
+            attempts: job.attempts,
+            failures: job.failures,
+            worker: job.worker,
+            last_error: job.last_error,
+            age_ms: job.age_ms,
+            running_ms: job.running_ms,
+            lease_until_ms: job.lease_until_ms,
+            next_delivery_ms: job.next_delivery_ms,
+            key: job.key,
+            value: job.value,
+            is_truncated: job.is_truncated,
         }
     }
 }

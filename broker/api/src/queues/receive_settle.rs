@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::queue::{QueueDefinition, QueueId, QueueMode};
 use engine::security::{QuotaMetric, ResourceKind};
@@ -18,12 +19,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
 use wire::record::OwnedRecord;
+use wire::worker_status::{WorkerState, WorkerStatus};
 
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::tracing_spans::{SpanAttributes, SpanOperation, trace_from_headers};
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{
-    LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement,
+    LeasedRecord, ReceiveRequest, ReceiveResponse, RequestedSettlement, SettleRequest, Settlement,
 };
 use crate::queues::runtime::actor::command::{PendingReceive, QueueCommand};
 use crate::queues::runtime::actor::delivered_records::DeliveredPartitionRecords;
@@ -55,7 +57,7 @@ const READY_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl QueueLayer {
     /// Leases records to a worker from any partition leader. Returns no records if none become available
-    /// within the wait time.
+    /// within the wait time. `worker` is the status of a worker that can isolate a job.
     ///
     /// # Errors
     /// `UnknownGroup`, `GroupModeDiffers`, or the last error if a leader is unavailable and no records were
@@ -67,7 +69,10 @@ impl QueueLayer {
         &self,
         context: &RequestContext,
         request: ReceiveRequest,
-    ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
+        worker: Option<WorkerStatus>,
+    ) -> BoxFuture<'_, Result<ReceiveResponse, ApiError>> {
+        let level = self.access.deps().metadata.image().feature_level;
+        let worker = worker.filter(|_| level >= feature_level::CRASH_ISOLATION);
         let context = context.clone();
         let admitted = self.access.admit(&context, Operation::Receive, &[&request.queue]);
         let admitted = admitted.and_then(|audit| {
@@ -78,11 +83,11 @@ impl QueueLayer {
         {
             let (api, (sender, response)) = (self.clone(), oneshot::channel());
             tasks.spawn("gone", 0, async move {
-                drop(sender.send(api.poll_leaders(admitted, context, request).await))
+                drop(sender.send(api.poll_leaders(admitted, context, request, worker).await))
             });
             return Box::pin(async move { response.await.unwrap_or_else(|_| Err(not_leader_error())) });
         }
-        self.poll_leaders(admitted, context, request)
+        self.poll_leaders(admitted, context, request, worker)
     }
 
     fn poll_leaders(
@@ -90,7 +95,8 @@ impl QueueLayer {
         admitted: Result<AdmittedRequestAudit, ApiError>,
         context: RequestContext,
         request: ReceiveRequest,
-    ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
+        worker: Option<WorkerStatus>,
+    ) -> BoxFuture<'_, Result<ReceiveResponse, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(admitted, async move {
             let queue = self.find_user_queue(&request.queue, deadline).await?;
@@ -116,9 +122,9 @@ impl QueueLayer {
                 // error.
                 let mut failure = leaderless_error(&image, &queue);
                 for leader in &leaders {
-                    match self.receive_from(*leader, &queue, &request).await {
-                        Ok(records) if records.is_empty() => {}
-                        Ok(records) => {
+                    match self.receive_from(*leader, &queue, &request, worker.clone()).await {
+                        Ok(ReceiveResponse { records, isolate_ms: None }) if records.is_empty() => {}
+                        Ok(ReceiveResponse { records, isolate_ms }) => {
                             if let Err(error) = self.authorize_delivery(&context, &queue, &records) {
                                 self.release_undelivered(&queue, records).await;
                                 return Err(error);
@@ -137,21 +143,31 @@ impl QueueLayer {
                                     record_size(&leased.record),
                                 );
                             }
-                            return Ok(records);
+                            return Ok(ReceiveResponse { records, isolate_ms });
+                        }
+                        // This leader may have leased a suspect, which it would blame for the crash of another leader's.
+                        Err(_)
+                            if worker.as_ref().is_some_and(|worker| worker.state == WorkerState::Empty) =>
+                        {
+                            break;
                         }
                         Err(error) => failure = Some(error),
                     }
                 }
+                // A worker that waited for a suspect, or retried after an error, would keep its handlers idle.
+                if worker.as_ref().is_some_and(|worker| worker.state != WorkerState::Working) {
+                    return Ok(ReceiveResponse::default());
+                }
                 // Another broker may reach the leaders that an impaired one cannot, so the worker must not wait here.
                 if Instant::now() >= until || failure.is_some() && self.access.is_impaired() {
-                    return failure.map_or(Ok(Vec::new()), Err);
+                    return failure.map_or(Ok(ReceiveResponse::default()), Err);
                 }
                 if failure.is_some() || leaders.is_empty() {
                     tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF)).await;
                 }
                 self.wait_ready_any(&leaders, &mut images, &queue, until).await;
                 if self.access.is_stopping() {
-                    return Ok(Vec::new());
+                    return Ok(ReceiveResponse::default());
                 }
             }
         })
@@ -200,10 +216,11 @@ impl QueueLayer {
         leader: BrokerId,
         queue: &Arc<QueueDefinition>,
         request: &ReceiveRequest,
-    ) -> Result<Vec<LeasedRecord>, ApiError> {
+        worker: Option<WorkerStatus>,
+    ) -> Result<ReceiveResponse, ApiError> {
         let request = ReceiveRequest { wait: Duration::ZERO, ..request.clone() };
         if leader == self.access.broker_id {
-            return self.receive_local(queue.id, &request).await;
+            return self.receive_from_task(queue.id, &request, worker).await;
         }
         let Some(tasks) = self.registry.tasks() else { return Err(not_leader_error()) };
         // Use a separate task, so that records in flight to a worker that disconnects are released
@@ -211,8 +228,9 @@ impl QueueLayer {
         let (api, queue) = (self.clone(), queue.clone());
         let (sender, response) = oneshot::channel();
         tasks.spawn("receive", 0, async move {
-            let received = api.receive_remote(leader, &request, Instant::now() + NO_WAIT_TIMEOUT).await;
-            if let Err(Ok(records)) = sender.send(received) {
+            let received =
+                api.receive_remote(leader, &request, worker, Instant::now() + NO_WAIT_TIMEOUT).await;
+            if let Err(Ok(ReceiveResponse { records, .. })) = sender.send(received) {
                 api.release_undelivered(&queue, records).await;
             }
         });
@@ -279,32 +297,48 @@ impl QueueLayer {
         request: &ReceiveRequest,
     ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
         let request = request.clone();
-        Box::pin(async move {
-            let task = self.registry.task_handle(queue).ok_or_else(not_leader_error)?;
-            let (reply, response) = oneshot::channel();
-            let no_wait = request.wait.is_zero();
-            let waiter = PendingReceive {
-                max_records: request.max_records.max(1),
-                max_bytes: request.max_bytes.max(1),
-                lease_ms: request.lease.map(|lease| u32::try_from(lease.as_millis()).unwrap_or(u32::MAX)),
-                in_order: request.in_order,
-                no_wait,
-                share_partitions: None,
-                is_served: Arc::default(),
-                reply,
-            };
-            if !task.send(QueueCommand::Receive(waiter)).await {
-                return Err(not_leader_error());
-            }
-            let wait = if no_wait { NO_WAIT_TIMEOUT } else { request.wait };
-            let delivered = timeout_at(Instant::now() + wait, response).await.ok().and_then(Result::ok);
-            Ok(delivered
-                .transpose()?
-                .iter()
-                .flatten()
-                .flat_map(DeliveredPartitionRecords::leased_records)
-                .collect())
-        })
+        Box::pin(async move { Ok(self.receive_from_task(queue, &request, None).await?.records) })
+    }
+
+    pub(super) async fn receive_from_task(
+        &self,
+        queue: QueueId,
+        request: &ReceiveRequest,
+        worker: Option<WorkerStatus>,
+    ) -> Result<ReceiveResponse, ApiError> {
+        let task = self.registry.task_handle(queue).ok_or_else(not_leader_error)?;
+        let (reply, response) = oneshot::channel();
+        let no_wait = request.wait.is_zero();
+        let waiter = PendingReceive {
+            max_records: request.max_records.max(1),
+            max_bytes: request.max_bytes.max(1),
+            lease_ms: request.lease.map(|lease| u32::try_from(lease.as_millis()).unwrap_or(u32::MAX)),
+            in_order: request.in_order,
+            no_wait,
+            share_partitions: None,
+            worker: worker.as_ref().map(|status| status.id.clone()),
+            is_served: Arc::default(),
+            reply,
+        };
+        let (isolation, mut isolate_ms) = oneshot::channel();
+        let awaits_suspect = worker.as_ref().is_some_and(|status| status.state == WorkerState::Empty);
+        let command = match worker {
+            Some(status) => QueueCommand::ReceiveWithStatus(waiter, status, isolation),
+            None => QueueCommand::Receive(waiter),
+        };
+        if !task.send(command).await {
+            return Err(not_leader_error());
+        }
+        let wait = if no_wait { NO_WAIT_TIMEOUT } else { request.wait };
+        let delivered = timeout_at(Instant::now() + wait, response).await.ok().and_then(Result::ok);
+        let records: Vec<_> = delivered
+            .transpose()?
+            .iter()
+            .flatten()
+            .flat_map(DeliveredPartitionRecords::leased_records)
+            .collect();
+        let isolate_ms = isolate_ms.try_recv().ok().filter(|_| !(awaits_suspect && records.is_empty()));
+        Ok(ReceiveResponse { records, isolate_ms })
     }
 
     /// Waits until this broker has records of the queue ready for delivery.

@@ -197,6 +197,10 @@ pub struct QueuePartitionStatus {
     pub is_initialized: bool,
     /// In a keyed queue with nothing to deliver, the record that blocks the most others.
     pub blocking: Option<engine::queue::BlockingRecord>,
+    /// Number of crash suspects that wait for a worker to run them alone.
+    pub suspects: u64,
+    /// True if workers ask for records, and the partition has none to deliver.
+    pub has_idle_workers: bool,
 }
 
 /// A request to pause or resume a queue.
@@ -233,6 +237,15 @@ pub struct ReceiveRequest {
     /// True if the worker finishes each record before it starts a later one with the same key. A keyed queue
     /// then delivers several records per key in one response; otherwise it delivers at most one per key.
     pub in_order: bool,
+}
+
+/// The response to a worker's request to lease records.
+#[derive(Debug, Clone, Default)]
+pub struct ReceiveResponse {
+    /// The leased records.
+    pub records: Vec<LeasedRecord>,
+    /// For how many milliseconds the worker must receive no other records, so that a crash suspect runs alone.
+    pub isolate_ms: Option<u32>,
 }
 
 /// A record with its lease.

@@ -11,8 +11,10 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
+use wire::worker_status::WorkerStatus;
 use wire::{internal, pb};
 
+use super::ReceiveResponse;
 use crate::duration::{millis, millis_u32};
 use crate::queues::share::KnownMembers;
 use crate::queues::{
@@ -40,6 +42,26 @@ const UPDATE_ACKS: PeerMethod<internal::QueueMarkRequest, internal::QueueMarkRes
     PeerMethod::control(15);
 const LIST_MEMBERS: PeerMethod<pb::ListQueueMembersRequest, KnownMembersResponse> = PeerMethod::control(76);
 
+/// Requires feature level 15.
+const RECEIVE_WITH_STATUS: PeerMethod<WorkerReceiveRequest, WorkerReceiveResponse> = PeerMethod::bulk(78);
+
+#[derive(Clone, prost::Message)]
+struct WorkerReceiveRequest {
+    #[prost(message, required, tag = "1")]
+    request: pb::ReceiveRequest,
+    /// The text of a [`WorkerStatus`].
+    #[prost(string, tag = "2")]
+    status: String,
+}
+
+#[derive(Clone, prost::Message)]
+struct WorkerReceiveResponse {
+    #[prost(message, repeated, tag = "1")]
+    records: Vec<pb::LeasedRecord>,
+    #[prost(uint32, optional, tag = "2")]
+    isolate_ms: Option<u32>,
+}
+
 /// The response to `LIST_MEMBERS`. Older brokers send and read it as a [`pb::ListQueueMembersResponse`].
 #[derive(Clone, prost::Message)]
 struct KnownMembersResponse {
@@ -53,6 +75,16 @@ struct KnownMembersResponse {
 
 pub(crate) fn register(handlers: &mut PeerHandlers<Arc<QueueLayer>>) {
     super::ack_copy::register(handlers);
+    super::job_listing::register(handlers);
+    handlers.add(RECEIVE_WITH_STATUS, |api, WorkerReceiveRequest { request, status }| async move {
+        let queue = find_queue(&api, &request.queue)?;
+        let ReceiveResponse { records, isolate_ms } =
+            api.receive_from_task(queue.id, &receive_from_proto(request), Some(status.parse()?)).await?;
+        Ok(WorkerReceiveResponse {
+            records: records.into_iter().map(pb::LeasedRecord::from).collect(),
+            isolate_ms,
+        })
+    });
     handlers.add(RECEIVE, |api, request| async move {
         let queue = find_queue(&api, &request.queue)?;
         let records = api.receive_local(queue.id, &receive_from_proto(request)).await?;
@@ -124,16 +156,26 @@ impl QueueLayer {
         &self,
         broker: BrokerId,
         request: &ReceiveRequest,
+        worker: Option<WorkerStatus>,
         deadline: Instant,
-    ) -> Result<Vec<LeasedRecord>, ApiError> {
+    ) -> Result<ReceiveResponse, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let message = receive_to_proto(request);
-        let response = self.routing.call_peer_with_timeout(broker, RECEIVE, &message, timeout).await?;
-        response
-            .records
-            .into_iter()
-            .map(|record| leased_from_proto(record).ok_or_else(malformed_response))
-            .collect()
+        let request = receive_to_proto(request);
+        let (records, isolate_ms) = match worker {
+            Some(status) => {
+                let message = WorkerReceiveRequest { request, status: status.to_string() };
+                let response = self
+                    .routing
+                    .call_peer_with_timeout(broker, RECEIVE_WITH_STATUS, &message, timeout)
+                    .await?;
+                (response.records, response.isolate_ms)
+            }
+            None => {
+                (self.routing.call_peer_with_timeout(broker, RECEIVE, &request, timeout).await?.records, None)
+            }
+        };
+        let records: Option<_> = records.into_iter().map(leased_from_proto).collect();
+        Ok(ReceiveResponse { records: records.ok_or_else(malformed_response)?, isolate_ms })
     }
 
     pub(crate) async fn wait_ready_remote(
@@ -437,6 +479,8 @@ fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse
             has_begun: status.is_initialized,
             lost: status.lost,
             lost_ms: status.lost_ms,
+            suspects: status.suspects,
+            has_idle_workers: status.has_idle_workers,
             blocked: status.blocking.map_or(0, |record| record.blocked),
             blocking_offset: status.blocking.map_or(0, |record| record.offset),
             done: done.iter().flat_map(|(first, end)| [first, end]).collect(),
@@ -468,6 +512,8 @@ fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueRe
             oldest_ms: 0,
             lost: partition.lost,
             lost_ms: partition.lost_ms,
+            suspects: partition.suspects,
+            has_idle_workers: partition.has_idle_workers,
             is_initialized: partition.has_begun,
             blocking: Some(engine::queue::BlockingRecord {
                 offset: partition.blocking_offset,

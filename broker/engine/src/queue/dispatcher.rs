@@ -11,14 +11,18 @@
 //! All times are cluster time, in Unix milliseconds.
 
 mod clock_correction;
+mod crash_suspects;
 mod delivery_limits;
 mod inherited_leases;
+mod job_listing;
 mod last_attempt;
 mod parked_records;
+mod suspect_state;
 mod unacked_record;
 
 use crate::group::skips_to_initial_offset;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use mutant::Mutant;
@@ -26,9 +30,8 @@ use wire::ids::Offset;
 use wire::ids::TopicId;
 use wire::lease::LAST_ATTEMPT_FLAG;
 
-use self::unacked_record::{
-    AdmittedCrashSuspect, BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord,
-};
+use self::suspect_state::CrashSuspects;
+use self::unacked_record::{BlockedRecordAckState, LeaseHolder, RecordDeliveryState, UnackedRecord};
 use super::ack_change::{RecordRetryState, TransferredLease};
 use super::ack_state::AckState;
 use super::dispatcher_types::{
@@ -76,9 +79,7 @@ pub struct QueueDispatcher {
     /// in `delayed`.
     pending: BTreeMap<u64, UnackedRecord>,
     ready: BTreeSet<u64>,
-    /// Records that are due, but enter `ready` one at a time; see [`last_attempt`].
-    paced: BTreeSet<u64>,
-    admitted_suspect: Option<AdmittedCrashSuspect>,
+    suspects: CrashSuspects,
     delayed: BTreeSet<(i64, u64)>,
     /// Offsets in `delayed` that are parked until their target topic is writable or purged, by topic.
     parked: BTreeMap<TopicId, Vec<u64>>,
@@ -124,8 +125,7 @@ impl QueueDispatcher {
                 .collect(),
             pending: BTreeMap::new(),
             ready: BTreeSet::new(),
-            paced: BTreeSet::new(),
-            admitted_suspect: None,
+            suspects: CrashSuspects::default(),
             delayed: BTreeSet::new(),
             parked: BTreeMap::new(),
             leased: BTreeSet::new(),
@@ -301,21 +301,19 @@ impl QueueDispatcher {
         for (_, offset) in expired {
             let Some(entry) = self.pending.get_mut(&offset) else { continue };
             // An earlier record with the same key also expired, which revoked this lease.
-            if !matches!(entry.state, RecordDeliveryState::Leased { .. }) {
-                continue;
-            }
+            let RecordDeliveryState::Leased { lease, until_ms } = entry.state else { continue };
             // Only the first record of a key counts as failed: the worker cannot have started on those after
             // it.
             let is_first = self.key_queues.active(entry.key).next().is_none_or(|first| first == offset);
             let retry = if is_first {
                 entry.error = Some(error.get_or_insert_with(|| Arc::<str>::from(LEASE_EXPIRED)).clone());
-                entry.is_crash_suspect = entry.last_holder == LeaseHolder::Worker;
-                self.record_failure(offset, now_ms, now_ms)
+                self.expire_lease(offset, lease, until_ms, now_ms)
             } else {
                 self.requeue(offset, now_ms, now_ms)
             };
             retries.push((offset, retry));
         }
+        self.suspects.isolated.retain(|_, isolated| isolated.until_ms > now_ms);
         self.admit_paced(now_ms);
         retries
     }
@@ -336,13 +334,13 @@ impl QueueDispatcher {
     /// True if at least one record is ready for delivery, and the limit on leased records is not reached.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        !self.ready.is_empty() && self.leased.len() < self.max_leased
+        !self.ready.is_empty() && self.lease_capacity() > 0
     }
 
     /// Leases the next ready records to a worker.
     pub fn lease_records(&mut self, request: LeaseRequestOptions, now_ms: i64) -> Vec<DispatchedRecord> {
         let LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order, is_for_worker } = request;
-        let max_records = max_records.min(self.max_leased.saturating_sub(self.leased.len()));
+        let max_records = max_records.min(self.lease_capacity());
         let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
         while chosen.len() < max_records && total_bytes < max_bytes {
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
@@ -362,32 +360,38 @@ impl QueueDispatcher {
                 has_followers |= follower.is_some();
             }
         }
+        let (lease, until_ms) = (self.next_lease(has_followers), now_ms.saturating_add(i64::from(lease_ms)));
+        if is_for_worker {
+            self.start_pacing_interval(&chosen, now_ms);
+        }
+        let lease_one = |offset| match is_for_worker {
+            true => self.lease_record(
+                offset,
+                lease | self.last_attempt_flag(offset),
+                now_ms..until_ms,
+                LeaseHolder::Worker,
+            ),
+            false => self.lease_record(offset, lease, now_ms..until_ms, LeaseHolder::Other),
+        };
+        chosen.into_iter().map(lease_one).collect()
+    }
+
+    fn next_lease(&mut self, has_followers: bool) -> u64 {
         self.last_lease += 1;
         // Skip the numbers that have the flag bit set.
         self.last_lease += self.last_lease & ONE_PER_KEY_FLAG;
-        let mut lease =
-            self.last_lease | if self.policy.keyed && !has_followers { ONE_PER_KEY_FLAG } else { 0 };
-        let until_ms = now_ms.saturating_add(i64::from(lease_ms));
-        if let [offset] = chosen[..]
-            && is_for_worker
-            && self.is_last_attempt(&self.pending[&offset])
-        {
-            lease |= LAST_ATTEMPT_FLAG;
-            self.start_pacing_interval(offset, now_ms);
-        }
-        let holder = if is_for_worker { LeaseHolder::Worker } else { LeaseHolder::Other };
-        chosen.into_iter().map(|offset| self.lease_record(offset, lease, until_ms, holder)).collect()
+        self.last_lease | if self.policy.keyed && !has_followers { ONE_PER_KEY_FLAG } else { 0 }
     }
 
     fn lease_record(
         &mut self,
         offset: u64,
         lease: u64,
-        until_ms: i64,
+        Range { start: now_ms, end: until_ms }: Range<i64>,
         holder: LeaseHolder,
     ) -> DispatchedRecord {
         let entry = self.pending.entry(offset).or_default();
-        entry.last_holder = holder;
+        (entry.last_holder, entry.worker, entry.leased_ms) = (holder, None, now_ms);
         entry.attempts = entry.attempts.saturating_add(1);
         entry.state = RecordDeliveryState::Leased { lease, until_ms };
         let (attempt, failures, bytes) = (entry.attempts, entry.failures, entry.bytes);
@@ -400,13 +404,15 @@ impl QueueDispatcher {
     /// Admits the next record with the same key as `offset` if it can be delivered in the same lease. A
     /// record that has failed before is delivered alone, so that a poison record cannot affect others.
     fn admit_follower(&mut self, offset: u64, now_ms: i64) -> Option<u64> {
-        let previous = self.pending.get(&offset).filter(|entry| entry.failures == 0)?;
+        let previous = self.pending.get(&offset).filter(|entry| entry.failures == 0 && !entry.has_expired)?;
         let key = previous.key?;
         let next_offset = self.key_queues.first_blocked(key)?;
         let entry = self.pending.get(&next_offset)?;
         let is_due = matches!(entry.state, RecordDeliveryState::Blocked(due_ms) if due_ms <= now_ms);
-        let is_fresh =
-            entry.failures == 0 && !entry.rejected && entry.early_ack == BlockedRecordAckState::NotAcked;
+        let is_fresh = entry.failures == 0
+            && !entry.has_expired
+            && !entry.rejected
+            && entry.early_ack == BlockedRecordAckState::NotAcked;
         if !is_due || !is_fresh || entry.expires_ms <= now_ms {
             return None;
         }
@@ -584,7 +590,7 @@ impl QueueDispatcher {
     ) -> RecordRetryState {
         if let Some(entry) = self.pending.get_mut(&offset) {
             entry.error = error.or(entry.error.take());
-            entry.is_crash_suspect = false;
+            entry.clear_suspicion();
         }
         self.remove_from_index(offset);
         self.record_failure(offset, due_ms, now_ms)
@@ -593,6 +599,9 @@ impl QueueDispatcher {
     /// Releases a leased record for redelivery at `due_ms` without counting a failure. Returns the retry
     /// state to write to the ack state.
     pub fn release(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RecordRetryState {
+        if due_ms > now_ms {
+            self.clear_if_isolated(offset);
+        }
         self.remove_from_index(offset);
         self.requeue(offset, due_ms, now_ms)
     }
@@ -718,26 +727,6 @@ impl QueueDispatcher {
         self.delayed.len()
     }
 
-    /// The record's attempt count, state description, and due or lease expiry time. `None` if it is
-    /// acknowledged, has not been read, or is a delayed record that is tracked only by its due time.
-    #[must_use]
-    pub fn record_status(&self, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
-        let entry = self.pending.get(&offset)?;
-        Some(match entry.state {
-            RecordDeliveryState::Ready => (entry.attempts, "ready", None),
-            RecordDeliveryState::Blocked(_) => {
-                (entry.attempts, "blocked by an earlier record with the same key", None)
-            }
-            RecordDeliveryState::Delayed(due_ms) => {
-                (entry.attempts, "waiting for its next delivery", Some(due_ms))
-            }
-            RecordDeliveryState::Leased { until_ms, .. } => {
-                (entry.attempts, "leased to a worker", Some(until_ms))
-            }
-            RecordDeliveryState::Completing => (entry.attempts, "settled, commit pending", None),
-        })
-    }
-
     fn record_failure(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RecordRetryState {
         if let Some(entry) = self.pending.get_mut(&offset) {
             entry.failures = entry.failures.saturating_add(1);
@@ -805,7 +794,7 @@ impl QueueDispatcher {
         match self.pending.get(&offset).map(|entry| entry.state) {
             Some(RecordDeliveryState::Ready) => {
                 self.ready.remove(&offset);
-                self.paced.remove(&offset);
+                self.suspects.waiting.remove(&offset);
             }
             Some(RecordDeliveryState::Delayed(due_ms)) => {
                 self.delayed.remove(&(due_ms, offset));

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use wire::record::OwnedRecord;
 
+use super::RecordRetryState;
+
 /// The queue settings that control how the dispatcher delivers records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeliveryPolicy {
@@ -135,4 +137,53 @@ pub enum LeaseError {
     Revoked,
     /// The lease was never issued.
     Unknown,
+}
+
+/// What a delivered but unfinished record is waiting for. Times are in Unix milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobState {
+    /// A worker holds the record.
+    Running {
+        /// When the lease began.
+        since_ms: i64,
+        /// When the lease expires.
+        until_ms: i64,
+    },
+    /// The record waits for its backoff or for a worker.
+    Retrying {
+        /// The earliest time of the next delivery.
+        due_ms: i64,
+    },
+    /// The record waits for a worker that runs it alone.
+    Suspect,
+    /// The record waits for an earlier one with its key.
+    Blocked,
+}
+
+/// A record that has been delivered and is not finished.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobStatus {
+    /// The record's offset.
+    pub offset: u64,
+    /// What the record is waiting for.
+    pub state: JobState,
+    /// Number of deliveries.
+    pub attempts: u32,
+    /// Number of deliveries that count as failed.
+    pub failures: u32,
+    /// The ID of the latest worker, if this leader knows it.
+    pub worker: Option<Arc<str>>,
+    /// The latest error, if this leader knows it.
+    pub error: Option<Arc<str>>,
+}
+
+impl JobStatus {
+    /// Describes a record of which only the stored retry state is known.
+    #[must_use]
+    pub fn from_retry(
+        offset: u64,
+        &RecordRetryState { attempts, failures, due_ms, .. }: &RecordRetryState,
+    ) -> Self {
+        Self { offset, state: JobState::Retrying { due_ms }, attempts, failures, worker: None, error: None }
+    }
 }

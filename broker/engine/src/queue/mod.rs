@@ -24,6 +24,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod topic_cycle_detection;
+mod worker_registry;
 
 pub use ack_change::{
     AckChange, AckCopy, RecordRetryState, TransferredLease, ack_checksum, decode_changes, encode_changes,
@@ -31,8 +32,8 @@ pub use ack_change::{
 pub use ack_state::{AckState, QueueAckStates};
 pub use dispatcher::QueueDispatcher;
 pub use dispatcher_types::{
-    BlockingRecord, DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
-    LeaseRequestOptions, PendingDeadLetter,
+    BlockingRecord, DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, JobState,
+    JobStatus, LeaseError, LeaseRequestOptions, PendingDeadLetter,
 };
 pub use key_hash::key_hash;
 pub use offset_ranges::OffsetRanges;
@@ -43,6 +44,7 @@ pub use settings::{
     WebhookConnectionOptions,
 };
 pub use topic_cycle_detection::{find_cycle, has_same_edges};
+pub use worker_registry::{WorkerInstruction, WorkerRegistry};
 
 /// Maximum number of queues in a cluster. Every broker keeps the settings of all of them in memory.
 pub const QUEUES_MAX: usize = 10_000;

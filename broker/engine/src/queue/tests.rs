@@ -8,6 +8,7 @@ use wire::ids::TopicId;
 
 use super::*;
 
+mod crash_isolation;
 mod worker_protection;
 
 const QUEUE: QueueId = QueueId(Uuid::from_u128(1));

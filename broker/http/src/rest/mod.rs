@@ -21,6 +21,7 @@ mod mirrors;
 mod monitoring;
 mod produce;
 mod quarantined_segments;
+mod queue_jobs;
 mod queue_receive_settle;
 mod queues;
 mod quotas;
@@ -57,6 +58,7 @@ fn operations() -> Vec<RestOperation> {
         ("Consumer groups", groups::operations()),
         ("Queues", queues::operations()),
         ("Queues", queue_receive_settle::operations()),
+        ("Queues", queue_jobs::operations()),
         ("Subscriptions", webhook_subscriptions::operations()),
         ("Dead letters", dead_letters::operations()),
         ("Scheduled messages", scheduled_records::operations()),

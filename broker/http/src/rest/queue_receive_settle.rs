@@ -9,9 +9,11 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
+use wire::worker_status::WorkerStatus;
 
 use super::consume::read_session::WAIT_MAX;
 use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::query_params::ParameterSpec;
 use super::framework::time_format::HumanDuration;
 use super::framework::{argument_lookup, json_body_parser};
 use super::record_json::RecordDocument;
@@ -24,9 +26,14 @@ const LEASES_MAX: usize = 10_000;
 /// A failure reason is truncated to this many characters, because it is copied for each failed record.
 const MAX_REASON_CHARS: usize = 1_000;
 
+const WORKER: ParameterSpec = ParameterSpec::text(
+    "Altair-Worker",
+    "The status of a worker that can run a crash suspect alone, such as `id=web-3, state=working, oldest_job_ms=0`",
+);
+
 operations! {
     "POST /api/v1/queues/{queue}/receive" "Receive records from a queue, each with a lease (visibility timeout)"
-        => with_json_body(receive), parameters(&[DECODE]), long_timeout();
+        => with_json_body(receive), parameters(&[DECODE]), headers(&[WORKER]), long_timeout();
     "POST /api/v1/queues/{queue}/settle" "Acknowledge, release, fail or reject received records, or extend their leases"
         => with_json_body(settle), responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<SettleResult>()), long_timeout();
 }
@@ -55,6 +62,10 @@ struct ReceiveBody {
 struct ReceivedRecords {
     /// The records. Empty if none became available in time.
     messages: Vec<LeasedRecordDocument>,
+    /// For how many milliseconds the worker must receive no other records, so that a crash suspect runs alone. Only a
+    /// request with the header `Altair-Worker` can get this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    isolate_ms: Option<u32>,
 }
 
 document! {
@@ -63,8 +74,8 @@ document! {
     struct LeasedRecordDocument from leased: LeasedRecord {
         #[serde(flatten)]
         message: RecordDocument = (leased.topic.as_str(), leased.partition.0, &*leased.record).into(),
-        /// True if the record has failed before, and becomes a dead letter if it fails again. Such a record is
-        /// delivered alone. A worker should neither prefetch it nor run two of them at once, because one may crash it.
+        /// True if the record has failed before, and becomes a dead letter if it fails again. Without the
+        /// header `Altair-Worker`, such a record is delivered alone, and a crash of the worker counts as its failure.
         last_attempt: bool = wire::lease::is_last_attempt(&leased.lease),
         /// The lease token, which the worker sends back to acknowledge, release, fail or reject the record.
         /// Records from the same response and partition that have the same outcome can be sent as a range:
@@ -203,10 +214,12 @@ async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<Rec
         wait,
         in_order: body.in_order,
     };
-    let records = tokio::select! {
+    let worker = req.http_request.head.headers.get(WORKER.name);
+    let worker = worker.map(|text| text.to_str().unwrap_or_default().parse::<WorkerStatus>()).transpose()?;
+    let api::ReceiveResponse { records, isolate_ms } = tokio::select! {
         biased;
-        () = stream.wait_for_eof(), if !is_half_closed => Vec::new(),
-        records = req.api.queues.receive(&req.context, request) => records?,
+        () = stream.wait_for_eof(), if !is_half_closed => api::ReceiveResponse::default(),
+        response = req.api.queues.receive(&req.context, request, worker) => response?,
     };
     let parts = records
         .iter()
@@ -215,7 +228,7 @@ async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<Rec
     let decoded = RecordDecoder::from_request(&req).decode(parts).await;
     let mut messages: Vec<_> = records.into_iter().map(LeasedRecordDocument::from).collect();
     messages.iter_mut().zip(decoded).for_each(|(leased, decoded)| leased.message.content.decoded = decoded);
-    Ok(ReceivedRecords { messages }.into())
+    Ok(ReceivedRecords { messages, isolate_ms }.into())
 }
 
 async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<SettleResult>, HttpProblem> {

@@ -8,6 +8,7 @@ use clap_complete::ArgValueCompleter;
 use crate::command::schema_conversion::DecodeArgs;
 use crate::completion_candidates;
 use crate::value_syntax;
+use crate::watch_flag::WatchArgs;
 
 /// The initial position of a new group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -33,6 +34,12 @@ pub(crate) enum QueueSubcommand {
              ack billing -"
     )]
     Receive(ReceiveArgs),
+    /// List the records that are running or wait for a retry
+    #[command(
+        after_help = "Values and errors are shown only if you may read the topic.\n\nExamples:\n  altair-cli queue jobs \
+             billing\n  altair-cli queue jobs billing --state retrying -o json"
+    )]
+    Jobs(JobsArgs),
     /// Acknowledge records so that they are not delivered again
     #[command(
         after_help = "A LEASE is the token returned with a record, for example orders/3@4711:1f000000025e6c1a2b. \
@@ -121,4 +128,23 @@ pub(crate) struct SettleLeasesArgs {
     /// either plain or as printed by `queue receive -o json`
     #[arg(required = true, value_name = "LEASE")]
     pub(crate) leases: Vec<String>,
+}
+
+/// Arguments of `queue jobs`.
+#[derive(Debug, Args)]
+pub(crate) struct JobsArgs {
+    /// Queue ID
+    #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
+    pub(crate) name: String,
+    /// List only the jobs in this state
+    #[arg(long, value_parser = ["running", "retrying", "suspect", "blocked"])]
+    pub(crate) state: Option<String>,
+    /// Maximum number of jobs to list
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) count: u32,
+    /// Start after this record, such as orders/3@4711
+    #[arg(long, value_name = "RECORD")]
+    pub(crate) after: Option<String>,
+    #[command(flatten)]
+    pub(crate) watch: WatchArgs,
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod args;
 pub(crate) mod delivery_policy_args;
+mod jobs;
 pub(crate) mod output_format;
 mod receive;
 mod settle;
@@ -23,6 +24,7 @@ const MAX_CONCURRENT_DESCRIBES: usize = 16;
 pub(crate) async fn run(context: &CommandContext, command: QueueSubcommand) -> Result<(), CommandFailure> {
     let (leases, outcome) = match command {
         QueueSubcommand::Receive(args) => return receive::run(context, &args).await,
+        QueueSubcommand::Jobs(args) => return jobs::run(context, &args).await,
         QueueSubcommand::Ack { leases } => (leases, Outcome::Done(true)),
         QueueSubcommand::Release { leases, after } => {
             (leases, Outcome::ReleaseAfterMs(u64::from(millis(after))))

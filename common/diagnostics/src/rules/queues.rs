@@ -62,6 +62,9 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
                 .push(format!("the endpoint ({} succeeded)", pluralize(endpoint.delivered, "request"))),
         },
         None if blocking.is_some() || (retries_rejected && queue.waiting >= queue.open) => {}
+        None if is_lagging && queue.has_idle_workers && !has_expired_leases => {
+            findings.causes.push(idle_workers(name, queue))
+        }
         None if is_lagging && queue.leased == 0 && queue.waiting < queue.open && !has_expired_leases => {
             let text = format!(
                 "the backlog is {}, and no worker is receiving from the queue",
@@ -76,18 +79,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
             let text = format!("{name} has a backlog, and a broker did not report its state");
             findings.causes.push(Cause::new(Code::CauseUnknown, text));
         }
-        None if is_lagging => {
-            let text = format!(
-                "workers cannot keep up: {} in flight out of {}",
-                queue.leased,
-                pluralize(queue.open, "unacknowledged record")
-            );
-            findings.causes.push(
-                Cause::new(Code::SlowHandler, text)
-                    .with_certainty(Certainty::Likely)
-                    .with_next_command(format!("altair-cli group describe {}", shell_quote(name))),
-            );
-        }
+        None if is_lagging => findings.causes.push(busy_workers(name, queue)),
         None => {}
     }
     if queue.dead > 0 && findings.causes.is_empty() {
@@ -97,6 +89,31 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
             .push(Cause::new(Code::PoisonRecord, text).with_next_command("altair-cli dlq list".to_owned()));
     }
     findings
+}
+
+fn busy_workers(name: &str, queue: &Queue) -> Cause {
+    let text = format!(
+        "workers cannot keep up: {} in flight out of {}",
+        queue.leased,
+        pluralize(queue.open, "unacknowledged record")
+    );
+    Cause::new(Code::SlowHandler, text)
+        .with_certainty(Certainty::Likely)
+        .with_next_command(format!("altair-cli group describe {}", shell_quote(name)))
+}
+
+/// Explains a backlog that more workers would not reduce.
+fn idle_workers(name: &str, queue: &Queue) -> Cause {
+    let Queue { leased, waiting, suspects, .. } = *queue;
+    let text = format!(
+        "workers are idle, because no record can be delivered: {leased} in flight, {waiting} waiting for a retry and \
+         {suspects} waiting to run alone after a crash, out of {}",
+        pluralize(queue.open, "unacknowledged record")
+    );
+    let code = if leased >= waiting + suspects { Code::SlowHandler } else { Code::PoisonRecord };
+    Cause::new(code, text)
+        .with_certainty(Certainty::Likely)
+        .with_next_command(format!("altair-cli queue jobs {}", shell_quote(name)))
 }
 
 fn blocking_key(record: &BlockingQueueRecord) -> Cause {

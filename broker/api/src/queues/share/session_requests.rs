@@ -255,6 +255,7 @@ impl QueueLayer {
             in_order: false,
             no_wait: request.wait.is_zero(),
             share_partitions: Some(partitions),
+            worker: None,
             is_served: is_served.clone(),
             reply,
         };

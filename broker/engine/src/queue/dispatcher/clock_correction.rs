@@ -13,11 +13,13 @@ impl QueueDispatcher {
             *time_ms = time_ms.saturating_sub(step_ms);
             *time_ms
         };
+        self.suspects.isolated.clear();
         let mut retries = Vec::new();
         for (&offset, entry) in &mut self.pending {
             let due_ms = match &mut entry.state {
                 RecordDeliveryState::Completing | RecordDeliveryState::Delayed(PARKED_DUE_MS) => continue,
                 RecordDeliveryState::Leased { until_ms, .. } => {
+                    move_back(&mut entry.leased_ms);
                     self.leased.remove(&(*until_ms, offset));
                     self.leased.insert((move_back(until_ms), offset));
                     continue;

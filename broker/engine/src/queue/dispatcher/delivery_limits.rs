@@ -35,6 +35,7 @@ impl QueueDispatcher {
             self.pending.get(offset).is_some_and(|entry| match entry.state {
                 RecordDeliveryState::Delayed(_) => entry.attempts > 0,
                 RecordDeliveryState::Leased { .. } => entry.failures > 0,
+                RecordDeliveryState::Ready => self.suspects.waiting.contains(offset),
                 _ => false,
             })
         };

@@ -12,7 +12,7 @@ impl QueueDispatcher {
     #[must_use]
     pub fn worker_leases(&self, now_ms: i64) -> Vec<(u64, TransferredLease)> {
         let read = self.leased.iter().filter_map(|&(until_ms, offset)| {
-            let entry = self.pending.get(&offset).filter(|entry| entry.last_holder == LeaseHolder::Worker)?;
+            let entry = self.pending.get(&offset).filter(|entry| entry.last_holder != LeaseHolder::Other)?;
             let RecordDeliveryState::Leased { lease, .. } = entry.state else { return None };
             let remaining_ms = remaining_ms(until_ms, now_ms);
             Some((offset, TransferredLease { lease, remaining_ms, attempts: entry.attempts }))
@@ -36,7 +36,7 @@ impl QueueDispatcher {
     pub(super) fn adopt_lease(&mut self, offset: u64, lease: u64, until_ms: i64, now_ms: i64) {
         if offset < self.next_offset {
             self.remove_from_index(offset);
-            self.lease_record(offset, lease, until_ms, LeaseHolder::Worker);
+            self.lease_record(offset, lease, now_ms..until_ms, LeaseHolder::Inherited);
             return;
         }
         // A delivery is stored only when it ends, so the stored count lacks this one.
@@ -64,7 +64,12 @@ impl QueueDispatcher {
             }
             self.key_queues.admit_next(key);
         }
-        self.lease_record(offset, lease, now_ms.saturating_add(i64::from(remaining_ms)), LeaseHolder::Worker);
+        self.lease_record(
+            offset,
+            lease,
+            now_ms..now_ms.saturating_add(i64::from(remaining_ms)),
+            LeaseHolder::Inherited,
+        );
         self.pending.entry(offset).and_modify(|entry| entry.attempts = attempts);
         true
     }

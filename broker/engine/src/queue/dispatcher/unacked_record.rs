@@ -37,16 +37,23 @@ pub(super) struct UnackedRecord {
     /// The lease that was revoked when an earlier record with the same key was requeued.
     pub(super) revoked_lease: u64,
     pub(super) last_holder: LeaseHolder,
-    /// True if the latest failure was the expiry of a worker's lease, so the record may have crashed the worker.
-    pub(super) is_crash_suspect: bool,
+    /// The ID of the last holder, if that is a worker that can isolate a job.
+    pub(super) worker: Option<Arc<str>>,
+    /// When the latest lease began.
+    pub(super) leased_ms: i64,
+    /// True if a worker's lease has expired since a handler last returned, so the record may have crashed the worker.
+    pub(super) has_expired: bool,
+    /// How many of those expiries are not counted in `failures`.
+    pub(super) expiries: u32,
+    /// How long the last expired lease lasted, with its renewals.
+    pub(super) held_ms: u32,
 }
 
-/// The paced record that was last made ready.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct AdmittedCrashSuspect {
-    pub(super) offset: u64,
-    /// When the next one may follow, or `None` until this one is leased.
-    pub(super) next_ms: Option<i64>,
+impl UnackedRecord {
+    /// Records that a handler has run the record without a crash.
+    pub(super) fn clear_suspicion(&mut self) {
+        (self.has_expired, self.expiries) = (false, 0);
+    }
 }
 
 /// Who last held a lease on a record.
@@ -55,6 +62,8 @@ pub(super) enum LeaseHolder {
     /// This dispatcher knows of no lease.
     Unknown,
     Worker,
+    /// A worker that got the lease from an earlier dispatcher.
+    Inherited,
     /// A Kafka share consumer or a task of this broker.
     Other,
 }
@@ -84,7 +93,11 @@ impl Default for UnackedRecord {
             early_ack: BlockedRecordAckState::NotAcked,
             revoked_lease: 0,
             last_holder: LeaseHolder::Unknown,
-            is_crash_suspect: false,
+            worker: None,
+            leased_ms: 0,
+            has_expired: false,
+            expiries: 0,
+            held_ms: 0,
         }
     }
 }

@@ -58,7 +58,7 @@ fn transferred_leases_keep_their_records_and_their_key_order() {
     partition.apply(&Extend(2));
     let expired = partition.dispatcher.tick(partition.now_ms + 10);
     let expected =
-        RecordRetryState { attempts: 1, failures: 1, due_ms: partition.now_ms + 10, rejected: false };
+        RecordRetryState { attempts: 1, failures: 0, due_ms: partition.now_ms + 10, rejected: false };
     assert_eq!(expired, [(0, expected)]);
     assert_eq!(partition.dispatcher.check_lease(0, partition.held[0].1), Err(LeaseError::Expired));
     assert_eq!(partition.dispatcher.check_lease(1, partition.held[1].1), Err(LeaseError::Revoked));

@@ -440,6 +440,9 @@ fn queue_to_facts(described: QueueDescription, now_ms: i64) -> Queue {
         }
     });
     Queue {
+        suspects: statuses.iter().map(|status| status.suspects).sum(),
+        has_idle_workers: statuses.len() == described.partitions.len()
+            && statuses.iter().all(|status| status.has_idle_workers),
         paused: settings.paused.is_some(),
         endpoint,
         open: statuses.iter().map(|status| status.backlog).sum(),

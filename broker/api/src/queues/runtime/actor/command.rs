@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use engine::partition::Replica;
-use engine::queue::{AckChange, OffsetRanges, QueueDefinition, RecordRetryState};
+use engine::queue::{AckChange, JobStatus, OffsetRanges, QueueDefinition, RecordRetryState};
 use tokio::sync::{mpsc, oneshot};
 use wire::api_error::ApiError;
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
+use wire::worker_status::WorkerStatus;
 
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
@@ -22,6 +23,10 @@ pub(crate) type LocalLeaderPartition = (TopicIdPartition, Arc<str>, Arc<Replica>
 pub(crate) enum QueueCommand {
     /// Leases records to a worker.
     Receive(PendingReceive),
+    /// Like `Receive`, for a worker that can isolate a job. The sender gets the isolation time in milliseconds, if any.
+    ReceiveWithStatus(PendingReceive, WorkerStatus, oneshot::Sender<u32>),
+    /// Lists the running and retrying records of each local partition.
+    ListJobs(JobQuery, oneshot::Sender<Vec<PartitionJobs>>),
     /// Notifies the sender when records are ready for delivery.
     NotifyReady(oneshot::Sender<()>),
     /// Applies settlements (acknowledge, release, nack, extend or reject) from workers.
@@ -63,6 +68,16 @@ pub(crate) struct ListDelayedCommand {
     pub(crate) reply: oneshot::Sender<Vec<DelayedRecordDueEntry>>,
 }
 
+pub(crate) struct JobQuery {
+    /// The page starts after this record.
+    pub(crate) after: Option<(TopicPartition, u64)>,
+    /// The name of the only state to list, or empty.
+    pub(crate) state: String,
+    pub(crate) limit: usize,
+}
+
+pub(crate) type PartitionJobs = (TopicPartition, Arc<Replica>, Vec<JobStatus>);
+
 /// A worker's pending request for records.
 pub(crate) struct PendingReceive {
     pub(crate) max_records: usize,
@@ -76,6 +91,8 @@ pub(crate) struct PendingReceive {
     /// The partitions of a share consumer, or `None` for other workers, which receive from all partitions. If
     /// this is set, a record that is on its last attempt or exceeds `max_bytes` is delivered alone.
     pub(crate) share_partitions: Option<BTreeSet<TopicIdPartition>>,
+    /// The ID of a worker that can isolate a job.
+    pub(crate) worker: Option<Arc<str>>,
     /// Set once records are leased for this request. The reply follows when they are loaded.
     pub(crate) is_served: Arc<AtomicBool>,
     /// Fails only with `no_wait`, if remote storage does not return the remaining records.

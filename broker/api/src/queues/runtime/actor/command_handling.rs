@@ -33,7 +33,12 @@ impl QueueTask {
                     self.prune_threshold = 2 * self.waiters.len() + 64;
                 }
             }
+            QueueCommand::ReceiveWithStatus(waiter, status, isolation) => {
+                self.instruct_worker(waiter, &status, isolation)
+            }
+            QueueCommand::ListJobs(query, reply) => drop(reply.send(self.list_jobs(&query))),
             QueueCommand::NotifyReady(reply) => {
+                self.last_wait = Some(Instant::now());
                 self.last_request = Instant::now();
                 self.ready_watchers.retain(|watcher| !watcher.is_closed());
                 self.ready_watchers.push_back(reply);
@@ -182,6 +187,7 @@ impl QueueTask {
         // Settle in offset order, because the outcome of a record affects later records with the same key.
         settlements.sort_by_key(|(_, (lease, _))| lease.first);
         for (index, (lease, outcome)) in settlements {
+            self.last_attempts.record_settlement(lease.number, &outcome);
             let response = PendingItemResult { collector: collector.clone(), index };
             match self.partitions.values_mut().find(|partition| partition.matches(&lease.topic_partition)) {
                 None => response.complete(Err(not_leader_error())),
@@ -230,6 +236,7 @@ impl QueueTask {
     }
 
     fn statuses(&self, with_acked: bool) -> QueueStatusByPartition {
+        let has_waiting_workers = self.has_waiting_workers();
         let status_of = |partition: &QueuePartitionLeaderState| {
             let last_stable_offset = partition.replica.last_stable_offset().0;
             let read = |state: &AckState| {
@@ -253,6 +260,8 @@ impl QueueTask {
                 lost: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_count),
                 lost_ms: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::lost_ms),
                 is_initialized,
+                suspects: partition.dispatcher.as_ref().map_or(0, QueueDispatcher::suspect_count) as u64,
+                has_idle_workers: has_waiting_workers && !partition.can_lease(),
                 blocking: partition.dispatcher.as_ref().and_then(QueueDispatcher::blocking_record),
             };
             let tp = TopicPartition { topic: partition.topic.to_string(), partition: partition.id.partition };

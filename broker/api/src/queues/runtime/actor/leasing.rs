@@ -1,16 +1,22 @@
 //! Leases the ready records of a queue task's partitions to the waiting workers.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use engine::metadata::feature_level;
 use engine::metadata::group_config::{GroupConfig, SHARE_MAX_RECORD_LOCKS};
-use engine::queue::LeaseRequestOptions;
+use engine::queue::{LeaseRequestOptions, WorkerInstruction};
+use tokio::sync::oneshot;
 use wire::ids::TopicIdPartition;
+use wire::worker_status::WorkerStatus;
 
 use super::QueueTask;
-use crate::queues::runtime::actor::command::PendingReceive;
+use crate::queues::runtime::actor::command::{PendingReceive, QueueCommand};
 use crate::queues::runtime::actor::deliver::{PendingLeasedDelivery, deliver};
 use crate::queues::runtime::actor::partition_leader_state::QueuePartitionLeaderState;
+
+/// A worker that began to wait this recently counts as waiting, because it may be between two long polls.
+const RECENT_WAIT: Duration = Duration::from_secs(2);
 
 impl QueueTask {
     /// False for push subscriptions and internal queues, whose records only this broker receives.
@@ -27,6 +33,61 @@ impl QueueTask {
         config.unwrap_or(&GroupConfig::default()).number(&SHARE_MAX_RECORD_LOCKS) as usize
     }
 
+    /// True if workers ask for records and get none.
+    pub(super) fn has_waiting_workers(&self) -> bool {
+        self.last_wait.is_some_and(|since| since.elapsed() < RECENT_WAIT)
+            || self.ready_watchers.iter().any(|watcher| !watcher.is_closed())
+            || self.waiters.iter().any(|waiter| !waiter.no_wait && !waiter.reply.is_closed())
+    }
+
+    /// Serves a worker that can isolate a job. A failed send means only that the worker has disconnected.
+    pub(super) fn instruct_worker(
+        &mut self,
+        waiter: PendingReceive,
+        status: &WorkerStatus,
+        isolation: oneshot::Sender<u32>,
+    ) {
+        let (now_ms, is_paused) = (self.update_time(), self.queue.settings.paused.is_some());
+        let dispatchers = self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut());
+        match self.workers.instruct(status, dispatchers, is_paused, now_ms) {
+            WorkerInstruction::Receive => return self.handle_command(QueueCommand::Receive(waiter)),
+            WorkerInstruction::Drain(isolate_ms) => _ = isolation.send(isolate_ms),
+            WorkerInstruction::RunSuspect => {
+                if let Some((delivery, isolate_ms)) = self.lease_suspect(&waiter, status, now_ms) {
+                    _ = isolation.send(isolate_ms);
+                    return self.ops.push(Box::pin(deliver(vec![delivery], waiter)));
+                }
+            }
+            WorkerInstruction::Nothing => {}
+        }
+        drop(waiter.reply.send(Ok(Vec::new())));
+    }
+
+    fn lease_suspect(
+        &mut self,
+        waiter: &PendingReceive,
+        status: &WorkerStatus,
+        now_ms: i64,
+    ) -> Option<(PendingLeasedDelivery, u32)> {
+        let lease_ms = waiter.lease_ms.unwrap_or(self.queue.settings.lease_ms);
+        let level = self.api.access.deps().metadata.image().feature_level;
+        self.rotate_partitions().into_iter().find_map(|id| {
+            let partition = self.partitions.get_mut(&id).filter(|partition| partition.can_deliver())?;
+            let dispatcher = partition.dispatcher.as_mut()?;
+            let (record, isolate_ms) = dispatcher.lease_suspect(&status.id, lease_ms, now_ms)?;
+            partition.replica.last_lease.fetch_max(dispatcher.last_lease(), Ordering::Relaxed);
+            Some((PendingLeasedDelivery::new(partition, self.queue.id, level, vec![record]), isolate_ms))
+        })
+    }
+
+    /// Returns the partitions, starting with another one in each call.
+    fn rotate_partitions(&mut self) -> Vec<TopicIdPartition> {
+        let mut order: Vec<_> = self.partitions.keys().copied().collect();
+        self.rotation = (self.rotation + 1) % order.len().max(1);
+        order.rotate_left(self.rotation);
+        order
+    }
+
     /// Delivers ready records to the waiting workers in FIFO order.
     pub(super) fn serve_waiters(&mut self, now_ms: i64) {
         let is_ready = QueuePartitionLeaderState::can_lease;
@@ -38,7 +99,16 @@ impl QueueTask {
             if waiter.reply.is_closed() {
                 continue;
             }
-            let deliveries = self.lease_records(&waiter, now_ms);
+            let (order, mut deliveries) = (self.rotate_partitions(), Vec::new());
+            if waiter.worker.is_none()
+                && waiter.share_partitions.is_none()
+                && self.last_attempts.take_precedence()
+            {
+                deliveries = self.lease_records(&waiter, &order, true, now_ms);
+            }
+            if deliveries.is_empty() {
+                deliveries = self.lease_records(&waiter, &order, false, now_ms);
+            }
             if deliveries.is_empty() {
                 skipped.push(waiter);
             } else {
@@ -56,23 +126,19 @@ impl QueueTask {
         }
     }
 
-    fn lease_records(&mut self, waiter: &PendingReceive, now_ms: i64) -> Vec<PendingLeasedDelivery> {
+    fn lease_records(
+        &mut self,
+        waiter: &PendingReceive,
+        order: &[TopicIdPartition],
+        skips_last_attempts: bool,
+        now_ms: i64,
+    ) -> Vec<PendingLeasedDelivery> {
         let PendingReceive { mut max_records, max_bytes, in_order, .. } = *waiter;
         let lease_ms = waiter.lease_ms.unwrap_or(self.queue.settings.lease_ms);
         let level = self.api.access.deps().metadata.image().feature_level;
-        let count = self.partitions.len().max(1);
-        self.rotation = (self.rotation + 1) % count;
         let (mut deliveries, mut records, mut total_bytes) = (Vec::new(), 0, 0);
-        let (rotation, serves_clients) = (self.rotation, self.serves_clients());
-        let order: Vec<TopicIdPartition> = self
-            .partitions
-            .keys()
-            .skip(rotation)
-            .chain(self.partitions.keys().take(rotation))
-            .copied()
-            .filter(|id| waiter.reads(id))
-            .collect();
-        for id in order {
+        let serves_clients = self.serves_clients();
+        for &id in order.iter().filter(|id| waiter.reads(id)) {
             if records >= max_records || total_bytes >= max_bytes {
                 break;
             }
@@ -84,7 +150,7 @@ impl QueueTask {
                 continue;
             };
             let mut limit = max_records - records;
-            if serves_clients {
+            if serves_clients && waiter.worker.is_none() && !skips_last_attempts {
                 limit = dispatcher.ready_before_last_attempt(limit, now_ms);
             }
             if waiter.share_partitions.is_some() {
@@ -103,7 +169,11 @@ impl QueueTask {
                     && waiter.share_partitions.is_none()
                     && level >= feature_level::LEASE_TRANSFER,
             };
-            let leased = dispatcher.lease_records(remaining, now_ms);
+            let leased = match &waiter.worker {
+                Some(worker) => dispatcher.lease_to_worker(worker, remaining, now_ms),
+                None if skips_last_attempts => dispatcher.lease_without_last_attempts(remaining, now_ms),
+                None => dispatcher.lease_records(remaining, now_ms),
+            };
             partition.replica.last_lease.fetch_max(dispatcher.last_lease(), Ordering::Relaxed);
             partition.dead_letters.extend(dispatcher.take_dead_letters());
             if leased.is_empty() {
@@ -111,6 +181,7 @@ impl QueueTask {
             }
             if is_alone {
                 max_records = 1;
+                self.last_attempts.record_delivery(leased[0].lease);
             }
             records += leased.len();
             total_bytes += leased.iter().map(|record| record.bytes).sum::<usize>();

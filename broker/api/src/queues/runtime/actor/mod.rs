@@ -11,6 +11,8 @@ mod completion_handling;
 pub(crate) mod deliver;
 pub(crate) mod delivered_records;
 pub(crate) mod io_completion;
+pub(crate) mod job_listing;
+mod last_attempt_throttle;
 mod lease_transfer;
 mod leasing;
 pub(crate) mod partition_io;
@@ -24,7 +26,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use engine::metadata::feature_level;
-use engine::queue::{Filter, QueueDefinition, QueueDispatcher};
+use engine::queue::{Filter, QueueDefinition, QueueDispatcher, WorkerRegistry};
 use engine::raft::ClusterTimeSample;
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
@@ -75,6 +77,10 @@ pub(crate) struct QueueTask {
     ops: InFlightOps,
     read_ahead: Arc<BrokerReadAheadBudget>,
     last_request: Instant,
+    /// When a worker last began to wait, because no leader had records for it.
+    last_wait: Option<Instant>,
+    workers: WorkerRegistry,
+    last_attempts: last_attempt_throttle::LastAttemptThrottle,
     /// Number of dead letters that this task has written.
     dead_lettered: u64,
     /// Number of records that this task has discarded because the queue has no dead-letter topic.
@@ -109,6 +115,9 @@ impl QueueTask {
             ops: InFlightOps::new(),
             read_ahead,
             last_request: Instant::now(),
+            last_wait: None,
+            workers: WorkerRegistry::default(),
+            last_attempts: last_attempt_throttle::LastAttemptThrottle::default(),
             dead_lettered: 0,
             discarded: 0,
             jitter: u64::from(queue.id.0.as_fields().0),
@@ -162,6 +171,8 @@ impl QueueTask {
                 partition.dead_letters.extend(dispatcher.take_dead_letters());
             }
         }
+        self.workers
+            .tick(self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut()), now_ms);
         self.process_cancels();
         let is_paused = self.queue.settings.paused.is_some();
         if !is_paused {

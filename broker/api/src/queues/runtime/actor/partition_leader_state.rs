@@ -81,12 +81,16 @@ pub(crate) struct QueuePartitionLeaderState {
 impl QueuePartitionLeaderState {
     /// True if records are ready and can be loaded.
     pub(crate) fn can_lease(&self) -> bool {
+        self.can_deliver() && self.dispatcher.as_ref().is_some_and(QueueDispatcher::is_ready)
+    }
+
+    /// False while the partition must not deliver even the records that are due.
+    pub(crate) fn can_deliver(&self) -> bool {
         !self.replica.is_restoring()
             && !self.in_flight.downloading
             && !self.lease_transfer.is_active()
             // A deferred settlement can be for a ready record.
             && self.deferred.is_empty()
-            && self.dispatcher.as_ref().is_some_and(QueueDispatcher::is_ready)
     }
 
     /// True if the ack state has leases, which only expire in a dispatcher.

@@ -1,0 +1,195 @@
+//! Decides which expired leases count as failures, and withholds the records that may have crashed their workers (ADR 25).
+//!
+//! A crash suspect waits for a worker that runs it alone. If the queue has no such workers, its suspects are paced
+//! instead: the next one becomes ready when the previous one is settled, or has been leased for a second.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use wire::worker_status::{WorkerState, WorkerStatus};
+
+use super::QueueDispatcher;
+use super::suspect_state::{AdmittedCrashSuspect, IsolatedLease};
+use super::unacked_record::{LeaseHolder, RecordDeliveryState, UnackedRecord};
+use crate::queue::{DeadLetterReason, DispatchedRecord, LeaseRequestOptions, RecordRetryState};
+
+/// How long the lease on a paced record holds back the next one.
+const PACING_INTERVAL_MS: i64 = 1_000;
+/// A record with this many consecutive expiries is a suspect, however many attempts it has left.
+const SUSPICIOUS_EXPIRIES: u32 = 2;
+/// After one expiry, a suspect runs alone for at most its lease and this time. Each further expiry quadruples it.
+const BASE_ISOLATION_MS: u32 = 15_000;
+/// A worker that runs no job this long after it was sent a suspect has not received it.
+const MAX_START_DELAY_MS: i64 = 500;
+
+impl QueueDispatcher {
+    /// Number of crash suspects that wait for a worker to run them alone.
+    #[must_use]
+    pub fn suspect_count(&self) -> usize {
+        self.suspects.waiting.len()
+    }
+
+    /// Like [`QueueDispatcher::lease_records`], for a worker that can isolate a job.
+    pub fn lease_to_worker(
+        &mut self,
+        worker: &Arc<str>,
+        request: LeaseRequestOptions,
+        now_ms: i64,
+    ) -> Vec<DispatchedRecord> {
+        let leased = self.lease_records(request, now_ms);
+        for record in &leased {
+            self.pending.entry(record.offset).and_modify(|entry| entry.worker = Some(worker.clone()));
+        }
+        leased
+    }
+
+    /// Leases a suspect to a worker that holds no other record. Also returns for how many milliseconds it runs alone.
+    pub fn lease_suspect(
+        &mut self,
+        worker: &Arc<str>,
+        lease_ms: u32,
+        now_ms: i64,
+    ) -> Option<(DispatchedRecord, u32)> {
+        while self.leased.len() < self.max_leased {
+            // A job that keeps crashing must not go before its healthy neighbours again.
+            let offset = self
+                .suspects
+                .waiting
+                .iter()
+                .copied()
+                .take(super::MAX_READY_RECORDS)
+                .min_by_key(|offset| self.pending[offset].expiries)?;
+            self.suspects.waiting.remove(&offset);
+            let UnackedRecord { expires_ms, expiries, held_ms, .. } = self.pending[&offset];
+            if expires_ms <= now_ms {
+                self.dead_letter(offset, DeadLetterReason::Expired, None);
+                continue;
+            }
+            let limit_ms = BASE_ISOLATION_MS.saturating_mul(4_u32.saturating_pow(expiries.saturating_sub(1)));
+            let isolate_ms = held_ms.max(lease_ms).saturating_mul(2).min(limit_ms.saturating_add(lease_ms));
+            let lease = self.next_lease(false) | self.last_attempt_flag(offset);
+            let record =
+                self.lease_record(offset, lease, now_ms..now_ms + i64::from(lease_ms), LeaseHolder::Worker);
+            self.pending.entry(offset).and_modify(|entry| entry.worker = Some(worker.clone()));
+            self.suspects.isolated.insert(
+                worker.clone(),
+                IsolatedLease { lease, since_ms: now_ms, until_ms: now_ms + i64::from(isolate_ms) },
+            );
+            return Some((record, isolate_ms));
+        }
+        None
+    }
+
+    /// Ends the isolation of a suspect that its worker has not received, or runs beside other records.
+    pub(in crate::queue) fn check_isolation(&mut self, status: &WorkerStatus, now_ms: i64) {
+        let Some(isolated) = self.suspects.isolated.get(&status.id) else { return };
+        let is_lost = status.oldest_job_ms == 0 && now_ms - isolated.since_ms > MAX_START_DELAY_MS;
+        if is_lost || status.state != WorkerState::Isolating {
+            self.suspects.isolated.remove(&status.id);
+        }
+    }
+
+    /// Clears a suspect whose handler has asked for a later retry while it ran alone.
+    pub(super) fn clear_if_isolated(&mut self, offset: u64) {
+        if let Some(entry) = self.pending.get_mut(&offset)
+            && let Some(isolated) =
+                entry.worker.as_ref().and_then(|worker| self.suspects.isolated.get(worker))
+            && matches!(entry.state, RecordDeliveryState::Leased { lease, .. } if lease == isolated.lease)
+        {
+            entry.clear_suspicion();
+        }
+    }
+
+    /// How many more records can be leased. The last one is reserved for a waiting suspect.
+    pub(super) fn lease_capacity(&self) -> usize {
+        let is_reserved =
+            self.suspects.has_isolating_workers && self.suspect_count() > 0 && self.max_leased > 1;
+        self.max_leased.saturating_sub(self.leased.len() + usize::from(is_reserved))
+    }
+
+    /// Returns the workers whose leases have expired since the last call.
+    pub(in crate::queue) fn take_expired_workers(&mut self) -> BTreeSet<Arc<str>> {
+        std::mem::take(&mut self.suspects.expired_workers)
+    }
+
+    /// Chooses between withholding the suspects and pacing them.
+    pub(in crate::queue) fn set_has_isolating_workers(&mut self, has_workers: bool, now_ms: i64) {
+        self.suspects.has_isolating_workers = has_workers;
+        if let Some(AdmittedCrashSuspect { offset, .. }) = self.suspects.admitted.take_if(|_| has_workers)
+            && self.ready.remove(&offset)
+        {
+            self.make_ready(offset);
+        }
+        self.admit_paced(now_ms);
+    }
+
+    /// Requeues or dead-letters a record whose lease has expired at `expiry_ms`.
+    pub(super) fn expire_lease(
+        &mut self,
+        offset: u64,
+        lease: u64,
+        expiry_ms: i64,
+        now_ms: i64,
+    ) -> RecordRetryState {
+        let entry = self.pending.entry(offset).or_default();
+        entry.has_expired = entry.last_holder != LeaseHolder::Other;
+        entry.held_ms = u32::try_from((expiry_ms - entry.leased_ms).max(0)).unwrap_or(u32::MAX);
+        if entry.worker.is_none() && entry.last_holder != LeaseHolder::Inherited {
+            return self.record_failure(offset, now_ms, now_ms);
+        }
+        self.suspects.expired_workers.extend(entry.worker.clone());
+        entry.expiries = entry.expiries.saturating_add(1);
+        let isolation = entry.worker.as_ref().and_then(|worker| self.suspects.isolated.get(worker));
+        let ran_alone =
+            isolation.is_some_and(|isolated| isolated.lease == lease && expiry_ms <= isolated.until_ms);
+        let total = entry.failures.saturating_add(entry.expiries);
+        if ran_alone && (1..=total).contains(&self.policy.max_attempts) {
+            entry.failures = total;
+        }
+        self.requeue(offset, now_ms, now_ms)
+    }
+
+    /// Makes a due record available for delivery.
+    pub(super) fn make_ready(&mut self, offset: u64) {
+        let entry = self.pending.entry(offset).or_default();
+        entry.state = RecordDeliveryState::Ready;
+        let after_next_expiry = entry.failures.saturating_add(entry.expiries).saturating_add(1);
+        let is_nearly_exhausted = (1..=after_next_expiry).contains(&self.policy.max_attempts);
+        if entry.has_expired && (entry.expiries >= SUSPICIOUS_EXPIRIES || is_nearly_exhausted) {
+            self.suspects.waiting.insert(offset);
+        } else {
+            self.ready.insert(offset);
+        }
+    }
+
+    /// Makes the next paced record ready, unless the previous one still holds it back.
+    pub(super) fn admit_paced(&mut self, now_ms: i64) {
+        let holds_back = self.suspects.admitted.is_some_and(|AdmittedCrashSuspect { offset, next_ms }| {
+            let state = self.pending.get(&offset).map(|entry| entry.state);
+            // A time that is further away than the interval is from before a clock correction.
+            let is_recent =
+                next_ms.is_some_and(|next_ms| (1..=PACING_INTERVAL_MS).contains(&(next_ms - now_ms)));
+            self.ready.contains(&offset)
+                || is_recent && matches!(state, Some(RecordDeliveryState::Leased { .. }))
+        });
+        if !holds_back && !self.suspects.has_isolating_workers {
+            let next = self.suspects.waiting.pop_first();
+            self.ready.extend(next);
+            self.suspects.admitted = next.map(|offset| AdmittedCrashSuspect { offset, next_ms: None });
+        }
+    }
+
+    /// Starts the pacing interval if the admitted record is among those that have just been leased.
+    pub(super) fn start_pacing_interval(&mut self, leased: &[u64], now_ms: i64) {
+        if let Some(admitted) =
+            self.suspects.admitted.as_mut().filter(|admitted| leased.contains(&admitted.offset))
+        {
+            admitted.next_ms = Some(now_ms.saturating_add(PACING_INTERVAL_MS));
+        }
+    }
+
+    /// When the next paced record becomes ready at the latest.
+    pub(super) fn next_paced_ms(&self) -> Option<i64> {
+        self.suspects.admitted.filter(|_| self.suspect_count() > 0)?.next_ms
+    }
+}

@@ -1,0 +1,31 @@
+//! What a dispatcher knows about its crash suspects, beyond the state of each record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+#[derive(Debug, Default)]
+pub(super) struct CrashSuspects {
+    /// The suspects that are due.
+    pub(super) waiting: BTreeSet<u64>,
+    /// The lease that each worker runs alone.
+    pub(super) isolated: BTreeMap<Arc<str>, IsolatedLease>,
+    pub(super) has_isolating_workers: bool,
+    pub(super) admitted: Option<AdmittedCrashSuspect>,
+    pub(super) expired_workers: BTreeSet<Arc<str>>,
+}
+
+/// A suspect's lease, and the period in which its worker runs nothing else.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct IsolatedLease {
+    pub(super) lease: u64,
+    pub(super) since_ms: i64,
+    pub(super) until_ms: i64,
+}
+
+/// The paced record that was last made ready.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AdmittedCrashSuspect {
+    pub(super) offset: u64,
+    /// When the next one may follow, or `None` until this one is leased.
+    pub(super) next_ms: Option<i64>,
+}

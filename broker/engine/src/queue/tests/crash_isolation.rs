@@ -1,0 +1,254 @@
+//! Checks the rules of ADR 25 on a model of workers that follow the protocol. Two queues with different priorities each
+//! have a partition on two brokers, which share no state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use proptest::prelude::*;
+use wire::worker_status::{WorkerState, WorkerStatus};
+
+use crate::queue::{
+    AckState, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseRequestOptions, QueueDispatcher,
+    WorkerInstruction, WorkerRegistry,
+};
+
+const STEP_MS: i64 = 250;
+const LEASE_MS: u32 = 3_000;
+const TIME_LIMIT_MS: i64 = 60_000;
+const END_MS: i64 = 4 * 3_600_000;
+const HANDLERS: usize = 4;
+/// The indexes of the leaders of each queue, in priority order.
+const QUEUES: [[usize; 2]; 2] = [[0, 1], [2, 3]];
+
+#[derive(Debug, Clone, Copy)]
+struct ModelJob {
+    key: u64,
+    duration_ms: i64,
+    /// The job fails in this many runs, and then succeeds or crashes.
+    failures: u32,
+    crashes: bool,
+}
+
+fn job() -> impl Strategy<Value = ModelJob> {
+    let behaviour = prop_oneof![
+        12 => (Just(0), 0..2_u32, Just(false)),
+        4 => (0..15_000_i64, 0..4_u32, Just(false)),
+        1 => (Just(TIME_LIMIT_MS), Just(u32::MAX), Just(false)),
+        2 => (0..25_000_i64, 0..2_u32, Just(true)),
+    ];
+    (0..8_u64, behaviour).prop_map(|(key, (duration_ms, failures, crashes))| ModelJob {
+        key,
+        duration_ms,
+        failures,
+        crashes,
+    })
+}
+
+struct ModelLeader {
+    jobs: Vec<ModelJob>,
+    policy: DeliveryPolicy,
+    stored: AckState,
+    dispatcher: QueueDispatcher,
+    registry: WorkerRegistry,
+    own_failures: BTreeMap<u64, u32>,
+    crashed_alone: BTreeSet<u64>,
+}
+
+impl ModelLeader {
+    fn new(jobs: Vec<ModelJob>, policy: DeliveryPolicy) -> Self {
+        let (stored, registry, own_failures, crashed_alone) = Default::default();
+        let dispatcher = QueueDispatcher::new(&stored, policy, 0);
+        let mut leader = Self { jobs, policy, stored, dispatcher, registry, own_failures, crashed_alone };
+        leader.replace(false, 0);
+        leader
+    }
+
+    fn replace(&mut self, is_graceful: bool, now_ms: i64) {
+        self.stored.leases = if is_graceful { self.dispatcher.worker_leases(now_ms) } else { Vec::new() };
+        self.dispatcher =
+            QueueDispatcher::new(&self.stored, self.policy, self.dispatcher.last_lease() + (1 << 32));
+        self.registry = WorkerRegistry::default();
+        for (offset, job) in (0..).zip(&self.jobs) {
+            let (key, expires_ms) = (Some(job.key), i64::MAX);
+            let record = DispatcherInputRecord { offset, key, due_ms: 0, expires_ms, bytes: 1, record: None };
+            self.dispatcher.add_record(record, now_ms);
+        }
+    }
+
+    fn tick(&mut self, now_ms: i64) {
+        self.stored.retries.extend(self.dispatcher.tick(now_ms));
+        self.registry.tick([&mut self.dispatcher].into_iter(), now_ms);
+        for letter in self.dispatcher.take_dead_letters() {
+            let has_failed = self.own_failures.get(&letter.offset) >= Some(&self.policy.max_attempts);
+            assert!(has_failed || self.crashed_alone.contains(&letter.offset), "rule 2: {letter:?}");
+            self.complete(letter.offset, now_ms);
+        }
+    }
+
+    fn complete(&mut self, offset: u64, now_ms: i64) {
+        self.stored.done.add(offset, offset + 1);
+        self.dispatcher.on_ack_committed(offset, now_ms);
+    }
+
+    fn receive(
+        &mut self,
+        status: &WorkerStatus,
+        max_records: usize,
+        now_ms: i64,
+    ) -> (Vec<DispatchedRecord>, Option<u32>) {
+        let options = LeaseRequestOptions {
+            max_records,
+            max_bytes: 100,
+            lease_ms: LEASE_MS,
+            in_order: false,
+            is_for_worker: true,
+        };
+        match self.registry.instruct(status, [&mut self.dispatcher].into_iter(), false, now_ms) {
+            WorkerInstruction::Receive => {
+                (self.dispatcher.lease_to_worker(&status.id, options, now_ms), None)
+            }
+            WorkerInstruction::Drain(isolate_ms) => (Vec::new(), Some(isolate_ms)),
+            WorkerInstruction::RunSuspect => {
+                let (record, isolate_ms) =
+                    self.dispatcher.lease_suspect(&status.id, LEASE_MS, now_ms).unzip();
+                (record.into_iter().collect(), isolate_ms)
+            }
+            WorkerInstruction::Nothing => (Vec::new(), None),
+        }
+    }
+}
+
+#[derive(Default)]
+struct ModelWorker {
+    id: Arc<str>,
+    /// The lease and the start time, by leader and offset.
+    running: BTreeMap<(usize, u64), (u64, i64)>,
+    /// The leaders of the queue that began the isolation, and its deadline.
+    isolation: Option<([usize; 2], i64)>,
+}
+
+impl ModelWorker {
+    /// Renews and settles the running jobs. Returns true if one of them crashes the worker.
+    fn run_jobs(&mut self, leaders: &mut [ModelLeader], now_ms: i64) -> bool {
+        for ((index, offset), (lease, started_ms)) in self.running.clone() {
+            let leader = &mut leaders[index];
+            let job = leader.jobs[usize::try_from(offset).unwrap()];
+            let is_valid = leader.dispatcher.check_lease(offset, lease).is_ok();
+            if now_ms - started_ms < job.duration_ms {
+                if is_valid {
+                    leader.dispatcher.extend(offset, lease, now_ms + i64::from(LEASE_MS), now_ms);
+                }
+                continue;
+            }
+            self.running.remove(&(index, offset));
+            let failures = leader.own_failures.entry(offset).or_default();
+            if *failures >= job.failures && job.crashes {
+                leader.crashed_alone.extend(self.running.is_empty().then_some(offset));
+                return true;
+            } else if is_valid && *failures < job.failures {
+                *failures += 1;
+                leader
+                    .stored
+                    .retries
+                    .insert(offset, leader.dispatcher.nack(offset, now_ms + 500, None, now_ms));
+            } else if is_valid {
+                leader.dispatcher.acknowledge(offset, lease);
+                leader.complete(offset, now_ms);
+            }
+        }
+        false
+    }
+
+    /// Sends one request to the leaders of a queue. Returns true if the response has records or an isolation time.
+    fn receive(
+        &mut self,
+        leaders: &mut [ModelLeader],
+        queue: [usize; 2],
+        state: WorkerState,
+        now_ms: i64,
+    ) -> bool {
+        let oldest_ms = self.running.values().map(|(_, started_ms)| now_ms.abs_diff(*started_ms)).max();
+        let status = WorkerStatus::new(self.id.clone(), state, oldest_ms.unwrap_or(0));
+        queue.into_iter().any(|index| {
+            let (records, isolate_ms) =
+                leaders[index].receive(&status, HANDLERS - self.running.len(), now_ms);
+            for record in &records {
+                self.running.entry((index, record.offset)).or_insert((0, now_ms)).0 = record.lease;
+            }
+            self.isolation =
+                isolate_ms.map(|isolate_ms| (queue, now_ms + i64::from(isolate_ms))).or(self.isolation);
+            !records.is_empty() || isolate_ms.is_some()
+        })
+    }
+
+    fn fill_handlers(&mut self, leaders: &mut [ModelLeader], loses_suspect: bool, now_ms: i64) {
+        self.isolation.take_if(|(_, deadline_ms)| *deadline_ms <= now_ms);
+        if let Some((queue, _)) = self.isolation.filter(|_| self.running.is_empty())
+            && (!self.receive(leaders, queue, WorkerState::Empty, now_ms) || loses_suspect)
+        {
+            (self.isolation, self.running) = (None, BTreeMap::new());
+        }
+        for queue in QUEUES {
+            while self.has_idle_handler() && self.receive(leaders, queue, WorkerState::Working, now_ms) {}
+        }
+        if self.isolation.is_some() {
+            for queue in QUEUES {
+                assert!(!self.receive(leaders, queue, WorkerState::Isolating, now_ms));
+            }
+        }
+    }
+
+    fn has_idle_handler(&self) -> bool {
+        self.isolation.is_none() && self.running.len() < HANDLERS
+    }
+}
+
+proptest! {
+    #[test]
+    fn only_guilty_jobs_become_dead_letters_while_the_others_run(
+        jobs in prop::collection::vec(prop::collection::vec(job(), 0..20), 4),
+        (keyed, max_attempts, worker_count) in (any::<bool>(), 1..5_u32, 1..5_usize),
+        leader_changes in prop::collection::btree_map(0..800_i64, (0..4_usize, any::<bool>()), 0..6),
+        lost_responses in prop::collection::btree_set(0..800_i64, 0..80),
+    ) {
+        run_model(jobs, DeliveryPolicy { keyed, max_attempts }, worker_count, &leader_changes, &lost_responses);
+    }
+}
+
+fn run_model(
+    jobs: Vec<Vec<ModelJob>>,
+    policy: DeliveryPolicy,
+    worker_count: usize,
+    leader_changes: &BTreeMap<i64, (usize, bool)>,
+    lost_responses: &BTreeSet<i64>,
+) {
+    let mut leaders: Vec<_> = jobs.into_iter().map(|jobs| ModelLeader::new(jobs, policy)).collect();
+    let start = |slot: usize, step: i64| ModelWorker {
+        id: format!("{slot}-{step}").into(),
+        ..ModelWorker::default()
+    };
+    let (mut workers, mut occupied_ms): (Vec<_>, _) =
+        ((0..worker_count).map(|slot| start(slot, 0)).collect(), 0);
+    for step in 1..END_MS / STEP_MS {
+        let now_ms = step * STEP_MS;
+        if let Some(&(index, is_graceful)) = leader_changes.get(&step) {
+            leaders[index].replace(is_graceful, now_ms);
+        }
+        for (slot, worker) in workers.iter_mut().enumerate() {
+            if worker.run_jobs(&mut leaders, now_ms) {
+                *worker = start(slot, step);
+            }
+            leaders.iter_mut().for_each(|leader| leader.tick(now_ms));
+            worker.fill_handlers(&mut leaders, lost_responses.contains(&step), now_ms);
+            let has_ready = leaders.iter().any(|leader| leader.dispatcher.is_ready());
+            assert!(!(worker.has_idle_handler() && has_ready), "rule 1: a handler is idle at {now_ms}");
+        }
+        let is_occupied = worker_count > 1 && workers.iter().all(|worker| worker.isolation.is_some());
+        occupied_ms = if is_occupied { occupied_ms + STEP_MS } else { 0 };
+        assert!(occupied_ms <= 1_000, "rule 1: suspects occupy all workers at {now_ms}");
+        if leaders.iter().all(|leader| leader.stored.done.count() == leader.jobs.len() as u64) {
+            return;
+        }
+    }
+    panic!("some jobs never ended");
+}

@@ -1,0 +1,102 @@
+//! Tests the listing of a queue's jobs, and the broker's side of crash isolation.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use super::cli::run_ok;
+use super::rest::{durable_config, post, produce, receive, restart, wait_for};
+use crate::support::rest::{call, cluster, get, http};
+use crate::support::{poll_until, start, start_with};
+
+async fn receive_as(address: SocketAddr, status: &str, lease: &str) -> Value {
+    let headers = format!("content-type: application/json\r\naltair-worker: {status}\r\n");
+    let body = json!({"max": 10, "lease": lease}).to_string();
+    serde_json::from_str(&call(address, "POST /api/v1/queues/q/receive", &headers, &body).await.2).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_of_all_leaders_are_listed_in_pages() {
+    let brokers = cluster(3).await;
+    let address = http(&brokers[0]);
+    post(address, "topics", json!({"name": "t", "partitions": 3, "replication_factor": 1})).await;
+    post(address, "queues", json!({"name": "q", "topics": ["t"], "backoff": "1h..1h", "lease": "1h"})).await;
+    let long = "€".repeat(500);
+    produce(address, "t", &["a", "b", "c", "d", "e", "f", &long]).await;
+    let mut received = receive(address, "q", 7).await;
+    received.sort_by_key(|record| (record["partition"].as_u64(), record["offset"].as_u64()));
+    post(address, "queues/q/settle", json!({"failed": [received[1]["lease"]], "reason": "no stock"})).await;
+
+    let (mut jobs, mut query) = (Vec::new(), Some(String::new()));
+    while let Some(after) = query {
+        let path = format!("queues/q/jobs?limit=2{after}");
+        let page = wait_for(address, &path, |page| page["unavailable_partitions"] == json!([])).await;
+        jobs.extend(page["jobs"].as_array().unwrap().clone());
+        query = page["next"].as_str().map(|next| format!("&after={next}"));
+    }
+    assert_eq!(jobs.len(), received.len());
+    for (index, (job, record)) in jobs.iter().zip(&received).enumerate() {
+        let value: String = record["value"].as_str().unwrap().chars().take(1024 / 3).collect();
+        assert_eq!((&job["value"], &job["truncated"]), (&json!(value), &json!(record["value"] == long)));
+        assert_eq!(job["state"], if index == 1 { "retrying" } else { "running" });
+    }
+    let table = run_ok(&brokers[1], "queue jobs q --state retrying").await;
+    assert!(table.contains("no stock") && !table.contains("running"), "{table}");
+    for invalid in ["state=done", "after=t", "limit=501"] {
+        assert_eq!(get(address, &format!("/api/v1/queues/q/jobs?{invalid}")).await.0, 400, "{invalid}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_crash_in_isolation_exhausts_a_record_through_any_broker() {
+    let brokers = cluster(2).await;
+    let topic =
+        post(http(&brokers[0]), "topics", json!({"name": "t", "partitions": 1, "replication_factor": 1}))
+            .await;
+    let address = http(&brokers[usize::from(topic["partitions"][0]["leader"] == 1)]);
+    post(address, "queues", json!({"name": "q", "topics": ["t"], "max_attempts": 1, "discard": true})).await;
+    produce(address, "t", &["crash"]).await;
+    assert_eq!(receive_as(address, "id=a, state=asleep", "1s").await["status"], 400);
+    let request = async |status, field: &str| {
+        poll_until(
+            async || receive_as(address, status, "1s").await,
+            |response| response.pointer(field).is_some(),
+        )
+        .await
+    };
+    request("id=a, state=working", "/messages/0").await;
+    assert_eq!(request("id=b, state=working", "/isolate_ms").await["messages"], json!([]));
+    let job = &get(address, "/api/v1/queues/q/jobs").await.1["jobs"][0];
+    assert_eq!((&job["worker"], &job["failures"]), (&json!("a"), &json!(0)));
+    assert_eq!(request("id=b, state=empty", "/isolate_ms").await["messages"][0]["attempt"], 2);
+    wait_for(address, "queues/q", |queue| queue["lag_records"] == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_last_attempt_lets_other_records_go_first() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    let (address, queue) = (
+        http(&broker),
+        json!({"name": "q", "topics": ["t"], "max_attempts": 2, "discard": true, "backoff": "0s..0s"}),
+    );
+    post(address, "queues", queue).await;
+    produce(address, "t", &["last attempt", "other"]).await;
+    for outcome in ["failed", "release"] {
+        let record = receive(address, "q", 1).await.remove(0);
+        assert_eq!(record["value"], "last attempt");
+        post(address, "queues/q/settle", json!({ outcome: [record["lease"]] })).await;
+    }
+    assert_eq!(receive(address, "q", 1).await[0]["value"], "other");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_survive_the_restart_of_a_single_broker() {
+    let broker = start_with(durable_config()).await;
+    broker.topic("t", 1).await;
+    post(http(&broker), "queues", json!({"name": "q", "topics": ["t"], "lease": "1h"})).await;
+    produce(http(&broker), "t", &["running", "next"]).await;
+    assert_eq!(receive(http(&broker), "q", 1).await[0]["value"], "running");
+    let broker = restart(broker).await;
+    assert_eq!(receive(http(&broker), "q", 1).await[0]["value"], "next");
+}
