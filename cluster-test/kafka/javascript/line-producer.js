@@ -1,18 +1,44 @@
-// The KafkaJS producer that deduplication.py drives. Its retries have new timestamps.
+// The KafkaJS and Platformatic producers that deduplication.py drives. Their retries have new timestamps.
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import kafkajs from "kafkajs";
 
-const [bootstrap = "", codec] = process.argv.slice(2);
-const compression = codec === "gzip" ? kafkajs.CompressionTypes.GZIP : kafkajs.CompressionTypes.None;
-const kafka = new kafkajs.Kafka({ brokers: [bootstrap], logLevel: kafkajs.logLevel.NOTHING });
-const producer = kafka.producer({ idempotent: true, allowAutoTopicCreation: false });
-await producer.connect();
-for await (const line of createInterface({ input: process.stdin })) {
-  const [topic = "", value = ""] = line.split(" ");
-  const result = await producer.send({ topic, messages: [{ value }], compression }).then(
-    ([record]) => record?.baseOffset,
-    (error) => error.type ?? error.message,
-  );
-  process.stdout.write(`${result}\n`);
+/** @typedef {(topic: string, message: { value: string, key?: string }) => Promise<unknown>} SendRecord */
+
+const [client, bootstrap = "", codec] = process.argv.slice(2);
+const brokers = bootstrap.split(",");
+
+/** @returns {Promise<SendRecord>} */
+async function connectKafkaJs() {
+  const compression = codec === "gzip" ? kafkajs.CompressionTypes.GZIP : kafkajs.CompressionTypes.None;
+  const kafka = new kafkajs.Kafka({ brokers, logLevel: kafkajs.logLevel.NOTHING });
+  const producer = kafka.producer({ idempotent: true, allowAutoTopicCreation: false });
+  await producer.connect();
+  return async (topic, message) => (await producer.send({ topic, messages: [message], compression }))[0]?.baseOffset;
 }
-await producer.disconnect();
+
+/** @returns {Promise<SendRecord>} */
+async function connectPlatformatic() {
+  const { Producer, stringSerializers: serializers } = await import("@platformatic/kafka");
+  const producer = new Producer({ clientId: "lines", bootstrapBrokers: brokers, serializers, idempotent: true });
+  // The client keeps sending to a dead leader until its metadata is cleared, and can wait forever for a response.
+  return async (topic, message) => {
+    const timeout = sleep(5000).then(() => Promise.reject(new Error("no response")));
+    try {
+      return (await Promise.race([producer.send({ messages: [{ topic, ...message }] }), timeout])).offsets?.[0]?.offset;
+    } catch (error) {
+      producer.clearMetadata();
+      throw error;
+    }
+  };
+}
+
+const send = await (client === "kafkajs" ? connectKafkaJs() : connectPlatformatic());
+for await (const line of createInterface({ input: process.stdin })) {
+  const [topic = "", value = "", key] = line.split(" ");
+  const reported = send(topic, key ? { value, key } : { value })
+    .catch((error) => `${value} ${error.type ?? error.message}`)
+    .then((result) => process.stdout.write(`${result}\n`));
+  if (!process.env.CONCURRENT) await reported;
+}
+process.exit();

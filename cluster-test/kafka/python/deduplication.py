@@ -1,12 +1,16 @@
 """Checks that a client's retries are duplicates, and that new records under reused sequence numbers are not.
 
-Usage: deduplication.py WORK_DIR CLIENT BOOTSTRAP TOPIC
+Usage: deduplication.py WORK_DIR CLIENT BOOTSTRAP TOPIC [--kill-file FILE]
 
 The client's line producer takes the bootstrap servers and a compression codec as arguments. It sends one
-record for each input line `TOPIC VALUE`, and prints the record's offset or an error.
+record for each input line `TOPIC VALUE [KEY]`, and prints the record's offset or an error. With
+CONCURRENT set, it must not wait for one record before it sends the next.
+
+With a kill file, the test makes concurrent sends while responses are dropped and KILLS leaders are killed.
 """
 
 import contextlib
+import itertools
 import json
 import os
 import subprocess
@@ -20,15 +24,19 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO
 
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from response_proxy import ResponseProxy
 
-WORK_DIR, CLIENT, BOOTSTRAP, TOPIC = sys.argv[1:]
+WORK_DIR, CLIENT, BOOTSTRAP, TOPIC = sys.argv[1:5]
 TOPICS_URLS = [f"{url}/api/v1/topics" for url in os.environ["SCHEMA_REGISTRY_URL"].split(",")]
 CODECS = ["none", "gzip"] if CLIENT == "kafkajs" else ["none", "gzip", "snappy", "lz4", "zstd"]
 # These clients send further batches to a partition before its first response.
 PIPELINING_CLIENTS = ["java-4", "java-3", "confluent"]
+# These clients give a retry other sequence numbers or other records, so they can write duplicates.
+RENUMBERING_CLIENTS = ["kafkajs", "platformatic"]
+CONCURRENT_SENDS = 30
 
 
 class LineProducer:
@@ -92,10 +100,12 @@ def wait_for_topic(topic: str) -> None:
         time.sleep(0.05)
 
 
-def create_topic(suffix: str, timestamp_type: str = "CreateTime") -> str:
-    """Create a topic with one partition and return its name."""
-    admin, name = AdminClient({"bootstrap.servers": BOOTSTRAP}), f"{TOPIC}-{suffix}"
-    admin.create_topics([NewTopic(name, 1, config={"message.timestamp.type": timestamp_type})])[name].result()
+def create_topic(suffix: str, timestamp_type: str = "CreateTime", partitions: int = 1) -> str:
+    """Create a topic and return its name."""
+    admin, name = AdminClient({"bootstrap.servers": BOOTSTRAP}), f"{TOPIC}-{suffix}" if suffix else TOPIC
+    admin.create_topics([NewTopic(name, partitions, config={"message.timestamp.type": timestamp_type})])[
+        name
+    ].result()
     wait_for_topic(name)
     return name
 
@@ -135,13 +145,11 @@ def write_and_rename(proxy: ResponseProxy, producer: LineProducer, suffix: str) 
 
 
 def check_reused_sequences(proxy: ResponseProxy, producer: LineProducer) -> None:
-    """Check that the client stores its new records, or reports an error if it cannot bump its epoch."""
+    """Check that the client stores its new records."""
     topic = write_and_rename(proxy, producer, "reused")
     if CLIENT == "kafkajs":
-        producer.send(topic, ["x"])
-        result = producer.result()
-        assert result == "UNKNOWN_PRODUCER_ID", f"expected an error, got {result}"
-        expect_stored(topic, list("abc"))
+        producer.write_each(topic, list("xyzw"), 3)
+        expect_stored(topic, list("abcxyzw"))
     else:
         # Only the timestamps distinguish these records from the stored ones.
         producer.write_each(topic, list("abc"), 3)
@@ -160,9 +168,64 @@ def check_pipelined_reuse(proxy: ResponseProxy, producer: LineProducer) -> None:
     expect_stored(topic, list("abcwxyz"))
 
 
+def read_values(topic: str, partitions: int) -> Iterator[str]:
+    """Yield all values of a topic."""
+    consumer = Consumer({"bootstrap.servers": BOOTSTRAP, "group.id": topic, "enable.partition.eof": True})
+    unfinished = set(range(partitions))
+    consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in unfinished])
+    while unfinished:
+        if (record := consumer.poll(1)) is None:
+            continue
+        if not (error := record.error()):
+            yield (record.value() or b"").decode()
+        elif error.code() == KafkaError._PARTITION_EOF:
+            unfinished.discard(record.partition() or 0)
+
+
+def check_concurrent_sends(proxy: ResponseProxy, producer: LineProducer, kill_file: Path) -> None:
+    """Check that one producer outlives the faults, and that every acknowledged record is stored."""
+    topic, numbers = create_topic("", partitions=3), itertools.count()
+    acknowledged: set[str] = set()
+    errors: list[str] = []
+
+    def send_round() -> bool:
+        """Send records, half of them with keys, and return whether all succeed."""
+        values = [f"v{next(numbers)}" for _ in range(CONCURRENT_SENDS)]
+        producer.send(
+            topic, [f"{value} k{index}" if index % 2 else value for index, value in enumerate(values)]
+        )
+        failed = [result for _ in values if not (result := producer.result()).isdigit()]
+        assert all(failed), "the producer has exited"
+        errors.extend(failed)
+        # The error of a renumbering client starts with the record's value.
+        acknowledged.update(set(values) - {error.split()[0] for error in failed})
+        return not failed
+
+    for request in ["kill", "start"] * int(os.environ.get("KILLS", "1")):
+        proxy.responses_to_drop = 1
+        while proxy.responses_to_drop:
+            send_round()
+        kill_file.write_text(request)
+        while kill_file.exists():
+            send_round()
+        deadline = time.monotonic() + 60
+        while not send_round():
+            assert time.monotonic() < deadline, f"the producer is stuck: {errors[-1]}"
+    stored = list(read_values(topic, 3))
+    duplicates = len(stored) - len(set(stored))
+    assert CLIENT in RENUMBERING_CLIENTS or not (errors or duplicates), (duplicates, errors[:3])
+    assert acknowledged <= set(stored), f"lost: {sorted(acknowledged - set(stored))[:10]}"
+    print(f"{len(acknowledged)} acknowledged, {duplicates} duplicates, {len(errors)} errors", *errors[:1])
+
+
 def main() -> None:
     """Run all checks for the client."""
     proxy = ResponseProxy(BOOTSTRAP)
+    if "--kill-file" in sys.argv:
+        os.environ["CONCURRENT"] = "1"
+        with start_producer(proxy, "none") as producer:
+            check_concurrent_sends(proxy, producer, Path(sys.argv[-1]))
+        return
     for codec in CODECS:
         with start_producer(proxy, codec) as producer:
             check_retries(proxy, producer, create_topic(codec))

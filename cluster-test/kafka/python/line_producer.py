@@ -18,7 +18,10 @@ def serve_callbacks() -> None:
 
 threading.Thread(target=serve_callbacks, daemon=True).start()
 for line in sys.stdin:
-    topic, value = line.split()
+    topic, value, *key = line.split()
     producer.produce(
-        topic, value, on_delivery=lambda error, record: print(error or record.offset(), flush=True)
+        topic,
+        value,
+        key[0] if key else None,
+        on_delivery=lambda error, record: print(error or record.offset(), flush=True),
     )

@@ -33,17 +33,24 @@ class ResponseProxy:
         self.produce_requests = threading.Semaphore(0)
         # Pairs of byte strings of equal length: as the brokers see them, and as the client does.
         self.aliases: list[list[bytes]] = []
+        addresses = []
         for address in bootstrap.split(","):
             host, port = address.split(":")
             listener = socket.create_server((host, 0))
             ports = int(port), listener.getsockname()[1]
             self.aliases.append([host.encode() + number.to_bytes(4, "big") for number in ports])
-            self.bootstrap = f"{host}:{ports[1]}"
+            addresses.append(f"{host}:{ports[1]}")
             start_thread(self._accept, listener, (host, ports[0]))
+        self.bootstrap = ",".join(addresses)
 
     def _accept(self, listener: socket.socket, address: tuple[str, int]) -> None:
         while True:
-            client, broker = listener.accept()[0], socket.create_connection(address)
+            client = listener.accept()[0]
+            try:
+                broker = socket.create_connection(address)
+            except OSError:
+                client.close()
+                continue
             produce_ids: set[bytes] = set()
             start_thread(self._forward_requests, client, broker, produce_ids)
             start_thread(self._forward_responses, client, broker, produce_ids)
@@ -64,7 +71,8 @@ class ResponseProxy:
     def _forward_responses(
         self, client: socket.socket, broker: socket.socket, produce_ids: set[bytes]
     ) -> None:
-        with contextlib.suppress(OSError), client, broker:
+        with client, broker, contextlib.suppress(OSError), contextlib.ExitStack() as cleanup:
+            cleanup.callback(client.shutdown, socket.SHUT_RDWR)
             for frame in read_frames(broker):
                 if frame[4:8] in produce_ids:
                     with self.delay:
@@ -74,4 +82,3 @@ class ResponseProxy:
                 for actual, alias in self.aliases:
                     frame = frame.replace(actual, alias)
                 client.sendall(frame)
-            client.shutdown(socket.SHUT_RDWR)

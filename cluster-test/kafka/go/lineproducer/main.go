@@ -23,7 +23,7 @@ var codecs = map[string]kgo.CompressionCodec{
 
 func main() {
 	client, err := kgo.NewClient(
-		kgo.SeedBrokers(os.Args[1]),
+		kgo.SeedBrokers(strings.Split(os.Args[1], ",")...),
 		kgo.ProducerBatchCompression(codecs[os.Args[2]]),
 		kgo.MetadataMinAge(100*time.Millisecond),
 	)
@@ -32,8 +32,12 @@ func main() {
 	}
 	defer client.Close()
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
-		topic, value, _ := strings.Cut(input.Text(), " ")
-		client.Produce(context.Background(), &kgo.Record{Topic: topic, Value: []byte(value)}, printResult)
+		fields := strings.Fields(input.Text())
+		record := &kgo.Record{Topic: fields[0], Value: []byte(fields[1])}
+		if len(fields) > 2 {
+			record.Key = []byte(fields[2])
+		}
+		client.Produce(context.Background(), record, printResult)
 	}
 }
 

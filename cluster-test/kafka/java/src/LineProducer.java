@@ -12,9 +12,10 @@ public final class LineProducer {
         Map<String, Object> config = Map.of("bootstrap.servers", args[0], "compression.type", args[1]);
         try (var producer = new KafkaProducer<>(config, new StringSerializer(), new StringSerializer());
                 var input = new Scanner(System.in)) {
-            while (input.hasNext()) {
+            while (input.hasNextLine()) {
+                String[] fields = input.nextLine().split(" ");
                 producer.send(
-                        new ProducerRecord<>(input.next(), input.next()),
+                        new ProducerRecord<>(fields[0], fields.length > 2 ? fields[2] : null, fields[1]),
                         (record, error) -> System.out.println(error == null ? record.offset() : error));
             }
         }
