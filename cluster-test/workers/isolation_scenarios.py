@@ -46,7 +46,7 @@ def concurrent_last_attempts(fixture: ScenarioFixture) -> None:
 def held_suspects(fixture: ScenarioFixture) -> None:
     """Check that one of two workers runs one suspect alone, while the other runs the other jobs.
 
-    An isolation lasts at least as long as the queue's lease, so it cannot end before the check.
+    With the default lease, an isolation lasts a minute, so it does not end before the check.
     """
     fixture.create_queues(mode="queue", max_attempts=2, discard=True)
     suspects = range(4)

@@ -25,7 +25,8 @@ async fn jobs_of_all_leaders_are_listed_in_pages() {
     produce(address, "t", &["a", "b", "c", "d", "e", "f", &long]).await;
     let mut received = receive(address, "q", 7).await;
     received.sort_by_key(|record| (record["partition"].as_u64(), record["offset"].as_u64()));
-    post(address, "queues/q/settle", json!({"failed": [received[1]["lease"]], "reason": "no stock"})).await;
+    post(address, "queues/q/settle", json!({"failed": [received[1]["lease"]], "reason": "no stock\u{1b}"}))
+        .await;
 
     let (mut jobs, mut query) = (Vec::new(), Some(String::new()));
     while let Some(after) = query {
@@ -41,7 +42,7 @@ async fn jobs_of_all_leaders_are_listed_in_pages() {
         assert_eq!(job["state"], if index == 1 { "retrying" } else { "running" });
     }
     let table = run_ok(&brokers[1], "queue jobs q --state retrying").await;
-    assert!(table.contains("no stock") && !table.contains("running"), "{table}");
+    assert!(table.contains("no stock") && !table.contains("running") && !table.contains('\u{1b}'), "{table}");
     for invalid in ["state=done", "after=t", "limit=501"] {
         assert_eq!(get(address, &format!("/api/v1/queues/q/jobs?{invalid}")).await.0, 400, "{invalid}");
     }

@@ -313,7 +313,7 @@ impl QueueDispatcher {
             };
             retries.push((offset, retry));
         }
-        self.suspects.isolated.retain(|_, isolated| isolated.until_ms > now_ms);
+        self.prune_isolated();
         self.admit_paced(now_ms);
         retries
     }
@@ -620,6 +620,7 @@ impl QueueDispatcher {
 
     /// Extends a lease that the caller has checked until `until_ms`.
     pub fn extend(&mut self, offset: u64, lease: u64, until_ms: i64, now_ms: i64) {
+        self.record_renewal(offset, now_ms);
         match self.pending.get_mut(&offset).map(|entry| &mut entry.state) {
             Some(RecordDeliveryState::Leased { until_ms: current, .. }) => {
                 self.leased.remove(&(std::mem::replace(current, until_ms), offset));

@@ -215,7 +215,7 @@ document! {
         last_tick_ms: Option<i64> = cron.last_ms,
         /// The number of ticks that were skipped while the schedule was not paused.
         skipped_ticks: u64 = cron.skipped,
-        /// Why ticks were skipped. Null once a later tick is written.
+        /// Why ticks were skipped. Null once a later tick is written on time.
         skip_reason: Option<String> = cron.skip_reason,
     } where {
         let cron = description.cron;

@@ -38,7 +38,7 @@ kind! {
     next_ticks_ms: "array", "next five ticks in milliseconds since the Unix epoch" = cron.next_ticks_ms;
     last_tick_ms: "number or null", "last tick that was written" = cron.last_tick_ms;
     skipped_ticks: "number", "ticks that were skipped while the schedule was not paused" = cron.skipped_ticks;
-    skip_reason: "string or null", "why ticks were skipped; null once a later one is written" = non_empty(&cron.skip_reason);
+    skip_reason: "string or null", "why ticks were skipped; null once a later one is written on time" = non_empty(&cron.skip_reason);
     deleted: "boolean", "delete: true if the schedule was deleted";
 }
 

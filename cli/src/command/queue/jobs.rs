@@ -7,14 +7,17 @@ use crate::command::record_format::{contents_json, format_preview};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, kind};
+use crate::terminal_escaping::escape_line;
+use crate::value_syntax::format_duration_ms;
 
 const PAGE_SIZE: u32 = 500;
 
 kind! {
-    QUEUE_JOB = "queue-job" [
-        id "RECORD", state "STATE", attempts "ATTEMPTS", age_ms "AGE" Duration, running_ms "RUNNING" Duration,
+    QUEUE_JOB = "jobs" [
+        id "RECORD", state "STATE", attempts "ATTEMPTS" Number, age_ms "AGE" Duration,
+        "RUNNING" = job.running_ms.map_or_else(|| "-".to_owned(), format_duration_ms),
         next_delivery_ms "NEXT DELIVERY" Time, worker "WORKER", "VALUE" = format_preview(job.value.as_ref()),
-        last_error "LAST ERROR"
+        "LAST ERROR" = escape_line(job.last_error.as_deref().unwrap_or("-")).into_owned()
     ] row(job: &pb::QueueJob)
     id: "string", "location of the record, as accepted by message trace and --after"
         = format!("{}/{}@{}", job.topic, job.partition, job.offset);

@@ -17,10 +17,12 @@ use crate::queue::{DeadLetterReason, DispatchedRecord, LeaseRequestOptions, Reco
 const PACING_INTERVAL_MS: i64 = 1_000;
 /// A record with this many consecutive expiries is a suspect, however many attempts it has left.
 const SUSPICIOUS_EXPIRIES: u32 = 2;
-/// After one expiry, a suspect runs alone for at most its lease and this time. Each further expiry quadruples it.
-const BASE_ISOLATION_MS: u32 = 15_000;
+/// After one expiry, a suspect runs alone for at most this time. Each further expiry quadruples it.
+const BASE_ISOLATION_MS: u32 = 60_000;
 /// A worker that runs no job this long after it was sent a suspect has not received it.
 const MAX_START_DELAY_MS: i64 = 500;
+/// An isolating worker reports once a second, so it has crashed within this time after its last report.
+const REPORT_TIMEOUT_MS: i64 = 10_000;
 
 impl QueueDispatcher {
     /// Number of crash suspects that wait for a worker to run them alone.
@@ -52,13 +54,9 @@ impl QueueDispatcher {
     ) -> Option<(DispatchedRecord, u32)> {
         while self.leased.len() < self.max_leased {
             // A job that keeps crashing must not go before its healthy neighbours again.
-            let offset = self
-                .suspects
-                .waiting
-                .iter()
-                .copied()
-                .take(super::MAX_READY_RECORDS)
-                .min_by_key(|offset| self.pending[offset].expiries)?;
+            let waiting = &self.suspects.waiting;
+            let offset = *waiting.range(self.suspects.next_offset..).next().or(waiting.first())?;
+            self.suspects.next_offset = offset + 1;
             self.suspects.waiting.remove(&offset);
             let UnackedRecord { expires_ms, expiries, held_ms, .. } = self.pending[&offset];
             if expires_ms <= now_ms {
@@ -66,14 +64,20 @@ impl QueueDispatcher {
                 continue;
             }
             let limit_ms = BASE_ISOLATION_MS.saturating_mul(4_u32.saturating_pow(expiries.saturating_sub(1)));
-            let isolate_ms = held_ms.max(lease_ms).saturating_mul(2).min(limit_ms.saturating_add(lease_ms));
+            let isolate_ms = held_ms.max(lease_ms).saturating_mul(2).min(limit_ms);
             let lease = self.next_lease(false) | self.last_attempt_flag(offset);
             let record =
                 self.lease_record(offset, lease, now_ms..now_ms + i64::from(lease_ms), LeaseHolder::Worker);
             self.pending.entry(offset).and_modify(|entry| entry.worker = Some(worker.clone()));
             self.suspects.isolated.insert(
                 worker.clone(),
-                IsolatedLease { lease, since_ms: now_ms, until_ms: now_ms + i64::from(isolate_ms) },
+                IsolatedLease {
+                    offset,
+                    lease,
+                    since_ms: now_ms,
+                    reported_ms: now_ms,
+                    until_ms: now_ms + i64::from(isolate_ms),
+                },
             );
             return Some((record, isolate_ms));
         }
@@ -82,10 +86,26 @@ impl QueueDispatcher {
 
     /// Ends the isolation of a suspect that its worker has not received, or runs beside other records.
     pub(in crate::queue) fn check_isolation(&mut self, status: &WorkerStatus, now_ms: i64) {
-        let Some(isolated) = self.suspects.isolated.get(&status.id) else { return };
+        let Some(isolated) = self.suspects.isolated.get_mut(&status.id) else { return };
+        isolated.reported_ms = now_ms;
         let is_lost = status.oldest_job_ms == 0 && now_ms - isolated.since_ms > MAX_START_DELAY_MS;
         if is_lost || status.state != WorkerState::Isolating {
             self.suspects.isolated.remove(&status.id);
+        }
+    }
+
+    /// Forgets the isolated leases that have ended.
+    pub(super) fn prune_isolated(&mut self) {
+        let mut isolated = std::mem::take(&mut self.suspects.isolated);
+        isolated.retain(|_, isolated| self.is_leased(isolated.offset, isolated.lease));
+        self.suspects.isolated = isolated;
+    }
+
+    /// Records that a worker has renewed its lease on a record, which shows that it is alive.
+    pub(super) fn record_renewal(&mut self, offset: u64, now_ms: i64) {
+        let worker = self.pending.get(&offset).and_then(|entry| entry.worker.as_ref());
+        if let Some(isolated) = worker.and_then(|worker| self.suspects.isolated.get_mut(worker)) {
+            isolated.reported_ms = now_ms;
         }
     }
 
@@ -140,8 +160,10 @@ impl QueueDispatcher {
         self.suspects.expired_workers.extend(entry.worker.clone());
         entry.expiries = entry.expiries.saturating_add(1);
         let isolation = entry.worker.as_ref().and_then(|worker| self.suspects.isolated.get(worker));
-        let ran_alone =
-            isolation.is_some_and(|isolated| isolated.lease == lease && expiry_ms <= isolated.until_ms);
+        let ran_alone = isolation.is_some_and(|isolated| {
+            isolated.lease == lease
+                && expiry_ms.min(isolated.reported_ms + REPORT_TIMEOUT_MS) <= isolated.until_ms
+        });
         let total = entry.failures.saturating_add(entry.expiries);
         if ran_alone && (1..=total).contains(&self.policy.max_attempts) {
             entry.failures = total;

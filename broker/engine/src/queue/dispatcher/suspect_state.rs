@@ -7,6 +7,8 @@ use std::sync::Arc;
 pub(super) struct CrashSuspects {
     /// The suspects that are due.
     pub(super) waiting: BTreeSet<u64>,
+    /// Where the search for the next suspect starts.
+    pub(super) next_offset: u64,
     /// The lease that each worker runs alone.
     pub(super) isolated: BTreeMap<Arc<str>, IsolatedLease>,
     pub(super) has_isolating_workers: bool,
@@ -17,9 +19,12 @@ pub(super) struct CrashSuspects {
 /// A suspect's lease, and the period in which its worker runs nothing else.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct IsolatedLease {
+    pub(super) offset: u64,
     pub(super) lease: u64,
     pub(super) since_ms: i64,
     pub(super) until_ms: i64,
+    /// When the worker was last known to be alive.
+    pub(super) reported_ms: i64,
 }
 
 /// The paced record that was last made ready.

@@ -252,3 +252,24 @@ fn run_model(
     }
     panic!("some jobs never ended");
 }
+
+#[test]
+fn with_a_long_lease_the_reports_show_whether_the_worker_crashed_in_isolation() {
+    const HOUR_MS: u32 = 3_600_000;
+    let (worker, hour_ms) = (Arc::from("a"), i64::from(HOUR_MS));
+    // The cases are a crash, a suspect that outlasts its isolation, and a lost response.
+    for (last_report_ms, oldest_job_ms, dead_letters) in
+        [(2_000, 2_000, 1), (59_000, 59_000, 0), (2_000, 0, 0)]
+    {
+        let job = ModelJob { key: 0, duration_ms: 0, failures: 0, crashes: true };
+        let mut leader = ModelLeader::new(vec![job], DeliveryPolicy { keyed: false, max_attempts: 1 });
+        leader.receive(&WorkerStatus::new(Arc::clone(&worker), WorkerState::Working, 0), 1, 0);
+        let dispatcher = &mut leader.dispatcher;
+        dispatcher.tick(hour_ms);
+        assert_eq!(dispatcher.lease_suspect(&worker, HOUR_MS, hour_ms).unwrap().1, 60_000);
+        let report = WorkerStatus::new(Arc::clone(&worker), WorkerState::Isolating, oldest_job_ms);
+        dispatcher.check_isolation(&report, hour_ms + last_report_ms);
+        dispatcher.tick(2 * hour_ms);
+        assert_eq!(dispatcher.take_dead_letters().len(), dead_letters, "{last_report_ms}, {oldest_job_ms}");
+    }
+}
