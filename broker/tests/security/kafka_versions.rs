@@ -81,7 +81,7 @@ async fn explain_names_an_authenticated_client_with_an_unsupported_version() {
     let broker = start().await;
     let unauthenticated = RawKafkaClient::connect(&broker).await;
     let (admin, _) = log_in(&broker, PASSWORD).await;
-    for (mut client, client_id) in [(unauthenticated, "stranger"), (admin, "billing")] {
+    for (mut client, client_id) in [(unauthenticated, "unauthenticated"), (admin, "billing")] {
         client.send(&request_from(Some(client_id), PRODUCE, 2, 1, &[])).await;
         assert_eq!(client.receive().await, None);
     }

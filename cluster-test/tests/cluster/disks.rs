@@ -46,8 +46,10 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
     cluster.brokers.start_all(Duration::from_secs(60)).await?;
     let client = cluster.client().await?;
     cluster.create_topic(&client, "orders", 1, 1).await?;
-    let producer =
-        client.producer(ProducerConfig { delivery_timeout_ms: 2_000, ..ProducerConfig::default() })?;
+    // A limit on retries ends a rejected write. A deadline could pass during an attempt, whose outcome is then unknown.
+    let mut config = client::ClientConfig::new(cluster.brokers.bootstrap());
+    config.retry.retries = 5;
+    let producer = client::Client::connect(config).await?.producer(ProducerConfig::default())?;
     let record = || ProducerRecord::new("orders", Bytes::from_static(b"one")).partition(0);
     producer.send(record()).await?.await?;
 
@@ -65,7 +67,7 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
         delivery.await.err()
     })
     .await?;
-    // The producer retried until its deadline; the reason contains the broker's error.
+    // The producer has used up its retries; the reason contains the broker's error.
     ensure!(error.to_string().contains(ErrorCode::StorageFull.code()), "{error}");
     ensure!(error.definite(), "a write that is rejected before the append must fail definitely: {error}");
 
