@@ -246,7 +246,8 @@ async fn batch_is_a_duplicate_only_if_its_records_are_the_same() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_that_cannot_bump_its_epoch_gets_reused_sequences_stored() {
-    let broker = start_with(support::config()).await;
+    let disk = std::sync::Arc::new(disk::faulty::FaultyDisk::new(1));
+    let broker = support::start_on(support::config(), disk.clone()).await.unwrap();
     broker.topic("orders", 1).await;
     let mut client = RawKafkaClient::connect(&broker).await;
     let mut response = client.call(INIT_PRODUCER_ID, 0, &[0xff, 0xff, 0, 0, 0, 0]).await;
@@ -263,6 +264,11 @@ async fn client_that_cannot_bump_its_epoch_gets_reused_sequences_stored() {
         ("new epoch", 1, 0, "f", (0, 6)),
         ("retry in the new epoch", 1, 0, "f", (0, 6)),
         ("other records with the same sequence", 1, 0, "g", (0, 7)),
+        ("third epoch", 2, 0, "h", (0, 8)),
+        ("gap that is never filled", 2, 5, "i", (45, -1)),
+        ("unchanged retry after the gap", 2, 5, "i", (45, -1)),
+        ("pipelined batch after the gap", 2, 6, "j", (45, -1)),
+        ("other records with the rejected sequence", 2, 5, "k", (0, 9)),
     ] {
         let mut records = batch(&values.split(' ').collect::<Vec<_>>(), Compression::None);
         set_producer(&mut records, id, epoch, sequence);
@@ -270,8 +276,17 @@ async fn client_that_cannot_bump_its_epoch_gets_reused_sequences_stored() {
         records[12..16].fill(0);
         assert_eq!(client.produce("orders", 0, -1, &records).await, expected, "{step}");
     }
-    let is_counted = |text: &String| text.contains("altair_producer_sequence_conflicts_total 2\n");
+    let is_counted = |text: &String| text.contains("altair_producer_sequence_conflicts_total 3\n");
     support::poll_until(async || broker.get("/metrics").await.1, is_counted).await;
+
+    // The broker cannot flush, so its restart replays the WAL.
+    disk.power_off();
+    broker.node.shutdown(support::TEST_TIMEOUT).await;
+    disk.kill();
+    let broker = support::start_on(support::config(), disk).await.unwrap();
+    let read_last = async || RawKafkaClient::connect(&broker).await.fetch("orders", 9).await.1;
+    support::poll_until(read_last, |batches| !batches.is_empty()).await;
+    assert!(broker.get("/metrics").await.1.contains("altair_producer_sequence_conflicts_total 0\n"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

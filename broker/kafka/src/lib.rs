@@ -40,6 +40,7 @@ mod request_context;
 mod request_frame_reader;
 mod request_header;
 mod request_ordering;
+mod sequence_gaps;
 mod server;
 mod session;
 mod share_acknowledgements;

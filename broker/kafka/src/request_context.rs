@@ -13,6 +13,7 @@ use wire::ids::{PartitionIndex, TopicPartition};
 use crate::fetch_session_cache::FetchSessionCache;
 use crate::request_header::SupportedApi;
 use crate::request_ordering::RequestOrderPosition;
+use crate::sequence_gaps::SequenceGaps;
 use crate::session::KafkaConnectionSession;
 use crate::share_sessions::ShareSessionCache;
 use crate::shared_structs::TopicWithPartitions;
@@ -36,6 +37,7 @@ pub(crate) struct KafkaListenerState {
     pub(crate) apis: Vec<SupportedApi>,
     pub(crate) fetch_sessions: Arc<FetchSessionCache>,
     pub(crate) share_sessions: Arc<ShareSessionCache>,
+    pub(crate) sequence_gaps: SequenceGaps,
 }
 
 /// Everything that a handler needs besides the request body.

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 
 use crate::config::KafkaConfig;
 use crate::request_context::KafkaListenerState;
+use crate::sequence_gaps::SequenceGaps;
 use crate::warning_dedup::WarningDeduplicator;
 use crate::{apis, connection};
 
@@ -28,6 +29,7 @@ pub fn frontend(
         apis: apis::supported_apis().copied().collect(),
         fetch_sessions: Arc::default(),
         share_sessions: Arc::default(),
+        sequence_gaps: SequenceGaps::default(),
     });
     UnboundFrontend::new(listener, address, move |api, _| {
         Ok(Arc::new(KafkaServer { api: api.clone(), settings }))

@@ -1,5 +1,5 @@
 //! Writes a client's records, and retries when a partition has no state for the producer. The partition then
-//! adopts the producer at its current sequence number.
+//! adopts the producer at its current sequence number. It also retries after [gaps](crate::sequence_gaps).
 
 use std::collections::BTreeSet;
 
@@ -50,6 +50,7 @@ pub(crate) async fn produce_with_retry(
             return Err(error);
         }
     };
+    retry_after_gaps(call, context, &request, &mut outcomes).await;
     let mut adopted = BTreeSet::new();
     loop {
         let mut retries = Vec::new();
@@ -101,6 +102,29 @@ pub(crate) async fn produce_with_retry(
             outcome.item_index = *retry_indexes.get(outcome.item_index)?;
             Some(outcome)
         }));
+    }
+}
+
+/// Writes the out-of-order items again whose producer will never fill the gap, and replaces their outcomes.
+async fn retry_after_gaps(
+    call: &KafkaRequestContext,
+    context: &RequestContext,
+    request: &ProduceRequest,
+    outcomes: &mut [PartitionProduceOutcome],
+) {
+    for outcome in outcomes {
+        let item_index = outcome.item_index;
+        if outcome.result.as_ref().is_err_and(|error| error.code == ErrorCode::OutOfOrderSequence)
+            && call.api.records.stores_sequence_conflicts()
+            && let Some(rejected) = request.items.get(item_index)
+            && let Some(item) = call.settings.sequence_gaps.record_rejection(rejected)
+        {
+            let retry = ProduceRequest { acks: request.acks, items: vec![item], idempotency_key: None };
+            // A request that fails as a whole has written nothing, so the first outcome remains true.
+            if let Some(retried) = call.api.produce.produce(context, retry).await.unwrap_or_default().pop() {
+                *outcome = PartitionProduceOutcome { item_index, ..retried };
+            }
+        }
     }
 }
 

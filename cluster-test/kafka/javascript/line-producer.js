@@ -1,4 +1,5 @@
 // The KafkaJS and Platformatic producers that deduplication.py drives. Their retries have new timestamps.
+import { randomUUID } from "node:crypto";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import kafkajs from "kafkajs";
@@ -17,6 +18,23 @@ async function connectKafkaJs() {
   return async (topic, message) => (await producer.send({ topic, messages: [message], compression }))[0]?.baseOffset;
 }
 
+/**
+ * Each line is one transaction, which sends the characters of its value concurrently.
+ * @returns {Promise<SendRecord>}
+ */
+async function connectTransactionalKafkaJs() {
+  const kafka = new kafkajs.Kafka({ brokers, logLevel: kafkajs.logLevel.NOTHING });
+  const producer = kafka.producer({ idempotent: true, transactionalId: randomUUID() });
+  await producer.connect();
+  return async (topic, message) => {
+    const transaction = await producer.transaction();
+    const sends = [...message.value].map((value) => transaction.send({ topic, messages: [{ value }] }));
+    const hasFailed = (await Promise.allSettled(sends)).some(({ status }) => status === "rejected");
+    await (hasFailed ? transaction.abort() : transaction.commit());
+    return hasFailed ? "aborted" : "committed";
+  };
+}
+
 /** @returns {Promise<SendRecord>} */
 async function connectPlatformatic() {
   const { Producer, stringSerializers: serializers } = await import("@platformatic/kafka");
@@ -33,7 +51,8 @@ async function connectPlatformatic() {
   };
 }
 
-const send = await (client === "kafkajs" ? connectKafkaJs() : connectPlatformatic());
+const connect = client === "kafkajs" ? connectKafkaJs : connectTransactionalKafkaJs;
+const send = await (client === "platformatic" ? connectPlatformatic() : connect());
 for await (const line of createInterface({ input: process.stdin })) {
   const [topic = "", value = "", key] = line.split(" ");
   const reported = send(topic, key ? { value, key } : { value })

@@ -68,12 +68,12 @@ class LineProducer:
 
 
 @contextlib.contextmanager
-def start_producer(proxy: ResponseProxy, codec: str) -> Iterator[LineProducer]:
+def start_producer(proxy: ResponseProxy, codec: str, client: str = CLIENT) -> Iterator[LineProducer]:
     """Run the client's line producer behind the proxy."""
     command = [
         str(Path(__file__).parents[1] / "run-client"),
         WORK_DIR,
-        f"lines-{CLIENT}",
+        f"lines-{client}",
         proxy.bootstrap,
         codec,
     ]
@@ -168,6 +168,39 @@ def check_pipelined_reuse(proxy: ResponseProxy, producer: LineProducer) -> None:
     expect_stored(topic, list("abcwxyz"))
 
 
+def check_lost_state_and_gap(producer: LineProducer) -> None:
+    """Continue a sequence in a recreated topic, and then in the old topic, where it leaves a gap."""
+    topic = create_topic("gap")
+    producer.write_each(topic, list("ab"), 0)
+    call_topics_api("DELETE", topic)
+    call_topics_api("POST", f"{topic}/undelete?as={topic}-old")
+    producer.write_each(create_topic("gap"), list("cd"), 0)
+    call_topics_api("DELETE", topic)
+    call_topics_api("DELETE", f"{topic}-old")
+    call_topics_api("POST", f"{topic}-old/undelete?as={topic}")
+    wait_for_topic(topic)
+    producer.send(topic, ["e"])
+    assert producer.result() == "e OUT_OF_ORDER_SEQUENCE_NUMBER"
+    producer.write_each(topic, list("fg"), 2)
+    expect_stored(topic, list("abfg"))
+
+
+def check_transactions(proxy: ResponseProxy, producer: LineProducer) -> None:
+    """Check that transactions with concurrent sends commit each record once, despite lost responses."""
+    topic, committed = create_topic("transactions"), ""
+    # Six lost responses exhaust the retries of a send, so the next transaction reuses its sequence number.
+    for values, lost_responses in [("abc", 1), ("d", 6), ("def", 0), ("ghi", 1), ("m", 0)]:
+        proxy.responses_to_drop = lost_responses
+        producer.send(topic, [values])
+        result = producer.result()
+        assert result == "committed" or (result == "aborted" and lost_responses > 0), (values, result)
+        committed += values if result == "committed" else ""
+    # A commit can return before its marker is written.
+    while "m" not in (stored := "".join(sorted(read_values(topic, 1)))):
+        time.sleep(0.05)
+    assert stored == committed, f"{topic} has {stored}, expected {committed}"
+
+
 def read_values(topic: str, partitions: int) -> Iterator[str]:
     """Yield all values of a topic."""
     consumer = Consumer({"bootstrap.servers": BOOTSTRAP, "group.id": topic, "enable.partition.eof": True})
@@ -234,6 +267,11 @@ def main() -> None:
         check_reused_sequences(proxy, producer)
         if CLIENT in PIPELINING_CLIENTS:
             check_pipelined_reuse(proxy, producer)
+    if CLIENT == "kafkajs":
+        with start_producer(proxy, "none") as producer:
+            check_lost_state_and_gap(producer)
+        with start_producer(proxy, "none", "kafkajs-transactions") as producer:
+            check_transactions(proxy, producer)
     print("every acknowledged record is stored once")
 
 

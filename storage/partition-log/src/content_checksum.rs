@@ -18,6 +18,8 @@ const LEADER_EPOCH_FIELD: Range<usize> = 12..16;
 const EXCLUDE_TIMESTAMPS: i32 = -2;
 /// The leader epoch that marks a batch whose checksum excludes the timestamps and the headers.
 const EXCLUDE_HEADERS: i32 = -3;
+/// Like [`EXCLUDE_TIMESTAMPS`], for a batch that may follow a gap in its producer's sequence numbers.
+const ALLOW_GAP: i32 = -4;
 
 /// A 31-bit checksum of the records in an idempotent producer's batch. The highest bit is clear if the batch
 /// [tolerates conflicts](Self::tolerates_conflicts).
@@ -37,7 +39,7 @@ impl ContentChecksum {
         };
         let records = uncompressed.get(BATCH_HEADER_LEN..)?;
         let crc = crc32c::crc32c(&stamp.first_sequence.to_le_bytes());
-        if let EXCLUDE_TIMESTAMPS | EXCLUDE_HEADERS = header.leader_epoch {
+        if let EXCLUDE_TIMESTAMPS | EXCLUDE_HEADERS | ALLOW_GAP = header.leader_epoch {
             let crc = append_without_timestamps(crc, records, header.leader_epoch != EXCLUDE_HEADERS)?;
             return Self::from_entry_bits(crc & !CHECKSUM_BIT).or(Self::from_bits(CHECKSUM_BIT));
         }
@@ -70,6 +72,24 @@ impl ContentChecksum {
     #[must_use]
     pub fn exclude_timestamps_and_headers(batches: Bytes) -> Bytes {
         Self::mark(batches, EXCLUDE_HEADERS)
+    }
+
+    /// True if [`ContentChecksum::exclude_timestamps`] has marked the batch.
+    #[must_use]
+    pub fn excludes_only_timestamps(header: &BatchHeader) -> bool {
+        header.leader_epoch == EXCLUDE_TIMESTAMPS
+    }
+
+    /// Like [`ContentChecksum::exclude_timestamps`], for batches that are stored even if they are out of order.
+    #[must_use]
+    pub fn allow_gap(batches: Bytes) -> Bytes {
+        Self::mark(batches, ALLOW_GAP)
+    }
+
+    /// True if [`ContentChecksum::allow_gap`] has marked the batch.
+    #[must_use]
+    pub fn allows_gap(header: &BatchHeader) -> bool {
+        header.leader_epoch == ALLOW_GAP
     }
 
     fn mark(batches: Bytes, leader_epoch: i32) -> Bytes {
@@ -181,6 +201,9 @@ mod tests {
             checksum(&ContentChecksum::exclude_timestamps_and_headers(other.clone())),
             untimed(other.clone())
         );
+        let after_gap = ContentChecksum::allow_gap(other.clone());
+        assert_eq!(after_gap[LEADER_EPOCH_FIELD], [0xff, 0xff, 0xff, 0xfc]);
+        assert_eq!(checksum(&after_gap), untimed(other.clone()));
         assert_ne!(untimed(other), 0x9fba_d017);
     }
 }

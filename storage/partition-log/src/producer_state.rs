@@ -301,11 +301,24 @@ impl ProducerStateTable {
     /// A batch that is in flight behind the rejected one can have the expected sequence number. Appending it would
     /// reorder the records, and librdkafka would take its acknowledgement as proof that the rejected batch is stored.
     pub fn record_conflict(&mut self, producer: ProducerId) {
-        if self.get(producer.0).is_some()
-            && let Some((_, entry)) = self.chunk_mut(producer.0).iter_mut().find(|(id, _)| *id == producer.0)
-        {
+        if let Some(entry) = self.get_mut(producer) {
             entry.has_conflict = true;
         }
+    }
+
+    /// Forgets a producer's conflict and all batches but the newest, so that its sequence continues from that batch.
+    pub fn restart_sequence(&mut self, producer: ProducerId) {
+        if let Some(entry) = self.get_mut(producer)
+            && let Some(newest) = entry.batches.last().copied()
+        {
+            (entry.has_conflict, entry.batches) = (false, newest.into());
+        }
+    }
+
+    fn get_mut(&mut self, producer: ProducerId) -> Option<&mut ProducerEntry> {
+        // `chunk_mut` would create an empty chunk for an unknown producer.
+        self.get(producer.0)?;
+        self.chunk_mut(producer.0).iter_mut().find(|(id, _)| *id == producer.0).map(|(_, entry)| entry)
     }
 
     /// Registers an unknown producer so that its next batch is expected to start at sequence number

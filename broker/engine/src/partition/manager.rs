@@ -207,7 +207,7 @@ impl PartitionManager {
         self.active_leaders().len()
     }
 
-    /// Returns how often a producer has begun to reuse sequence numbers in a local replica, since the broker started.
+    /// Returns how often a producer has begun to reuse sequence numbers in a partition that this broker led.
     #[must_use]
     pub fn sequence_conflicts(&self) -> u64 {
         self.0.sequence_conflicts.load(Ordering::Relaxed)

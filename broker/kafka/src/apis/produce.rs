@@ -22,7 +22,8 @@ use crate::request_context::{KafkaRequestContext, duration_from_ms};
 use crate::throttling::throttle_time_ms;
 use crate::topic_id_mapping;
 use crate::transaction_conversions::{
-    INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
+    CONCURRENT_TRANSACTIONS, INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+    is_unmapped_producer,
 };
 use crate::unknown_producer_retry;
 
@@ -280,6 +281,14 @@ fn set_partition_error(
         // A leader that is cut off has probably been replaced, and Kafka clients look for the new one only on this code.
         ErrorCode::NotEnoughReplicas if call.api.access.stale_for().is_some() => {
             error_code_mapping::NOT_LEADER_OR_FOLLOWER
+        }
+        // KafkaJS retries on this code, until the send that owns the sequence numbers has been retried. An abort would
+        // not cancel that retry, whose records could then be committed with the next transaction.
+        _ if api::is_sequence_conflict(error)
+            && call.api.records.stores_sequence_conflicts()
+            && !retries_keep_timestamps(call, records) =>
+        {
+            CONCURRENT_TRANSACTIONS
         }
         _ if is_unmapped_producer(error) => INVALID_PRODUCER_ID_MAPPING,
         _ => error_code_mapping::produce_error_code(error),

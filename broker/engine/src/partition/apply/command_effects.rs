@@ -324,15 +324,20 @@ fn apply_batch(
     }
     let unchecked =
         mutant::is_active(Mutant::DuplicatesAfterFailover) && inner.log.epochs().latest() != Some(epoch);
+    let mut restarts_sequence = false;
     if let Some(stamp) = &stamp
         && !unchecked
         && let Some(outcome) = inner.check_producer(stamp, checksum, header.is_transactional())
     {
         let is_tolerated = inner.tolerates_conflict(&header, checksum, outcome);
-        if is_tolerated || outcome == BatchOutcome::SequenceConflict {
-            if !inner.log.producers().has_conflict(stamp.id) {
-                inner.sequence_conflicts.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        if is_tolerated && header.is_transactional() {
+            // The batch that has these sequence numbers would be stored again by its retry, and committed twice.
+            if inner.transactions.has_open_records(stamp.id) {
+                return Ok(BatchOutcome::SequenceConflict);
             }
+            restarts_sequence = true;
+        } else if is_tolerated || outcome == BatchOutcome::SequenceConflict {
+            inner.sequence_conflicts += u64::from(!inner.log.producers().has_conflict(stamp.id));
             inner.log.producers_mut().record_conflict(stamp.id);
         }
         if !is_tolerated {
@@ -349,6 +354,10 @@ fn apply_batch(
     assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");
     if let Some(stamp) = &stamp {
         inner.log.producers_mut().record(stamp, checksum, appended.base_offset, time_ms);
+        if restarts_sequence {
+            inner.sequence_conflicts += 1;
+            inner.log.producers_mut().restart_sequence(stamp.id);
+        }
         if header.is_transactional() {
             inner.transactions.record_batch(stamp.id, appended.base_offset);
         }

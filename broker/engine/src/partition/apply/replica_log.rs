@@ -36,8 +36,8 @@ const FORCE_FLUSH_BYTES: usize = 1 << 40;
 /// The applied state, protected by the lock.
 #[derive(Debug)]
 pub(crate) struct AppliedReplicaState {
-    /// See [`ReplicaLogEnv::sequence_conflicts`].
-    pub sequence_conflicts: Arc<AtomicU64>,
+    /// The current entry's share of [`ReplicaLogEnv::sequence_conflicts`].
+    pub sequence_conflicts: u64,
     /// The partition log.
     pub log: PartitionLog,
     /// The last applied entry; always updated together with the log (I7).
@@ -115,7 +115,7 @@ impl AppliedReplicaState {
         }
     }
 
-    /// True if a batch is stored despite this outcome of [`Self::check_producer`], because it tolerates conflicts and
+    /// True if a batch tolerates conflicts and, given this outcome of [`Self::check_producer`],
     /// may have new records under used sequence numbers.
     pub(crate) fn tolerates_conflict(
         &self,
@@ -130,7 +130,10 @@ impl AppliedReplicaState {
         };
         match outcome {
             BatchOutcome::SequenceConflict => true,
-            BatchOutcome::OutOfOrder { .. } => self.log.producers().is_rewound(&stamp, header.base_timestamp),
+            BatchOutcome::OutOfOrder { .. } => {
+                ContentChecksum::allows_gap(header)
+                    || self.log.producers().is_rewound(&stamp, header.base_timestamp)
+            }
             // The producer repeats the records of an aborted transaction.
             BatchOutcome::Duplicate { base_offset } if header.is_transactional() => {
                 self.transactions.is_aborted(stamp.id, base_offset)
@@ -244,7 +247,7 @@ pub(crate) struct ReplicaLogEnv {
     pub dirty: Arc<AtomicU64>,
     /// Limits the replicas of the broker that apply an entry at once, and so the threads that a stalled disk blocks.
     pub apply_permits: Arc<tokio::sync::Semaphore>,
-    /// Counts the producers that have begun to reuse sequence numbers, for the whole broker.
+    /// Counts the producers that have begun to reuse sequence numbers, in the entries that this broker proposed.
     pub sequence_conflicts: Arc<AtomicU64>,
     /// Notified when stored records turn out to be corrupt.
     pub corruption_found: Arc<Notify>,

@@ -83,6 +83,7 @@ impl PartitionStateMachine {
     async fn apply_when_space_available(
         &mut self,
         entry: &raft_store::Entry,
+        is_proposer: bool,
         replies: &mut Vec<PendingReply>,
     ) -> io::Result<EntryApplyReply> {
         let needed_bytes = match &entry.payload {
@@ -99,7 +100,7 @@ impl PartitionStateMachine {
                         Ok(permit) => Ok(permit),
                         Err(_) => permits.acquire().await,
                     };
-                    match self.apply_entry(entry, location.as_ref()) {
+                    match self.apply_entry(entry, is_proposer, location.as_ref()) {
                         Ok(reply) => return Ok(reply),
                         Err(error) => match error.exhausted_resource() {
                             Some(resource) => (resource, format_error_chain(&error)),
@@ -122,6 +123,7 @@ impl PartitionStateMachine {
     fn apply_entry(
         &self,
         entry: &raft_store::Entry,
+        is_proposer: bool,
         location: Option<&EntryLocation>,
     ) -> Result<EntryApplyReply, ApplyError> {
         let mut inner = self.log.lock();
@@ -149,6 +151,11 @@ impl PartitionStateMachine {
         };
         assert!(inner.partial.is_none(), "entry must be fully applied");
         assert!(inner.end() >= before, "applying an entry must not decrease the log end offset");
+        // Followers apply the same entry, and a restart can replay it.
+        let conflicts = std::mem::take(&mut inner.sequence_conflicts);
+        if is_proposer && conflicts > 0 {
+            self.log.env.sequence_conflicts.fetch_add(conflicts, std::sync::atomic::Ordering::Relaxed);
+        }
         self.log.add_dirty_bytes(bytes);
         if !mutant::is_active(Mutant::AppliedNotAtomic) || log_id.index.is_multiple_of(2) {
             inner.applied = Some(log_id);
@@ -223,7 +230,7 @@ impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
         let mut unpublished = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let reply = self.apply_when_space_available(&entry, &mut replies).await?;
+            let reply = self.apply_when_space_available(&entry, responder.is_some(), &mut replies).await?;
             replies.extend(responder.map(|responder| (responder, reply)));
             unpublished += 1;
             if unpublished == MAX_APPLY_BATCH {

@@ -362,7 +362,7 @@ fn open_log(
     log.set_initial_offset(initial_offset).map_err(failed)?;
     tracing::debug!(raft_group = %identity.group, ?report, "opened partition log");
     let inner = AppliedReplicaState {
-        sequence_conflicts: env.sequence_conflicts.clone(),
+        sequence_conflicts: 0,
         log,
         applied: manifest.as_ref().and_then(|manifest| manifest.last_applied),
         membership: manifest

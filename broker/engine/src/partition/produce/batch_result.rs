@@ -45,7 +45,7 @@ pub enum BatchOutcome {
     },
     /// Not stored: the batch has a non-zero sequence number, but the producer is unknown or has expired.
     UnknownProducer,
-    /// Not stored: the producer has reused sequence numbers for different records, and needs a new epoch or id.
+    /// Not stored: the producer has reused sequence numbers for different records.
     SequenceConflict,
     /// Not stored: the bytes are not a valid record batch.
     Corrupt,

@@ -180,6 +180,12 @@ impl PartitionTransactions {
         &self.aborted
     }
 
+    /// Returns true if the producer has an open transaction with records in this partition.
+    #[must_use]
+    pub fn has_open_records(&self, producer: ProducerId) -> bool {
+        self.open.get(&producer.0).is_some_and(|open| open.first.is_some())
+    }
+
     /// Returns true if the producer's batch at `offset` belongs to an aborted transaction.
     #[must_use]
     pub fn is_aborted(&self, producer: ProducerId, offset: Offset) -> bool {
