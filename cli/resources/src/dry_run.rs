@@ -27,6 +27,7 @@ struct DryRunOutcome {
 /// Returns the brokers' warnings, or fails with every problem.
 pub(crate) async fn check(executor: &PlanExecutor<'_>) -> Result<Vec<String>, ApiError> {
     let PlanExecutor { client, declared, plan } = *executor;
+    plan.expected_rejections.clone().into_result(declared)?;
     validate(client, declared, permission_checks(plan)).await?;
     lockout_check::check(executor).await?;
     executor.claim(executor.owner(), &plan.claims, true).await?;

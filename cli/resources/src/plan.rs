@@ -7,6 +7,7 @@ use wire::pb;
 
 use crate::cluster_state::SchemaPosition;
 use crate::model::{AclEntry, QueueSpec, ResourceId};
+use crate::problem_list::ProblemList;
 
 /// The changes that make a cluster match the declared resources. It has no `Debug`, because it holds secrets.
 #[derive(Clone, Default)]
@@ -15,6 +16,8 @@ pub struct Plan {
     pub changes: Vec<ResourceChange>,
     /// Warnings that do not prevent the changes.
     pub warnings: Vec<String>,
+    /// The changes that the brokers would reject after earlier ones. They fail the dry run, but not `diff`.
+    pub(crate) expected_rejections: ProblemList,
     /// The declared and existing webhooks and routes.
     pub(crate) subscriptions: BTreeSet<ResourceId>,
     /// The requests of each phase.

@@ -8,7 +8,7 @@ use crate::model::{ResourceId, ResourceSet};
 /// The number of problems that an error lists after the first one.
 const LISTED_MAX: usize = 20;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ProblemList(Vec<(ResourceId, ApiError)>);
 
 impl ProblemList {

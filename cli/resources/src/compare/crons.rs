@@ -22,7 +22,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
             Some(Err(error)) if change.is_empty() => {
                 comparison.warn(&id, &format!("its ticks will be skipped: {}", error.message));
             }
-            Some(Err(error)) => comparison.problems.add(&id, error),
+            Some(Err(error)) => comparison.plan.expected_rejections.add(&id, error),
             _ => {}
         }
         if !change.is_empty() {
