@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use disk::faulty::FaultyDisk;
+use engine::metadata::command::Command;
+use engine::metadata::cron::{Cron, CronCommand};
 use engine::runtime::Clock;
 use serde_json::{Value, json};
 
 use super::mirror_cluster::TestCluster;
 use crate::queues::cli::{run, run_err, run_json, run_ok};
 use crate::support::rest::{http, send};
-use crate::support::{config, poll_until, start_with_clock};
+use crate::support::{TEST_TIMEOUT, config, poll_until, start_with_clock};
 
 fn every_second(name: &str, topic: &str) -> Value {
     json!({ "name": name, "topic": topic, "schedule": "@every 1s", "value": "v" })
@@ -192,6 +194,17 @@ async fn only_the_newest_missed_tick_is_written_after_an_outage() {
     let cron = wait_for(&cluster, "c", |cron| cron["last_tick_ms"] == *newest).await;
     assert!(cron["skipped_ticks"] == 2 && cron["skip_reason"].is_string(), "{cron}");
     assert_eq!(cluster.records("t", 0, 0).await.unwrap().len(), 1);
+
+    // The state after an outage between the write of that tick and its advance, during which another became due.
+    let (metadata, next_ms) = (cluster.0[0].node.metadata(), newest.as_i64().unwrap());
+    let current = Cron::clone(metadata.image().crons.values().next().unwrap());
+    let mut cron = Box::new(Cron { version: 2, next_ms, evaluated_ms: 0, ..current.clone() });
+    let minute = next_ms / 60_000;
+    Arc::make_mut(&mut cron.settings).schedule = format!("{},{} * * * *", minute % 60, (minute + 1) % 60);
+    let rewind = Command::Cron(CronCommand::Put { cron, expected_next_ms: current.next_ms });
+    metadata.propose(rewind, TEST_TIMEOUT).await.unwrap();
+    let cron = wait_for(&cluster, "c", |cron| cron["last_tick_ms"] == next_ms + 60_000).await;
+    assert_eq!(cron["skipped_ticks"], 2, "a written tick should not count as skipped");
     cluster.stop().await;
 }
 
@@ -217,6 +230,9 @@ async fn apply_checks_a_record_against_the_declared_topic_before_any_change() {
         assert!(!is_applied && errors.contains(expected), "{errors}");
         assert_eq!(run_json(&cluster.0[0], "topic list").await["topics"], json!([]));
     }
+    let file = "topics: [{name: t, partitions: 1, config: {cleanup_policy: compact}}]\n\
+                crons: [{name: c, topic: t, schedule: '@yearly'}]";
+    assert_eq!(run(&cluster.0[0], "diff -f -", file).await.status.code(), Some(10));
     assert!(apply("cleanup_policy: compact", "key: k").await.0);
     assert!(apply("", "value: v").await.0, "only the topic's old settings require a key");
     let (is_applied, errors) = apply("cleanup_policy: compact", "value: v").await;

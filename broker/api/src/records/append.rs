@@ -69,6 +69,21 @@ impl RecordsLayer {
         )
     }
 
+    /// True if a partition remembers a [`Self::write_internal_record`] with this key. Writes nothing.
+    pub(crate) async fn has_internal_key(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+        key: &str,
+        deadline: Instant,
+    ) -> Result<bool, ApiError> {
+        let payload = ProducePayload::Records(vec![UnencodedRecord::default()]);
+        let item = ProduceItem { topic: topic.to_owned(), partition: Some(partition), payload };
+        let options =
+            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        Ok(self.probe_key(&IdempotencyKey::new_internal(key)?, &[(0, item)], options).await?.contains(&true))
+    }
+
     /// Appends items, each given with its index in the request.
     pub(crate) async fn append(
         &self,

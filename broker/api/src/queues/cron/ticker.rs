@@ -51,6 +51,11 @@ fn schedule_partition(cron: &Cron) -> PartitionIndex {
     partition_for_key(cron.id.as_bytes(), SCHEDULE_PARTITIONS)
 }
 
+/// The idempotency key of a tick.
+fn tick_key(cron_id: uuid::Uuid, tick_ms: i64) -> String {
+    format!("cron:{cron_id}@{tick_ms}")
+}
+
 /// True if the next tick was already due when the schedule advanced to it.
 fn is_catching_up(cron: &Cron) -> bool {
     cron.next_ms <= cron.evaluated_ms
@@ -159,12 +164,19 @@ impl QueueLayer {
                 (false, None)
             }
             Some(_) => match self.validate_cron_record(image, cron) {
-                Ok(_) if is_superseded(cron, &calendar, now_ms) => (false, Some(LATE_REASON.to_owned())),
                 Ok(topic) => {
-                    Box::pin(self.write_tick(cron, topic, deadline)).await?;
+                    let is_written = if is_superseded(cron, &calendar, now_ms) {
+                        // The outage may have begun between the write of this tick and its advance.
+                        let (partition, key) = (schedule_partition(cron), tick_key(cron.id, cron.next_ms));
+                        Box::pin(self.records.has_internal_key(SCHEDULE_TOPIC, partition, &key, deadline))
+                            .await?
+                    } else {
+                        Box::pin(self.write_tick(cron, topic, deadline)).await?;
+                        true
+                    };
                     let keeps_reason =
                         is_catching_up(cron) && cron.skip_reason.as_deref() == Some(LATE_REASON);
-                    (true, (missed > 0 || keeps_reason).then(|| LATE_REASON.to_owned()))
+                    (is_written, (!is_written || missed > 0 || keeps_reason).then(|| LATE_REASON.to_owned()))
                 }
                 Err(error) if error.retriable() => return Err(error),
                 Err(error) => {
@@ -194,7 +206,7 @@ impl QueueLayer {
         }
         let is_repeated = mutant::is_active(Mutant::CronTickRepeated);
         let id = if is_repeated { self.access.deps().env.random.uuid() } else { cron.id };
-        let key = format!("cron:{id}@{}", cron.next_ms);
+        let key = tick_key(id, cron.next_ms);
         // The record names its partition, because a delivery that is retried after the topic has gained partitions
         // would otherwise miss its first copy.
         let partition_key = cron.settings.key.as_deref().unwrap_or(key.as_bytes());
