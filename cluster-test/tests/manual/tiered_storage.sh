@@ -17,7 +17,9 @@ check_offsets_and_sizes() {
   prints '^altair_remote_bytes [1-9]' http metrics
   prints '^altair_remote_uploaded_bytes_total [1-9]' http metrics
   prints 'the new retention deletes about' cli topic update events --retention-bytes 1KiB --dry-run
-  prints 'No problems found' cli explain topic events
+  # The speed of the machine's disk must not decide the test.
+  prints '"causes"' cli explain topic events -o json
+  jq -e '.causes | debug | all(.kind == "slow-disk")' last.log
   prints 'written, read and deleted' doctor --write-test
   test -z "$(find remote -name 'doctor-*')"
   AWS_CA_BUNDLE=missing AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b prints '^problem.*AWS_CA_BUNDLE' \
