@@ -39,7 +39,7 @@ func (w *worker) formatStatus(state workerState) string {
 	var oldest time.Duration
 	for _, q := range w.queues {
 		for _, l := range q.buffer.running {
-			if !l.isOverdue {
+			if !l.isOverdue || state == stateEmpty {
 				oldest = max(oldest, w.alarm.now.Sub(l.started))
 			}
 		}
@@ -74,11 +74,11 @@ func (w *worker) isEmpty() bool {
 
 // updateIsolation applies the result of a receive request. A failed request has no isolation time.
 func (w *worker) updateIsolation(result receiveResult) {
-	q, deadline := result.queue, result.arrived.Add(time.Duration(result.IsolateMs)*time.Millisecond)
+	q, deadline := result.queue, result.arrived.Add(result.isolationTime())
 	switch {
 	case q.reportedState == stateEmpty:
 		w.isolation.deadline = deadline
-	case q.reportedState == stateWorking && w.isolation == nil && result.IsolateMs > 0:
+	case q.reportedState == stateWorking && w.isolation == nil && result.isolationTime() > 0:
 		w.isolation = &crashIsolation{queue: q, deadline: deadline, nextReport: map[*workerQueue]time.Time{}}
 	}
 }

@@ -26,11 +26,11 @@ type scriptedWorker struct {
 }
 
 type scriptedRequest struct {
-	Max                int
-	Wait, After        string
-	Done, Release      []string
-	state, oldestJobMs string
-	response           chan fields
+	Max                   int
+	Wait, After           string
+	Done, Release, Extend []string
+	state, oldestJobMs    string
+	response              chan fields
 }
 
 func startScriptedWorker(t *testing.T, options altair.WorkOptions) *scriptedWorker {
@@ -84,6 +84,13 @@ func (w *scriptedWorker) wantReceive(queue, state string) (request scriptedReque
 
 func (w *scriptedWorker) nextSettle() scriptedRequest { return next(w.t, w.requests["low/settle"]) }
 
+func (w *scriptedWorker) wantRenewal(token string) {
+	w.t.Helper()
+	request := w.nextSettle()
+	wantEqual(w.t, strings.Join(request.Extend, " "), token)
+	request.response <- nil
+}
+
 // leased returns a message for each token, at offsets from 0.
 func leased(tokens ...string) (messages []fields) {
 	for offset, token := range tokens {
@@ -109,6 +116,7 @@ func TestWorkerRequestsASuspectOnlyAfterItsOutcomesAreConfirmed(t *testing.T) {
 	w.wantReceive("low", "isolating").response <- nil
 	outcome.response <- nil
 	w.wantReceive("low", "empty").response <- fields{"messages": leased("suspect"), "isolate_ms": hourMs}
+	w.wantRenewal("suspect")
 	next(t, w.calls).result <- nil
 	w.nextSettle().response <- nil
 	w.wantReceive("low", "empty").response <- nil
@@ -122,6 +130,7 @@ func TestIsolationAwaitsWorkingRequestsAndEndsWhileASuspectHangs(t *testing.T) {
 	w.wantReceive("low", "isolating").response <- nil
 	w.wantReceive("high", "working").response <- nil
 	w.wantReceive("low", "empty").response <- fields{"messages": leased("suspect"), "isolate_ms": 1}
+	w.wantRenewal("suspect")
 	next(t, w.calls)
 	w.wantReceive("high", "working")
 }
@@ -137,7 +146,7 @@ func TestRunningJobAdoptsTheLeaseOfItsRedelivery(t *testing.T) {
 	wantEqual(t, strings.Join(w.nextSettle().Done, " "), "new")
 }
 
-func TestOverdueJobDoesNotCountAsRunningButBlocksItsRedelivery(t *testing.T) {
+func TestOverdueJobIsReportedWhenEmptyAndBlocksItsRedelivery(t *testing.T) {
 	w := startScriptedWorker(t, altair.WorkOptions{Concurrency: 2, TimeLimit: 10 * time.Millisecond})
 	w.wantReceive("low", "working").response <- fields{"messages": leased("old")}
 	w.nextSettle().response <- nil
@@ -145,9 +154,19 @@ func TestOverdueJobDoesNotCountAsRunningButBlocksItsRedelivery(t *testing.T) {
 	w.wantReceive("low", "isolating").response <- nil
 	w.wantReceive("high", "working").response <- nil
 	request := w.wantReceive("low", "empty")
-	wantEqual(t, request.oldestJobMs, "0")
+	wantEqual(t, request.oldestJobMs == "0", false)
 	request.response <- fields{"messages": leased("new"), "isolate_ms": hourMs}
+	w.wantRenewal("new")
 	outcome := w.nextSettle()
 	wantEqual(t, strings.Join(outcome.Release, " "), "new")
 	wantEqual(t, outcome.After == "", false)
+}
+
+func TestWorkerHoldsOneUnprotectedLastAttempt(t *testing.T) {
+	w := startScriptedWorker(t, altair.WorkOptions{Concurrency: 3})
+	for _, message := range leased("first", "second") {
+		message["last_attempt"] = true
+		w.wantReceive("low", "working").response <- fields{"messages": []fields{message}}
+	}
+	wantEqual(t, strings.Join(w.nextSettle().Release, " "), "second")
 }

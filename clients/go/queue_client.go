@@ -15,7 +15,7 @@ const (
 	// maxLeasesPerRequest is the broker's limit for receiving and for settling.
 	maxLeasesPerRequest = 10_000
 	// receiveWait is short because a stopping worker awaits its last receive request. Canceling that request would
-	// let the messages in transit expire, which uses up one of their attempts.
+	// let the messages in transit expire.
 	receiveWait      = time.Second
 	maxWorkerBackoff = time.Second
 	// brokerSwitchBackoff follows a long poll that ended early, which means that the broker is shutting down.
@@ -41,8 +41,16 @@ type leasedDocument struct {
 }
 
 type receiveResponse struct {
-	Messages  []leasedDocument
-	IsolateMs int64 `json:"isolate_ms"`
+	Messages []leasedDocument
+	// IsolateMs is nil in a response with messages only if the broker ignores the worker's status.
+	IsolateMs *int64 `json:"isolate_ms"`
+}
+
+func (r receiveResponse) isolationTime() time.Duration {
+	if r.IsolateMs == nil {
+		return 0
+	}
+	return time.Duration(*r.IsolateMs) * time.Millisecond
 }
 
 // openQueue reads the queue's settings. It retries transient errors until ctx is done.
@@ -99,11 +107,19 @@ func (q *queueClient) receive(ctx context.Context, status string, count int, inO
 	if err := q.client.sendJSON(ctx, request, body); err != nil {
 		return receiveResponse{}, err
 	}
-	if len(response.Messages) == 0 && response.IsolateMs == 0 && time.Since(started) < wait/2 {
+	if len(response.Messages) == 0 && response.isolationTime() == 0 && time.Since(started) < wait/2 {
 		q.client.brokers.failOver(broker)
 		return response, sleep(ctx, brokerSwitchBackoff)
 	}
 	return response, nil
+}
+
+// confirmSuspect renews a suspect's lease, because the broker blames it for a crash only if it is known to have arrived.
+func (q *queueClient) confirmSuspect(ctx context.Context, token string) {
+	ctx, cancel := context.WithTimeout(ctx, q.lease/3)
+	defer cancel()
+	// The suspect also runs after a failure.
+	_, _ = q.settle(ctx, object{"extend": []string{token}, "by": formatDuration(q.lease)})
 }
 
 // settle makes one attempt to settle or extend leases, and returns the errors of rejected leases by token. The broker

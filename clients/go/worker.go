@@ -36,6 +36,9 @@ type worker struct {
 
 	// isolation is nil while the worker receives as usual.
 	isolation *crashIsolation
+	// lastAttempt is the latest unprotected last attempt. While it is held, nothing is received before pausedUntil.
+	lastAttempt *lease
+	pausedUntil time.Time
 	// flushDeadline is set while only outcomes remain to be sent.
 	flushDeadline time.Time
 }

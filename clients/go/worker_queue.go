@@ -80,7 +80,7 @@ func (q *workerQueue) isReceiving(state workerState) bool {
 }
 
 func (w *worker) startReceive(q *workerQueue) {
-	if !q.receiving.canSend(&w.alarm) {
+	if !q.receiving.canSend(&w.alarm) || w.holdsLastAttempt() && !w.alarm.isDue(w.pausedUntil) {
 		return
 	}
 	count := min(q.buffer.demand(w.handlers.idle), maxLeasesPerRequest)
@@ -98,7 +98,11 @@ func (w *worker) sendReceive(q *workerQueue, state workerState, count int, inOrd
 	}
 	go func() {
 		response, err := q.receive(w.lifetime, status, count, inOrder, wait)
-		w.received <- receiveResult{receiveResponse: response, queue: q, requested: count, arrived: time.Now(), err: err}
+		arrived := time.Now()
+		if state == stateEmpty && len(response.Messages) > 0 {
+			q.confirmSuspect(w.lifetime, response.Messages[0].Lease)
+		}
+		w.received <- receiveResult{receiveResponse: response, queue: q, requested: count, arrived: arrived, err: err}
 	}()
 }
 
@@ -111,7 +115,7 @@ func (w *worker) finishReceive(result receiveResult) {
 		w.OnError(result.err)
 	}
 	w.updateIsolation(result)
-	isOrdinary := q.reportedState == stateWorking && result.IsolateMs == 0
+	isOrdinary := q.reportedState == stateWorking && result.isolationTime() == 0
 	// A backlog can build up during an isolation.
 	q.hasBacklog = !isOrdinary || len(result.Messages) >= result.requested
 	if isOrdinary && 2*len(result.Messages) >= result.requested && w.handlers.idle > 0 {
@@ -128,6 +132,10 @@ func (w *worker) finishReceive(result receiveResult) {
 		}})
 	}
 	q.buffer.add(jobs, q.isKeyed, q.settlements.hold)
+	// An adopted lease has no run.
+	if result.IsolateMs == nil && len(jobs) > 0 && jobs[0].message.LastAttempt && jobs[0].lease.run != nil {
+		w.guardLastAttempt(q, jobs[0].lease, result.arrived)
+	}
 }
 
 // releaseStale gives other workers the messages that no handler has started in time.

@@ -34,6 +34,7 @@ class Broker:
     settings: dict[str, dict[str, Any]] = field(default_factory=dict)
     environment: dict[str, str] = field(default_factory=dict)
     process: subprocess.Popen[bytes] | None = None
+    binary: Path = BIN_DIR / "altair"
 
 
 def free_ports(count: int) -> list[int]:
@@ -129,7 +130,7 @@ class Cluster:
         config = broker.directory / "altair.yaml"
         config.write_text(json.dumps(settings))
         with (broker.directory / "log").open("ab") as log:
-            command = [str(BIN_DIR / "altair"), "serve", "--config", str(config)]
+            command = [str(broker.binary), "serve", "--config", str(config)]
             environment = {**os.environ, **broker.environment}
             broker.process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
 

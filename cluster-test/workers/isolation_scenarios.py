@@ -4,6 +4,7 @@ import signal
 from dataclasses import replace
 
 from fixture import ScenarioFixture
+from job_scenarios import UNCANCELLABLE_WORKERS
 from prefetch_scenarios import check_crashes
 from support import TIMEOUT_SECS, Document, wait_until
 
@@ -32,15 +33,49 @@ def check_held_jobs_block_nothing(fixture: ScenarioFixture, running: int) -> Non
     fixture.finish()
 
 
-def concurrent_last_attempts(fixture: ScenarioFixture) -> None:
-    """Check that jobs that failed by themselves run their last attempts together, and beside other jobs."""
+def start_on_last_attempts(fixture: ScenarioFixture, count: int) -> None:
+    """Start the workers on held jobs that have one attempt left."""
     fixture.create_queues(mode="queue", max_attempts=2, discard=True)
-    fixture.produce([fixture.held_job(None)] * 15)
+    fixture.produce([fixture.held_job(None)] * count)
     for language in fixture.drivers:
         leases = lease_all_jobs(fixture, language, "1h")
         fixture.api.call("POST", f"queues/{fixture.topic}-{language}/settle", failed=leases)
     fixture.start_workers(concurrency=20)
+
+
+def concurrent_last_attempts(fixture: ScenarioFixture) -> None:
+    """Check that jobs that failed by themselves run their last attempts together, and beside other jobs."""
+    start_on_last_attempts(fixture, 15)
     check_held_jobs_block_nothing(fixture, running=15)
+
+
+def old_broker(fixture: ScenarioFixture) -> None:
+    """Check that a worker holds only one last attempt from a broker that ignores its status."""
+    start_on_last_attempts(fixture, 2)
+    check_held_jobs_block_nothing(fixture, running=1)
+
+
+def unfinalized_upgrade(fixture: ScenarioFixture) -> None:
+    """Check that an upgraded broker isolates suspects at the previous feature level."""
+    assert "from 14" in fixture.api.cluster.run("cluster", "upgrade", "finalize", "--dry-run").stdout
+    check_crashes(fixture, [{"ms": 1000}, {"action": "crash"}], mode="queue", max_attempts=1)
+
+
+def suspect_beside_overdue_job(fixture: ScenarioFixture) -> None:
+    """Check that a suspect is not blamed for a crash while a handler runs beyond its time limit."""
+    fixture.restrict(*UNCANCELLABLE_WORKERS)
+    fixture.create_queues(mode="queue", lease="10s", max_attempts=1, discard=True)
+    fixture.produce([fixture.held_job(None)])
+    leases = {language: lease_all_jobs(fixture, language, "1h") for language in fixture.drivers}
+    fixture.produce([{"action": "hang"}])
+    for worker in fixture.start_workers(DRIVER_TIME_LIMIT="5s"):
+        worker.wait_for("lost", 1)
+        fixture.api.call("POST", f"queues/{worker.queue}/settle", extend=leases[worker.language], by="1s")
+        worker.wait_for("start", 0)
+        worker.kill()
+    fixture.open_gate()
+    for worker in fixture.start_workers():
+        worker.wait_for("end", 0)
 
 
 def held_suspects(fixture: ScenarioFixture) -> None:
@@ -124,3 +159,17 @@ def restarted_single_broker(fixture: ScenarioFixture) -> None:
             "starts of the held jobs", [worker.attempts("start", job) for job in (0, 2)], [[1], [1]]
         )
         worker.expect("lost leases", worker.attempts("lost"), [])
+
+
+def redelivered_keyed_job(fixture: ScenarioFixture) -> None:
+    """Check that a keyed job whose lease a killed broker has lost runs again only after its first run."""
+    fixture.create_queues()
+    fixture.produce([fixture.held_job("a")])
+    for worker in fixture.start_workers():
+        worker.wait_for("start", 0)
+    fixture.api.cluster.kill(1)
+    fixture.api.cluster.start(1)
+    fixture.api.cluster.cli("cluster", "health", "--wait", "--brokers", "1")
+    for worker in fixture.workers:
+        worker.wait_for("lost", 0)
+    check_held_jobs_block_nothing(fixture, running=1)

@@ -16,13 +16,15 @@ import job_scenarios
 import network_scenarios
 import prefetch_scenarios
 import scenarios
-from cluster import Broker, Cluster
+from cluster import BIN_DIR, Broker, Cluster
 from fixture import ScenarioFixture
 from installation import Installation
 from support import RestApi, wait_until
 
 ADMIN_PASSWORD = "the-admin-password"
 MIN_JOBS = 200
+# The last release without crash isolation.
+OLD_BROKER = Path(__file__).parents[2] / "target/releases/altair-4d419b84"
 EXAMPLES = [examples.readme_examples, examples.manual_examples, examples.application]
 # These scenarios mostly wait, so they run in other threads beside the rest.
 BACKGROUND_SCENARIOS = [
@@ -35,6 +37,7 @@ BACKGROUND_SCENARIOS = [
     network_scenarios.dropped_connections,
     prefetch_scenarios.stale_prefetch,
     isolation_scenarios.held_suspects,
+    isolation_scenarios.suspect_beside_overdue_job,
     scenarios.blocking_key,
 ]
 BACKGROUND_THREADS = 4
@@ -56,6 +59,12 @@ SCENARIOS = [
     network_scenarios.proxy_errors,
     network_scenarios.untrusted_address,
 ]
+RESTART_SCENARIOS = [isolation_scenarios.restarted_single_broker, isolation_scenarios.redelivered_keyed_job]
+# Each runs with its binary, on a cluster that the old broker has created.
+UPGRADE_SCENARIOS = {
+    isolation_scenarios.old_broker: OLD_BROKER,
+    isolation_scenarios.unfinalized_upgrade: BIN_DIR / "altair",
+}
 FAILOVER_SCENARIOS = [scenarios.rolling_restart, scenarios.killed_leader, scenarios.keyed_load]
 
 
@@ -65,7 +74,8 @@ def parse_arguments() -> argparse.Namespace:
         *BACKGROUND_SCENARIOS,
         *EXAMPLES,
         *SCENARIOS,
-        isolation_scenarios.restarted_single_broker,
+        *RESTART_SCENARIOS,
+        *UPGRADE_SCENARIOS,
         *FAILOVER_SCENARIOS,
         scenarios.revoked_credentials,
     ]
@@ -139,8 +149,19 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
                 run_scenario(scenario, cluster)
         for future in background:
             future.result()
-        if isolation_scenarios.restarted_single_broker.__name__ in arguments.only:
-            run_scenario(isolation_scenarios.restarted_single_broker, cluster)
+        for scenario in RESTART_SCENARIOS:
+            if scenario.__name__ in arguments.only:
+                run_scenario(scenario, cluster)
+    for scenario, binary in UPGRADE_SCENARIOS.items():
+        if scenario.__name__ in arguments.only and not OLD_BROKER.exists():
+            print(f"skipped: {scenario.__name__} needs {OLD_BROKER}", flush=True)
+        elif scenario.__name__ in arguments.only:
+            with Cluster(1, lambda broker: setattr(broker, "binary", OLD_BROKER)) as cluster:
+                # An unused cluster can start at the new binary's feature level.
+                cluster.cli("topic", "create", "existing")
+                cluster.kill(1)
+                cluster.brokers[0].binary = binary
+                run_scenario(scenario, cluster)
     if selected := [scenario for scenario in FAILOVER_SCENARIOS if scenario.__name__ in arguments.only]:
         with Cluster(3) as cluster:
             for scenario in selected:

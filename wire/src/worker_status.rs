@@ -43,7 +43,7 @@ pub struct WorkerStatus {
     pub id: Arc<str>,
     /// What the worker accepts.
     pub state: WorkerState,
-    /// The age of the worker's oldest running job, or 0.
+    /// The age of the worker's oldest running job, or 0. A job beyond its time limit counts only in the state `Empty`.
     pub oldest_job_ms: u64,
 }
 
@@ -86,12 +86,10 @@ impl FromStr for WorkerStatus {
             .into_iter()
             .find(|state| field("state") == Some(state.name()))
             .ok_or_else(|| invalid("`state` must be `working`, `isolating` or `empty`"))?;
-        let oldest_job_ms = field("oldest_job_ms").map_or(Ok(0), str::parse);
-        Ok(Self::new(
-            id.into(),
-            state,
-            oldest_job_ms.map_err(|_| invalid("`oldest_job_ms` must be a whole number"))?,
-        ))
+        let oldest_job_ms = field("oldest_job_ms")
+            .and_then(|text| text.parse().ok())
+            .ok_or_else(|| invalid("`oldest_job_ms` must be a whole number"))?;
+        Ok(Self::new(id.into(), state, oldest_job_ms))
     }
 }
 
@@ -106,6 +104,7 @@ mod tests {
             ("id=a\u{1b}b, state=empty", "`id`"),
             (&format!("id={}, state=empty", "a".repeat(101)), "`id`"),
             ("id=a, state=busy", "`state`"),
+            ("id=a, state=empty", "`oldest_job_ms`"),
             ("id=a, state=empty, oldest_job_ms=-1", "`oldest_job_ms`"),
         ] {
             assert!(text.parse::<WorkerStatus>().unwrap_err().message.contains(field), "{text}");

@@ -10,7 +10,7 @@ use crate::support::rest::{call, cluster, get, http};
 use crate::support::{poll_until, start, start_with};
 
 async fn receive_as(address: SocketAddr, status: &str, lease: &str) -> Value {
-    let headers = format!("content-type: application/json\r\naltair-worker: {status}\r\n");
+    let headers = format!("content-type: application/json\r\naltair-worker: {status}, oldest_job_ms=0\r\n");
     let body = json!({"max": 10, "lease": lease}).to_string();
     serde_json::from_str(&call(address, "POST /api/v1/queues/q/receive", &headers, &body).await.2).unwrap()
 }
@@ -65,11 +65,17 @@ async fn only_a_crash_in_isolation_exhausts_a_record_through_any_broker() {
         )
         .await
     };
-    request("id=a, state=working", "/messages/0").await;
+    assert_eq!(request("id=a, state=working", "/messages/0").await["isolate_ms"], 0);
     assert_eq!(request("id=b, state=working", "/isolate_ms").await["messages"], json!([]));
     let job = &get(address, "/api/v1/queues/q/jobs").await.1["jobs"][0];
     assert_eq!((&job["worker"], &job["failures"]), (&json!("a"), &json!(0)));
-    assert_eq!(request("id=b, state=empty", "/isolate_ms").await["messages"][0]["attempt"], 2);
+    // The first response is treated as lost.
+    request("id=b, state=empty", "/isolate_ms").await;
+    wait_for(address, "queues/q/jobs", |page| page["jobs"][0]["state"] == "suspect").await;
+    request("id=b, state=working", "/isolate_ms").await;
+    let suspect = &request("id=b, state=empty", "/isolate_ms").await["messages"][0];
+    assert_eq!(suspect["attempt"], 3);
+    post(address, "queues/q/settle", json!({"extend": [suspect["lease"]], "by": "1s"})).await;
     wait_for(address, "queues/q", |queue| queue["lag_records"] == 0).await;
 }
 

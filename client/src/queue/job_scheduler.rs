@@ -25,6 +25,10 @@ const MAX_START_DELAY: Duration = Duration::from_secs(1);
 const MAX_PRIORITY_WAIT: Duration = Duration::from_millis(100);
 /// The longest delay of a record that is released because its previous handler is still running.
 const MAX_REDELIVERY_DELAY: Duration = Duration::from_secs(30);
+/// How long receives pause for an unprotected last attempt.
+const LAST_ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+/// Delays a second unprotected last attempt. After only the pause, the worker would receive nothing else.
+const SURPLUS_LAST_ATTEMPT_DELAY: Duration = Duration::from_secs(5);
 /// A handler that is still running this long after its time limit blocks its thread, so it cannot be dropped.
 const OVERDUE_MARGIN: Duration = Duration::from_millis(100);
 
@@ -84,6 +88,8 @@ pub(super) struct JobScheduler {
     unordered_jobs: BTreeMap<RecordId, JobId>,
     worker_id: Arc<str>,
     isolation: Option<Isolation>,
+    /// The unprotected last attempt whose outcome is not confirmed, and until when receives pause for it.
+    last_attempt: Option<(Arc<Lease>, Instant)>,
     /// Confirmations that the pool has not taken yet.
     confirmations: Vec<Confirmation>,
     unconfirmed: usize,
@@ -122,6 +128,7 @@ impl JobScheduler {
             unordered_jobs: BTreeMap::new(),
             worker_id: new_worker_id(&queues[0].settler.rpc.core),
             isolation: None,
+            last_attempt: None,
             confirmations: Vec::new(),
             unconfirmed: 0,
             is_stopping: false,
@@ -132,12 +139,16 @@ impl JobScheduler {
         self.options.parallel as usize - self.running.len()
     }
 
-    fn can_receive(&self) -> bool {
-        self.isolation.is_none() && !self.is_stopping && self.unconfirmed < MAX_UNCONFIRMED
+    fn can_receive(&self, now: Instant) -> bool {
+        let is_paused = self.last_attempt.as_ref().is_some_and(|(_, until)| now < *until);
+        !is_paused && self.isolation.is_none() && !self.is_stopping && self.unconfirmed < MAX_UNCONFIRMED
     }
 
     fn status(&self, state: WorkerState, now: Instant) -> WorkerStatus {
-        let oldest = self.running.values().find(|running| running.overdue_since.is_none());
+        let oldest = self
+            .running
+            .values()
+            .find(|running| state == WorkerState::Empty || running.overdue_since.is_none());
         let oldest_job_ms = oldest.map_or(0, |running| crate::time::to_ms(now - running.started_at));
         WorkerStatus::new(Arc::clone(&self.worker_id), state, oldest_job_ms.into())
     }
@@ -159,7 +170,7 @@ impl JobScheduler {
     /// Returns the index of a queue that needs records and the arguments of its receive, which the caller must start.
     pub(super) fn next_receive(&mut self, now: Instant) -> Option<(usize, ReceiveSize, WorkerStatus)> {
         self.isolation.take_if(|isolation| isolation.deadline.is_some_and(|deadline| deadline <= now));
-        if !self.can_receive() {
+        if !self.can_receive(now) {
             return Some((
                 self.next_suspect_queue()?,
                 ReceiveSize::ONE,
@@ -201,7 +212,7 @@ impl JobScheduler {
     ) {
         let has_free_handler = self.free_handlers() > 0;
         let queue = &mut self.queues[index];
-        match (queue.receive.take(), isolation_time) {
+        match (queue.receive.take(), isolation_time.filter(|time| !time.is_zero())) {
             (Some((_, size)), None) => {
                 queue.may_have_backlog = records.len() >= size.max_records as usize;
                 if queue.may_have_backlog && has_free_handler && queue.buffer.ready_count() == 0 {
@@ -218,10 +229,29 @@ impl JobScheduler {
             (None, None) => self.isolation = None,
         }
         for record in records {
-            if let Some(record) = self.merge_redelivery(index, record, now) {
+            if isolation_time.is_none()
+                && record.is_last_attempt()
+                && !self.admit_last_attempt(index, &record, now)
+            {
+                self.release(record, SURPLUS_LAST_ATTEMPT_DELAY);
+            } else if let Some(record) = self.merge_redelivery(index, record, now) {
                 self.queues[index].buffer.push(record, now);
             }
         }
+    }
+
+    /// A broker that ignores the worker's status leaves a last attempt unprotected: any crash dead-letters it. So the
+    /// worker holds only one, and briefly starts no other record. Returns false if it already holds one.
+    fn admit_last_attempt(&mut self, index: usize, record: &QueueRecord, now: Instant) -> bool {
+        // Such a record is delivered alone, so its response says nothing about the backlog.
+        self.queues[index].may_have_backlog = true;
+        let is_first = self.last_attempt.is_none();
+        let (_, paused_until) = self.last_attempt.get_or_insert_with(|| (Arc::clone(&record.lease), now));
+        *paused_until = now + LAST_ATTEMPT_PAUSE;
+        if is_first {
+            self.release_stale(now + MAX_START_DELAY);
+        }
+        is_first
     }
 
     /// Returns the record, unless a handler is running it. That handler adopts the new lease if it has not lost its own.
@@ -274,7 +304,7 @@ impl JobScheduler {
 
     /// Returns the index of the queue that a free handler takes from or waits for.
     fn choose_queue(&self, now: Instant) -> Option<usize> {
-        let can_receive = self.can_receive();
+        let can_receive = self.can_receive(now);
         self.queues.iter().position(|queue| queue.blocks_lower_queues(now, can_receive))
     }
 
@@ -321,6 +351,7 @@ impl JobScheduler {
 
     pub(super) fn on_confirmed(&mut self, count: usize) {
         self.unconfirmed -= count;
+        self.last_attempt.take_if(|(lease, _)| lease.current().is_confirmed());
     }
 
     /// Releases the records that have waited too long for a handler.

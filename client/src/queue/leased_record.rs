@@ -14,7 +14,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::settlement::Outcome as SettleAction;
-use wire::worker_status::WorkerStatus;
+use wire::worker_status::{WorkerState, WorkerStatus};
 
 use super::handler_outcome::Outcome;
 use super::lease::Lease;
@@ -222,6 +222,12 @@ pub(super) async fn receive(
             record.lease = Arc::new(record.lease.join_key_batch(&previous.lease));
         }
         records.push(record);
+    }
+    if let (Some(suspect), Some(lease)) = (records.first(), lease)
+        && status.is_some_and(|status| status.state == WorkerState::Empty)
+    {
+        // The broker blames a suspect for a crash only after a renewal has shown that it arrived.
+        drop(tokio::time::timeout(lease / 3, suspect.extend(lease)).await);
     }
     Ok((records, isolation_time))
 }

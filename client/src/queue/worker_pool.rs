@@ -161,7 +161,10 @@ impl WorkerPool {
             for renewer in &self.renewers {
                 let (settler, status) = (Arc::clone(&renewer.settler), status.clone());
                 renewer.settler.rpc.core.tasks.spawn(async move {
-                    drop(settler.rpc.receive(ReceiveSize::ONE, None, Duration::ZERO, Some(&status)).await);
+                    let response =
+                        receive(&settler, ReceiveSize::ONE, None, Duration::ZERO, Some(&status)).await;
+                    // An older broker ignores the status, and may deliver a record.
+                    response.unwrap_or_default().0.into_iter().for_each(|record| drop(record.release()));
                 });
             }
         }

@@ -67,6 +67,9 @@ test("a worker requests a suspect only after its outcomes are confirmed", option
   await respond("isolating");
   outcome.respond(SETTLED);
   await respond("empty", { messages: [leased("suspect", 1)], isolate_ms: HOUR_MS });
+  const renewal = await next("settle");
+  assert.deepEqual(renewal.extend, ["suspect"]);
+  renewal.respond(SETTLED);
   (await next("job")).respond();
   (await next("settle")).respond(SETTLED);
   await respond("empty");
@@ -100,14 +103,22 @@ test("a running job adopts the lease of its redelivery", options, async (context
   assert.deepEqual((await next("settle")).done, ["new"]);
 });
 
-test("an overdue job does not count as running, but blocks its redelivery", options, async (context) => {
+test("an overdue job is reported in the state `empty`, and blocks its redelivery", options, async (context) => {
   const { next, respond } = startScriptedWorker(context, { concurrency: 2, timeLimit: 10 });
   await respond("working", { messages: [leased("old")] });
   (await next("settle")).respond(SETTLED);
   await respond("working", { isolate_ms: HOUR_MS });
-  assert.match(await respond("empty", { messages: [leased("new")], isolate_ms: HOUR_MS }), /oldest_job_ms=0/);
+  assert.match(await respond("empty", { messages: [leased("new")], isolate_ms: HOUR_MS }), /oldest_job_ms=[1-9]/);
+  (await next("settle")).respond(SETTLED);
   const { release, after } = await next("settle");
   assert.deepEqual([release, Boolean(after)], [["new"], true]);
+});
+
+test("a worker holds one unprotected last attempt", options, async (context) => {
+  const { next, respond } = startScriptedWorker(context, { concurrency: 3 });
+  for (const [offset, lease] of ["first", "second"].entries())
+    await respond("working", { messages: [{ ...leased(lease, offset), last_attempt: true }] });
+  assert.deepEqual((await next("settle")).release, ["second"]);
 });
 
 test("a late refusal of the old token does not affect an adopted lease", options, async () => {

@@ -153,8 +153,8 @@ def test_an_isolation_covers_all_queues_and_does_not_end_during_an_empty_request
     assert worker.request(worker.high) == "working"
 
 
-@pytest.mark.parametrize(("concurrency", "state"), [(1, "isolating"), (2, "empty")])
-def test_an_overdue_job_does_not_count_as_running_but_a_suspect_needs_a_handler(create, concurrency, state):
+@pytest.mark.parametrize(("concurrency", "state", "age"), [(1, "isolating", 0), (2, "empty", 60_000)])
+def test_an_overdue_job_counts_only_in_the_request_for_a_suspect(create, concurrency, state, age):
     worker = create(concurrency)
     worker.request(worker.low)
     worker.receive(worker.high, {})
@@ -164,7 +164,19 @@ def test_an_overdue_job_does_not_count_as_running_but_a_suspect_needs_a_handler(
     worker.settle()
     worker.receive(worker.low, isolate_ms=1000)
     worker.request(worker.low)
-    assert worker.plans[worker.low].status.endswith(f"state={state}, oldest_job_ms=0")
+    assert worker.plans[worker.low].status.endswith(f"state={state}, oldest_job_ms={age}")
+
+
+def test_an_unprotected_last_attempt_displaces_prefetched_jobs_and_a_second_one(create):
+    worker = create(4)
+    (prefetched,) = worker.receive(worker.high, {})
+    (first,) = worker.receive(worker.low, {"last_attempt": True})
+    (second,) = worker.receive(worker.high, {"last_attempt": True})
+    assert worker.settle() == {prefetched: RELEASE, second: Outcome("release", delay=5)}
+    assert (worker.capacity(worker.high), worker.start()) == (0, [first])
+    worker.finish(first)
+    worker.settle()
+    assert worker.capacity(worker.high) > 0
 
 
 def test_the_quick_responses_of_an_isolation_cause_no_failover(create):

@@ -115,6 +115,7 @@ causes! {
     BrokerNotReady: "broker-not-ready", Threatens, "A broker is starting, joining, draining or stopping.";
     PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";
     BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, cache or write-ahead log.";
+    SuspectsWaiting: "suspects-waiting", Threatens, "Crash suspects of a queue keep waiting for a worker that can run them alone.";
     CronOverdue: "cron-overdue", Threatens, "A tick of a cron schedule is more than 30 seconds late.";
     CronSkipped: "cron-skipped", Threatens, "A cron schedule skips ticks, because of an outage or because its topic is missing or rejects the record.";
     CronAhead: "cron-ahead", Threatens, "A cron schedule waits for a distant tick, because the clocks were set back.";

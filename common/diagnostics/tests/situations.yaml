@@ -314,11 +314,20 @@
 
 - explain: queue mail
   expect: poison-record
-  also: []
+  also: [suspects-waiting]
   says: ['workers are idle', '3 waiting to run alone']
   facts:
     queues:
       mail: { open: 9, waiting: 6, suspects: 3, has_idle_workers: true, oldest_ms: 90000 }
+
+- explain: queue mail
+  expect: suspects-waiting
+  also: []
+  facts:
+    queues:
+      mail: { open: 9, leased: 6, suspects: 3, oldest_ms: 90000 }
+
+- { explain: cluster, expect: suspects-waiting, facts: { conditions: [{ kind: suspects-waiting, level: degraded, scope: warning, topic: t, message: m }] } }
 
 - explain: broker 2
   expect: slow-disk

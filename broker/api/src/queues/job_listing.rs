@@ -62,11 +62,12 @@ impl QueueLayer {
             async move {
                 let limit = parse_query(&request)?.limit;
                 let queue = self.find_user_queue(&request.queue, context.deadline).await?;
-                let unsupported =
-                    "the jobs of a queue cannot be listed until the cluster upgrade is finalized";
-                self.access
-                    .require_feature_level(feature_level::CRASH_ISOLATION, unsupported, context.deadline)
-                    .await?;
+                if !self.supports_crash_isolation() {
+                    let unsupported = "the jobs of a queue cannot be listed until every broker is upgraded";
+                    self.access
+                        .require_feature_level(feature_level::CRASH_ISOLATION, unsupported, context.deadline)
+                        .await?;
+                }
                 let image = self.access.deps().metadata.image();
                 let pages = self
                     .leaders_of_queue(&image, &queue)

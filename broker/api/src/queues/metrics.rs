@@ -1,8 +1,9 @@
-//! Queue metrics for `/metrics`. Each broker reports on the partitions that it leads.
+//! Queue metrics and health conditions. Each broker reports on the partitions that it leads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use diagnostics::{Code, HealthCondition};
 use engine::metadata::image::MetadataImage;
 use wire::ids::{GroupId, Offset, TopicPartition};
 use wire::topic_name::INTERNAL_PREFIX;
@@ -15,8 +16,25 @@ use crate::queues::{LeaderQueueReport, QueueLayer, QueueReportOptions};
 /// Maximum number of queues that get metric series. Queues with the oldest unacknowledged records take
 /// priority.
 const SERIES_MAX: usize = 1_000;
+/// Longer than an ordinary isolation and the worker's rest after it.
+const MAX_SUSPECT_STALL_MS: i64 = 300_000;
 
 impl QueueLayer {
+    /// Reports the first queue whose crash suspects no worker runs. It names only the topic, because conditions are
+    /// redacted by topic.
+    pub(crate) fn suspect_condition(&self) -> Option<HealthCondition> {
+        let cutoff_ms = self.access.now_ms() - MAX_SUSPECT_STALL_MS;
+        let tasks = self.registry.queue_tasks();
+        let stalled = tasks.values().find(|task| {
+            task.queue.settings.paused.is_none()
+                && task.handle.stalled_since_ms.load(Ordering::Relaxed) < cutoff_ms
+        })?;
+        let (_, topic, _) = stalled.led.first()?;
+        let message = "no worker has run the crash suspects of a queue for 5 minutes";
+        let condition = HealthCondition::warning(Code::SuspectsWaiting, message);
+        Some(condition.with_topic(topic, None))
+    }
+
     /// Updates the queue metrics from the partitions that this broker leads.
     pub(crate) async fn update_queue_metrics(&self, metrics: &QueueMetrics) {
         let queues = self.registry.active_queues();

@@ -71,8 +71,6 @@ impl QueueLayer {
         request: ReceiveRequest,
         worker: Option<WorkerStatus>,
     ) -> BoxFuture<'_, Result<ReceiveResponse, ApiError>> {
-        let level = self.access.deps().metadata.image().feature_level;
-        let worker = worker.filter(|_| level >= feature_level::CRASH_ISOLATION);
         let context = context.clone();
         let admitted = self.access.admit(&context, Operation::Receive, &[&request.queue]);
         let admitted = admitted.and_then(|audit| {
@@ -104,6 +102,11 @@ impl QueueLayer {
                 self.access.charge_quota(&context, QuotaMetric::Fetched, Some(topic), 0)?;
             }
             let request = validate_receive(request)?;
+            let is_isolating = worker.as_ref().is_some_and(|worker| worker.state != WorkerState::Working);
+            let worker = worker.filter(|_| self.supports_crash_isolation());
+            if is_isolating && worker.is_none() {
+                return Ok(ReceiveResponse::default());
+            }
             let until = deadline.min(Instant::now() + request.wait.min(MAX_WAIT));
             // Subscribe before the first check, so that no metadata change is missed.
             let mut images = self.access.deps().metadata.watch();
@@ -129,33 +132,15 @@ impl QueueLayer {
                                 self.release_undelivered(&queue, records).await;
                                 return Err(error);
                             }
-                            for leased in &records {
-                                self.trace_delivery(
-                                    &queue.name.0,
-                                    &leased.topic,
-                                    leased.partition,
-                                    &leased.record,
-                                );
-                                self.access.charge_quota_after_read(
-                                    &context,
-                                    QuotaMetric::Fetched,
-                                    &leased.topic,
-                                    record_size(&leased.record),
-                                );
-                            }
+                            self.record_deliveries(&context, &queue, &records);
+                            let isolate_ms = isolate_ms.or(worker.is_some().then_some(0));
                             return Ok(ReceiveResponse { records, isolate_ms });
-                        }
-                        // This leader may have leased a suspect, which it would blame for the crash of another leader's.
-                        Err(_)
-                            if worker.as_ref().is_some_and(|worker| worker.state == WorkerState::Empty) =>
-                        {
-                            break;
                         }
                         Err(error) => failure = Some(error),
                     }
                 }
                 // A worker that waited for a suspect, or retried after an error, would keep its handlers idle.
-                if worker.as_ref().is_some_and(|worker| worker.state != WorkerState::Working) {
+                if is_isolating {
                     return Ok(ReceiveResponse::default());
                 }
                 // Another broker may reach the leaders that an impaired one cannot, so the worker must not wait here.
@@ -171,6 +156,20 @@ impl QueueLayer {
                 }
             }
         })
+    }
+
+    /// Crash isolation stores nothing, so it needs only upgraded brokers, and no finalized upgrade.
+    pub(super) fn supports_crash_isolation(&self) -> bool {
+        let metadata = &self.access.deps().metadata;
+        metadata.image().feature_level >= feature_level::CRASH_ISOLATION
+            || metadata.supported_levels().values().all(|level| *level >= feature_level::CRASH_ISOLATION)
+    }
+
+    fn record_deliveries(&self, context: &RequestContext, queue: &QueueDefinition, records: &[LeasedRecord]) {
+        for LeasedRecord { topic, partition, record, .. } in records {
+            self.trace_delivery(&queue.name.0, topic, *partition, record);
+            self.access.charge_quota_after_read(context, QuotaMetric::Fetched, topic, record_size(record));
+        }
     }
 
     /// Fails if the caller may not read records that an automatically created queue or its copy has leased. The

@@ -245,6 +245,7 @@ pub struct ReceiveResponse {
     /// The leased records.
     pub records: Vec<LeasedRecord>,
     /// For how many milliseconds the worker must receive no other records, so that a crash suspect runs alone.
+    /// It is 0 for ordinary records whose expiry will not count as a failure.
     pub isolate_ms: Option<u32>,
 }
 

@@ -42,7 +42,7 @@ const UPDATE_ACKS: PeerMethod<internal::QueueMarkRequest, internal::QueueMarkRes
     PeerMethod::control(15);
 const LIST_MEMBERS: PeerMethod<pb::ListQueueMembersRequest, KnownMembersResponse> = PeerMethod::control(76);
 
-/// Requires feature level 15.
+/// Requires a broker that supports feature level 15.
 const RECEIVE_WITH_STATUS: PeerMethod<WorkerReceiveRequest, WorkerReceiveResponse> = PeerMethod::bulk(78);
 
 #[derive(Clone, prost::Message)]

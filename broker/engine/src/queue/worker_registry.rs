@@ -9,6 +9,9 @@ use super::QueueDispatcher;
 
 /// A worker that has sent no request for this long is gone, or has no free handler.
 const WORKER_TIMEOUT_MS: i64 = 5_000;
+/// Suspects are withheld from other clients for this long after the last sign of a worker, which may be restarting or
+/// busy with the records of another broker.
+const WITHHOLD_MS: i64 = 60_000;
 /// A new registry has heard from every isolating worker after this time, because they report once a second.
 const DISCOVERY_MS: i64 = 1_500;
 /// Further workers receive records as usual, but isolate none.
@@ -50,6 +53,11 @@ pub struct WorkerRegistry {
     workers: BTreeMap<Arc<str>, RegisteredWorker>,
     /// Since when suspects have been waiting without interruption.
     suspects_since_ms: Option<i64>,
+    /// The number of waiting suspects at the last tick.
+    suspect_count: usize,
+    stalled_since_ms: Option<i64>,
+    /// When a worker last sent a request or was seen to hold a lease, within [`WITHHOLD_MS`].
+    last_active_ms: Option<i64>,
     first_request_ms: Option<i64>,
     pruned_ms: i64,
 }
@@ -58,15 +66,31 @@ impl WorkerRegistry {
     /// Forgets the workers that are gone, and tells the queue's dispatchers whether any remain.
     pub fn tick<'a>(&mut self, dispatchers: impl Iterator<Item = &'a mut QueueDispatcher>, now_ms: i64) {
         self.prune(now_ms);
-        for dispatcher in dispatchers {
-            for id in dispatcher.take_expired_workers() {
-                // An isolating worker may have lost only a response.
-                if self.workers.get(&id).is_some_and(|worker| worker.isolating_since_ms.is_none()) {
-                    self.workers.remove(&id);
-                }
+        let mut dispatchers: Vec<_> = dispatchers.collect();
+        for id in dispatchers.iter_mut().flat_map(|dispatcher| dispatcher.take_expired_workers()) {
+            self.last_active_ms = Some(now_ms);
+            // An isolating worker may have lost only a response.
+            if self.workers.get(&id).is_some_and(|worker| worker.isolating_since_ms.is_none()) {
+                self.workers.remove(&id);
             }
-            dispatcher.set_has_isolating_workers(self.live(now_ms).next().is_some(), now_ms);
         }
+        if self.last_active_ms.is_some_and(|active_ms| now_ms - active_ms >= WITHHOLD_MS) {
+            self.last_active_ms =
+                dispatchers.iter().any(|dispatcher| dispatcher.has_busy_worker()).then_some(now_ms);
+        }
+        let previous_count = std::mem::take(&mut self.suspect_count);
+        for dispatcher in dispatchers {
+            dispatcher.set_has_isolating_workers(self.last_active_ms.is_some(), now_ms);
+            self.suspect_count += dispatcher.suspect_count();
+        }
+        let since_ms = self.stalled_since_ms.filter(|_| self.suspect_count >= previous_count);
+        self.stalled_since_ms = (self.suspect_count > 0).then_some(since_ms.unwrap_or(now_ms));
+    }
+
+    /// Since when suspects have been waiting and none has been delivered, as of the last tick.
+    #[must_use]
+    pub fn stalled_since_ms(&self) -> Option<i64> {
+        self.stalled_since_ms
     }
 
     fn prune(&mut self, now_ms: i64) {
@@ -93,6 +117,7 @@ impl WorkerRegistry {
         now_ms: i64,
     ) -> WorkerInstruction {
         self.register(status, now_ms);
+        self.last_active_ms = Some(now_ms);
         let mut has_suspects = false;
         for dispatcher in dispatchers {
             dispatcher.set_has_isolating_workers(true, now_ms);

@@ -63,7 +63,7 @@ struct ReceivedRecords {
     /// The records. Empty if none became available in time.
     messages: Vec<LeasedRecordDocument>,
     /// For how many milliseconds the worker must receive no other records, so that a crash suspect runs alone. Only a
-    /// request with the header `Altair-Worker` can get this field.
+    /// request with the header `Altair-Worker` can get this field. It is 0 for ordinary records.
     #[serde(skip_serializing_if = "Option::is_none")]
     isolate_ms: Option<u32>,
 }

@@ -44,7 +44,7 @@ export class CrashIsolation {
     this.#inFlightCounts[state] -= 1;
     if (state === "working" && !this.isActive) this.#nextReportTimes.clear();
     else if (state !== "empty") return;
-    this.#queue = isolateMs === undefined ? undefined : queue;
+    this.#queue = isolateMs ? queue : undefined;
     this.#deadline = now + (isolateMs ?? 0);
   }
 }

@@ -26,6 +26,9 @@ const STALLED_AFTER_MS = 250;
 const HUNG_TIMEOUT_MS = 30_000;
 /** Handlers that never wait for I/O would starve the renewals, so the pool yields to the event loop this often. */
 const TIME_SLICE_MS = 20;
+const LAST_ATTEMPT_PAUSE_MS = 1000;
+/** Longer than the pause, or the worker would receive nothing else. */
+const SURPLUS_LAST_ATTEMPT_DELAY_MS = 5000;
 
 /** Runs handlers concurrently on the messages of an ordered list of queues, and decides how many to receive. */
 export class HandlerPool {
@@ -34,8 +37,11 @@ export class HandlerPool {
   #buffers = [];
   /** The start times of the running messages that have no outcome, oldest first. @type {Map<QueueMessage, number>} */
   #running = new Map();
-  /** The number of handlers that are still running after their time limit. */
-  #overdueCount = 0;
+  /** The start times of the messages that are still running after their time limit. @type {Map<QueueMessage, number>} */
+  #overdue = new Map();
+  /** The latest unprotected last attempt. @type {Job | undefined} */
+  #lastAttempt;
+  #pausedUntil = 0;
   /** The time since which overdue handlers have occupied every slot. */
   #hungSince = Number.POSITIVE_INFINITY;
   #lastStartTime = 0;
@@ -60,8 +66,9 @@ export class HandlerPool {
     return this.isIdle && this.freeCount > 0 && this.#buffers.every((buffer) => buffer.isDrained);
   }
 
-  get oldestJobMs() {
-    const [startTime] = this.#running.values();
+  /** @param {import("./crash-isolation.js").WorkerState} state */
+  oldestJobMs(state) {
+    const [startTime] = (state === "empty" ? this.#overdue : this.#running).values();
     return startTime === undefined ? 0 : Math.floor(performance.now() - startTime);
   }
 
@@ -70,7 +77,7 @@ export class HandlerPool {
   }
 
   get freeCount() {
-    return this.#settings.concurrency - this.#running.size - this.#overdueCount;
+    return this.#settings.concurrency - this.#running.size - this.#overdue.size;
   }
 
   /** Adds a queue with a lower priority than the earlier ones. @param {BufferedQueue} queue */
@@ -88,7 +95,7 @@ export class HandlerPool {
   demand(buffer) {
     const now = performance.now();
     const isStalled = this.freeCount === 0 && now - this.#lastStartTime > STALLED_AFTER_MS;
-    if (isStalled) return 0;
+    if (isStalled || (now < this.#pausedUntil && this.#holdsLastAttempt())) return 0;
     const demand = this.#idleCount(buffer, now) + buffer.window.demand(buffer.waitingCount);
     // Handlers that are busy with a lower queue's prefetched messages never become idle.
     const hasLowerWork =
@@ -99,15 +106,40 @@ export class HandlerPool {
   /**
    * Accepts the messages of one response.
    * @param {PrefetchBuffer} buffer
-   * @param {LeasedDocument[]} documents
+   * @param {{ messages: LeasedDocument[], isolate_ms?: number }} response
    * @param {number} requestedCount 0 for a response that belongs to an isolation, during which a backlog can build up.
    * @param {number} leaseStartTime
    */
-  add(buffer, documents, requestedCount, leaseStartTime) {
+  add(buffer, { messages: documents, isolate_ms: isolateMs }, requestedCount, leaseStartTime) {
     const isHalfFull = requestedCount > 0 && documents.length >= requestedCount / 2;
     if (isHalfFull && this.#idleCount(buffer, performance.now()) > 0) buffer.window.grow();
-    buffer.add(documents, documents.length >= requestedCount, leaseStartTime);
+    // Such a message is delivered alone, so its response says nothing about the backlog.
+    const isUnprotected = isolateMs === undefined && documents[0]?.last_attempt === true;
+    const job = buffer.add(documents, isUnprotected || documents.length >= requestedCount, leaseStartTime);
+    if (job && isUnprotected) this.#guardLastAttempt(buffer, job);
     this.startJobs();
+  }
+
+  /**
+   * Holds only one last attempt, and briefly starts no other message. A broker that ignores the worker's status leaves
+   * such a message unprotected: any crash dead-letters it.
+   * @param {PrefetchBuffer} source @param {Job} job
+   */
+  #guardLastAttempt(source, job) {
+    this.#pausedUntil = performance.now() + LAST_ATTEMPT_PAUSE_MS;
+    if (this.#holdsLastAttempt()) {
+      source.releaseWaiting((run) => run === job.run, SURPLUS_LAST_ATTEMPT_DELAY_MS);
+      return;
+    }
+    this.#lastAttempt = job;
+    for (const buffer of this.#buffers) {
+      buffer.releaseWaiting((run) => run !== job.run);
+      buffer.window.reset();
+    }
+  }
+
+  #holdsLastAttempt() {
+    return this.#buffers.some((buffer) => this.#lastAttempt && buffer.isHeld(this.#lastAttempt));
   }
 
   /** Gives a message to each free handler. */
@@ -178,7 +210,7 @@ export class HandlerPool {
         if (outcome.list === "failed") onError(error, message);
         buffer.settle(job, outcome);
       } else {
-        this.#overdueCount -= 1;
+        this.#overdue.delete(message);
         this.#hungSince = Number.POSITIVE_INFINITY;
       }
       buffer.window.recordDuration(durationMs);
@@ -192,9 +224,11 @@ export class HandlerPool {
    * @param {PrefetchBuffer} buffer @param {Job} job @param {QueueMessage} message @param {number} timeLimitMs
    */
   #expire(buffer, job, message, timeLimitMs) {
-    if (!this.#running.delete(message)) return;
-    this.#overdueCount += 1;
-    if (this.#overdueCount === this.#settings.concurrency) this.#hungSince = performance.now();
+    const startTime = this.#running.get(message);
+    if (startTime === undefined) return;
+    this.#running.delete(message);
+    this.#overdue.set(message, startTime);
+    if (this.#overdue.size === this.#settings.concurrency) this.#hungSince = performance.now();
     const error = new DOMException(`time limit of ${describeDuration(timeLimitMs)} exceeded`, "TimeoutError");
     buffer.settle(job, outcomeFromThrown(error));
     job.lease.abort(error);

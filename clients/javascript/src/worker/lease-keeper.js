@@ -72,6 +72,11 @@ export class LeaseKeeper {
     return lease;
   }
 
+  /** Returns false once the lease is lost or its outcome is confirmed. @param {Lease} lease */
+  isHeld(lease) {
+    return this.#held.has(lease);
+  }
+
   /** @param {Lease} lease @param {Outcome} outcome */
   settle(lease, outcome) {
     const deadline = performance.now() + Math.max(this.#leaseMs, MIN_RETRY_PERIOD_MS);

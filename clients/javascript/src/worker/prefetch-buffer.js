@@ -67,7 +67,7 @@ export class PrefetchBuffer {
   }
 
   /**
-   * Accepts the messages of one response.
+   * Accepts the messages of one response, and returns the first job that no running one has adopted.
    * @param {LeasedDocument[]} documents
    * @param {boolean} isFull
    * @param {number} leaseStartTime
@@ -91,6 +91,12 @@ export class PrefetchBuffer {
       this.waitingCount += 1;
     }
     for (const run of runs.values()) this.#schedule(run);
+    return runs.values().next().value?.waiting[0];
+  }
+
+  /** @param {Job} job */
+  isHeld({ lease }) {
+    return this.#queue.leases.isHeld(lease);
   }
 
   /**
@@ -146,9 +152,9 @@ export class PrefetchBuffer {
     }
   }
 
-  /** Releases all messages that have not started. */
-  releaseWaiting() {
-    for (const run of this.#unfinished) this.#release(run);
+  /** Releases the messages that have not started, by default in all runs. @param {(run: KeyRun) => boolean} matches */
+  releaseWaiting(matches = () => true, delayMs = 0) {
+    for (const run of this.#unfinished) if (matches(run)) this.#release(run, delayMs);
   }
 
   /** @param {KeyRun} run */

@@ -1,4 +1,4 @@
-import { isDelivery, isQueue } from "../response-shapes.js";
+import { isDelivery, isQueue, isSettleResult } from "../response-shapes.js";
 import { CrashIsolation, createWorkerId } from "./crash-isolation.js";
 import { HandlerPool } from "./handler-pool.js";
 import { LeaseKeeper } from "./lease-keeper.js";
@@ -146,16 +146,22 @@ export class QueueWorker {
       lease: `${leaseMs}ms`,
       in_order: isKeyed && buffer.window.allowsKeyRuns,
     };
-    const headers = { "altair-worker": `id=${this.#id}, state=${state}, oldest_job_ms=${pool.oldestJobMs}` };
+    const headers = { "altair-worker": `id=${this.#id}, state=${state}, oldest_job_ms=${pool.oldestJobMs(state)}` };
     buffer.claimPriority(sendTime);
     this.#isolation.recordRequest(endpoint.queue, state, sendTime);
     const response = await endpoint.send(path, request, isDelivery, ATTEMPT_TIMEOUT_MS, isRetry, headers);
     const { messages, isolate_ms: isolateMs } = response.body ?? {};
+    // The response may have been unread for as long as the event loop was blocked, while its leases were running.
+    const leaseStartTime = performance.now() - (leases.blockedMs - blockedMsBefore);
+    if (state === "empty" && messages?.length) {
+      // The broker blames a suspect for a crash only after a renewal has shown that it arrived.
+      const renewal = { extend: [messages[0].lease], by: request.lease };
+      await endpoint.send("/settle", renewal, isSettleResult, Math.min(leaseMs / 3, ATTEMPT_TIMEOUT_MS), false);
+    }
     this.#isolation.recordResponse(endpoint.queue, state, isolateMs, performance.now());
     if (response.error) return response;
-    const isOrdinary = state === "working" && isolateMs === undefined;
-    // The response may have been unread for as long as the event loop was blocked, while its leases were running.
-    pool.add(buffer, messages, isOrdinary ? max : 0, performance.now() - (leases.blockedMs - blockedMsBefore));
+    const isOrdinary = state === "working" && !isolateMs;
+    pool.add(buffer, response.body, isOrdinary ? max : 0, leaseStartTime);
     // A broker that is shutting down responds without waiting.
     if (isOrdinary && messages.length === 0 && performance.now() - sendTime < waitMs / 2) {
       this.#brokers.failOver(cursor);

@@ -27,7 +27,8 @@ export declare class HandlerPool {
     get isIdle(): boolean;
     /** True if a crash suspect would start at once, and its crash would affect no other message. */
     get isDrained(): boolean;
-    get oldestJobMs(): number;
+    /** @param {import("./crash-isolation.js").WorkerState} state */
+    oldestJobMs(state: import("./crash-isolation.js").WorkerState): number;
     get runningMessages(): QueueMessage[];
     get freeCount(): number;
     /** Adds a queue with a lower priority than the earlier ones. @param {BufferedQueue} queue */
@@ -40,11 +41,14 @@ export declare class HandlerPool {
     /**
      * Accepts the messages of one response.
      * @param {PrefetchBuffer} buffer
-     * @param {LeasedDocument[]} documents
+     * @param {{ messages: LeasedDocument[], isolate_ms?: number }} response
      * @param {number} requestedCount 0 for a response that belongs to an isolation, during which a backlog can build up.
      * @param {number} leaseStartTime
      */
-    add(buffer: PrefetchBuffer, documents: LeasedDocument[], requestedCount: number, leaseStartTime: number): void;
+    add(buffer: PrefetchBuffer, { messages: documents, isolate_ms: isolateMs }: {
+        messages: LeasedDocument[];
+        isolate_ms?: number;
+    }, requestedCount: number, leaseStartTime: number): void;
     /** Gives a message to each free handler. */
     startJobs: () => void;
     /** Releases all messages that have not started. Running handlers continue, and keep their time limit. */

@@ -30,6 +30,8 @@ export declare class LeaseKeeper {
     get blockedMs(): number;
     /** Renews a lease until its outcome is confirmed. @param {string} token @param {number} startTime */
     hold(token: string, startTime: number): Lease;
+    /** Returns false once the lease is lost or its outcome is confirmed. @param {Lease} lease */
+    isHeld(lease: Lease): boolean;
     /** @param {Lease} lease @param {Outcome} outcome */
     settle(lease: Lease, outcome: Outcome): void;
     /** Sends the remaining outcomes. Every lease must have one. */

@@ -55,12 +55,14 @@ export declare class PrefetchBuffer {
     /** Begins the wait for the next response. Returns the time left for which lower queues yield. @param {number} now */
     claimPriority(now: number): number;
     /**
-     * Accepts the messages of one response.
+     * Accepts the messages of one response, and returns the first job that no running one has adopted.
      * @param {LeasedDocument[]} documents
      * @param {boolean} isFull
      * @param {number} leaseStartTime
      */
-    add(documents: LeasedDocument[], isFull: boolean, leaseStartTime: number): void;
+    add(documents: LeasedDocument[], isFull: boolean, leaseStartTime: number): Job | undefined;
+    /** @param {Job} job */
+    isHeld({ lease }: Job): boolean;
     /**
      * Starts the next message, which occupies its key until `finish`. Returns undefined if its lease has expired.
      * @param {number} now
@@ -80,6 +82,6 @@ export declare class PrefetchBuffer {
      * @param {number} precedingCount The number of startable messages in higher queues.
      */
     releaseStale(now: number, freeCount: number, precedingCount: number): void;
-    /** Releases all messages that have not started. */
-    releaseWaiting(): void;
+    /** Releases the messages that have not started, by default in all runs. @param {(run: KeyRun) => boolean} matches */
+    releaseWaiting(matches?: (run: KeyRun) => boolean, delayMs?: number): void;
 }

@@ -54,6 +54,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     };
     let blocking = queue.blocking.as_ref().filter(|_| is_lagging).filter(is_significant);
     findings.causes.extend(blocking.map(blocking_key));
+    let only_suspects_wait = queue.suspects > 0 && queue.suspects + queue.leased >= queue.open;
     match &queue.endpoint {
         Some(endpoint) => match failing_endpoint(name, queue, endpoint) {
             Some(cause) => findings.causes.push(cause),
@@ -62,6 +63,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
                 .push(format!("the endpoint ({} succeeded)", pluralize(endpoint.delivered, "request"))),
         },
         None if blocking.is_some() || (retries_rejected && queue.waiting >= queue.open) => {}
+        None if only_suspects_wait => {}
         None if is_lagging && queue.has_idle_workers && !has_expired_leases => {
             findings.causes.push(idle_workers(name, queue))
         }
@@ -82,6 +84,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         None if is_lagging => findings.causes.push(busy_workers(name, queue)),
         None => {}
     }
+    findings.causes.extend((is_lagging && queue.suspects > 0).then(|| waiting_suspects(name, queue)));
     if queue.dead > 0 && findings.causes.is_empty() {
         let text = format!("{} went to the dead-letter queue", pluralize(queue.dead, "record"));
         findings
@@ -89,6 +92,13 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
             .push(Cause::new(Code::PoisonRecord, text).with_next_command("altair-cli dlq list".to_owned()));
     }
     findings
+}
+
+fn waiting_suspects(name: &str, queue: &Queue) -> Cause {
+    let suspects = pluralize(queue.suspects, "crash suspect");
+    let text = format!("{suspects} must run alone, which needs a worker whose other jobs have ended");
+    Cause::new(Code::SuspectsWaiting, text)
+        .with_next_command(format!("altair-cli queue jobs {}", shell_quote(name)))
 }
 
 fn busy_workers(name: &str, queue: &Queue) -> Cause {

@@ -19,8 +19,6 @@ const PACING_INTERVAL_MS: i64 = 1_000;
 const SUSPICIOUS_EXPIRIES: u32 = 2;
 /// After one expiry, a suspect runs alone for at most this time. Each further expiry quadruples it.
 const BASE_ISOLATION_MS: u32 = 60_000;
-/// A worker that runs no job this long after it was sent a suspect has not received it.
-const MAX_START_DELAY_MS: i64 = 500;
 /// An isolating worker reports once a second, so it has crashed within this time after its last report.
 const REPORT_TIMEOUT_MS: i64 = 10_000;
 
@@ -48,7 +46,7 @@ impl QueueDispatcher {
     /// Leases a suspect to a worker that holds no other record. Also returns for how many milliseconds it runs alone.
     pub fn lease_suspect(
         &mut self,
-        worker: &Arc<str>,
+        status: &WorkerStatus,
         lease_ms: u32,
         now_ms: i64,
     ) -> Option<(DispatchedRecord, u32)> {
@@ -68,28 +66,21 @@ impl QueueDispatcher {
             let lease = self.next_lease(false) | self.last_attempt_flag(offset);
             let record =
                 self.lease_record(offset, lease, now_ms..now_ms + i64::from(lease_ms), LeaseHolder::Worker);
-            self.pending.entry(offset).and_modify(|entry| entry.worker = Some(worker.clone()));
-            self.suspects.isolated.insert(
-                worker.clone(),
-                IsolatedLease {
-                    offset,
-                    lease,
-                    since_ms: now_ms,
-                    reported_ms: now_ms,
-                    until_ms: now_ms + i64::from(isolate_ms),
-                },
-            );
+            self.pending.entry(offset).and_modify(|entry| entry.worker = Some(status.id.clone()));
+            // A handler that still runs after its time limit can be the cause of a crash.
+            let until_ms = if status.oldest_job_ms == 0 { now_ms + i64::from(isolate_ms) } else { now_ms };
+            let isolated = IsolatedLease { offset, lease, until_ms, reported_ms: None };
+            self.suspects.isolated.insert(status.id.clone(), isolated);
             return Some((record, isolate_ms));
         }
         None
     }
 
-    /// Ends the isolation of a suspect that its worker has not received, or runs beside other records.
+    /// Ends the isolation of a suspect that its worker runs beside other records.
     pub(in crate::queue) fn check_isolation(&mut self, status: &WorkerStatus, now_ms: i64) {
         let Some(isolated) = self.suspects.isolated.get_mut(&status.id) else { return };
-        isolated.reported_ms = now_ms;
-        let is_lost = status.oldest_job_ms == 0 && now_ms - isolated.since_ms > MAX_START_DELAY_MS;
-        if is_lost || status.state != WorkerState::Isolating {
+        isolated.reported_ms = isolated.reported_ms.and(Some(now_ms));
+        if status.state != WorkerState::Isolating {
             self.suspects.isolated.remove(&status.id);
         }
     }
@@ -101,11 +92,13 @@ impl QueueDispatcher {
         self.suspects.isolated = isolated;
     }
 
-    /// Records that a worker has renewed its lease on a record, which shows that it is alive.
+    /// Records that a worker has renewed its lease on a record, which shows that it is alive and has the record.
     pub(super) fn record_renewal(&mut self, offset: u64, now_ms: i64) {
         let worker = self.pending.get(&offset).and_then(|entry| entry.worker.as_ref());
-        if let Some(isolated) = worker.and_then(|worker| self.suspects.isolated.get_mut(worker)) {
-            isolated.reported_ms = now_ms;
+        if let Some(isolated) = worker.and_then(|worker| self.suspects.isolated.get_mut(worker))
+            && isolated.offset == offset
+        {
+            isolated.reported_ms = Some(now_ms);
         }
     }
 
@@ -125,6 +118,14 @@ impl QueueDispatcher {
         let is_reserved =
             self.suspects.has_isolating_workers && self.suspect_count() > 0 && self.max_leased > 1;
         self.max_leased.saturating_sub(self.leased.len() + usize::from(is_reserved))
+    }
+
+    /// True if a worker that can isolate a job holds a record.
+    pub(in crate::queue) fn has_busy_worker(&self) -> bool {
+        self.leased
+            .iter()
+            .filter_map(|(_, offset)| self.pending.get(offset))
+            .any(|entry| entry.worker.is_some())
     }
 
     /// Returns the workers whose leases have expired since the last call.
@@ -162,7 +163,9 @@ impl QueueDispatcher {
         let isolation = entry.worker.as_ref().and_then(|worker| self.suspects.isolated.get(worker));
         let ran_alone = isolation.is_some_and(|isolated| {
             isolated.lease == lease
-                && expiry_ms.min(isolated.reported_ms + REPORT_TIMEOUT_MS) <= isolated.until_ms
+                && isolated
+                    .reported_ms
+                    .is_some_and(|at_ms| expiry_ms.min(at_ms + REPORT_TIMEOUT_MS) <= isolated.until_ms)
         });
         let total = entry.failures.saturating_add(entry.expiries);
         if ran_alone && (1..=total).contains(&self.policy.max_attempts) {

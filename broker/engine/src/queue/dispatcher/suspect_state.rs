@@ -21,10 +21,9 @@ pub(super) struct CrashSuspects {
 pub(super) struct IsolatedLease {
     pub(super) offset: u64,
     pub(super) lease: u64,
-    pub(super) since_ms: i64,
     pub(super) until_ms: i64,
-    /// When the worker was last known to be alive.
-    pub(super) reported_ms: i64,
+    /// When the worker was last known to be alive, or `None` until a renewal proves that it has received the suspect.
+    pub(super) reported_ms: Option<i64>,
 }
 
 /// The paced record that was last made ready.

@@ -52,13 +52,16 @@ struct ModelLeader {
     registry: WorkerRegistry,
     own_failures: BTreeMap<u64, u32>,
     crashed_alone: BTreeSet<u64>,
+    /// The leases that workers held when a leader was killed.
+    lost_leases: BTreeSet<u64>,
 }
 
 impl ModelLeader {
     fn new(jobs: Vec<ModelJob>, policy: DeliveryPolicy) -> Self {
-        let (stored, registry, own_failures, crashed_alone) = Default::default();
+        let (stored, registry, own_failures, crashed_alone, lost_leases) = Default::default();
         let dispatcher = QueueDispatcher::new(&stored, policy, 0);
-        let mut leader = Self { jobs, policy, stored, dispatcher, registry, own_failures, crashed_alone };
+        let mut leader =
+            Self { jobs, policy, stored, dispatcher, registry, own_failures, crashed_alone, lost_leases };
         leader.replace(false, 0);
         leader
     }
@@ -109,8 +112,7 @@ impl ModelLeader {
             }
             WorkerInstruction::Drain(isolate_ms) => (Vec::new(), Some(isolate_ms)),
             WorkerInstruction::RunSuspect => {
-                let (record, isolate_ms) =
-                    self.dispatcher.lease_suspect(&status.id, LEASE_MS, now_ms).unzip();
+                let (record, isolate_ms) = self.dispatcher.lease_suspect(status, LEASE_MS, now_ms).unzip();
                 (record.into_iter().collect(), isolate_ms)
             }
             WorkerInstruction::Nothing => (Vec::new(), None),
@@ -123,6 +125,9 @@ struct ModelWorker {
     id: Arc<str>,
     /// The lease and the start time, by leader and offset.
     running: BTreeMap<(usize, u64), (u64, i64)>,
+    /// The keyed records that were redelivered while they ran. Each starts again when its handler has returned.
+    reruns: BTreeSet<(usize, u64)>,
+    loses_suspect: bool,
     /// The leaders of the queue that began the isolation, and its deadline.
     isolation: Option<([usize; 2], i64)>,
 }
@@ -145,6 +150,8 @@ impl ModelWorker {
             if *failures >= job.failures && job.crashes {
                 leader.crashed_alone.extend(self.running.is_empty().then_some(offset));
                 return true;
+            } else if self.reruns.remove(&(index, offset)) {
+                self.running.insert((index, offset), (lease, now_ms));
             } else if is_valid && *failures < job.failures {
                 *failures += 1;
                 leader
@@ -172,8 +179,14 @@ impl ModelWorker {
         queue.into_iter().any(|index| {
             let (records, isolate_ms) =
                 leaders[index].receive(&status, HANDLERS - self.running.len(), now_ms);
+            if state == WorkerState::Empty && self.loses_suspect {
+                return false;
+            }
             for record in &records {
-                self.running.entry((index, record.offset)).or_insert((0, now_ms)).0 = record.lease;
+                self.accept(&leaders[index], index, record, now_ms);
+                if state == WorkerState::Empty {
+                    leaders[index].dispatcher.extend(record.offset, record.lease, record.until_ms, now_ms);
+                }
             }
             self.isolation =
                 isolate_ms.map(|isolate_ms| (queue, now_ms + i64::from(isolate_ms))).or(self.isolation);
@@ -181,12 +194,24 @@ impl ModelWorker {
         })
     }
 
-    fn fill_handlers(&mut self, leaders: &mut [ModelLeader], loses_suspect: bool, now_ms: i64) {
+    /// Starts a record, unless it is running. Only a leader that cannot know of the earlier lease may cause that.
+    fn accept(&mut self, leader: &ModelLeader, index: usize, record: &DispatchedRecord, now_ms: i64) {
+        let id = (index, record.offset);
+        if let Some((lease, _)) = self.running.get_mut(&id) {
+            assert!(leader.lost_leases.contains(lease), "rule 3: {id:?} is delivered twice at {now_ms}");
+            *lease = record.lease;
+            self.reruns.extend(leader.policy.keyed.then_some(id));
+        } else {
+            self.running.insert(id, (record.lease, now_ms));
+        }
+    }
+
+    fn fill_handlers(&mut self, leaders: &mut [ModelLeader], now_ms: i64) {
         self.isolation.take_if(|(_, deadline_ms)| *deadline_ms <= now_ms);
         if let Some((queue, _)) = self.isolation.filter(|_| self.running.is_empty())
-            && (!self.receive(leaders, queue, WorkerState::Empty, now_ms) || loses_suspect)
+            && !self.receive(leaders, queue, WorkerState::Empty, now_ms)
         {
-            (self.isolation, self.running) = (None, BTreeMap::new());
+            self.isolation = None;
         }
         for queue in QUEUES {
             while self.has_idle_handler() && self.receive(leaders, queue, WorkerState::Working, now_ms) {}
@@ -233,13 +258,18 @@ fn run_model(
         let now_ms = step * STEP_MS;
         if let Some(&(index, is_graceful)) = leader_changes.get(&step) {
             leaders[index].replace(is_graceful, now_ms);
+            if !is_graceful {
+                let held = workers.iter().flat_map(|worker| worker.running.range((index, 0)..(index + 1, 0)));
+                leaders[index].lost_leases.extend(held.map(|(_, (lease, _))| *lease));
+            }
         }
         for (slot, worker) in workers.iter_mut().enumerate() {
             if worker.run_jobs(&mut leaders, now_ms) {
                 *worker = start(slot, step);
             }
             leaders.iter_mut().for_each(|leader| leader.tick(now_ms));
-            worker.fill_handlers(&mut leaders, lost_responses.contains(&step), now_ms);
+            worker.loses_suspect = lost_responses.contains(&step);
+            worker.fill_handlers(&mut leaders, now_ms);
             let has_ready = leaders.iter().any(|leader| leader.dispatcher.is_ready());
             assert!(!(worker.has_idle_handler() && has_ready), "rule 1: a handler is idle at {now_ms}");
         }
@@ -253,23 +283,63 @@ fn run_model(
     panic!("some jobs never ended");
 }
 
+fn status(state: WorkerState, oldest_job_ms: u64) -> WorkerStatus {
+    WorkerStatus::new("a".into(), state, oldest_job_ms)
+}
+
+/// Returns a leader whose first two of three records have become suspects at time 0.
+fn leader_with_suspects() -> ModelLeader {
+    let job = ModelJob { key: 0, duration_ms: 0, failures: 0, crashes: true };
+    let mut leader = ModelLeader::new(vec![job; 3], DeliveryPolicy { keyed: false, max_attempts: 1 });
+    for record in leader.receive(&status(WorkerState::Working, 0), 2, 0).0 {
+        leader.dispatcher.extend(record.offset, record.lease, 0, 0);
+    }
+    leader.tick(0);
+    leader
+}
+
 #[test]
-fn with_a_long_lease_the_reports_show_whether_the_worker_crashed_in_isolation() {
-    const HOUR_MS: u32 = 3_600_000;
-    let (worker, hour_ms) = (Arc::from("a"), i64::from(HOUR_MS));
-    // The cases are a crash, a suspect that outlasts its isolation, and a lost response.
-    for (last_report_ms, oldest_job_ms, dead_letters) in
-        [(2_000, 2_000, 1), (59_000, 59_000, 0), (2_000, 0, 0)]
-    {
-        let job = ModelJob { key: 0, duration_ms: 0, failures: 0, crashes: true };
-        let mut leader = ModelLeader::new(vec![job], DeliveryPolicy { keyed: false, max_attempts: 1 });
-        leader.receive(&WorkerStatus::new(Arc::clone(&worker), WorkerState::Working, 0), 1, 0);
-        let dispatcher = &mut leader.dispatcher;
-        dispatcher.tick(hour_ms);
-        assert_eq!(dispatcher.lease_suspect(&worker, HOUR_MS, hour_ms).unwrap().1, 60_000);
-        let report = WorkerStatus::new(Arc::clone(&worker), WorkerState::Isolating, oldest_job_ms);
-        dispatcher.check_isolation(&report, hour_ms + last_report_ms);
-        dispatcher.tick(2 * hour_ms);
-        assert_eq!(dispatcher.take_dead_letters().len(), dead_letters, "{last_report_ms}, {oldest_job_ms}");
+fn a_suspect_is_blamed_only_if_its_worker_received_it_and_crashed_while_it_ran_alone() {
+    for (case, overdue_job_ms, is_renewed, last_report_ms, dead_letters) in [
+        ("immediate crash", 0, true, None, 1),
+        ("later crash", 0, true, Some(2_000), 1),
+        ("crash after the isolation", 0, true, Some(59_000), 0),
+        ("lost response", 0, false, None, 0),
+        ("lost response and a delayed report", 0, false, Some(100), 0),
+        ("crash beside an overdue job", 5_000, true, Some(2_000), 0),
+    ] {
+        let (mut dispatcher, empty) =
+            (leader_with_suspects().dispatcher, status(WorkerState::Empty, overdue_job_ms));
+        let (record, isolate_ms) = dispatcher.lease_suspect(&empty, 3_600_000, 0).unwrap();
+        assert_eq!(isolate_ms, 60_000);
+        if is_renewed {
+            dispatcher.extend(record.offset, record.lease, record.until_ms, 0);
+        }
+        if let Some(now_ms) = last_report_ms {
+            dispatcher.check_isolation(&status(WorkerState::Isolating, 1), now_ms);
+        }
+        dispatcher.tick(record.until_ms);
+        assert_eq!(dispatcher.take_dead_letters().len(), dead_letters, "{case}");
+    }
+}
+
+#[test]
+fn suspects_are_withheld_from_other_clients_until_the_busy_workers_are_gone() {
+    let mut leader = leader_with_suspects();
+    let record = leader.receive(&status(WorkerState::Working, 0), 1, 0).0.remove(0);
+    leader.dispatcher.extend(record.offset, record.lease, 600_000, 0);
+    for now_ms in (0..=660_000).step_by(10_000) {
+        leader.tick(now_ms);
+        assert_eq!(leader.dispatcher.is_ready(), now_ms == 660_000, "{now_ms}");
+    }
+}
+
+#[test]
+fn suspects_are_stalled_since_the_last_one_was_delivered() {
+    let mut leader = leader_with_suspects();
+    for (now_ms, since_ms) in [(100, Some(0)), (200, Some(200)), (300, None)] {
+        leader.tick(now_ms);
+        assert_eq!(leader.registry.stalled_since_ms(), since_ms);
+        leader.dispatcher.lease_suspect(&status(WorkerState::Empty, 0), LEASE_MS, now_ms);
     }
 }

@@ -49,5 +49,5 @@ class CrashIsolation:
             self._next_report.clear()
         elif state != "empty":
             return
-        self.queue = None if isolate_ms is None else queue
+        self.queue = queue if isolate_ms else None
         self._deadline = now + (isolate_ms or 0) / 1000

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from time import monotonic
 
 from .. import _responses
@@ -77,11 +78,20 @@ class Receiver:
                 continue
             documents = response["messages"]
             self._pool.metrics.messages_consumed += len(documents)
+            if documents and plan.state == "empty":
+                await self._confirm_suspect(documents[0]["lease"], lease)
             on_received(self._scheduler.add(queue, response, plan, lease, is_keyed))
             is_empty = not documents and "isolate_ms" not in response
             if is_empty and wait == _RECEIVE_WAIT and monotonic() - sent_at < wait / 2:
                 self._pool.fail_over(cursor)  # A broker that is shutting down responds without waiting.
                 await asyncio.sleep(0.1)
+
+    async def _confirm_suspect(self, token: str, lease: float) -> None:
+        """Renew the lease, because the broker blames a suspect only if it is known to have arrived."""
+        body = encode_json({"extend": [token], "by": format_duration(lease)})
+        request = Request("POST", f"{self.path}/settle", body, shape=_responses.SETTLED)
+        with suppress(AltairError):
+            await self._pool.send(request, min(lease / 3, ATTEMPT_TIMEOUT), self._pool.cursor)
 
     async def _send(self, request: Request) -> Json:
         """Make one attempt. After a transient error, back off and return None."""

@@ -16,6 +16,9 @@ from .prefetch import PrefetchWindow
 _MAX_WAIT = 1.0
 _MAX_RELEASE_DELAY = 30
 _MAX_UNSENT_OUTCOMES = 15_000
+_LAST_ATTEMPT_PAUSE = 1.0
+# After only the pause, the worker would receive nothing else.
+_SURPLUS_LAST_ATTEMPT_DELAY = 5.0
 
 
 class ReceivePlan(NamedTuple):
@@ -49,6 +52,9 @@ class JobScheduler:
         self._window = PrefetchWindow(prefetch)
         self._worker_id = create_worker_id()
         self._isolation = CrashIsolation()
+        self._last_attempt: Job | None = None
+        """The unprotected last attempt whose outcome is not confirmed."""
+        self._paused_until = 0.0
         self._runs: dict[object, JobRun] = {}
         """The run of each key that is ready or has a running handler."""
         self._free_handlers = self._idle_handlers = concurrency
@@ -72,6 +78,8 @@ class JobScheduler:
                 return None
             self._isolation.record_request(queue, state, now)
             oldest = next((now - job.started_at for job in self.running), 0)
+            if state == "empty" and self.overdue:
+                oldest = max(now - run.current.started_at for run in self._runs.values() if run.current)
             status = f"id={self._worker_id}, state={state}, oldest_job_ms={int(oldest * 1000)}"
             return ReceivePlan(state, status, count, in_order)
 
@@ -90,7 +98,7 @@ class JobScheduler:
             run.waiting.append(Job(document, run, now + lease))
         with self._lock:
             self._isolation.record_response(queue, isolate_ms, now)
-            if plan.state == "working" and isolate_ms is None:
+            if plan.state == "working" and not isolate_ms:
                 if 2 * len(documents) >= plan.max_count and len(queue.ready) < self._free_handlers:
                     self._window.grow()
                 queue.record_response(len(documents) >= plan.max_count)
@@ -101,6 +109,8 @@ class JobScheduler:
                 if self._enqueue(run):
                     jobs += run.waiting
             queue.waiting += len(jobs)
+            if isolate_ms is None and jobs and jobs[0].document.get("last_attempt"):
+                self._guard_last_attempt(jobs[0], now)
             self._dispatch(now)
         self._notify()
         return jobs
@@ -155,6 +165,8 @@ class JobScheduler:
         """Record that the outcomes of these jobs need no further request."""
         with self._lock:
             self._unconfirmed -= len(jobs)
+            if self._last_attempt in jobs:
+                self._last_attempt, self._paused_until = None, 0
         self._notify()
 
     def mark_lost(self, job: Job) -> None:
@@ -186,13 +198,27 @@ class JobScheduler:
             self._dispatch(now)
         self._notify()
 
+    def _guard_last_attempt(self, job: Job, now: float) -> None:
+        """Hold only one last attempt, and briefly start no other job.
+
+        A broker that ignores the worker's status leaves it unprotected: any crash dead-letters it.
+        """
+        self._paused_until = now + _LAST_ATTEMPT_PAUSE
+        if self._last_attempt:
+            self._release_waiting(job.run, Outcome("release", delay=_SURPLUS_LAST_ATTEMPT_DELAY))
+            return
+        self._last_attempt, self._window.size = job, 0
+        for run in list(self._runs.values()):
+            if run is not job.run:
+                self._release_waiting(run)
+
     def _is_drained(self) -> bool:
         """Return whether a suspect would start at once, and its crash would affect no other job."""
         holds_jobs = self.running or self._unconfirmed or any(queue.waiting for queue in self._queues)
         return not holds_jobs and self._free_handlers > 0
 
     def _capacity(self, queue: QueueBuffer, now: float) -> int:
-        if len(queue.finished) >= _MAX_UNSENT_OUTCOMES:
+        if len(queue.finished) >= _MAX_UNSENT_OUTCOMES or now < self._paused_until:
             return 0
         for higher in self._queues:
             if higher is queue:
@@ -211,7 +237,7 @@ class JobScheduler:
         for queue in self._queues:
             if queue.ready:
                 return queue.ready
-            if not self._isolation.queue and queue.blocks_lower_queues(now):
+            if not self._isolation.queue and now >= self._paused_until and queue.blocks_lower_queues(now):
                 break
         return None
 

@@ -58,7 +58,12 @@ impl Api {
             ),
             ("clock", clock::clock_health(&parts.groups.peers().time(), self.access.broker_id)),
             ("disk", disk_health(parts, &storage).report(self.failing_disk())),
-            ("background_tasks", self.background_tasks_health().report(self.queues.cron_conditions())),
+            (
+                "background_tasks",
+                self.background_tasks_health()
+                    .report(self.queues.cron_conditions())
+                    .report(self.queues.suspect_condition()),
+            ),
             ("limits", storage.limits.health()),
         ]);
         let timestamp_ms = parts.env.clock.now_ms();

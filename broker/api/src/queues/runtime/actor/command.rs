@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use engine::partition::Replica;
 use engine::queue::{AckChange, JobStatus, OffsetRanges, QueueDefinition, RecordRetryState};
@@ -108,11 +108,15 @@ impl PendingReceive {
 
 /// Sends commands to a queue task.
 #[derive(Clone)]
-pub(crate) struct QueueTaskHandle(pub(crate) mpsc::Sender<QueueCommand>);
+pub(crate) struct QueueTaskHandle {
+    pub(crate) sender: mpsc::Sender<QueueCommand>,
+    /// Since when crash suspects have been stalled, or `i64::MAX`. Health checks cannot wait for a response.
+    pub(crate) stalled_since_ms: Arc<AtomicI64>,
+}
 
 impl QueueTaskHandle {
     /// Sends a command. Returns false if the task has stopped.
     pub(crate) async fn send(&self, command: QueueCommand) -> bool {
-        self.0.send(command).await.is_ok()
+        self.sender.send(command).await.is_ok()
     }
 }

@@ -74,7 +74,7 @@ impl QueueTask {
         self.rotate_partitions().into_iter().find_map(|id| {
             let partition = self.partitions.get_mut(&id).filter(|partition| partition.can_deliver())?;
             let dispatcher = partition.dispatcher.as_mut()?;
-            let (record, isolate_ms) = dispatcher.lease_suspect(&status.id, lease_ms, now_ms)?;
+            let (record, isolate_ms) = dispatcher.lease_suspect(status, lease_ms, now_ms)?;
             partition.replica.last_lease.fetch_max(dispatcher.last_lease(), Ordering::Relaxed);
             Some((PendingLeasedDelivery::new(partition, self.queue.id, level, vec![record]), isolate_ms))
         })

@@ -22,7 +22,7 @@ pub(crate) mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use engine::metadata::feature_level;
@@ -80,6 +80,8 @@ pub(crate) struct QueueTask {
     /// When a worker last began to wait, because no leader had records for it.
     last_wait: Option<Instant>,
     workers: WorkerRegistry,
+    /// Shared with the [`QueueTaskHandle`].
+    stalled_since_ms: Arc<AtomicI64>,
     last_attempts: last_attempt_throttle::LastAttemptThrottle,
     /// Number of dead letters that this task has written.
     dead_lettered: u64,
@@ -99,6 +101,7 @@ impl QueueTask {
         read_ahead: Arc<BrokerReadAheadBudget>,
     ) -> (Self, QueueTaskHandle) {
         let (sender, commands) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
+        let stalled_since_ms = Arc::new(AtomicI64::new(i64::MAX));
         let mut task = Self {
             api,
             filter: None,
@@ -117,6 +120,7 @@ impl QueueTask {
             last_request: Instant::now(),
             last_wait: None,
             workers: WorkerRegistry::default(),
+            stalled_since_ms: stalled_since_ms.clone(),
             last_attempts: last_attempt_throttle::LastAttemptThrottle::default(),
             dead_lettered: 0,
             discarded: 0,
@@ -125,7 +129,7 @@ impl QueueTask {
             queue: queue.clone(),
         };
         task.update_settings(queue);
-        (task, QueueTaskHandle(sender))
+        (task, QueueTaskHandle { sender, stalled_since_ms })
     }
 
     /// Runs until `stop` is cancelled. Outstanding leases are then forgotten: their records are redelivered,
@@ -148,6 +152,8 @@ impl QueueTask {
                 self.handle_command(command);
             }
             self.advance();
+            self.stalled_since_ms
+                .store(self.workers.stalled_since_ms().unwrap_or(i64::MAX), Ordering::Relaxed);
         }
         self.partitions.values_mut().for_each(|partition| {
             partition.dispatcher = None;
