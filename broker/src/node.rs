@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::DiskLock;
+use engine::metadata::cluster_limits::ClusterLimits;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use mirror::{MirrorMetrics, MirrorService};
@@ -406,6 +407,7 @@ fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
         replace_after: Duration::from_millis(config.cluster.replace_after),
         rebalance: config.cluster.rebalance,
         replica_limit: config.limits.replica_limit(),
+        cluster_limits: ClusterLimits::new(&config.limits, engine::runtime::memory_limit().bytes),
     }
 }
 

@@ -176,7 +176,7 @@ async fn timed_out_transaction_is_aborted_and_producer_is_fenced() {
     loop {
         let state = api
             .transactions
-            .describe_transactions(&context(), &["slow".to_owned()])
+            .describe_transactions(&context(), api::TransactionSelection::Id("slow"))
             .unwrap()
             .pop()
             .unwrap()

@@ -48,7 +48,8 @@ impl CommandContext {
     /// Creates a client for interactive requests, with a limited number of retries.
     pub(crate) fn client(&self) -> Result<Client, CommandFailure> {
         let retry = RetryConfig { retries: MAX_RETRIES, ..RetryConfig::default() };
-        Ok(Client::start(ClientConfig { retry, ..self.config()? })?)
+        // The lists of groups and of transactional IDs are not paginated.
+        Ok(Client::start(ClientConfig { retry, message_bytes_max: 1 << 30, ..self.config()? })?)
     }
 
     /// Creates a client for streaming records, which retries until the stream's own deadlines expire.

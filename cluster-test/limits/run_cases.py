@@ -7,10 +7,11 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import broker_limits
+import idle_state_limits
 import partition_limits
 import request_limits
 import schema_limits
@@ -30,6 +31,7 @@ class Suite:
     cases: Sequence[Case]
     is_default: bool = True
     memory_mib: int = 16_384
+    settings: dict[str, str] = field(default_factory=dict)
     replaced: tuple[int, ...] = (3, 2, 1)
     """Once every broker is replaced, all state has been transferred, whichever broker serves it."""
 
@@ -37,7 +39,9 @@ class Suite:
 SUITES = {
     "requests": Suite(request_limits.CASES + transaction_limits.CASES),
     "schemas": Suite(schema_limits.CASES),
-    "state": Suite(partition_limits.CASES + state_limits.CASES),
+    "state": Suite(partition_limits.CASES + state_limits.CASES, settings=state_limits.SETTINGS),
+    "idle-state": Suite([idle_state_limits.commit_cost, *idle_state_limits.CASES], replaced=(3,)),
+    "low-limits": Suite(idle_state_limits.CASES, settings=idle_state_limits.SMALL_SETTINGS, replaced=(3,)),
     "share-groups": Suite(share_limits.CASES, replaced=(3,)),
     "small-brokers": Suite(
         [broker_limits.replicas_per_broker, broker_limits.in_flight_share], memory_mib=768, replaced=(3,)
@@ -122,6 +126,7 @@ def main() -> None:
             cluster = LimitCluster(
                 arguments.bin_dir / "altair", data, logs, arguments.jar, arguments.scale or 1
             )
+            cluster.settings |= suite.settings
             passed = run_suite(cluster, suite, cases)
             failed += [case for case in map(case_name, cases) if case not in passed]
     if failed:

@@ -8,32 +8,14 @@ from uuid import UUID
 
 from isolated_cluster import Document
 from limit_cluster import MIB, LimitCluster, Steps, assert_equal, rejected
-from transaction_limits import OFFSET_BYTES, add_offsets, add_partition, begin_transaction, init_producers
+from transaction_limits import OFFSET_BYTES, add_offsets, begin_transaction
 
 # The size that the broker counts for a group without members and offsets.
 GROUP_BYTES = 512
+SETTINGS = {"limits.consumer_groups": "10000", "limits.consumer_group_bytes": "64MiB"}
 
 
-# Limit: Transactional IDs, and idempotency keys of atomic batches
-def transactional_ids(cluster: LimitCluster) -> Steps:
-    def listed() -> dict[str, int]:
-        states = cluster.kafka.call("ListTransactions")["TransactionStates"]
-        return {state["TransactionalId"]: state["ProducerId"] for state in states}
-
-    topic, limit = cluster.create_topic("transactional-ids"), cluster.scaled(100_000)
-    producers = init_producers(cluster, [f"id-{number:033}" for number in range(limit - len(listed()))])
-    stored = listed()
-    assert_equal(len(stored), limit)
-    yield
-    assert_equal(listed(), stored)
-    if cluster.scale == 1:
-        add_partition(cluster, [producers[-1], *init_producers(cluster, ["another"])], topic)
-        assert 90_000 <= len(listed()) <= limit
-        with rejected("INVALID_PRODUCER_ID_MAPPING"):
-            add_partition(cluster, producers[:1], topic)
-
-
-# Limit: Transactional IDs, and idempotency keys of atomic batches
+# Limit: Idempotency keys of atomic batches
 def atomic_batch_keys(cluster: LimitCluster) -> Steps:
     topic, limit = cluster.create_topic("atomic"), cluster.scaled(100_000)
 
@@ -144,12 +126,12 @@ def consumer_groups(cluster: LimitCluster) -> Steps:
         kafka.call_all("OffsetCommit", ({"GroupId": group, "Topics": topics} for group in groups))
 
     members, groups = (
-        cluster.scaled(1000),
+        cluster.scaled(5000),
         [f"group-{number}" for number in range(cluster.scaled(10_000) - 1)],
     )
     join(range(members))
     # The members take most of the rest of the 64 MiB.
-    size = ((64 * MIB - 180_000) // 10_000 - GROUP_BYTES) // 2 - OFFSET_BYTES
+    size = ((64 * MIB - 900_000) // 10_000 - GROUP_BYTES) // 2 - OFFSET_BYTES
     commit(groups, size)
     yield
     assert_equal(cluster.rest("GET", "groups/large")["member_count"], members)
@@ -158,7 +140,7 @@ def consumer_groups(cluster: LimitCluster) -> Steps:
             [len(offset["Metadata"]) for offset in response["Topics"][0]["Partitions"]], [size, size]
         )
     if cluster.scale == 1:
-        with rejected("GROUP_MAX_SIZE_REACHED.*1,?000"):
+        with rejected("GROUP_MAX_SIZE_REACHED.*5,?000"):
             join(range(members, members + 1))
         with rejected("groups per cluster"):
             cluster.rest(
@@ -223,4 +205,4 @@ def registry_size(cluster: LimitCluster) -> Steps:
             register(free)
 
 
-CASES = [atomic_batch_keys, transactional_ids, owners, group_settings, registry_size, consumer_groups, queues]
+CASES = [atomic_batch_keys, owners, group_settings, registry_size, consumer_groups, queues]

@@ -105,11 +105,11 @@ pub use groups::kafka::{
 pub use groups::{
     AssignedPartition, CommitOffsetsRequest, CommittedOffset, ConsumerGroupLayer, ConsumerLag,
     DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupResult, DescribeGroupsRequest,
-    FetchOffsetsRequest, GroupDescription, GroupDescriptions, GroupMember, GroupPartitionDescription,
-    GroupPartitionLag, GroupSummary, HeartbeatReply, HeartbeatRequest, JoinGroupReply, JoinGroupRequest,
-    LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionCommit, PartitionResetResult,
-    PauseGroupRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest, ResetPartitionSelection,
-    ResetTarget,
+    FetchOffsetsRequest, GroupDescription, GroupDescriptions, GroupListQuery, GroupMember,
+    GroupPartitionDescription, GroupPartitionLag, GroupSummary, HeartbeatReply, HeartbeatRequest,
+    JoinGroupReply, JoinGroupRequest, LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionCommit,
+    PartitionResetResult, PauseGroupRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest,
+    ResetPartitionSelection, ResetTarget,
 };
 pub use metrics::{ApiMetrics, FetchSessionMetrics};
 pub use mirrors::{
@@ -177,7 +177,7 @@ pub use topics::{
     TopicWatcher, UndeleteTopicRequest, UpdateTopicRequest,
 };
 pub use transactions::TransactionLayer;
-pub use transactions::describe::TransactionDescription;
+pub use transactions::describe::{TransactionDescription, TransactionSelection};
 pub use transactions::lifecycle::InitTransactionalProducerRequest;
 pub use wake_tracked_future::WakeTrackedFuture;
 

@@ -4,18 +4,22 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-/// Maximum number of entries in a chunk.
-const CHUNK_LEN_MAX: usize = 64;
+/// Maximum number of entries or children in a chunk.
+const CHUNK_LEN_MAX: usize = 32;
 
-type Chunk<K, V> = Arc<Vec<(K, V)>>;
-
-/// An ordered copy-on-write map. A clone copies one pointer per chunk, and the first change to a shared chunk
-/// copies only that chunk.
+/// An ordered copy-on-write map, stored as a B-tree. A clone copies one pointer, and a change copies only the shared
+/// chunks on the path to its entry.
 #[derive(Clone)]
 pub struct ChunkedMap<K, V> {
-    /// Sorted by key, within and across chunks. No chunk is empty.
-    chunks: Vec<Chunk<K, V>>,
+    root: Option<Arc<Chunk<K, V>>>,
     len: usize,
+}
+
+/// A node of the tree, sorted by key. No chunk is empty, and all leaves have the same depth.
+#[derive(Debug, Clone)]
+enum Chunk<K, V> {
+    Leaf(Vec<(K, V)>),
+    Branch(Vec<Arc<Self>>),
 }
 
 /// An entry that differs between two versions of a map.
@@ -42,7 +46,24 @@ impl<K, V> ChunkedMap<K, V> {
 
     /// Iterates over the entries in key order.
     pub fn iter(&self) -> Iter<'_, K, V> {
-        Iter { chunks: self.chunks.iter(), entries: [].iter() }
+        let mut iter = Iter { branches: Vec::new(), entries: [].iter() };
+        self.root.iter().for_each(|root| iter.enter(root));
+        iter
+    }
+
+    /// Iterates over the entries whose key is `first` or greater, in key order.
+    pub fn iter_from(&self, first: &K) -> Iter<'_, K, V>
+    where
+        K: Ord,
+    {
+        let (mut chunk, mut branches) = (self.root.as_deref(), Vec::new());
+        while let Some(Chunk::Branch(children)) = chunk {
+            let index = child_index(children, first);
+            branches.push(children[index + 1..].iter());
+            chunk = Some(&children[index]);
+        }
+        let entries = chunk.map_or(&[][..], Chunk::entries);
+        Iter { branches, entries: entries[entries.partition_point(|(key, _)| key < first)..].iter() }
     }
 
     /// Iterates over the values whose key is `first` or greater, in key order.
@@ -50,11 +71,7 @@ impl<K, V> ChunkedMap<K, V> {
     where
         K: Ord,
     {
-        let (index, position) = self.search::<K>(first);
-        let position = position.unwrap_or_else(|position| position);
-        let mut chunks = self.chunks[index..].iter();
-        let entries = chunks.next().map_or(&[][..], |chunk| &chunk[position..]).iter();
-        Values(Iter { chunks, entries })
+        Values(self.iter_from(first))
     }
 
     /// Iterates over the keys in order.
@@ -72,8 +89,11 @@ impl<K, V> ChunkedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (chunk, position) = self.search(key);
-        position.ok().map(|position| &self.chunks[chunk][position].1)
+        let mut chunk = self.root.as_deref()?;
+        while let Chunk::Branch(children) = chunk {
+            chunk = &children[child_index(children, key)];
+        }
+        Some(&chunk.entries()[entry_index(chunk.entries(), key).ok()?].1)
     }
 
     /// Returns true if the map has an entry for `key`.
@@ -81,17 +101,7 @@ impl<K, V> ChunkedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.search(key).1.is_ok()
-    }
-
-    /// Returns the index of the chunk to which `key` belongs, and the result of a binary search in that chunk.
-    fn search<Q: Ord + ?Sized>(&self, key: &Q) -> (usize, Result<usize, usize>)
-    where
-        K: Borrow<Q>,
-    {
-        let index = self.chunks.partition_point(|chunk| chunk[0].0.borrow() <= key).saturating_sub(1);
-        let search = |chunk: &Chunk<K, V>| chunk.binary_search_by(|(other, _)| other.borrow().cmp(key));
-        (index, self.chunks.get(index).map_or(Err(0), search))
+        self.get(key).is_some()
     }
 }
 
@@ -103,29 +113,44 @@ impl<K: Ord, V> ChunkedMap<K, V> {
         before: &'a Self,
         is_same: impl Fn(&V, &V) -> bool + 'a,
     ) -> impl Iterator<Item = EntryChange<'a, K, V>> {
-        let removed = before
-            .unshared_entries(self)
-            .filter(move |(key, _)| !self.contains_key(key))
-            .map(|(key, value)| EntryChange { key, before: Some(value), after: None });
-        let written = self.unshared_entries(before).filter_map(move |(key, value)| {
-            let previous = before.get(key);
-            let is_changed = previous.is_none_or(|previous| !is_same(previous, value));
-            is_changed.then_some(EntryChange { key, before: previous, after: Some(value) })
-        });
-        removed.chain(written)
-    }
-
-    fn unshared_entries<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a (K, V)> {
-        let mut candidates = other.chunks.iter().peekable();
-        let is_unshared = move |chunk: &&Chunk<K, V>| {
-            while let Some(candidate) = candidates.next_if(|other| other[0].0 <= chunk[0].0) {
-                if Arc::ptr_eq(candidate, chunk) {
-                    return false;
-                }
+        let [old, new] =
+            unshared_leaves([before, self]).map(|leaves| leaves.into_iter().flat_map(Chunk::entries));
+        let (mut old, mut new) = (old.peekable(), new.peekable());
+        let (mut removed, mut written) = (Vec::new(), Vec::new());
+        loop {
+            while let Some((key, value)) =
+                old.next_if(|(key, _)| new.peek().is_none_or(|(next, _)| key < next))
+            {
+                removed.push(EntryChange { key, before: Some(value), after: None });
             }
-            true
-        };
-        self.chunks.iter().filter(is_unshared).flat_map(|chunk| chunk.iter())
+            let Some((key, value)) = new.next() else { return removed.into_iter().chain(written) };
+            let previous = old.next_if(|(other, _)| other == key).map(|(_, previous)| previous);
+            if previous.is_none_or(|previous| !is_same(previous, value)) {
+                written.push(EntryChange { key, before: previous, after: Some(value) });
+            }
+        }
+    }
+}
+
+/// Returns the leaves of each map that the other map does not share, in key order.
+fn unshared_leaves<K, V>(maps: [&ChunkedMap<K, V>; 2]) -> [Vec<&Chunk<K, V>>; 2] {
+    let height = |level: &[&Chunk<K, V>]| level.first().map_or(0, |chunk| chunk.height());
+    let mut levels = maps.map(|map| Vec::from_iter(map.root.as_deref()));
+    loop {
+        let mut addresses: Vec<_> = levels.iter().flatten().map(|chunk| std::ptr::from_ref(*chunk)).collect();
+        addresses.sort_unstable();
+        let shared: Vec<_> =
+            addresses.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
+        for level in &mut levels {
+            level.retain(|chunk| shared.binary_search(&std::ptr::from_ref(*chunk)).is_err());
+        }
+        let highest = height(&levels[0]).max(height(&levels[1]));
+        if highest == 0 {
+            return levels;
+        }
+        for level in levels.iter_mut().filter(|level| height(level) == highest) {
+            *level = level.iter().flat_map(|chunk| chunk.children()).map(Arc::as_ref).collect();
+        }
     }
 }
 
@@ -135,9 +160,19 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (chunk, position) = self.search(key);
-        let position = position.ok()?;
-        Some(&mut Arc::make_mut(&mut self.chunks[chunk])[position].1)
+        self.get(key)?;
+        let mut chunk = self.root.as_mut()?;
+        loop {
+            match Arc::make_mut(chunk) {
+                Chunk::Leaf(entries) => {
+                    return entry_index(entries, key).ok().map(|index| &mut entries[index].1);
+                }
+                Chunk::Branch(children) => {
+                    let index = child_index(children, key);
+                    chunk = &mut children[index];
+                }
+            }
+        }
     }
 
     /// Looks up a value in order to change it, and inserts the default value first if there is none.
@@ -153,26 +188,13 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
 
     /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let (index, position) = self.search(&key);
-        if self.chunks.is_empty() {
-            self.chunks.push(Arc::default());
+        let root = self.root.get_or_insert_with(|| Arc::new(Chunk::Leaf(Vec::new())));
+        let (previous, sibling) = Arc::make_mut(root).insert(key, value, true);
+        if let Some(sibling) = sibling {
+            *root = Arc::new(Chunk::Branch(vec![root.clone(), Arc::new(sibling)]));
         }
-        let is_last = index + 1 == self.chunks.len();
-        let chunk = Arc::make_mut(&mut self.chunks[index]);
-        match position {
-            Ok(position) => return Some(std::mem::replace(&mut chunk[position].1, value)),
-            Err(position) => chunk.insert(position, (key, value)),
-        }
-        self.len += 1;
-        if chunk.len() > CHUNK_LEN_MAX {
-            // Ascending keys leave full chunks behind.
-            let split =
-                if position == Err(CHUNK_LEN_MAX) && is_last { CHUNK_LEN_MAX } else { CHUNK_LEN_MAX / 2 };
-            let rest = chunk.split_off(split);
-            chunk.shrink_to_fit();
-            self.chunks.insert(index + 1, Arc::new(rest));
-        }
-        None
+        self.len += usize::from(previous.is_none());
+        previous
     }
 
     /// Removes a value and returns it.
@@ -180,41 +202,143 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (index, position) = self.search(key);
-        let position = position.ok()?;
-        let (_, value) = Arc::make_mut(&mut self.chunks[index]).remove(position);
-        self.len -= 1;
-        if self.chunks[index].is_empty() {
-            self.chunks.remove(index);
-        } else {
-            self.merge_with_next_if_small(index);
-            self.merge_with_next_if_small(index.saturating_sub(1));
+        self.get(key)?;
+        let root = self.root.as_mut()?;
+        let value = Arc::make_mut(root).remove(key);
+        while let [only_child] = root.children() {
+            *root = only_child.clone();
         }
-        Some(value)
+        self.len -= 1;
+        self.root.take_if(|root| root.len() == 0);
+        value
+    }
+}
+
+impl<K, V> Chunk<K, V> {
+    fn entries(&self) -> &[(K, V)] {
+        if let Self::Leaf(entries) = self { entries } else { &[] }
     }
 
-    fn merge_with_next_if_small(&mut self, index: usize) {
-        let Some([chunk, next]) = self.chunks.get(index..index + 2) else { return };
-        if chunk.len() + next.len() <= CHUNK_LEN_MAX / 2 {
-            let next = Arc::unwrap_or_clone(self.chunks.remove(index + 1));
-            Arc::make_mut(&mut self.chunks[index]).extend(next);
+    fn children(&self) -> &[Arc<Self>] {
+        if let Self::Branch(children) = self { children } else { &[] }
+    }
+
+    fn len(&self) -> usize {
+        self.entries().len() + self.children().len()
+    }
+
+    fn height(&self) -> usize {
+        self.children().first().map_or(0, |child| child.height() + 1)
+    }
+
+    fn first_key(&self) -> &K {
+        match self {
+            Self::Leaf(entries) => &entries[0].0,
+            Self::Branch(children) => children[0].first_key(),
         }
     }
+}
+
+impl<K: Ord + Clone, V: Clone> Chunk<K, V> {
+    /// Returns the previous value, and the new right sibling if the chunk was split. `is_last` is true for the last
+    /// chunk of its level.
+    fn insert(&mut self, key: K, value: V, is_last: bool) -> (Option<V>, Option<Self>) {
+        match self {
+            Self::Leaf(entries) => match entry_index(entries, &key) {
+                Ok(index) => (Some(std::mem::replace(&mut entries[index].1, value)), None),
+                Err(index) => (None, insert_and_split(entries, index, (key, value), is_last).map(Self::Leaf)),
+            },
+            Self::Branch(children) => {
+                let index = child_index(children, &key);
+                let is_last = is_last && index + 1 == children.len();
+                let (previous, sibling) = Arc::make_mut(&mut children[index]).insert(key, value, is_last);
+                let rest = sibling
+                    .and_then(|sibling| insert_and_split(children, index + 1, Arc::new(sibling), is_last));
+                (previous, rest.map(Self::Branch))
+            }
+        }
+    }
+
+    fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        match self {
+            Self::Leaf(entries) => entry_index(entries, key).ok().map(|index| entries.remove(index).1),
+            Self::Branch(children) => {
+                let index = child_index(children, key);
+                let value = Arc::make_mut(&mut children[index]).remove(key);
+                if children[index].len() == 0 {
+                    children.remove(index);
+                } else {
+                    Self::merge_with_next_if_small(children, index);
+                    Self::merge_with_next_if_small(children, index.saturating_sub(1));
+                }
+                value
+            }
+        }
+    }
+
+    fn merge_with_next_if_small(siblings: &mut Vec<Arc<Self>>, index: usize) {
+        let Some([chunk, next]) = siblings.get(index..index + 2) else { return };
+        if chunk.len() + next.len() <= CHUNK_LEN_MAX / 2 {
+            let next = siblings.remove(index + 1);
+            match Arc::make_mut(&mut siblings[index]) {
+                Self::Leaf(entries) => entries.extend_from_slice(next.entries()),
+                Self::Branch(children) => children.extend_from_slice(next.children()),
+            }
+        }
+    }
+}
+
+/// Returns the index of the child to which `key` belongs.
+fn child_index<K: Borrow<Q>, V, Q: Ord + ?Sized>(children: &[Arc<Chunk<K, V>>], key: &Q) -> usize {
+    children[1..].partition_point(|child| child.first_key().borrow() <= key)
+}
+
+fn entry_index<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    entries.binary_search_by(|(other, _)| other.borrow().cmp(key))
+}
+
+/// Inserts an item into a chunk, and returns the upper part of the chunk if it has become too long.
+fn insert_and_split<T>(items: &mut Vec<T>, index: usize, item: T, is_last: bool) -> Option<Vec<T>> {
+    // Ascending keys leave full chunks behind.
+    if is_last && index == CHUNK_LEN_MAX {
+        return Some(vec![item]);
+    }
+    items.reserve_exact(1);
+    items.insert(index, item);
+    let upper = (items.len() > CHUNK_LEN_MAX).then(|| items.split_off(CHUNK_LEN_MAX / 2))?;
+    items.shrink_to_fit();
+    Some(upper)
 }
 
 /// An iterator over the entries of a [`ChunkedMap`], in key order.
 #[derive(Debug, Clone)]
 pub struct Iter<'a, K, V> {
-    chunks: std::slice::Iter<'a, Chunk<K, V>>,
+    /// The unvisited children at each level above the current leaf.
+    branches: Vec<std::slice::Iter<'a, Arc<Chunk<K, V>>>>,
     entries: std::slice::Iter<'a, (K, V)>,
+}
+
+impl<'a, K, V> Iter<'a, K, V> {
+    fn enter(&mut self, chunk: &'a Chunk<K, V>) {
+        match chunk {
+            Chunk::Leaf(entries) => self.entries = entries.iter(),
+            Chunk::Branch(children) => self.branches.push(children.iter()),
+        }
+    }
 }
 
 impl<'a, K, V> Iterator for Iter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.entries.as_slice().is_empty() {
-            self.entries = self.chunks.next()?.iter();
+        while self.entries.as_slice().is_empty() {
+            match self.branches.last_mut()?.next() {
+                Some(child) => self.enter(child),
+                None => _ = self.branches.pop(),
+            }
         }
         self.entries.next().map(|(key, value)| (key, value))
     }
@@ -255,7 +379,7 @@ impl<'a, K, V> IntoIterator for &'a ChunkedMap<K, V> {
 
 impl<K, V> Default for ChunkedMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Vec::new(), len: 0 }
+        Self { root: None, len: 0 }
     }
 }
 
@@ -309,7 +433,7 @@ mod tests {
 
     #[test]
     fn change_copies_and_compares_one_chunk_at_any_size() {
-        for size in [100, 10_000] {
+        for size in [100, 100_000] {
             let value = Arc::new(());
             let before: ChunkedMap<u32, Arc<()>> = (0..size).map(|key| (key, value.clone())).collect();
             let references = Arc::strong_count(&value);
@@ -331,12 +455,12 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
         #[test]
         fn behaves_like_a_btree_map_and_leaves_clones_unchanged(
-            rounds in prop::collection::vec((0..400_u16, 0..200_u16, prop::option::of(0..3_u8)), 1..12),
+            rounds in prop::collection::vec((0..1500_u16, 0..1500_u16, 1..3_usize, prop::option::of(0..3_u8)), 1..12),
         ) {
             let (mut map, mut model) = (ChunkedMap::default(), BTreeMap::new());
-            for (first, count, value) in rounds {
+            for (first, count, step, value) in rounds {
                 let (old_map, old_model) = (map.clone(), model.clone());
-                for key in first..first + count {
+                for key in (first..first + count).step_by(step) {
                     match value {
                         Some(value) => prop_assert_eq!(map.insert(key, value), model.insert(key, value)),
                         None => prop_assert_eq!(map.remove(&key), model.remove(&key)),
@@ -344,11 +468,11 @@ mod tests {
                 }
                 prop_assert!(map.iter().eq(&model) && old_map.iter().eq(&old_model));
                 prop_assert_eq!(map.len(), model.len());
-                prop_assert!((0..600_u16).all(|key| map.get(&key) == model.get(&key)));
+                prop_assert!((0..3000_u16).all(|key| map.get(&key) == model.get(&key)));
                 prop_assert!(map.values_from(&first).eq(model.range(first..).map(|(_, value)| value)));
                 let changes = map.changes_since(&old_map, |a, b| a == b);
                 let found: BTreeSet<_> = changes.map(|change| (*change.key, change.before, change.after)).collect();
-                let all = (0..600_u16).map(|key| (key, old_model.get(&key), model.get(&key)));
+                let all = (0..3000_u16).map(|key| (key, old_model.get(&key), model.get(&key)));
                 let expected: BTreeSet<_> = all.filter(|(_, before, after)| before != after).collect();
                 prop_assert_eq!(found, expected);
             }

@@ -434,6 +434,15 @@ section! {
         /// the limit are rejected. `none` allows one replica per 1.5 MiB of the broker's memory limit, up to
         /// about two thirds of its open file limit.
         pub replicas: Option<u32> as OptionalNumber [AllowedRange::AtLeast(1)] = None;
+        /// Maximum number of consumer groups in the cluster, with or without members. `none` means 250,000, or less
+        /// [on a small broker](limits.md#groups-and-transactional-ids). The highest value of any broker applies.
+        pub consumer_groups: Option<u32> as OptionalNumber [AllowedRange::Between(100, 2_000_000)] = None;
+        /// Maximum size of the members, assignments and committed offsets of all consumer groups. `none` means one
+        /// eighth of the broker's memory limit, from 64 to 512 MiB. The highest value of any broker applies.
+        pub consumer_group_bytes: Option<u64> as OptionalSize [AllowedRange::Between(MIB, 2 * GIB)] = None;
+        /// Number of transactional IDs that the cluster keeps before it evicts idle ones. `none` means 1,000,000, or
+        /// less [on a small broker](limits.md#groups-and-transactional-ids). The highest value of any broker applies.
+        pub transactional_ids: Option<u32> as OptionalNumber [AllowedRange::Between(100, 10_000_000)] = None;
     }
 }
 

@@ -46,7 +46,8 @@ calls! {
         group_admin::reset_response(api.groups.reset_offsets(&context, group_admin::reset_request(request)?).await?)
     }
     list_groups(pb::ListGroupsRequest { filter }) -> pb::ListGroupsResponse within DEFAULT_METADATA_TIMEOUT {
-        let groups = api.groups.list_groups(&context, &filter)?.into_iter().map(group_admin::summary_to_proto).collect();
+        let groups = api.groups.list_groups(&context, api::GroupListQuery { name: &filter, ..Default::default() })?;
+        let groups = groups.into_iter().map(group_admin::summary_to_proto).collect();
         pb::ListGroupsResponse { groups, stale_ms: stale_ms(api) }
     }
     describe_groups(pb::DescribeGroupsRequest { group_ids: groups, lag })

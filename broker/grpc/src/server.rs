@@ -101,7 +101,8 @@ fn build_services(
     };
     Ok(Routes::new(serve!(BrokerServer))
         .add_service(serve!(AdminServer))
-        .add_service(serve!(GroupsServer))
+        // The list of groups is not paginated.
+        .add_service(GroupsServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(KeyBatchesServer))
         .add_service(serve!(KeyListingServer))
         .add_service(serve!(MirrorsServer))
@@ -117,7 +118,10 @@ fn build_services(
         // A snapshot has the offsets of all groups, which the limits of the metadata bound.
         .add_service(BackupServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(MirrorReplicationServer))
-        .add_service(serve!(TransactionsServer))
+        // The list of transactional IDs is not paginated.
+        .add_service(
+            TransactionsServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes),
+        )
         .add_service(health)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)

@@ -3,7 +3,7 @@
 
 use api::{
     Acks, DEFAULT_METADATA_TIMEOUT, ProduceRequest, TransactionDescription, TransactionOutcome,
-    TransactionState,
+    TransactionSelection, TransactionState,
 };
 use wire::pb;
 use wire::pb::transactions_server::Transactions;
@@ -15,18 +15,28 @@ use super::{convert, produce_stream};
 calls! {
     Transactions, |api, context|
 
-    list_transactions(pb::ListTransactionsRequest { id })
-        -> pb::ListTransactionsResponse within DEFAULT_METADATA_TIMEOUT {
-        let ids: Vec<String> = Some(id).into_iter().filter(|id| !id.is_empty()).collect();
-        let descriptions = api.transactions.describe_transactions(&context, &ids)?;
-        pb::ListTransactionsResponse { transactions: descriptions.into_iter().map(transaction_to_proto).collect() }
-    }
     abort_transaction(pb::AbortTransactionRequest { id })
         -> pb::AbortTransactionResponse within DEFAULT_METADATA_TIMEOUT {
         api.transactions.abort_transaction(&context, id).await?;
         pb::AbortTransactionResponse {}
     }
     --
+    async fn list_transactions(
+        &self,
+        request: tonic::Request<pb::ListTransactionsRequest>,
+    ) -> Result<tonic::Response<pb::ListTransactionsResponse>, tonic::Status> {
+        let in_progress = request.metadata().get("altair-in-progress").is_some_and(|value| value == "true");
+        let selection = match request.get_ref().id.as_str() {
+            "" if in_progress => TransactionSelection::InProgress,
+            "" => TransactionSelection::All,
+            id => TransactionSelection::Id(id),
+        };
+        let context = request_context(&request, DEFAULT_METADATA_TIMEOUT);
+        let descriptions = self.api.transactions.describe_transactions(&context, selection)?;
+        let transactions = descriptions.into_iter().map(transaction_to_proto).collect();
+        Ok(tonic::Response::new(pb::ListTransactionsResponse { transactions }))
+    }
+
     async fn produce_atomically(
         &self,
         request: tonic::Request<pb::ProduceAtomicallyRequest>,

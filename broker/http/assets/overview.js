@@ -55,7 +55,7 @@ export function overviewPage(page) {
       // Lag is more expensive to compute and changes slowly, so it is polled less often.
       if (Date.now() - slowDataFetchedAt >= SLOW_POLL_INTERVAL_MS) {
         const [{ groups }, { queues }, lastHour] = await Promise.all([
-          apiGet(["groups"], {}, signal),
+          apiGet(["groups"], { recent: "true" }, signal),
           apiGet(["queues"], { limit: 1000 }, signal),
           fetchMetricHistory({}, signal),
         ]);

@@ -27,7 +27,7 @@ export function pollTopicConsumers(page, topic, container) {
     container,
     load: async (signal) => {
       const [{ groups }, { queues }] = await Promise.all([
-        apiGet(["groups"], {}, signal),
+        apiGet(["groups"], { recent: "true" }, signal),
         apiGet(["queues"], { limit: 1000 }, signal),
       ]);
       const topicGroups = groups.filter((/** @type {Group} */ group) => group.topics.includes(topic));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use engine::group::RESET_TO_EARLIEST;
+use futures::StreamExt;
 use futures::future::try_join_all;
 use mirror::{GroupOffsetQuery, SourceGroup, SourceGroupOffset};
 use wire::api_error::ApiError;
@@ -19,7 +20,8 @@ use kafka_server::to_topic_partition;
 
 /// The topic in which Kafka stores groups. The leaders of its partitions are the group coordinators.
 pub(super) const OFFSETS_TOPIC: &str = "__consumer_offsets";
-const GROUPS_PER_REQUEST: usize = 100;
+const GROUPS_PER_REQUEST: usize = 500;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 /// Limit on the partitions that one request names, summed over its groups.
 const PARTITIONS_PER_REQUEST: usize = 20_000;
 /// The protocol type of share groups, which have no committed offsets.
@@ -66,8 +68,14 @@ async fn read_broker_groups(
         query.topics.values().filter(|_| query.require_stable).map(|count| *count as usize).sum();
     let batch_size = (PARTITIONS_PER_REQUEST / named.max(1)).clamp(1, GROUPS_PER_REQUEST);
     let mut groups = Vec::new();
-    for chunk in group_ids.chunks(if can_batch { batch_size } else { 1 }) {
-        let mut responses = fetch_offsets(pool, broker, chunk, query).await?;
+    let chunks = group_ids.chunks(if can_batch { batch_size } else { 1 });
+    let mut requests = Vec::new();
+    for chunk in chunks {
+        requests.push(async move { (chunk, Box::pin(fetch_offsets(pool, broker, chunk, query)).await) });
+    }
+    let mut results = futures::stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS);
+    while let Some((chunk, responses)) = results.next().await {
+        let mut responses = responses?;
         for group_id in chunk {
             let mut response = responses.remove(group_id);
             if response.as_ref().is_none_or(|response| response.error_code == NOT_COORDINATOR) {

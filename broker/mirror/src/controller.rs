@@ -14,6 +14,10 @@ use crate::queues::{self, CopiedSettings};
 use crate::{group_offsets, schemas, switchover, topics, users};
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// A slow copy of group offsets is followed by a backoff of this many times its duration, so that comparing many groups
+/// does not keep both clusters busy.
+const OFFSET_BACKOFF_FACTOR: u32 = 5;
+const MAX_OFFSET_BACKOFF: Duration = Duration::from_secs(30);
 /// Interval between complete copies of the schema registry. New schema IDs are copied with the records.
 const SCHEMA_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
@@ -111,6 +115,8 @@ struct SyncState {
     queues: CopiedSettings,
     users: UserExport,
     schemas_copied_at: Option<Instant>,
+    /// The end of the backoff after a slow copy of group offsets, and the result of that copy.
+    offset_backoff: Option<(Instant, Result<(), ApiError>)>,
 }
 
 impl SyncState {
@@ -134,7 +140,19 @@ impl SyncState {
         if !copied.is_empty() {
             let names: Vec<String> = copied.iter().map(|topic| topic.local.name.clone()).collect();
             let states = context.partition_states(&copied).await;
-            let offsets = group_offsets::sync(context, &states, false);
+            let offsets = async {
+                let started = Instant::now();
+                if let Some((_, result)) = self.offset_backoff.as_ref().filter(|(until, _)| started < *until)
+                {
+                    return result.clone();
+                }
+                let result = group_offsets::sync(context, &states, false).await;
+                let backoff = (started.elapsed() * OFFSET_BACKOFF_FACTOR).min(MAX_OFFSET_BACKOFF);
+                // After a transient error, the time was probably spent waiting.
+                let is_slow = backoff > SYNC_INTERVAL && !result.as_ref().is_err_and(ApiError::retriable);
+                self.offset_backoff = is_slow.then(|| (Instant::now() + backoff, result.clone()));
+                result
+            };
             let (offsets, queues) =
                 join(offsets, queues::sync(context, &names, &states, &mut self.queues)).await;
             results.extend([offsets, queues]);

@@ -257,7 +257,7 @@ async fn denials_name_the_kind_of_resource_and_hidden_topics_stay_hidden() {
 
     let partitions = |name| {
         api.transactions
-            .describe_transactions(&context_for(cert_principal(name)), &[])
+            .describe_transactions(&context_for(cert_principal(name)), api::TransactionSelection::All)
             .unwrap()
             .remove(0)
             .partitions
@@ -271,7 +271,13 @@ async fn producer_continues_after_timeout_but_not_after_forced_abort() {
     let api = broker.node.api();
     create_topic(api).await;
     let expired = begin_transaction(api, 1).await;
-    let state = || api.transactions.describe_transactions(&broker_context(), &[]).unwrap().remove(0).state;
+    let state = || {
+        api.transactions
+            .describe_transactions(&broker_context(), api::TransactionSelection::All)
+            .unwrap()
+            .remove(0)
+            .state
+    };
     wait_until(async || state().state == TransactionState::Idle).await;
     assert_eq!(write(api, "anna", producer_batch(expired, 0, true)).await, Err(ErrorCode::ProducerFenced));
     assert_eq!(

@@ -473,7 +473,7 @@ async fn call_group_operation(
             let request = ResetOffsetsRequest { group, scope: Vec::new(), target: to, dry_run: true };
             groups.reset_offsets(context, request).await.map(drop)
         }
-        Operation::ListGroups => groups.list_groups(context, "").map(drop),
+        Operation::ListGroups => groups.list_groups(context, Default::default()).map(drop),
         Operation::DescribeGroups => {
             let request = DescribeGroupsRequest { groups: vec![group], include_lag: false };
             groups.describe_groups(context, request).await.map(drop)
@@ -766,7 +766,7 @@ async fn call_transaction_operation(
             api.groups.find_transaction_coordinator(context, &id).map(drop)
         }
         Operation::AbortTransaction => api.transactions.abort_transaction(context, id).await,
-        _ => api.transactions.describe_transactions(context, &[id]).map(drop),
+        _ => api.transactions.describe_transactions(context, api::TransactionSelection::Id(&id)).map(drop),
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use client::{Client, ClientError};
+use futures::{TryStreamExt, stream};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
@@ -15,6 +16,8 @@ use crate::manifest_format::{GroupBackup, PartitionBackup, QueueBackup, QueuePro
 
 /// Maximum number of settled records above the floor that one request reports.
 const MAX_SETTLED_PER_REQUEST: u64 = 100_000;
+
+const MAX_CONCURRENT_COMMITS: usize = 64;
 
 /// Restores the positions of the groups and queues that consume one restored topic.
 pub(crate) struct OffsetRestorer<'a> {
@@ -34,16 +37,16 @@ impl OffsetRestorer<'_> {
     /// Restores all groups and queues, and returns notes for the operator.
     pub(crate) async fn restore(&self) -> Result<Vec<String>, ApiError> {
         let mut notes = Vec::new();
-        for (group, offsets) in self.groups() {
-            if !self.include_groups {
-                notes.push(format!(
-                    "offsets of consumer groups such as {} were not restored; use --groups to restore the \
-                     offsets for topic {}",
-                    group.name, self.target_topic
-                ));
-                break;
-            }
-            self.commit(group, offsets).await?;
+        if self.include_groups {
+            let commit = |(group, offsets)| self.commit(group, offsets);
+            let groups = stream::iter(Vec::from_iter(self.groups().map(Ok)));
+            groups.try_for_each_concurrent(MAX_CONCURRENT_COMMITS, commit).await?;
+        } else if let Some((group, _)) = self.groups().next() {
+            notes.push(format!(
+                "offsets of consumer groups such as {} were not restored; use --groups to restore the \
+                 offsets for topic {}",
+                group.name, self.target_topic
+            ));
         }
         let existing: BTreeSet<String> =
             self.existing_queues().await?.into_iter().map(|queue| queue.name).collect();

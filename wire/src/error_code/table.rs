@@ -605,7 +605,7 @@ errors! {
         "consumer group limit reached",
         "The limit on members per group, topics per subscription, or groups per cluster has been \
              reached. The message says which one.",
-        "use fewer members or subscribed topics, or delete unused groups", run "altair-cli group list";
+        "use fewer members or subscribed topics, delete unused groups, or raise limits.consumer_groups", run "altair-cli group list";
     CommitMetadataTooLarge: "ALT-8013", "commit_metadata_too_large", INVALID_ARGUMENT, http 400, kafka 12, retriable false, definite true,
         "offset metadata too large",
         "The metadata of an offset commit is limited to 4,096 bytes.",

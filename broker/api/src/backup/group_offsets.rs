@@ -35,7 +35,9 @@ impl BackupLayer {
         let named = |topic, partition| Some(TopicPartition { topic: topics.get(&topic)?.clone(), partition });
         let mut groups = Vec::new();
         for (id, entry) in image.consumer_groups.all().iter() {
-            if !self.access.is_allowed(context, Operation::FetchOffsets, &id.0) {
+            let has_position = entry.offsets.keys().any(|topic| topics.contains_key(topic))
+                || !image.negative_offsets(id).is_empty();
+            if !has_position || !self.access.is_allowed(context, Operation::FetchOffsets, &id.0) {
                 continue;
             }
             let committed = entry.offsets.iter().flat_map(|(topic, offsets)| {

@@ -57,18 +57,46 @@ pub struct DescribeGroupResult {
     pub result: Result<GroupDescription, ApiError>,
 }
 
+/// The groups that a listing returns.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct GroupListQuery<'a> {
+    /// Text that the group ID must contain.
+    pub name: &'a str,
+    /// The group ID must sort after this text.
+    pub after: &'a str,
+    /// The maximum number of groups.
+    pub limit: Option<usize>,
+    /// True to order the groups by their last activity instead of their ID, starting with those that have members.
+    pub by_activity: bool,
+}
+
 impl ConsumerGroupLayer {
-    /// Lists the groups whose id contains `filter` and that are visible to the caller.
+    /// Lists the groups that match the query and are visible to the caller.
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn list_groups(&self, context: &RequestContext, filter: &str) -> Result<Vec<GroupSummary>, ApiError> {
+    pub fn list_groups(
+        &self,
+        context: &RequestContext,
+        query: GroupListQuery<'_>,
+    ) -> Result<Vec<GroupSummary>, ApiError> {
         self.access.admit(context, Operation::ListGroups, &[])?;
         let image = self.access.deps().metadata.image();
-        let matching = image.consumer_groups.all().iter().filter(|(id, _)| {
-            id.0.contains(filter) && self.access.may_describe(context, ResourceKind::Group, &id.0)
+        let groups = &image.consumer_groups;
+        let ids: &mut dyn Iterator<Item = &GroupId> = if query.by_activity {
+            &mut groups.ids_by_activity()
+        } else {
+            &mut groups.all().iter_from(&GroupId(query.after.to_owned())).map(|(id, _)| id)
+        };
+        let matching = ids.filter(|GroupId(id)| {
+            id.as_str() > query.after
+                && id.contains(query.name)
+                && self.access.may_describe(context, ResourceKind::Group, id)
         });
-        Ok(matching.map(|(id, entry)| summarize_group(&image, id, entry)).collect())
+        Ok(matching
+            .take(query.limit.unwrap_or(usize::MAX))
+            .map(|id| summarize_group(&image, id, &groups.all()[id]))
+            .collect())
     }
 
     /// Describes groups with their members, assignment, offsets and, if requested, lag.

@@ -1,6 +1,8 @@
 //! Compares two metadata images to find the members that joined or left a group and the progress of committed
 //! offsets.
 
+use std::collections::BTreeMap;
+
 use engine::group::GroupWithOffsets;
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberId, TopicIdPartition};
@@ -25,22 +27,23 @@ pub(crate) fn member_changes(before: &MetadataImage, after: &MetadataImage) -> V
             previous.map(|previous| member_client_ids(previous)).unwrap_or_default(),
             member_client_ids(entry),
         );
-        let difference = |members: &[(MemberId, &str)], others: &[(MemberId, &str)], joined: bool| {
-            let missing = members.iter().filter(|(id, _)| !others.iter().any(|(other_id, _)| other_id == id));
-            let change = |(_, client_id): &(MemberId, &str)| MemberJoinOrLeave {
-                group: id.0.clone(),
-                client_id: (*client_id).to_owned(),
-                joined,
+        let difference =
+            |members: &BTreeMap<MemberId, &str>, others: &BTreeMap<MemberId, &str>, joined: bool| {
+                let missing = members.iter().filter(|(id, _)| !others.contains_key(id));
+                let change = |(_, client_id): (&MemberId, &&str)| MemberJoinOrLeave {
+                    group: id.0.clone(),
+                    client_id: (*client_id).to_owned(),
+                    joined,
+                };
+                missing.map(change).collect::<Vec<_>>()
             };
-            missing.map(change).collect::<Vec<_>>()
-        };
         changes.extend(difference(&old, &new, false));
         changes.extend(difference(&new, &old, true));
     }
     changes
 }
 
-fn member_client_ids(entry: &GroupWithOffsets) -> Vec<(MemberId, &str)> {
+fn member_client_ids(entry: &GroupWithOffsets) -> BTreeMap<MemberId, &str> {
     let members = entry.group.members.iter().filter(|(_, member)| !member.is_away);
     let members = members.map(|(id, member)| (*id, member.client_id.as_str()));
     let classic = entry.classic.iter().flat_map(|classic| &classic.members);

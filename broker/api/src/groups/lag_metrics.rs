@@ -1,7 +1,7 @@
 //! Consumer group lag in `/metrics`. Each broker reports only the partitions that it leads, so the metrics of
 //! all brokers together cover the cluster and no RPC is needed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,13 @@ use crate::groups::description_types::ConsumerLag;
 use crate::groups::leader_offset_ranges::oldest_unread_age_ms;
 use crate::metrics::{GroupLabels, GroupMetrics};
 
-/// Maximum number of (group, topic) series that are exported. Those with the highest time lag take priority.
+/// Maximum number of (group, topic) series for groups in use, and likewise for the others. Those with
+/// the highest time lag take priority.
 const SERIES_MAX: usize = 1_000;
+/// The lag is computed for this many groups without members.
+const MAX_EMPTY_GROUPS: usize = 10_000;
+/// A group counts as in use for this long after its last member or commit.
+const IN_USE_MS: i64 = 15 * 60 * 1000;
 
 /// The lag gauges are reused for one second for every this many (group, partition) pairs that they cover, so
 /// that frequent scrapes of a large cluster cost a bounded share of the CPU.
@@ -39,10 +44,10 @@ impl ConsumerGroupLayer {
     /// broker leads.
     pub(crate) async fn update_group_metrics(&self, metrics: &GroupMetrics) {
         let image = self.access.deps().metadata.image();
-        let groups = image.consumer_groups.all();
+        let groups = &image.consumer_groups;
         let to_gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        metrics.groups.set(to_gauge(groups.len()));
-        metrics.members.set(to_gauge(groups.values().map(|entry| entry.member_count()).sum()));
+        metrics.groups.set(to_gauge(groups.all().len()));
+        metrics.members.set(to_gauge(groups.with_members().map(|(_, entry)| entry.member_count()).sum()));
         set_transaction_gauges(metrics, &image, self.access.now_ms());
         // Concurrent scrapes wait here and then share the result.
         let mut reuse_until = metrics.reuse_lag_until.lock().await;
@@ -50,7 +55,10 @@ impl ConsumerGroupLayer {
             return;
         }
         let (lags, pairs) = self.lags_local(&image).await;
-        set_lag_gauges(metrics, lags);
+        let (mut in_use, cutoff_ms) =
+            (groups.recently_active(MAX_EMPTY_GROUPS), self.access.now_ms() - IN_USE_MS);
+        in_use.retain(|(_, entry)| entry.idle_since_ms().is_none_or(|since_ms| since_ms > cutoff_ms));
+        set_lag_gauges(metrics, lags, &in_use.iter().map(|(id, _)| id.0.as_str()).collect());
         *reuse_until = Some(Instant::now() + reuse_period(pairs));
     }
 
@@ -58,7 +66,7 @@ impl ConsumerGroupLayer {
     /// partition) pairs that it covers. Each partition is looked up once.
     async fn lags_local(&self, image: &MetadataImage) -> (BTreeMap<GroupLabels, ConsumerLag>, u64) {
         let (mut lags, mut pairs, mut led_by_topic) = (BTreeMap::new(), 0, BTreeMap::new());
-        for (id, entry) in image.consumer_groups.all() {
+        for (id, entry) in image.consumer_groups.recently_active(MAX_EMPTY_GROUPS) {
             let losses = image.losses(id);
             for (topic_id, topic) in group_topics(image, entry) {
                 let led = led_by_topic.entry(topic_id).or_insert_with(|| self.led_partitions(topic));
@@ -133,14 +141,20 @@ fn ms_to_seconds(ms: u64) -> f64 {
     ms as f64 / 1_000.0
 }
 
-fn set_lag_gauges(metrics: &GroupMetrics, lags: BTreeMap<GroupLabels, ConsumerLag>) {
+fn set_lag_gauges(
+    metrics: &GroupMetrics,
+    lags: BTreeMap<GroupLabels, ConsumerLag>,
+    groups_in_use: &BTreeSet<&str>,
+) {
     metrics.lag_messages.clear();
     metrics.lag_seconds.clear();
     metrics.lost_messages.clear();
     let mut lags: Vec<_> = lags.into_iter().collect();
     lags.sort_by_key(|(_, lag)| std::cmp::Reverse((lag.ms, lag.records, lag.lost)));
     let to_gauge = |records: u64| i64::try_from(records).unwrap_or(i64::MAX);
-    for (labels, lag) in lags.into_iter().take(SERIES_MAX) {
+    let (in_use, idle): (Vec<_>, Vec<_>) =
+        lags.into_iter().partition(|(labels, _)| groups_in_use.contains(labels.group.as_str()));
+    for (labels, lag) in [in_use, idle].into_iter().flat_map(|lags| lags.into_iter().take(SERIES_MAX)) {
         metrics.lag_seconds.get_or_create(&labels).set(ms_to_seconds(lag.ms));
         metrics.lag_messages.get_or_create(&labels).set(to_gauge(lag.records));
         metrics.lost_messages.get_or_create(&labels).set(to_gauge(lag.lost));

@@ -43,7 +43,7 @@ pub use committed_offsets::{
 };
 pub(crate) use committed_offsets::{OffsetCommitProtocol, native_committer, resolve_commit};
 pub(crate) use describe::group_topics;
-pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
+pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions, GroupListQuery};
 pub use description_types::{
     ConsumerLag, GroupDescription, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
 };

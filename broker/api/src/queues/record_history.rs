@@ -86,7 +86,7 @@ impl QueueLayer {
                 let partition_id = TopicIdPartition { topic: topic.id, partition: tp.partition };
                 let is_visible = |name: &str| self.access.may_describe(&context, ResourceKind::Group, name);
                 for (name, entry) in
-                    image.consumer_groups.all().iter().filter(|(name, _)| is_visible(&name.0))
+                    image.consumer_groups.with_offsets_in(topic.id).filter(|(name, _)| is_visible(&name.0))
                 {
                     if let Some(committed) = entry.committed(partition_id) {
                         // The time is unknown, because a group stores only its latest commit.

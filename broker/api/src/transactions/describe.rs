@@ -35,29 +35,44 @@ pub struct TransactionDescription {
     pub blocked_groups: Vec<String>,
 }
 
+/// The transactional IDs that a request describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransactionSelection<'a> {
+    /// Every ID.
+    All,
+    /// The IDs whose transaction is open or ending.
+    InProgress,
+    /// One ID.
+    Id(&'a str),
+}
+
 impl TransactionLayer {
-    /// Describes the given transactional ids, or all of them if `ids` is empty.
+    /// Describes the selected transactional ids.
     ///
     /// # Errors
     /// Only the errors common to all requests.
     pub fn describe_transactions(
         &self,
         context: &RequestContext,
-        ids: &[String],
+        selection: TransactionSelection<'_>,
     ) -> Result<Vec<TransactionDescription>, ApiError> {
-        let names: Vec<&str> = ids.iter().map(String::as_str).collect();
-        self.access.admit(context, Operation::DescribeTransactions, &names)?;
+        let name = if let TransactionSelection::Id(id) = selection { Some(id) } else { None };
+        self.access.admit(context, Operation::DescribeTransactions, name.as_slice())?;
         let image = self.access.deps().metadata.image();
-        let selected: Vec<_> = if ids.is_empty() {
-            image.transactions.iter().filter(|(id, _)| !id.starts_with(INTERNAL_ID_PREFIX)).collect()
-        } else {
-            ids.iter().filter_map(|id| Some((id, image.transactions.get(id)?))).collect()
+        let registry = &image.transactions;
+        let mut selected: Vec<_> = match selection {
+            TransactionSelection::All => registry.iter().collect(),
+            TransactionSelection::InProgress => {
+                registry.open().chain(registry.ending()).map(|(id, txn)| (id.as_str(), txn)).collect()
+            }
+            TransactionSelection::Id(id) => Vec::from_iter(registry.get(id).map(|txn| (id, txn))),
         };
+        selected.retain(|(id, _)| name.is_some() || !id.starts_with(INTERNAL_ID_PREFIX));
         let is_visible = |kind: ResourceKind, name: &str| self.access.may_describe(context, kind, name);
         let visible = selected.into_iter().filter(|(id, _)| is_visible(ResourceKind::TransactionalId, id));
         let described = visible.map(|(id, txn)| {
             let (partitions, blocked_groups) = visible_partitions_and_readers(&image, txn, &is_visible);
-            TransactionDescription { id: id.clone(), state: txn.clone(), partitions, blocked_groups }
+            TransactionDescription { id: id.to_owned(), state: txn.clone(), partitions, blocked_groups }
         });
         Ok(described.collect())
     }
@@ -143,9 +158,10 @@ fn groups_consuming(image: &MetadataImage, partitions: &[TopicIdPartition]) -> V
         .iter()
         .filter_map(|partition_id| Some((partition_id.topic, &image.topic_by_id(partition_id.topic)?.name)))
         .collect();
-    let groups = image.consumer_groups.all().iter().filter(|(_, group)| {
-        group.member_count() > 0 && group_topics(image, group).keys().any(|topic| topics.contains_key(topic))
-    });
+    let groups = image
+        .consumer_groups
+        .with_members()
+        .filter(|(_, group)| group_topics(image, group).keys().any(|topic| topics.contains_key(topic)));
     let reads_topic =
         |queue: &&Arc<QueueDefinition>| topics.values().any(|topic| queue.settings.topics.covers(topic));
     let queues = image.queues.values().filter(reads_topic).map(|queue| &queue.name);

@@ -1,9 +1,12 @@
 //! Committed offsets.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
+use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+use crate::chunked_map::ChunkedMap;
 
 /// The offset -1 in a Kafka commit, which deletes the committed offset. Requires feature level 13.
 pub const NO_OFFSET: Offset = Offset(u64::MAX);
@@ -30,4 +33,9 @@ pub struct OffsetAndMetadata {
 }
 
 /// Committed offsets of one topic.
-pub type TopicOffsets = BTreeMap<PartitionIndex, OffsetAndMetadata>;
+pub type TopicOffsets = ChunkedMap<PartitionIndex, OffsetAndMetadata>;
+
+/// Returns the latest commit time of a group's offsets.
+pub(super) fn last_commit_ms(offsets: &BTreeMap<TopicId, Arc<TopicOffsets>>) -> Option<i64> {
+    offsets.values().flat_map(|topic_offsets| topic_offsets.values()).map(|committed| committed.time_ms).max()
+}

@@ -13,7 +13,7 @@ use super::member::{Member, Subscription};
 use super::partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 use super::rebalance_reason::RebalanceReason;
 use super::topic_catalog::TopicCatalog;
-use super::{MEMBERS_MAX, SUBSCRIPTION_BYTES_MAX, SUBSCRIPTIONS_MAX};
+use super::{SUBSCRIPTION_BYTES_MAX, SUBSCRIPTIONS_MAX};
 
 /// A summary of a group's last rebalance. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +134,7 @@ impl Group {
         &mut self,
         join: &JoinCommand,
         is_kafka_reader: bool,
+        max_members: usize,
     ) -> Result<Option<RebalanceReason>, GroupError> {
         if join.subscription.len() > SUBSCRIPTIONS_MAX {
             return Err(limit_error("topics and patterns per subscription", SUBSCRIPTIONS_MAX));
@@ -152,8 +153,8 @@ impl Group {
             return Err(GroupError::InstanceInUse { instance: join.instance.clone().unwrap_or_default() });
         }
         let existing = self.members.get(&join.member).cloned();
-        if existing.is_none() && holder.is_none() && self.members.len() >= MEMBERS_MAX {
-            return Err(limit_error("members per group", MEMBERS_MAX));
+        if existing.is_none() && holder.is_none() && self.members.len() >= max_members {
+            return Err(limit_error("members per group", max_members));
         }
         let previous = existing.clone().or_else(|| holder.as_ref().map(|(_, old)| old.clone()));
         if existing.is_none() {

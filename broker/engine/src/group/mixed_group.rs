@@ -105,12 +105,13 @@ impl Group {
         is_new_id: bool,
         details: &ClassicMember,
         catalog: &dyn TopicCatalog,
+        max_members: usize,
     ) -> Result<GroupReply, GroupError> {
         self.check_classic_member(id, is_new_id, details)?;
         let subscription = ConsumerSubscription::decode(details.metadata(details.preferred_protocol()))
             .ok_or_else(inconsistent_protocol)?;
         let previous = self.members.get(&id).and_then(|member| member.classic.clone());
-        if let Some(reason) = self.join(&join_command(id, details, &subscription), false)? {
+        if let Some(reason) = self.join(&join_command(id, details, &subscription), false, max_members)? {
             self.rebalance(catalog, reason, Some(details.joined_ms));
         }
         let unknown = || GroupError::UnknownMember { member: id };
@@ -139,6 +140,7 @@ impl Group {
         &mut self,
         classic: &ClassicGroup,
         catalog: &dyn TopicCatalog,
+        max_members: usize,
     ) -> Result<(), GroupError> {
         let not_convertible = |reason: &str| GroupError::NotConvertible { reason: reason.to_owned() };
         if classic.protocol_type != CONSUMER_PROTOCOL_TYPE {
@@ -162,7 +164,7 @@ impl Group {
             }
             owners
                 .extend(resolve_partitions(&assigned, catalog).into_iter().map(|partition| (partition, *id)));
-            self.join(&join_command(*id, details, &subscription), false)?;
+            self.join(&join_command(*id, details, &subscription), false, max_members)?;
             if let Some(member) = self.members.get_mut(id) {
                 let (details, generation, epoch) = (details.clone(), classic.generation, member.epoch);
                 member.classic =

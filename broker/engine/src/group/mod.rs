@@ -27,6 +27,7 @@ mod partition_ownership;
 mod rebalance_reason;
 mod record_loss;
 mod registry;
+mod registry_index;
 mod size_accounting;
 #[cfg(test)]
 mod tests;
@@ -43,14 +44,15 @@ pub use error::GroupError;
 pub use member::{ClassicMembership, Member, Subscription};
 pub use partition_ownership::{GroupAssignment, OwningGroupMember, PartitionOwnership};
 pub use rebalance_reason::RebalanceReason;
-pub use record_loss::{RecordLossByPartition, UnconsumedRecordLoss, skips_to_initial_offset};
+pub use record_loss::{
+    RecordLossByPartition, ReportedLogStart, UnconsumedRecordLoss, skips_to_initial_offset,
+};
 pub use registry::{ConsumerGroupRegistry, GroupWithOffsets};
+pub use size_accounting::GroupLimits;
 pub use topic_catalog::{CatalogTopic, TopicCatalog};
 
-/// Maximum number of groups in a cluster. Every broker keeps all of them in memory.
-pub const GROUPS_MAX: usize = 10_000;
 /// Maximum number of members in a group.
-pub const MEMBERS_MAX: usize = 1_000;
+pub const MEMBERS_MAX: usize = 5_000;
 /// Maximum number of topics and patterns in a subscription.
 pub const SUBSCRIPTIONS_MAX: usize = 1_000;
 /// Maximum length of the metadata string of a committed offset, in bytes.
@@ -62,5 +64,3 @@ pub const SUBSCRIPTION_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of one group's members and assignment, in bytes. A group can exceed it, because the
 /// assignment also grows when topics gain partitions.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
-/// Maximum total size of all groups, in bytes. Every broker keeps all groups in memory and in its snapshots.
-pub const TOTAL_GROUP_BYTES_MAX: usize = 64 << 20;

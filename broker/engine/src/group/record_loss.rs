@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wire::ids::{Offset, TopicIdPartition};
 
+use super::committed_offsets::OffsetAndMetadata;
+
 /// The records that a group has lost in one partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnconsumedRecordLoss {
@@ -14,6 +16,22 @@ pub struct UnconsumedRecordLoss {
     pub counted_to: Offset,
     /// When `records` last grew, as Unix time in milliseconds.
     pub time_ms: i64,
+}
+
+/// A partition's new log start offset. Field order is part of the stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedLogStart {
+    /// The log start offset.
+    pub log_start: Offset,
+    /// When the leader removed the earlier records, as Unix time in milliseconds.
+    pub time_ms: i64,
+}
+
+impl ReportedLogStart {
+    /// Returns true if the log start offset has moved past a committed offset since its commit.
+    pub(crate) fn has_passed(&self, committed: &OffsetAndMetadata) -> bool {
+        committed.offset < self.log_start && committed.time_ms <= self.time_ms
+    }
 }
 
 /// A group's losses by partition.

@@ -13,13 +13,15 @@ use super::command::{
     CommitterIdentity, GroupCommand, GroupReply, PartitionOffsetCommit, PendingRebalance, RebalanceStatus,
     RebalanceTiming, RejectedOffset,
 };
-use super::committed_offsets::{OffsetAndMetadata, TopicOffsets};
+use super::committed_offsets::{OffsetAndMetadata, TopicOffsets, last_commit_ms};
 use super::consumer_group::{Group, limit_error};
 use super::error::GroupError;
 use super::rebalance_reason::RebalanceReason;
+use super::registry_index::{GroupIndex, GroupIndexKeys};
+use super::size_accounting::GroupLimits;
 use super::size_accounting::offset_bytes;
 use super::topic_catalog::TopicCatalog;
-use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_MAX, TOTAL_GROUP_BYTES_MAX};
+use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX};
 use crate::chunked_map::{ChunkedMap, EntryChange};
 
 /// A consumer group and its committed offsets.
@@ -33,13 +35,21 @@ pub struct GroupWithOffsets {
     pub classic: Option<Arc<ClassicGroup>>,
     /// Sizes in bytes: first that of `group` plus `classic`, then that of `offsets`.
     sizes: (usize, usize),
+    /// The latest commit time in `offsets`. A change can clear it, and `ConsumerGroupRegistry::update` then finds it again.
+    last_commit_ms: Option<i64>,
 }
 
 impl GroupWithOffsets {
     /// Creates an entry from state loaded from storage.
     pub fn new(group: Group, offsets: BTreeMap<TopicId, Arc<TopicOffsets>>) -> Self {
         let sizes = (group.bytes(), offset_bytes(&offsets));
-        Self { group: Arc::new(group), offsets, classic: None, sizes }
+        Self {
+            group: Arc::new(group),
+            last_commit_ms: last_commit_ms(&offsets),
+            offsets,
+            classic: None,
+            sizes,
+        }
     }
 
     /// Returns the number of members, regardless of protocol.
@@ -63,50 +73,85 @@ impl GroupWithOffsets {
         if self.member_count() > 0 {
             return None;
         }
-        let commits = self
-            .offsets
-            .values()
-            .flat_map(|topic_offsets| topic_offsets.values())
-            .map(|committed| committed.time_ms);
-        Some(commits.max().unwrap_or(i64::MIN).max(self.group.idle_since_ms))
+        Some(self.last_commit_ms.unwrap_or(i64::MIN).max(self.group.idle_since_ms))
     }
 
     fn bytes(&self) -> usize {
         self.sizes.0 + self.sizes.1
     }
 
+    fn index_keys(&self) -> GroupIndexKeys {
+        // Until its deferred rebalance, a group whose last member has left is still affected by changes to topics.
+        let idle_since_ms = self.idle_since_ms().filter(|_| self.group.assignment.slots().is_empty());
+        GroupIndexKeys::new(idle_since_ms, self.offsets.keys().copied().collect())
+    }
+
     fn set_offset(&mut self, tp: TopicIdPartition, committed: OffsetAndMetadata) {
         let topic_offsets = Arc::make_mut(self.offsets.entry(tp.topic).or_default());
         self.sizes.1 += committed.bytes();
-        let old_bytes =
-            topic_offsets.insert(tp.partition, committed).map_or(0, |old_bytes| old_bytes.bytes());
+        let time_ms = Some(committed.time_ms);
+        let replaced = topic_offsets.insert(tp.partition, committed);
+        // An earlier time may replace the latest one.
+        self.last_commit_ms =
+            time_ms.filter(|_| self.last_commit_ms.is_some() && time_ms >= self.last_commit_ms);
+        let old_bytes = replaced.map_or(0, |replaced| replaced.bytes());
         assert!(old_bytes <= self.sizes.1, "the tracked size must include the replaced offset");
         self.sizes.1 -= old_bytes;
     }
 }
 
 /// All consumer groups of a cluster, with their committed offsets.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConsumerGroupRegistry {
-    groups: Arc<ChunkedMap<GroupId, Arc<GroupWithOffsets>>>,
+    groups: ChunkedMap<GroupId, Arc<GroupWithOffsets>>,
+    index: GroupIndex,
     /// Size of all groups, in bytes.
     bytes: usize,
+    /// The limits that the cluster's settings give. They are not stored with the groups.
+    pub(crate) limits: GroupLimits,
 }
-
-impl PartialEq for ConsumerGroupRegistry {
-    fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes && self.groups == other.groups
-    }
-}
-
-impl Eq for ConsumerGroupRegistry {}
 
 impl ConsumerGroupRegistry {
     /// Creates the registry from groups loaded from storage.
     pub fn from_stored(groups: BTreeMap<GroupId, GroupWithOffsets>) -> Self {
-        let bytes = groups.values().map(GroupWithOffsets::bytes).sum();
-        let groups = groups.into_iter().map(|(id, entry)| (id, Arc::new(entry))).collect();
-        Self { groups: Arc::new(groups), bytes }
+        let mut registry = Self::default();
+        for (id, entry) in groups {
+            registry.bytes += entry.bytes();
+            registry.index.update(&id, &GroupIndexKeys::default(), &entry.index_keys());
+            registry.groups.insert(id, Arc::new(entry));
+        }
+        registry
+    }
+
+    /// Returns the groups that have members, or whose last member has left in the entry that is being applied.
+    pub fn with_members(&self) -> impl Iterator<Item = (&GroupId, &Arc<GroupWithOffsets>)> {
+        self.index.with_members().map(|id| (id, &self.groups[id]))
+    }
+
+    /// Returns the groups that have members, and then the `max_empty` other groups that were active last.
+    pub fn recently_active(&self, max_empty: usize) -> Vec<(&GroupId, &Arc<GroupWithOffsets>)> {
+        let empty = self.index.idle_since(i64::MAX).take(max_empty);
+        self.with_members().chain(empty.map(|id| (id, &self.groups[id]))).collect()
+    }
+
+    /// Returns the IDs of all groups: those with members, and then the others, the most recently active first.
+    pub fn ids_by_activity(&self) -> impl Iterator<Item = &GroupId> {
+        self.index.with_members().chain(self.index.idle_since(i64::MAX))
+    }
+
+    /// Returns the groups that have been idle since `cutoff_ms` or earlier, each with the time since when.
+    pub(crate) fn idle_since(&self, cutoff_ms: i64) -> impl Iterator<Item = (&GroupId, i64)> {
+        let candidates = self.index.idle_since(cutoff_ms);
+        let idle = candidates.filter_map(|id| Some((id, self.groups[id].idle_since_ms()?)));
+        idle.filter(move |(_, since_ms)| *since_ms <= cutoff_ms)
+    }
+
+    /// Returns the groups that have committed offsets in a topic.
+    pub fn with_offsets_in(
+        &self,
+        topic: TopicId,
+    ) -> impl Iterator<Item = (&GroupId, &Arc<GroupWithOffsets>)> {
+        self.index.with_offsets_in(topic).map(|id| (id, &self.groups[id]))
     }
 
     /// All groups, by id.
@@ -168,7 +213,10 @@ impl ConsumerGroupRegistry {
                 self.store_classic(id, group, *time_ms)
             }
             GroupCommand::JoinMixed { member, is_new_id, details } => {
-                self.join_mixed(id, |group| group.join_classic(*member, *is_new_id, details, catalog))
+                let max_members = self.limits.members;
+                self.join_mixed(id, |group| {
+                    group.join_classic(*member, *is_new_id, details, catalog, max_members)
+                })
             }
             GroupCommand::Reset { offsets, time_ms } => self.reset(id, offsets, *time_ms, catalog),
             GroupCommand::DeleteOffsets { partitions } => self.delete_offsets(id, partitions, catalog),
@@ -207,8 +255,12 @@ impl ConsumerGroupRegistry {
             reason.map(|reason| PendingRebalance { reason, time_ms })
         };
         let pending = match command {
-            GroupCommand::Join(join) => to_pending(group.join(join, false)?, join.time_ms),
-            GroupCommand::JoinAsKafka(join) => to_pending(group.join(join, true)?, join.time_ms),
+            GroupCommand::Join(join) => {
+                to_pending(group.join(join, false, self.limits.members)?, join.time_ms)
+            }
+            GroupCommand::JoinAsKafka(join) => {
+                to_pending(group.join(join, true, self.limits.members)?, join.time_ms)
+            }
             GroupCommand::Release { member, epoch, partitions } => {
                 group.release(*member, *epoch, partitions)?;
                 None
@@ -281,8 +333,8 @@ impl ConsumerGroupRegistry {
     }
 
     fn check_total_size(&self, additional_bytes: usize) -> Result<(), GroupError> {
-        if additional_bytes > 0 && self.bytes.saturating_add(additional_bytes) > TOTAL_GROUP_BYTES_MAX {
-            return Err(limit_error("bytes of group state per cluster", TOTAL_GROUP_BYTES_MAX));
+        if additional_bytes > 0 && self.bytes.saturating_add(additional_bytes) > self.limits.bytes {
+            return Err(limit_error("bytes of group state per cluster", self.limits.bytes));
         }
         Ok(())
     }
@@ -300,11 +352,11 @@ impl ConsumerGroupRegistry {
             self.put(id, group);
         }
         let other_groups_bytes = self.bytes - self.get(id).map_or(0, |entry| entry.bytes());
-        let max_bytes = TOTAL_GROUP_BYTES_MAX.max(self.bytes) - other_groups_bytes;
-        let mut rejected = Vec::new();
+        let max_bytes = self.limits.bytes.max(self.bytes) - other_groups_bytes;
+        let (limits, mut rejected) = (self.limits, Vec::new());
         self.update(id, |entry| {
             for (index, offset) in (0..).zip(commit.offsets) {
-                if let Err(error) = validate_offset(entry, commit, offset, catalog, max_bytes) {
+                if let Err(error) = validate_offset(entry, commit, offset, catalog, max_bytes, limits) {
                     rejected.push(RejectedOffset { index, error });
                     continue;
                 }
@@ -341,10 +393,10 @@ impl ConsumerGroupRegistry {
         let empty_entry = Arc::default();
         let entry = self.get(id).unwrap_or(&empty_entry);
         let commit = CommitRequest { committer, offsets, time_ms: 0, allow_rewind: true };
-        let max_bytes = TOTAL_GROUP_BYTES_MAX.max(self.bytes)
-            - (self.bytes - self.get(id).map_or(0, |entry| entry.bytes()));
+        let max_bytes =
+            self.limits.bytes.max(self.bytes) - (self.bytes - self.get(id).map_or(0, |entry| entry.bytes()));
         let to_rejection = |(index, offset)| {
-            let result = validate_offset(entry, &commit, offset, catalog, max_bytes);
+            let result = validate_offset(entry, &commit, offset, catalog, max_bytes, self.limits);
             result.err().map(|error| RejectedOffset { index, error })
         };
         Ok((0..).zip(offsets).filter_map(to_rejection).collect())
@@ -365,8 +417,8 @@ impl ConsumerGroupRegistry {
                     entry.and_then(|entry| entry.committed(*tp)).map_or(0, OffsetAndMetadata::bytes);
             }
         }
-        if new_groups > 0 && self.groups.len() + new_groups > GROUPS_MAX {
-            return Err(limit_error("groups per cluster", GROUPS_MAX));
+        if new_groups > 0 && self.groups.len() + new_groups > self.limits.groups {
+            return Err(limit_error("groups per cluster", self.limits.groups));
         }
         self.check_total_size(
             (new_groups * Group::new(0).bytes() + added_bytes).saturating_sub(replaced_bytes),
@@ -443,6 +495,7 @@ impl ConsumerGroupRegistry {
     /// Removes offsets of an existing group, regardless of its members.
     pub(crate) fn remove_offsets(&mut self, id: &GroupId, partitions: &[TopicIdPartition]) {
         self.update(id, |entry| {
+            entry.last_commit_ms = None;
             for tp in partitions {
                 let Some(topic_offsets) = entry.offsets.get_mut(&tp.topic) else { continue };
                 if topic_offsets.contains_key(&tp.partition) {
@@ -465,8 +518,7 @@ impl ConsumerGroupRegistry {
         catalog: &dyn TopicCatalog,
     ) {
         let affected: Vec<(GroupId, Arc<Group>)> = self
-            .groups
-            .iter()
+            .with_members()
             .filter(|(_, entry)| entry.group.is_affected_by_topic(name, topic))
             .map(|(id, entry)| (id.clone(), entry.group.clone()))
             .collect();
@@ -479,9 +531,9 @@ impl ConsumerGroupRegistry {
 
     /// Removes the committed offsets of a topic whose data has been permanently deleted.
     pub fn topic_purged(&mut self, topic: TopicId) {
-        let with_offsets = self.groups.iter().filter(|(_, entry)| entry.offsets.contains_key(&topic));
-        for id in with_offsets.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+        for id in self.index.with_offsets_in(topic).cloned().collect::<Vec<_>>() {
             self.update(&id, |entry| {
+                entry.last_commit_ms = None;
                 let removed = entry.offsets.remove(&topic).unwrap_or_default();
                 entry.sizes.1 -= removed.values().map(OffsetAndMetadata::bytes).sum::<usize>();
             });
@@ -495,8 +547,8 @@ impl ConsumerGroupRegistry {
     }
 
     fn try_new_group(&self, time_ms: i64) -> Result<Group, GroupError> {
-        if self.groups.len() >= GROUPS_MAX {
-            return Err(limit_error("groups per cluster", GROUPS_MAX));
+        if self.groups.len() >= self.limits.groups {
+            return Err(limit_error("groups per cluster", self.limits.groups));
         }
         let group = Group::new(time_ms);
         self.check_total_size(group.bytes())?;
@@ -506,16 +558,19 @@ impl ConsumerGroupRegistry {
     /// Modifies an entry and updates the total size. The entry is cloned first if it is shared with an older
     /// state.
     fn update<T>(&mut self, id: &GroupId, update: impl FnOnce(&mut GroupWithOffsets) -> T) -> T {
-        let entry = Arc::make_mut(Arc::make_mut(&mut self.groups).get_or_default(id));
+        let keys_before = self.get(id).map(|entry| entry.index_keys()).unwrap_or_default();
+        let entry = Arc::make_mut(self.groups.get_or_default(id));
         let before = entry.bytes();
         assert!(before <= self.bytes, "the total size must include this group's size");
         let result = update(entry);
+        entry.last_commit_ms = entry.last_commit_ms.or_else(|| last_commit_ms(&entry.offsets));
         debug_assert_eq!(
             entry.sizes.1,
             offset_bytes(&entry.offsets),
             "the tracked size must match the group's offsets"
         );
         self.bytes = self.bytes - before + entry.bytes();
+        self.index.update(id, &keys_before, &entry.index_keys());
         result
     }
 
@@ -532,8 +587,9 @@ impl ConsumerGroupRegistry {
     }
 
     fn remove(&mut self, id: &GroupId) -> GroupReply {
-        let removed = Arc::make_mut(&mut self.groups).remove(id);
-        let bytes = removed.map_or(0, |removed| removed.bytes());
+        let Some(removed) = self.groups.remove(id) else { return GroupReply::Done };
+        self.index.update(id, &removed.index_keys(), &GroupIndexKeys::default());
+        let bytes = removed.bytes();
         assert!(bytes <= self.bytes, "the total size must include this group's size");
         self.bytes -= bytes;
         GroupReply::Done
@@ -568,6 +624,7 @@ fn validate_offset(
     offset: &PartitionOffsetCommit,
     catalog: &dyn TopicCatalog,
     max_bytes: usize,
+    limits: GroupLimits,
 ) -> Result<(), GroupError> {
     let tp = offset.topic_partition;
     if offset.metadata.len() > COMMIT_METADATA_BYTES_MAX {
@@ -609,7 +666,7 @@ fn validate_offset(
         OffsetAndMetadata::bytes_with_metadata(&offset.metadata),
     );
     if after > before && entry.bytes() - before + after > max_bytes {
-        return Err(limit_error("bytes of group state per cluster", TOTAL_GROUP_BYTES_MAX));
+        return Err(limit_error("bytes of group state per cluster", limits.bytes));
     }
     Ok(())
 }

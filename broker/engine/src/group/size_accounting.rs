@@ -23,6 +23,24 @@ const GROUP_OVERHEAD_BYTES: usize = 512;
 /// Size of a string's length prefix, in bytes.
 const LENGTH_PREFIX_BYTES: usize = 4;
 
+/// The limits that the group registry enforces. Every broker keeps all groups in memory and in its snapshots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GroupLimits {
+    /// Maximum number of groups.
+    pub groups: usize,
+    /// Maximum size of all groups, in bytes.
+    pub bytes: usize,
+    /// Maximum number of members in a group whose partitions the broker assigns.
+    pub members: usize,
+}
+
+/// The limits below feature level 15.
+impl Default for GroupLimits {
+    fn default() -> Self {
+        Self { groups: 10_000, bytes: 64 << 20, members: 1_000 }
+    }
+}
+
 impl Subscription {
     /// Returns the size of the topic names and patterns, in bytes.
     pub fn bytes(&self) -> usize {

@@ -398,13 +398,14 @@ fn group_limits_are_enforced() {
         fixture.rejected_offsets(&GroupCommand::Commit(long)),
         [(0, ErrorCode::CommitMetadataTooLarge)]
     );
-    let max_members =
-        (1..=MEMBERS_MAX as u128).map(|n| (member(n), fixture.group().members[&member(1)].clone()));
+    let max_members = (1..=GroupLimits::default().members as u128)
+        .map(|n| (member(n), fixture.group().members[&member(1)].clone()));
     let group = Group { members: max_members.collect(), ..Group::default() };
     let entry = GroupWithOffsets::new(group, BTreeMap::new());
     fixture.groups = ConsumerGroupRegistry::from_stored(BTreeMap::from([(fixture.id.clone(), entry)]));
     assert_eq!(fixture.apply_err(&GroupCommand::Join(join(5_000, &["t"]))), ErrorCode::GroupLimit);
-    let max_groups = (0..GROUPS_MAX).map(|n| (GroupId(n.to_string()), GroupWithOffsets::default()));
+    let max_groups =
+        (0..GroupLimits::default().groups).map(|n| (GroupId(n.to_string()), GroupWithOffsets::default()));
     fixture.groups = ConsumerGroupRegistry::from_stored(max_groups.collect());
     assert_eq!(fixture.apply_err(&GroupCommand::Join(join(1, &["t"]))), ErrorCode::GroupLimit);
     assert_eq!(fixture.apply_err(&commit(None, &[(tp(1, 0), 1)])), ErrorCode::GroupLimit);
@@ -447,7 +448,7 @@ fn size_limits_are_enforced_per_subscription_group_and_cluster() {
         rejected.first().copied()
     });
     assert_eq!(rejected.map(|(_, code)| code), Some(ErrorCode::GroupLimit));
-    assert!(accepted > 10_000 && fixture.groups.bytes() <= TOTAL_GROUP_BYTES_MAX);
+    assert!(accepted > 10_000 && fixture.groups.bytes() <= GroupLimits::default().bytes);
     assert_eq!(
         fixture.rejected_offsets(&commit(None, &[(tp(1, 0), 2)])),
         [],

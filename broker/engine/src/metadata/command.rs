@@ -27,10 +27,10 @@ use super::storage::tagged_fields::TaggedFields;
 use super::topic::attributes::TopicAttributesChange;
 use super::topic::config::TopicSetting;
 pub use super::topic::create_topic::CreateTopic;
-use crate::group::{GroupCommand, GroupReply};
+use crate::group::{GroupCommand, GroupReply, ReportedLogStart};
 use crate::queue::{QueueDefinition, QueueId};
 use crate::schema::{SchemaCommand, SchemaReply};
-use crate::transaction::{TransactionCommand, TransactionReply};
+use crate::transaction::{IdleTransactionalId, TransactionCommand, TransactionReply};
 
 /// An atomic update of a topic's settings and attributes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -405,6 +405,10 @@ pub enum Command {
     WithReplicaAssignment(Vec<Vec<BrokerId>>, Box<Self>),
     /// Changes cron schedules. Requires feature level 14.
     Cron(CronCommand),
+    /// Evicts idle transactional IDs. Requires feature level 15.
+    EvictTransactionalIds(Vec<IdleTransactionalId>),
+    /// Like [`GroupCommand::RecordLoss`] for every group, at a constant cost. Requires feature level 15.
+    ReportLogStart(TopicIdPartition, ReportedLogStart),
 }
 
 /// An atomic, conditional update of a group's settings and its queue.

@@ -183,6 +183,8 @@ features! {
     CRASH_ISOLATION = 15, "queue workers run crash suspects alone, and operators can list the jobs of a queue";
     /// A content checksum in a Raft entry can say that its batch tolerates conflicts.
     STORED_SEQUENCE_CONFLICTS = 15, "KafkaJS and similar producers keep working after they reuse sequence numbers";
+    /// Adds a field of the registration, [`Command::EvictTransactionalIds`], [`Command::ReportLogStart`] and a snapshot section.
+    CLUSTER_LIMITS = 15, "higher, configurable limits on consumer groups and transactional IDs";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -514,6 +514,10 @@ fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers)
     tasks.spawn("metadata-forwarded", 0, forwarded_batches::run(core.clone(), forwarded, token.clone()));
     tasks.spawn("metadata-heartbeats", 0, heartbeat_forwarding::run(core.clone(), heartbeats, token.clone()));
     tasks.spawn("metadata-coordinator", 0, coordinator::run(core.clone(), token.clone()));
+    tasks.spawn_until_stopped(
+        "metadata-transactional-ids",
+        coordinator::transactional_id_evictor::run(core.clone()),
+    );
     tasks.spawn("metadata-classic-groups", 0, classic::run(core.clone(), token.clone()));
     let (watched, images) = (core.watched_groups.clone(), core.shared.groups.subscribe());
     tasks.spawn("metadata-group-changes", 0, group_change_watchers::run(watched, images, token.clone()));

@@ -30,6 +30,7 @@ use super::topic::indexed_names::IndexedNames;
 use super::topic::setting_table::{CLEANUP_POLICY, KEY_INDEX, TIMESTAMP_TYPE, override_value};
 use super::topic::tiering::TieringPolicy;
 use crate::chunked_map::ChunkedMap;
+use crate::group::ReportedLogStart;
 use crate::group::skips_to_initial_offset;
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::QueueDefinition;
@@ -75,7 +76,7 @@ pub struct BrokerEntry {
     /// again (I4).
     pub lost_below: ReplicaId,
     /// The registration's tagged fields, unchanged and stored separately. The tags are `LISTENERS_TAG`,
-    /// `LEVEL_TAG` and `REPLICA_LIMIT_TAG`.
+    /// `LEVEL_TAG`, `REPLICA_LIMIT_TAG` and `CLUSTER_LIMITS_TAG`.
     #[serde(skip)]
     pub tagged_fields: TaggedFields,
 }
@@ -93,6 +94,8 @@ pub(crate) const LISTENERS_TAG: u32 = 1;
 pub const LEVEL_TAG: u32 = 2;
 /// Tag of the registration field with the maximum number of replicas that the broker hosts, a `u32`.
 pub(crate) const REPLICA_LIMIT_TAG: u32 = 3;
+/// Tag of the registration field with the broker's `ClusterLimits`.
+pub(crate) const CLUSTER_LIMITS_TAG: u32 = 4;
 
 /// Tag of the consumer group field with the first [`RaftGroupId`] that was still unallocated when the group
 /// was created.
@@ -417,6 +420,8 @@ pub struct MetadataImage {
     /// The tagged fields of consumer groups, including unknown ones. The known tags are `GROUP_CREATION_TAG`
     /// and `GROUP_LOSSES`.
     pub group_fields: Arc<ChunkedMap<GroupId, TaggedFields>>,
+    /// The log start offsets of partitions that have too many groups to record the lost records of each.
+    pub reported_log_starts: ChunkedMap<TopicIdPartition, ReportedLogStart>,
     /// The settings of each group ID that has any. The group need not exist.
     pub group_configs: Arc<ChunkedMap<GroupId, GroupConfig>>,
     /// The last registered start of each broker. A data directory that does not contain this start is an old

@@ -12,10 +12,10 @@ use super::image::MetadataImage;
 use super::mirror::{MIRROR_TOPICS_MAX, MIRRORS_MAX};
 use super::remote_storage::RemoteStorageCommand;
 use super::secret_text::SecretText;
-use crate::group::{GROUPS_MAX, TOTAL_GROUP_BYTES_MAX};
+
 use crate::queue::{QUEUES_MAX, QueueDefinition};
 use crate::schema::REGISTRY_BYTES_MAX;
-use crate::transaction::{MAX_TRANSACTIONAL_IDS, TransactionCommand};
+use crate::transaction::{ID_EXPIRY_MS, INTERNAL_ID_PREFIX, MAX_TRANSACTIONAL_IDS, TransactionCommand};
 
 /// Maximum number of claims. Every broker keeps them in memory.
 pub(crate) const CLAIMS_MAX: u32 = 200_000;
@@ -50,11 +50,14 @@ macro_rules! limits {
 pub(crate) use limits;
 
 limits! {
-    GROUPS: "consumer_groups", GROUPS_MAX, "consumer groups", "delete unused groups";
-    GROUP_BYTES: "consumer_group_bytes", TOTAL_GROUP_BYTES_MAX, "bytes of group members and committed offsets",
-        "delete unused groups or offsets";
-    GROUP_CONFIGS: "group_configs", GROUPS_MAX + QUEUES_MAX, "group IDs with settings",
-        "delete the settings of unused groups";
+    // `cluster_usage` replaces the first three maximums with the cluster's settings.
+    GROUPS: "consumer_groups", 0, "consumer groups",
+        "delete unused groups, lower groups.offset_retention_ms, or raise limits.consumer_groups";
+    GROUP_BYTES: "consumer_group_bytes", 0, "bytes of group members and committed offsets",
+        "delete unused groups or offsets, or raise limits.consumer_group_bytes";
+    TRANSACTIONAL_IDS: "transactional_ids", 0, "transactional IDs",
+        "reuse IDs or raise limits.transactional_ids, because above it IDs are evicted before they expire";
+    GROUP_CONFIGS: "group_configs", 20_000, "group IDs with settings", "delete the settings of unused groups";
     QUEUES: "queues", QUEUES_MAX, "queues", "delete unused queues and subscriptions";
     QUEUE_BYTES: "queue_bytes", 128 << 20, "bytes of queue settings", "delete unused queues and subscriptions";
     CRONS: "crons", CRONS_MAX, "cron schedules", "delete unused cron schedules";
@@ -66,8 +69,6 @@ limits! {
     SCHEMA_BYTES: "schema_bytes", REGISTRY_BYTES_MAX, "bytes of schemas", "permanently delete unused schemas";
     MIRRORS: "mirrors", MIRRORS_MAX, "mirrors", "delete unused mirrors";
     MIRROR_TOPICS: "mirror_topics", MIRROR_TOPICS_MAX, "topics in one mirror", "use several mirrors";
-    TRANSACTIONAL_IDS: "transactional_ids", MAX_TRANSACTIONAL_IDS, "transactional IDs",
-        "reuse transactional IDs, because those in use are about to be evicted";
     ATOMIC_BATCH_KEYS: "atomic_batch_keys", MAX_TRANSACTIONAL_IDS, "idempotency keys of atomic batches",
         "send fewer and larger batches, because a retry with an evicted key writes duplicates";
     TRANSACTIONS: "transactions", 50_000, "transactions in progress", "commit or abort transactions sooner";
@@ -85,7 +86,7 @@ impl StateLimit {
     }
 
     /// Returns the usage of a table that evicts idle entries. Being full is normal for it, so only the entries that
-    /// were used within [`RETRY_WINDOW_MS`] count toward a warning.
+    /// clients may still need count toward a warning.
     pub(crate) fn usage_with_eviction(self, used: usize, count_recent: impl FnOnce() -> usize) -> LimitUsage {
         let needs_attention = self.usage(used).needs_attention && self.usage(count_recent()).needs_attention;
         LimitUsage { limit: self, used, needs_attention }
@@ -125,14 +126,16 @@ pub struct LimitUsage {
 /// Returns the usage of each cluster-wide limit at the cluster time `now_ms`.
 pub fn cluster_usage(image: &MetadataImage, now_ms: i64) -> Vec<LimitUsage> {
     let transactions = &image.transactions;
-    let id_usage = |limit: StateLimit, internal| {
+    let id_usage = |limit: StateLimit, internal, window_ms: i64| {
         limit.usage_with_eviction(transactions.id_count(internal), || {
-            transactions.count_changed_since(internal, now_ms - RETRY_WINDOW_MS)
+            transactions.count_changed_since(internal, now_ms - window_ms)
         })
     };
+    let (groups, max_ids) =
+        (&image.consumer_groups, transactions.configured_limit.unwrap_or(MAX_TRANSACTIONAL_IDS));
     vec![
-        GROUPS.usage(image.consumer_groups.all().len()),
-        GROUP_BYTES.usage(image.consumer_groups.bytes()),
+        StateLimit { max: groups.limits.groups, ..GROUPS }.usage(groups.all().len()),
+        StateLimit { max: groups.limits.bytes, ..GROUP_BYTES }.usage(groups.bytes()),
         GROUP_CONFIGS.usage(image.group_configs.len()),
         QUEUES.usage(image.queues.len()),
         QUEUE_BYTES.usage(image.queue_bytes),
@@ -143,8 +146,8 @@ pub fn cluster_usage(image: &MetadataImage, now_ms: i64) -> Vec<LimitUsage> {
         SCHEMA_BYTES.usage(image.schemas.stored_bytes()),
         MIRRORS.usage(image.mirrors.all().count()),
         MIRROR_TOPICS.usage(image.mirrors.all().map(|mirror| mirror.topics.len()).max().unwrap_or(0)),
-        id_usage(TRANSACTIONAL_IDS, false),
-        id_usage(ATOMIC_BATCH_KEYS, true),
+        id_usage(StateLimit { max: max_ids, ..TRANSACTIONAL_IDS }, false, ID_EXPIRY_MS),
+        id_usage(ATOMIC_BATCH_KEYS, true, RETRY_WINDOW_MS),
         TRANSACTIONS.usage(transactions.in_progress_count()),
         TRANSACTION_BYTES.usage(transactions.in_progress_bytes()),
         BROKERS.usage(image.brokers.len() + image.removed_brokers.len()),
@@ -171,6 +174,11 @@ pub(crate) fn check_command(image: &MetadataImage, command: &Command) -> Result<
             });
             SECURITY_BYTES.check(image.security_bytes, growth.sum())
         }
+        Command::Transaction {
+            id,
+            command:
+                TransactionCommand::InitProducer { .. } | TransactionCommand::InitProducerWithOwner { .. },
+        } => check_new_id(image, id),
         Command::Transaction { id, command } => {
             let transactions = &image.transactions;
             let opens = matches!(command, TransactionCommand::AddPartitions { .. })
@@ -197,6 +205,21 @@ pub(crate) fn check_command(image: &MetadataImage, command: &Command) -> Result<
         }
         _ => Ok(()),
     }
+}
+
+/// Rejects a new transactional ID while eviction is far behind. The margin exceeds the number of IDs that transactions in
+/// progress can protect from eviction, so the rejections always end.
+fn check_new_id(image: &MetadataImage, id: &str) -> Result<(), ApiError> {
+    let transactions = &image.transactions;
+    let is_full = |limit| transactions.id_count(false) >= limit + limit / 8 + 2 * TRANSACTIONS.max;
+    if transactions.configured_limit.is_some_and(is_full)
+        && !id.starts_with(INTERNAL_ID_PREFIX)
+        && transactions.get(id).is_none()
+    {
+        let message = "the cluster accepts new transactional IDs once it has evicted idle ones";
+        return Err(ApiError::new(ErrorCode::Overloaded, message).hint(TRANSACTIONAL_IDS.remedy));
+    }
+    Ok(())
 }
 
 fn check_queue(image: &MetadataImage, queue: &SerializedQueue) -> Result<(), ApiError> {

@@ -11,6 +11,7 @@
 
 mod bootstrap;
 pub mod claim;
+pub mod cluster_limits;
 pub mod command;
 pub mod command_error;
 pub mod controller;

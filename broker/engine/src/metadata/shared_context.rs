@@ -16,6 +16,7 @@ use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::bootstrap::paxos::{AcceptorState, BallotRejected, BootstrapProposal};
+use super::cluster_limits::ClusterLimits;
 use super::command::{BrokerRegistration, Command};
 use super::controller::broker_load::ClusterLoad;
 use super::coordinator::classic::group_table::SharedClassicGroupTable;
@@ -23,7 +24,7 @@ use super::coordinator::group_change_watchers::WatchedGroups;
 use super::coordinator::session_table::SessionTable;
 use super::feature_level;
 use super::image::MetadataImage;
-use super::image::REPLICA_LIMIT_TAG;
+use super::image::{CLUSTER_LIMITS_TAG, REPLICA_LIMIT_TAG};
 use super::quorum_reachability::QuorumReachability;
 use super::replication::pending_leader_requests::{ForwardedBatch, PendingCommand, PendingHeartbeat};
 use super::replication::rpc_message::{
@@ -65,6 +66,8 @@ pub struct MetadataConfig {
     pub rebalance: bool,
     /// `limits.replicas`, or its default.
     pub replica_limit: u32,
+    /// This broker's settings for the cluster-wide limits.
+    pub cluster_limits: ClusterLimits,
 }
 
 /// State shared by all metadata tasks. Each broker has one instance.
@@ -169,7 +172,11 @@ impl SharedMetadataContext {
         if level < feature_level::REPLICA_LIMITS {
             return Ok(fields);
         }
-        fields.with(REPLICA_LIMIT_TAG, &self.config.replica_limit)
+        let fields = fields.with(REPLICA_LIMIT_TAG, &self.config.replica_limit)?;
+        if level < feature_level::CLUSTER_LIMITS {
+            return Ok(fields);
+        }
+        fields.with(CLUSTER_LIMITS_TAG, &self.config.cluster_limits)
     }
 
     /// Returns the current metadata image.

@@ -141,6 +141,7 @@ async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
         replace_after: Duration::from_secs(600),
         rebalance: true,
         replica_limit: u32::MAX,
+        cluster_limits: Default::default(),
     };
     let parts =
         MetadataDeps { env, wal, groups, config, root: root.to_path_buf(), node, identity: identity_sender };

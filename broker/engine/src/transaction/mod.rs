@@ -20,20 +20,21 @@
 //! **Invariant** (I8): no clock, no randomness, no I/O. A rejected command changes nothing.
 
 mod command;
+mod id_table;
 mod producer_id_owner;
 mod registry;
-mod sharded_map;
 mod transaction_metadata;
 mod transactional_id_eviction;
 pub use command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
 pub use producer_id_owner::{ProducerOwnerHash, tag_producer_id, untag_producer_id};
 pub use registry::TransactionRegistry;
 pub use transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
+pub use transactional_id_eviction::{ID_EXPIRY_MS, IdleTransactionalId};
 
 /// The prefix of internal transactional IDs. Brokers create one such ID for each atomic produce request.
 pub const INTERNAL_ID_PREFIX: char = '\u{1}';
-/// Maximum number of transactional IDs, counted separately for producers and for atomic requests. Above the
-/// limit, idle IDs are evicted. Every broker keeps all of them in memory.
+/// Maximum number of internal IDs, and of producers' IDs below feature level 15. Above the limit, idle IDs are
+/// evicted. Every broker keeps all of them in memory.
 pub const MAX_TRANSACTIONAL_IDS: usize = 100_000;
 /// Maximum number of partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 100_000;

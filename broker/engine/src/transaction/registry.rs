@@ -7,9 +7,9 @@ use std::sync::Arc;
 use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};
 
 use super::command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply};
-use super::sharded_map::ShardedMap;
+use super::id_table::TransactionalIdTable;
 use super::transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
-use super::transactional_id_eviction::select_victims;
+use super::transactional_id_eviction::{IdleTransactionalId, select_victims};
 use super::{INTERNAL_ID_PREFIX, MAX_TRANSACTIONAL_IDS};
 use crate::chunked_map::ChunkedMap;
 use crate::group::RejectedOffset;
@@ -17,11 +17,13 @@ use crate::group::RejectedOffset;
 /// The state of all transactional IDs, with indexes for lookups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TransactionRegistry {
-    ids: ShardedMap<String, Arc<TransactionMetadata>>,
+    /// The IDs of producers (index 0), and the internal IDs of atomic requests (index 1).
+    tables: [TransactionalIdTable; 2],
     /// The transactional ID of each producer ID.
-    producers: ShardedMap<u64, String>,
-    /// The number of producer transactional IDs (index 0) and of internal IDs for atomic requests (index 1).
-    counts: [usize; 2],
+    producers: ChunkedMap<u64, Arc<str>>,
+    /// `limits.transactional_ids`, from feature level 15. The metadata leader then proposes the evictions of
+    /// producers' IDs.
+    pub(crate) configured_limit: Option<usize>,
     /// The total size of the partitions and offsets of all transactions.
     in_progress_bytes: usize,
     /// The transactional IDs of open transactions, by transaction number.
@@ -36,29 +38,33 @@ impl TransactionRegistry {
     /// Looks up the state of a transactional ID.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&Arc<TransactionMetadata>> {
-        self.ids.get(&id.to_owned())
+        self.tables[table_index(id)].entries.get(id)
     }
 
     /// Iterates over all transactional IDs and their state.
-    pub fn iter(&self) -> impl Iterator<Item = (&String, &Arc<TransactionMetadata>)> {
-        self.ids.iter()
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Arc<TransactionMetadata>)> {
+        self.tables.iter().flat_map(|table| &table.entries).map(|(id, entry)| (&**id, entry))
     }
 
     /// Returns true if there are no transactional IDs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.counts == [0; 2]
+        self.len() == 0
+    }
+
+    /// Returns the number of transactional IDs, including internal ones.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.id_count(false) + self.id_count(true)
     }
 
     /// Returns the number of internal IDs, or of producers' IDs.
     pub(crate) fn id_count(&self, internal: bool) -> usize {
-        self.counts[usize::from(internal)]
+        self.tables[usize::from(internal)].entries.len()
     }
 
     pub(crate) fn count_changed_since(&self, internal: bool, since_ms: i64) -> usize {
-        self.iter()
-            .filter(|(id, entry)| is_internal_id(id) == internal && entry.changed_ms >= since_ms)
-            .count()
+        self.tables[usize::from(internal)].count_changed_since(since_ms)
     }
 
     pub(crate) fn in_progress_count(&self) -> usize {
@@ -93,8 +99,8 @@ impl TransactionRegistry {
 
     /// The transactional id that owns a producer id.
     #[must_use]
-    pub fn transactional_id(&self, producer: ProducerId) -> Option<&String> {
-        self.producers.get(&producer.0)
+    pub fn transactional_id(&self, producer: ProducerId) -> Option<&str> {
+        self.producers.get(&producer.0).map(|id| &**id)
     }
 
     /// Returns the number of the producer's open transaction, if that transaction includes the partition.
@@ -185,7 +191,7 @@ impl TransactionRegistry {
         for (number, tp) in markers {
             let Some(id) = self.ending.get(number).cloned() else { continue };
             // Only the last marker changes an index. `update` would copy all partitions for each of the others.
-            if let Some(entry) = self.ids.get_mut(&id)
+            if let Some(entry) = self.tables[table_index(&id)].entries.get_mut(id.as_str())
                 && matches!(&entry.state, TxnState::Ending { partitions, .. } if partitions.len() > 1)
             {
                 let before = entry.state.bytes();
@@ -241,8 +247,6 @@ impl TransactionRegistry {
         if let Some(before) = self.get(id).cloned() {
             self.in_progress_bytes -= before.state.bytes();
             self.remove_stale_index_entries(&before, &entry);
-        } else {
-            self.counts[usize::from(is_internal_id(id))] += 1;
         }
         let number = entry.state.number();
         match &entry.state {
@@ -262,10 +266,11 @@ impl TransactionRegistry {
             number.is_none_or(|number| self.is_in_progress(number)),
             "a transaction in progress must be indexed"
         );
-        if self.producers.get(&entry.producer.id.0).is_none() {
-            self.producers.insert(entry.producer.id.0, id.to_owned());
+        let id = Arc::<str>::from(id);
+        if !self.producers.contains_key(&entry.producer.id.0) {
+            self.producers.insert(entry.producer.id.0, id.clone());
         }
-        self.ids.insert(id.to_owned(), Arc::new(entry));
+        self.tables[table_index(&id)].insert(id, entry);
     }
 
     /// Removes the index entries of `before` that no longer apply to `after`.
@@ -310,11 +315,10 @@ impl TransactionRegistry {
     /// Evicts idle IDs if the limit is exceeded. It evicts a batch at a time, so that this is rarely needed.
     /// Producer and internal IDs are limited separately and never evict each other.
     fn evict_idle_ids(&mut self, internal: bool, init_command: &TransactionCommand) {
-        if self.counts[usize::from(internal)] <= MAX_TRANSACTIONAL_IDS {
+        if self.id_count(internal) <= MAX_TRANSACTIONAL_IDS || !internal && self.configured_limit.is_some() {
             return;
         }
-        let entries =
-            self.iter().filter(|(id, _)| is_internal_id(id) == internal).map(|(id, entry)| (id, &**entry));
+        let entries = self.entries(internal);
         let victims: Vec<String> =
             if let TransactionCommand::InitProducerWithOwner { time_ms, .. } = init_command {
                 select_victims(entries, MAX_TRANSACTIONAL_IDS / 16, *time_ms)
@@ -323,15 +327,48 @@ impl TransactionRegistry {
                 let idle = entries.filter(|(_, entry)| entry.state == TxnState::Idle);
                 let mut idle: Vec<_> = idle.map(|(id, entry)| (entry.changed_ms, id)).collect();
                 idle.sort_unstable();
-                idle.into_iter().take(MAX_TRANSACTIONAL_IDS / 16).map(|(_, id)| id.clone()).collect()
+                idle.into_iter().take(MAX_TRANSACTIONAL_IDS / 16).map(|(_, id)| id.to_owned()).collect()
             };
-        for id in victims {
-            if let Some(evicted) = self.ids.remove(&id) {
-                self.producers.remove(&evicted.producer.id.0);
-                self.counts[usize::from(internal)] -= 1;
+        victims.iter().for_each(|id| self.remove(id));
+    }
+
+    /// Returns true if producers' IDs exceed the configured limit by enough to pay for sorting them.
+    pub(crate) fn needs_eviction(&self) -> bool {
+        self.configured_limit.is_some_and(|limit| self.id_count(false) > limit + limit / 16)
+    }
+
+    /// Chooses the producers' IDs to evict, so that the configured number remains. The call sorts all IDs.
+    pub(crate) fn select_excess_ids(&self, now_ms: i64) -> Vec<IdleTransactionalId> {
+        let excess = self.configured_limit.map_or(0, |limit| self.id_count(false).saturating_sub(limit));
+        let victims = select_victims(self.entries(false), excess, now_ms);
+        victims.iter().filter_map(|id| IdleTransactionalId::from_entry(self.get(id)?)).collect()
+    }
+
+    /// Evicts the IDs that have not been used since they were chosen, while the configured limit is exceeded.
+    pub(crate) fn evict(&mut self, victims: &[IdleTransactionalId]) {
+        for victim in victims {
+            if self.configured_limit.is_some_and(|limit| self.id_count(false) > limit)
+                && let Some(id) = self.producers.get(&victim.producer.id.0).cloned()
+                && self.get(&id).and_then(|entry| IdleTransactionalId::from_entry(entry)) == Some(*victim)
+            {
+                self.remove(&id);
             }
         }
     }
+
+    fn entries(&self, internal: bool) -> impl Iterator<Item = (&str, &TransactionMetadata)> {
+        self.tables[usize::from(internal)].entries.iter().map(|(id, entry)| (&**id, &**entry))
+    }
+
+    fn remove(&mut self, id: &str) {
+        if let Some(removed) = self.tables[table_index(id)].remove(id) {
+            self.producers.remove(&removed.producer.id.0);
+        }
+    }
+}
+
+fn table_index(id: &str) -> usize {
+    usize::from(is_internal_id(id))
 }
 
 fn insert_if_absent(index: &mut Arc<ChunkedMap<u64, String>>, number: u64, id: &str) {

@@ -3,18 +3,39 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::command::ProducerIdentity;
 use super::producer_id_owner::ProducerOwnerHash;
 use super::transaction_metadata::{TransactionMetadata, TxnState};
 
 /// Ids that have been idle for this long are evicted first. Kafka expires them after the same time.
-const EXPIRY_MS: i64 = 7 * 24 * 3_600_000;
+pub const ID_EXPIRY_MS: i64 = 7 * 24 * 3_600_000;
+
+/// A transactional ID that is evicted unless it has been used since. Field order is part of the stored format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct IdleTransactionalId {
+    pub(super) producer: ProducerIdentity,
+    changed_ms: i64,
+    last_ended: u64,
+}
+
+impl IdleTransactionalId {
+    /// Returns `None` if the ID has a transaction in progress.
+    pub(super) fn from_entry(entry: &TransactionMetadata) -> Option<Self> {
+        let TransactionMetadata { producer, changed_ms, last_ended, .. } = *entry;
+        (entry.state == TxnState::Idle).then_some(Self { producer, changed_ms, last_ended })
+    }
+
+    pub(crate) fn has_expired(&self, now_ms: i64) -> bool {
+        now_ms.saturating_sub(self.changed_ms) > ID_EXPIRY_MS
+    }
+}
 
 /// Returns up to `count` idle ids: expired ones first, then the least recently used ones of the largest groups.
 ///
 /// Each owner has two groups, the ids that have run a transaction and those that have not. The second one protects working producers
 /// where all clients are anonymous. Ids with a transaction in progress count towards the size of their group but are never returned.
 pub(super) fn select_victims<'a>(
-    entries: impl Iterator<Item = (&'a String, &'a TransactionMetadata)>,
+    entries: impl Iterator<Item = (&'a str, &'a TransactionMetadata)>,
     count: usize,
     now_ms: i64,
 ) -> Vec<String> {
@@ -28,12 +49,12 @@ pub(super) fn select_victims<'a>(
     for mut group in groups.into_values() {
         group.sort_unstable();
         ranked.extend(group.into_iter().enumerate().map(|(rank, (is_idle, Reverse(changed_ms), id))| {
-            (is_idle && now_ms.saturating_sub(changed_ms) > EXPIRY_MS, rank, id, is_idle)
+            (is_idle && now_ms.saturating_sub(changed_ms) > ID_EXPIRY_MS, rank, id, is_idle)
         }));
     }
     ranked.sort_unstable();
     let highest_ranked = ranked.into_iter().rev().take(count);
-    highest_ranked.filter(|(.., is_idle)| *is_idle).map(|(_, _, id, _)| id.clone()).collect()
+    highest_ranked.filter(|(.., is_idle)| *is_idle).map(|(_, _, id, _)| id.to_owned()).collect()
 }
 
 #[cfg(test)]
@@ -54,14 +75,14 @@ mod tests {
     ) -> Vec<String> {
         let entries: Vec<_> =
             entries.into_iter().map(|entry| (entry.changed_ms.to_string(), entry)).collect();
-        select_victims(entries.iter().map(|(id, entry)| (id, entry)), count, now_ms)
+        select_victims(entries.iter().map(|(id, entry)| (id.as_str(), entry)), count, now_ms)
     }
 
     #[test]
     fn expired_ids_are_evicted_before_those_of_the_largest_group() {
         let entries = || [entry("anna", 0), entry("eve", 5), entry("eve", 6), entry("eve", 7)];
         assert_eq!(victims(entries(), 2, 8), ["5", "6"]);
-        assert_eq!(victims(entries(), 2, EXPIRY_MS + 1), ["0", "5"]);
+        assert_eq!(victims(entries(), 2, ID_EXPIRY_MS + 1), ["0", "5"]);
     }
 
     #[test]

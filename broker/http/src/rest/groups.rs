@@ -25,6 +25,10 @@ const LIST_PARAMETERS: &[ParameterSpec] = &[
     ParameterSpec::text("name", "Return only groups whose ID contains this text"),
     ParameterSpec::number("limit", 1, 1_000, "Maximum number of groups (default: 1000)"),
     ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
+    ParameterSpec::flag(
+        "recent",
+        "Return a single page, with the groups that have members or were active last",
+    ),
 ];
 
 operations! {
@@ -331,8 +335,13 @@ struct DeleteGroupResultDocument {
 }
 
 async fn list(req: RestRequest) -> Result<JsonResponse<GroupPageDocument>, HttpProblem> {
-    let all = req.api.groups.list_groups(&req.context, req.query.text("name").unwrap_or_default())?;
-    let ids: Vec<String> = all.into_iter().map(|group| group.id.0).collect();
+    let [name, after] = ["name", "after"].map(|parameter| req.query.text(parameter).unwrap_or_default());
+    let by_activity = req.query.flag("recent");
+    // One further group shows whether there is a next page.
+    let limit = Some(req.query.count("limit").unwrap_or(DEFAULT_PAGE_SIZE) + usize::from(!by_activity));
+    let listed =
+        req.api.groups.list_groups(&req.context, api::GroupListQuery { name, after, limit, by_activity })?;
+    let ids: Vec<String> = listed.into_iter().map(|group| group.id.0).collect();
     let (page_ids, next) = req.query.paginate(DEFAULT_PAGE_SIZE, ids, String::as_str);
     if page_ids.is_empty() {
         return Ok(GroupPageDocument { groups: Vec::new(), next }.into());

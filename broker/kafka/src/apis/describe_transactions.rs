@@ -41,7 +41,8 @@ const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     // Each id is authorized separately, so that one denial does not fail the others.
     let describe = |id: String| {
-        let found = call.api.transactions.describe_transactions(&call.context, std::slice::from_ref(&id));
+        let found =
+            call.api.transactions.describe_transactions(&call.context, api::TransactionSelection::Id(&id));
         let error_code = match found.map(|mut found| found.pop()) {
             Ok(Some(transaction)) => return to_result(transaction),
             Ok(None) if id.is_empty() => INVALID_REQUEST,

@@ -1,6 +1,6 @@
 //! `ListTransactions`: lists the recently used transactional ids.
 
-use api::{TransactionDescription, TransactionState};
+use api::{TransactionDescription, TransactionSelection, TransactionState};
 
 use crate::request_context::{KafkaRequestContext, deduplicate};
 use crate::transaction_conversions::{STATE_NAMES, state_name, txn_error_code};
@@ -37,7 +37,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     // Clients query every broker and concatenate the responses.
     let listed = call.api.transactions.is_transaction_coordinator().and_then(|is_coordinator| {
         if is_coordinator {
-            call.api.transactions.describe_transactions(&call.context, &[])
+            call.api.transactions.describe_transactions(&call.context, selection(&request))
         } else {
             Ok(Vec::new())
         }
@@ -71,5 +71,16 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             request.state_filters.iter().filter(|name| !is_valid_state(name)).cloned().collect(),
         ),
         ..Default::default()
+    }
+}
+
+/// Skips the idle IDs, of which there can be a million, if the filters exclude them.
+fn selection(request: &Request) -> TransactionSelection<'static> {
+    let is_in_progress = |state: &String| state == "Ongoing" || state.starts_with("Prepare");
+    let excludes_idle = !request.state_filters.is_empty() && request.state_filters.iter().all(is_in_progress);
+    if excludes_idle || request.duration_filter > 0 {
+        TransactionSelection::InProgress
+    } else {
+        TransactionSelection::All
     }
 }

@@ -50,6 +50,8 @@ kind! {
     QUEUE_MEMBERS = "members" [member_id "MEMBER", client_id "CLIENT", host "HOST", topics "TOPICS"]
 }
 
+const MAX_GROUPS_PER_REQUEST: usize = 1_000;
+
 /// Returns one row per named consumer group. Fails if any of them does not exist.
 pub(super) async fn rows(context: &CommandContext, names: Vec<String>) -> Result<Vec<Row>, CommandFailure> {
     Ok(describe_groups(context, names).await?.iter().map(row).collect())
@@ -64,9 +66,13 @@ pub(super) async fn describe_groups(
         return Ok(Vec::new());
     }
     let groups = context.client()?.groups();
-    let request = pb::DescribeGroupsRequest { group_ids: names, lag: true };
-    let descriptions =
-        groups.describe_groups(context.log_request("Groups/DescribeGroups", request)).await?.groups;
+    let mut descriptions = Vec::new();
+    for names in names.chunks(MAX_GROUPS_PER_REQUEST) {
+        let request = pb::DescribeGroupsRequest { group_ids: names.to_vec(), lag: true };
+        descriptions.extend(
+            groups.describe_groups(context.log_request("Groups/DescribeGroups", request)).await?.groups,
+        );
+    }
     for group in &descriptions {
         check_item_error(group.error.clone())?;
     }

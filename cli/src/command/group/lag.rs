@@ -12,9 +12,6 @@ use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 
-/// Maximum number of groups per `DescribeGroups` request.
-const MAX_GROUPS_PER_REQUEST: usize = 1_000;
-
 pub(super) async fn run(
     context: &CommandContext,
     names: &[String],
@@ -25,10 +22,7 @@ pub(super) async fn run(
     } else {
         GroupNamesByMode::lookup(context, names).await?
     };
-    let mut groups = Vec::new();
-    for chunk in by_mode.streams.chunks(MAX_GROUPS_PER_REQUEST) {
-        groups.extend(describe_groups(context, chunk.to_vec()).await?);
-    }
+    let groups = describe_groups(context, by_mode.streams).await?;
     let queues = describe_queues(context, &by_mode.queues).await?;
     let view = if partitions {
         let queues = queues.iter().map(to_group_description).collect::<Vec<_>>();

@@ -51,10 +51,15 @@ pub(crate) async fn run(context: &CommandContext, command: GroupSubcommand) -> R
     }
 }
 
-/// Returns rows for all consumer groups and queues. Consumer group rows include members and lag.
+const MAX_DESCRIBED_GROUPS: usize = 10_000;
+
+/// Returns rows for the queues, and for the consumer groups that were active last, with their members and lag.
 pub(super) async fn all_rows(context: &CommandContext) -> Result<Vec<Row>, CommandFailure> {
     let request = context.log_request("Groups/ListGroups", pb::ListGroupsRequest::default());
-    let streams = context.client()?.groups().list_groups(request).await?.groups;
+    let mut streams = context.client()?.groups().list_groups(request).await?.groups;
+    streams.sort_by_key(|group| (group.members == 0, -group.idle_since_ms));
+    streams.truncate(MAX_DESCRIBED_GROUPS);
+    streams.sort_by(|group, other| group.group_id.cmp(&other.group_id));
     let names = streams.into_iter().map(|group| group.group_id).collect();
     let queues = group_kind_lookup::list_queues(context, "").await?;
     let queues = queue_rows(context, &queues).await?;

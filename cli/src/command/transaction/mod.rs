@@ -53,8 +53,10 @@ pub(crate) async fn run(
 async fn list(context: &CommandContext, open: bool) -> Result<(), CommandFailure> {
     let request =
         context.log_request("Transactions/ListTransactions", pb::ListTransactionsRequest::default());
-    let mut transactions = context.client()?.transactions().list_transactions(request).await?.transactions;
-    transactions.retain(|info| !open || info.began_ms > 0);
+    let admin = context.client()?.transactions();
+    let mut transactions =
+        if open { admin.list_open().await? } else { admin.list_transactions(request).await?.transactions };
+
     transactions.sort_by_key(|info| (info.began_ms == 0, info.began_ms, info.id.clone()));
     context.out.show(CommandOutput::list(&TRANSACTIONS, transactions.iter().map(row).collect()))
 }

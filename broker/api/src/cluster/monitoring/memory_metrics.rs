@@ -20,7 +20,7 @@ impl Api {
         let session_partitions = usize::try_from(metrics.fetch_sessions.partitions.get()).unwrap_or(0);
         let components = [
             ("groups", image.consumer_groups.bytes()),
-            ("transactional_ids", image.transactions.iter().count() * METADATA_ENTRY_BYTES),
+            ("transactional_ids", image.transactions.len() * METADATA_ENTRY_BYTES),
             ("schemas", image.schemas.stored_bytes()),
             ("other_metadata", other_entries * METADATA_ENTRY_BYTES),
             ("parsed_schemas", self.schemas.cache_bytes()),

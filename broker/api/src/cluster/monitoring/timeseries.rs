@@ -1,11 +1,10 @@
 //! In-memory time series of the last hour in 10-second steps. Used to detect trends and to draw charts
 //! without an external monitoring system.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine::metadata::image::MetadataImage;
-use wire::ids::GroupId;
 
 /// Duration of one step, in milliseconds.
 pub(super) const STEP_MS: i64 = 10_000;
@@ -15,7 +14,7 @@ const SAMPLE_DELAY_MS: i64 = 1_000;
 pub(super) const MAX_STEPS: usize = 360;
 /// Maximum number of topics that are tracked, and likewise of groups. At the limit, entries that were idle
 /// for the whole hour are evicted.
-const MAX_TRACKED_PER_KIND: usize = 1_000;
+pub(super) const MAX_TRACKED_PER_KIND: usize = 1_000;
 /// Maximum number of events retained.
 const EVENTS_MAX: usize = 500;
 /// Marks a step for which no sample was taken.
@@ -198,12 +197,12 @@ impl TimeSeriesState {
         idle.is_some_and(|idle| self.by_scope.remove(&idle).is_some())
     }
 
-    /// Drops the series of deleted topics and groups, which would take the places of new ones for an hour.
-    pub(super) fn remove_deleted(&mut self, image: &MetadataImage) {
+    /// Drops the series of deleted topics and of all but these `groups`, which would take the places of new ones for an hour.
+    pub(super) fn remove_unused(&mut self, image: &MetadataImage, groups: &BTreeSet<&str>) {
         self.by_scope.retain(|scope, _| match scope {
             TimeSeriesScope::Cluster => true,
             TimeSeriesScope::Topic(name) => image.topic(name).is_some(),
-            TimeSeriesScope::Group(name) => image.consumer_groups.get(&GroupId(name.clone())).is_some(),
+            TimeSeriesScope::Group(name) => groups.contains(name.as_str()),
         });
     }
 

@@ -12,7 +12,7 @@ use wire::ids::{BrokerId, RaftGroupId};
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::monitoring::throughput_history::TopicTraffic;
 use crate::cluster::monitoring::timeseries::{
-    STEP_MS, TimeSeries, TimeSeriesScope, TimelineEvent, sum_series,
+    MAX_TRACKED_PER_KIND, STEP_MS, TimeSeries, TimeSeriesScope, TimelineEvent, sum_series,
 };
 use crate::groups::{commit_progress, member_changes};
 use crate::{Api, Operation, RequestContext};
@@ -107,9 +107,12 @@ impl Api {
         for topic in topics {
             state.add(TimeSeriesScope::Topic(topic.name.clone()), step, &[topic.records_in, topic.bytes_in]);
         }
-        state.remove_deleted(&image);
+        // Finished groups keep their lag, and would otherwise displace those in use.
+        let max_empty = MAX_TRACKED_PER_KIND.saturating_sub(image.consumer_groups.with_members().count());
+        let groups = image.consumer_groups.recently_active(max_empty.max(MAX_TRACKED_PER_KIND / 10));
+        state.remove_unused(&image, &groups.iter().map(|(id, _)| id.0.as_str()).collect());
         let Some(previous_image) = state.previous_image.replace(image.clone()) else { return };
-        for (id, entry) in image.consumer_groups.all() {
+        for (id, entry) in groups {
             let mut sums = [0; 3];
             for (partition_id, next_offset, committed) in commit_progress(&previous_image, &image, id, entry)
             {

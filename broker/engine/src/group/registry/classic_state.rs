@@ -87,9 +87,9 @@ impl ConsumerGroupRegistry {
         };
         let mut group = Group::clone(&entry.group);
         if let Some(classic) = entry.classic.as_deref().filter(|classic| !classic.members.is_empty()) {
-            group.upgrade(classic, catalog)?;
+            group.upgrade(classic, catalog, self.limits.members)?;
         }
-        group.join(join, matches!(command, GroupCommand::JoinAsKafka(_)))?;
+        group.join(join, matches!(command, GroupCommand::JoinAsKafka(_)), self.limits.members)?;
         group.rebalance(
             catalog,
             RebalanceReason::Joined { client_id: join.client_id.clone() },

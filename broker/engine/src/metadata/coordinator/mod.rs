@@ -6,6 +6,7 @@ pub(crate) mod group_change_watchers;
 pub(crate) mod heartbeat_forwarding;
 pub(crate) mod session_leases;
 pub(crate) mod session_table;
+pub(crate) mod transactional_id_evictor;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two checks for expired offsets.
 const OFFSET_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of groups to delete in one check.
-const MAX_EXPIRED_GROUPS_PER_CHECK: usize = 256;
+const MAX_EXPIRED_GROUPS_PER_CHECK: usize = 1_024;
 /// Timeout for one proposal.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,8 +53,8 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
         let expired = locked(&core.sessions).expire_sessions();
         evict_members(&core, expired).await;
         if last_offset_check.is_none_or(|last| last.elapsed() >= OFFSET_EXPIRY_INTERVAL) {
-            last_offset_check = Some(Instant::now());
-            delete_idle_groups(&core).await;
+            let has_more = delete_idle_groups(&core).await == MAX_EXPIRED_GROUPS_PER_CHECK;
+            last_offset_check = (!has_more).then(Instant::now);
         }
     }
 }
@@ -84,21 +85,24 @@ async fn evict_members(core: &SharedMetadataContext, expired: Vec<(GroupId, Memb
 }
 
 /// Proposes the deletion of groups that have had no members and no commits for `groups.offset_retention_ms`.
-async fn delete_idle_groups(core: &SharedMetadataContext) {
+/// Returns their number.
+async fn delete_idle_groups(core: &SharedMetadataContext) -> usize {
     let retention = i64::try_from(core.config.offset_retention.as_millis()).unwrap_or(i64::MAX);
-    let Some(now_ms) = core.retention_time_ms() else { return };
+    let Some(now_ms) = core.retention_time_ms() else { return 0 };
     let cutoff_ms = now_ms.saturating_sub(retention);
     let commands = idle_group_commands(&core.image().consumer_groups, cutoff_ms);
-    if !commands.is_empty() {
-        tracing::info!(count = commands.len(), "deleting idle consumer groups whose offsets have expired");
+    let count = commands.len();
+    if count > 0 {
+        tracing::info!(count, "deleting idle consumer groups whose offsets have expired");
         propose(core, commands).await;
     }
+    count
 }
 
 fn idle_group_commands(groups: &ConsumerGroupRegistry, cutoff_ms: i64) -> Vec<Command> {
-    let idle = groups.all().iter().filter_map(|(id, entry)| {
-        let since = entry.idle_since_ms().filter(|since| *since <= cutoff_ms)?;
-        Some(Command::Group { id: id.clone(), command: GroupCommand::DeleteIfIdle { idle_since_ms: since } })
+    let idle = groups.idle_since(cutoff_ms).map(|(id, idle_since_ms)| Command::Group {
+        id: id.clone(),
+        command: GroupCommand::DeleteIfIdle { idle_since_ms },
     });
     idle.take(MAX_EXPIRED_GROUPS_PER_CHECK).collect()
 }

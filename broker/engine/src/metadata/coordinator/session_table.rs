@@ -90,7 +90,7 @@ impl SessionTable {
         self.synced_version = Some(version);
         let now = self.clock;
         self.groups.retain(|id, _| groups.get(id).is_some_and(|entry| !entry.group.members.is_empty()));
-        for (id, entry) in groups.all() {
+        for (id, entry) in groups.with_members() {
             if entry.group.members.is_empty() {
                 continue;
             }

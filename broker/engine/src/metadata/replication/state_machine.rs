@@ -60,7 +60,11 @@ impl ChangedImageSections {
     fn record(&mut self, command: &Command) {
         match command.without_fence() {
             Command::Group { command, .. } if command.is_commit() => {}
-            Command::Transaction { .. } | Command::RecordMarkers(_) | Command::Schema(_) => {}
+            Command::Transaction { .. }
+            | Command::RecordMarkers(_)
+            | Command::EvictTransactionalIds(_)
+            | Command::ReportLogStart(..)
+            | Command::Schema(_) => {}
             Command::Group { .. } => self.groups = true,
             _ => *self = Self::ALL,
         }

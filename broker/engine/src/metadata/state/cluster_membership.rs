@@ -12,7 +12,7 @@ use super::MetadataState;
 use crate::metadata::command::{BrokerRegistration, CommandReply};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
-use crate::metadata::image::{BrokerEntry, LEVEL_TAG, RegisteredBrokerStart};
+use crate::metadata::image::{BrokerEntry, CLUSTER_LIMITS_TAG, LEVEL_TAG, RegisteredBrokerStart};
 use crate::metadata::storage::tagged_fields::TaggedFields;
 
 impl MetadataState {
@@ -54,6 +54,7 @@ impl MetadataState {
         if level > self.image.feature_level {
             self.image.feature_level = level;
             self.backfill_creation_markers();
+            self.image.update_cluster_limits();
         }
         Ok(CommandReply::Done)
     }
@@ -96,9 +97,15 @@ impl MetadataState {
             lost_below,
             tagged_fields: TaggedFields::default(),
         };
-        let entry = entry.with_tagged_fields(tagged_fields.clone());
+        let mut entry = entry.with_tagged_fields(tagged_fields.clone());
+        // A broker with an empty disk registers before it knows the feature level. Falling back to the default
+        // limits until it has caught up could evict transactional IDs.
+        if let Some(existing) = existing {
+            entry.tagged_fields.inherit(CLUSTER_LIMITS_TAG, &existing.tagged_fields);
+        }
         if existing.is_none_or(|existing| **existing != entry) {
             self.image.brokers.insert(broker.id, Arc::new(entry));
+            self.image.update_cluster_limits();
         }
         Ok(CommandReply::Done)
     }

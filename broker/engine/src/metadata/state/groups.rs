@@ -11,7 +11,10 @@ use wire::ids::{GroupId, RaftGroupId, TopicId};
 
 use self::subscription_history::JoiningMembers;
 use super::MetadataState;
-use crate::group::{GroupCommand, GroupReply, RebalanceStatus, RebalanceTiming, is_negative};
+use crate::group::{
+    GroupCommand, GroupReply, KafkaCommitCommand, OffsetCommitCommand, RebalanceStatus, RebalanceTiming,
+    is_negative,
+};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -33,6 +36,16 @@ impl MetadataState {
         if let GroupCommand::RecordLoss { topic_partition: at, log_start, time_ms } = command {
             self.record_loss(id, *at, *log_start, *time_ms);
             return Ok(CommandReply::Group(GroupReply::Done));
+        }
+        match command {
+            GroupCommand::Commit(OffsetCommitCommand { offsets, .. })
+            | GroupCommand::CommitAsKafka(KafkaCommitCommand { offsets, .. }) => {
+                self.record_reported_losses(id, offsets.iter().map(|offset| offset.topic_partition));
+            }
+            GroupCommand::Reset { offsets, .. } => {
+                self.record_reported_losses(id, offsets.iter().map(|(partition, _)| *partition))
+            }
+            _ => {}
         }
         let joining =
             JoiningMembers::from_command(command, self.image.consumer_groups.get(id).map(Arc::as_ref));

@@ -83,6 +83,7 @@ impl MetadataState {
         let mut state = Self { image, next_group: counters.next_group, ..Self::default() };
         state.image.next_replica = ReplicaId(counters.next_replica);
         state.image.next_producer = ProducerId(counters.next_producer);
+        state.image.update_cluster_limits();
         state.image.queue_bytes = state.image.queues.values().map(|queue| queue_bytes(queue)).sum();
         state.image.security_bytes =
             state.image.security_entries.iter().map(|(key, text)| security_entry_bytes(key, text)).sum();
@@ -171,15 +172,12 @@ impl MetadataState {
             Command::WithReplicaAssignment(assignment, command) => {
                 self.apply_topic_command(index, command, assignment)
             }
-            Command::AlterTopic { id, set, reset } => {
-                let (set, reset) = (set.clone(), reset.clone());
-                self.alter_topic(&ChangeTopic {
-                    id: *id,
-                    set,
-                    reset,
-                    attributes: TopicAttributesChange::default(),
-                })
-            }
+            Command::AlterTopic { id, set, reset } => self.alter_topic(&ChangeTopic {
+                id: *id,
+                set: set.clone(),
+                reset: reset.clone(),
+                attributes: TopicAttributesChange::default(),
+            }),
             Command::ChangeTopic(change) => self.alter_topic(change),
             Command::ReportLeaders(reports) => Ok(self.report_leaders(reports)),
             Command::ReportIsr(reports) => Ok(self.report_isr(reports)),
@@ -219,6 +217,8 @@ impl MetadataState {
             Command::Schema(command) => self.apply_schema_command(index, command),
             Command::Mirror { command, time_ms } => self.apply_mirror_command(command, *time_ms),
             Command::Fenced(fence, command) => self.apply_fenced(index, *fence, command),
+            Command::EvictTransactionalIds(victims) => Ok(self.evict_transactional_ids(victims)),
+            Command::ReportLogStart(partition, report) => Ok(self.report_log_start(*partition, *report)),
             Command::RecordMarkers(written_markers) => Ok(self.record_written_markers(written_markers)),
         }
     }

@@ -170,6 +170,7 @@ impl MetadataState {
         }
         self.remove_from_deleted_topics(broker);
         let removed = self.image.brokers.remove(&broker);
+        self.image.update_cluster_limits();
         assert!(
             removed.is_some_and(|removed| removed.incarnation == incarnation),
             "the removed broker was looked up above"

@@ -240,6 +240,7 @@ impl MetadataState {
             oldest.into_iter().for_each(|oldest| _ = purged.remove(&oldest));
         }
         self.image.consumer_groups.topic_purged(id);
+        self.forget_log_starts(id);
         self.image.transactions.topic_purged(id);
         self.image.mirrors.topic_purged(id);
         Ok(CommandReply::Done)

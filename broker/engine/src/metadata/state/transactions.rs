@@ -12,7 +12,7 @@ use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::mirror::TopicRole;
-use crate::transaction::{TransactionCommand, TransactionMetadata, TxnState};
+use crate::transaction::{IdleTransactionalId, TransactionCommand, TransactionMetadata, TxnState};
 
 impl MetadataState {
     pub(super) fn apply_transaction_command(
@@ -43,6 +43,7 @@ impl MetadataState {
             self.image.transactions.put(id, transaction);
         }
         for (group, mut offsets) in offsets {
+            self.record_reported_losses(&group, offsets.offsets.keys().copied());
             if has_commit_stamps {
                 offsets.offsets.values_mut().for_each(|offset| offset.time_ms = command.time_ms());
             }
@@ -116,6 +117,11 @@ impl MetadataState {
             }
             _ => Ok(Vec::new()),
         }
+    }
+
+    pub(super) fn evict_transactional_ids(&mut self, victims: &[IdleTransactionalId]) -> CommandReply {
+        self.image.transactions.evict(victims);
+        CommandReply::Done
     }
 
     pub(super) fn record_written_markers(&mut self, written: &[(u64, TopicIdPartition)]) -> CommandReply {

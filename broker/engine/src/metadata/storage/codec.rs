@@ -60,6 +60,8 @@ pub(crate) const INDEXED_NAMES: u8 = 24;
 pub(crate) const CRONS: u8 = 25;
 /// Envelope kind of a snapshot section with the IDs of the members that use `group.protocol=consumer`.
 pub(crate) const CONSUMER_PROTOCOL_MEMBERS: u8 = 26;
+/// Envelope kind of a snapshot section with reported log start offsets.
+pub(crate) const LOG_STARTS: u8 = 27;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -143,6 +143,7 @@ impl AppliedMetadataState {
             codec::append(codec::INDEXED_NAMES, &*image.indexed_names, &mut bytes)?;
         }
         codec::append_list(codec::CRONS, image.crons.values(), &mut bytes)?;
+        codec::append_list(codec::LOG_STARTS, &image.reported_log_starts, &mut bytes)?;
         if self.terms != TermHistory::default() {
             codec::append(codec::TERM_HISTORY, &self.terms, &mut bytes)?;
         }
@@ -153,6 +154,13 @@ impl AppliedMetadataState {
     pub(crate) fn decode_term_history(mut bytes: &[u8]) -> Option<TermHistory> {
         let mut parts = std::iter::from_fn(|| codec::take_part(&mut bytes).ok());
         parts.find(|part| part.kind == codec::TERM_HISTORY)?.decode().ok()
+    }
+
+    /// Decodes only the index of the last entry that a snapshot includes.
+    pub(crate) fn decode_index(mut bytes: &[u8]) -> Result<u64, MetadataDecodeError> {
+        let topology: TopologySnapshotPart =
+            codec::take_part(&mut bytes)?.require_kind(codec::SNAPSHOT)?.decode()?;
+        Ok(topology.last.1)
     }
 
     /// Decodes a snapshot.
@@ -287,6 +295,7 @@ impl SnapshotDecoder {
                 Arc::make_mut(&mut image.crons)
                     .extend(crons.into_iter().map(|cron| (cron.name.clone(), cron)));
             }
+            codec::LOG_STARTS => image.reported_log_starts.extend(part.decode::<Vec<_>>()?),
             codec::REMOTE_STORAGE => image.remote_storage = Arc::new(part.decode()?),
             codec::INDEXED_NAMES => image.indexed_names = Arc::new(part.decode()?),
             codec::TERM_HISTORY => self.terms = part.decode()?,

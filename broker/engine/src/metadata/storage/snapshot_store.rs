@@ -159,7 +159,7 @@ impl SnapshotStore {
             let path = self.file_path(index);
             disk::evict_from_cache(disk, &path);
             // The second read rules out a transient error.
-            if self.read(index).or_else(|_| self.read(index)).is_ok() {
+            if self.read_verified(index).or_else(|_| self.read_verified(index)).is_ok() {
                 continue;
             }
             if index == current.index {
@@ -175,6 +175,14 @@ impl SnapshotStore {
     }
 
     fn read(&self, index: u64) -> Result<NewestValidSnapshot, String> {
+        let bytes = self.read_verified(index)?;
+        let applied = AppliedMetadataState::decode_snapshot(&bytes)
+            .map_err(|error: MetadataDecodeError| error.to_string())?;
+        Ok(NewestValidSnapshot { applied, snapshot: EncodedMetadataSnapshot { index, bytes } })
+    }
+
+    /// Reads a file and checks it without building its state, which would double the broker's memory for metadata.
+    fn read_verified(&self, index: u64) -> Result<Bytes, String> {
         let path = self.file_path(index);
         let (version, payload) =
             framed_file::read_framed(self.disk.as_ref(), &path, MAGIC).map_err(|error| match error {
@@ -187,15 +195,10 @@ impl SnapshotStore {
                 path.display()
             ));
         }
-        let applied = AppliedMetadataState::decode_snapshot(&payload)
-            .map_err(|error: MetadataDecodeError| error.to_string())?;
-        if applied.last.map(|last| last.index) != Some(index) {
+        if AppliedMetadataState::decode_index(&payload).map_err(|error| error.to_string())? != index {
             return Err(format!("the index stored in {} does not match its file name", path.display()));
         }
-        Ok(NewestValidSnapshot {
-            applied,
-            snapshot: EncodedMetadataSnapshot { index, bytes: payload.into() },
-        })
+        Ok(payload.into())
     }
 
     /// Returns the indexes of the existing snapshot files in ascending order. Other files in the directory

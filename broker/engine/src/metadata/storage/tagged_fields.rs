@@ -32,6 +32,13 @@ impl TaggedFields {
         self.0.get(&tag).and_then(|value| codec::decode(codec::FIELD, value).ok())
     }
 
+    /// Copies a field from `previous`, unless it is present.
+    pub(crate) fn inherit(&mut self, tag: u32, previous: &Self) {
+        if let Some(value) = previous.0.get(&tag) {
+            self.0.entry(tag).or_insert_with(|| value.clone());
+        }
+    }
+
     pub(crate) fn contains(&self, tag: u32) -> bool {
         self.0.contains_key(&tag)
     }

@@ -42,7 +42,7 @@ pub(crate) async fn after_start(shared: Arc<PartitionManagerContext>, started_ms
 /// Checks a partition whose surviving replica has been closed, to be reopened as the only voter.
 pub(super) fn after_unclean_recovery(shared: &Arc<PartitionManagerContext>, partition: TopicIdPartition) {
     let image = shared.metadata.image();
-    let groups = image.consumer_groups.all().iter();
+    let groups = image.consumer_groups.with_offsets_in(partition.topic);
     let commits: GroupCommits =
         groups.filter_map(|(id, group)| Some((id.clone(), group.committed(partition)?.clone()))).collect();
     let context = shared.clone();

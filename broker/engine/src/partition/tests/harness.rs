@@ -159,6 +159,7 @@ pub(super) async fn start_with_store(
         replace_after: Duration::from_secs(600),
         rebalance: true,
         replica_limit: u32::MAX,
+        cluster_limits: Default::default(),
     };
     let parts = MetadataDeps {
         env: env.clone(),

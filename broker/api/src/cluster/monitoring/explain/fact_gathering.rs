@@ -31,6 +31,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of groups described in one request.
 const MAX_GROUPS_PER_REQUEST: usize = 1_000;
+/// A diagnosis of the cluster covers this many groups without members.
+const MAX_EMPTY_GROUPS: usize = 1_000;
 const MAX_EXAMINED_QUEUES: usize = 200;
 const MAX_CONCURRENT_QUEUE_REQUESTS: usize = 16;
 /// A group is examined in detail only if its oldest unread record is at least this old, in milliseconds.
@@ -161,10 +163,14 @@ impl Api {
         subject: &DiagnosisSubject,
         deadline: Instant,
     ) -> BTreeMap<String, Group> {
-        let all = || image.consumer_groups.all().keys().map(|id| id.0.clone());
         let ids: Vec<String> = match subject.kind {
-            SubjectKind::Cluster => all().collect(),
-            SubjectKind::Group => all().filter(|id| *id == subject.name).collect(),
+            SubjectKind::Cluster => image
+                .consumer_groups
+                .recently_active(MAX_EMPTY_GROUPS)
+                .into_iter()
+                .map(|(id, _)| id.0.clone())
+                .collect(),
+            SubjectKind::Group => vec![subject.name.clone()],
             _ => return BTreeMap::new(),
         };
         let context = RequestContext::internal("explain", deadline);

@@ -12,9 +12,7 @@ use wire::ids::{GroupId, MemberEpoch};
 use crate::group::classic::{
     ClassicGroupMachine, ClassicResponse, GroupPersistRequest, PendingRequestId, StoredGroupChange,
 };
-use crate::group::{
-    ConsumerGroupRegistry, GROUPS_MAX, Group, GroupCommand, GroupError, TOTAL_GROUP_BYTES_MAX,
-};
+use crate::group::{ConsumerGroupRegistry, Group, GroupCommand, GroupError};
 use crate::metadata::command::Command;
 use crate::metadata::feature_level::MIXED_GROUPS;
 use crate::metadata::image::MetadataImage;
@@ -207,13 +205,13 @@ impl ClassicGroupTable {
         id: &GroupId,
         stored: &ConsumerGroupRegistry,
     ) -> Result<(), GroupError> {
-        if (!self.groups.contains_key(id) && self.groups.len() >= GROUPS_MAX)
-            || (stored.get(id).is_none() && stored.all().len() >= GROUPS_MAX)
+        if (!self.groups.contains_key(id) && self.groups.len() >= stored.limits.groups)
+            || (stored.get(id).is_none() && stored.all().len() >= stored.limits.groups)
         {
-            return Err(GroupError::limit("consumer groups per cluster", GROUPS_MAX));
+            return Err(GroupError::limit("consumer groups per cluster", stored.limits.groups));
         }
-        if self.bytes > TOTAL_GROUP_BYTES_MAX {
-            return Err(GroupError::limit("total bytes of consumer group state", TOTAL_GROUP_BYTES_MAX));
+        if self.bytes > stored.limits.bytes {
+            return Err(GroupError::limit("total bytes of consumer group state", stored.limits.bytes));
         }
         Ok(())
     }

@@ -2,9 +2,10 @@
 //! tagged fields, because the next commit erases the gap between the committed offset and the log start
 //! offset that would otherwise show the loss.
 
-use wire::ids::{GroupId, Offset, TopicIdPartition};
+use wire::ids::{GroupId, Offset, PartitionIndex, TopicId, TopicIdPartition};
 
-use crate::group::{RecordLossByPartition, UnconsumedRecordLoss};
+use crate::group::{RecordLossByPartition, ReportedLogStart, UnconsumedRecordLoss};
+use crate::metadata::command::CommandReply;
 use crate::metadata::feature_level;
 use crate::metadata::image::{GROUP_LOSSES_TAG, MetadataImage};
 use crate::metadata::state::MetadataState;
@@ -13,10 +14,54 @@ use crate::metadata::state::MetadataState;
 const LOSSES_MAX: usize = 4_096;
 
 impl MetadataImage {
-    /// The recorded losses of a group. The call decodes them all.
+    /// The losses of a group. The call decodes them all.
     pub fn losses(&self, group: &GroupId) -> RecordLossByPartition {
+        let mut losses = self.stored_losses(group);
+        for (partition, next, report) in self.offsets_below_log_start(group) {
+            add_loss(&mut losses, partition, next, report);
+        }
+        losses
+    }
+
+    fn stored_losses(&self, group: &GroupId) -> RecordLossByPartition {
         self.group_fields.get(group).and_then(|fields| fields.get(GROUP_LOSSES_TAG)).unwrap_or_default()
     }
+
+    /// Returns the committed offsets that a reported log start offset has passed since their commit.
+    fn offsets_below_log_start(&self, group: &GroupId) -> Vec<(TopicIdPartition, Offset, ReportedLogStart)> {
+        let Some(entry) = self.consumer_groups.get(group) else { return Vec::new() };
+        let reports = entry.offsets.keys().flat_map(|topic| self.reported_log_starts_of(*topic));
+        let passed = reports.filter_map(|(partition, report)| {
+            let committed = entry.committed(*partition)?;
+            report.has_passed(committed).then_some((*partition, committed.offset, *report))
+        });
+        passed.collect()
+    }
+
+    fn reported_log_starts_of(
+        &self,
+        topic: TopicId,
+    ) -> impl Iterator<Item = (&TopicIdPartition, &ReportedLogStart)> {
+        let first = TopicIdPartition { topic, partition: PartitionIndex(0) };
+        self.reported_log_starts.iter_from(&first).take_while(move |(partition, _)| partition.topic == topic)
+    }
+}
+
+/// Adds the records between `next` and the log start offset to a partition's total. Returns true if the total grew.
+fn add_loss(
+    losses: &mut RecordLossByPartition,
+    partition: TopicIdPartition,
+    next: Offset,
+    ReportedLogStart { log_start, time_ms }: ReportedLogStart,
+) -> bool {
+    let previous = losses.get(&partition).copied().unwrap_or_default();
+    let newly_lost = previous.uncounted(next, log_start);
+    if newly_lost == 0 || losses.len() >= LOSSES_MAX && !losses.contains_key(&partition) {
+        return false;
+    }
+    let records = previous.records.saturating_add(newly_lost);
+    losses.insert(partition, UnconsumedRecordLoss { records, counted_to: log_start, time_ms });
+    true
 }
 
 impl MetadataState {
@@ -31,21 +76,48 @@ impl MetadataState {
         let committed = self.image.consumer_groups.get(id).and_then(|entry| entry.committed(partition));
         let Some(next) = committed.map(|committed| committed.offset) else { return };
         let mut losses = self.current_losses(id);
-        let previous = losses.get(&partition).copied().unwrap_or_default();
-        let newly_lost = previous.uncounted(next, log_start);
-        let is_full = losses.len() >= LOSSES_MAX && !losses.contains_key(&partition);
-        if newly_lost == 0 || is_full || self.image.feature_level < feature_level::GROUP_LOSSES {
-            return;
+        if self.image.feature_level >= feature_level::GROUP_LOSSES
+            && add_loss(&mut losses, partition, next, ReportedLogStart { log_start, time_ms })
+        {
+            self.set_group_field(id, GROUP_LOSSES_TAG, &losses);
         }
-        losses.insert(
-            partition,
-            UnconsumedRecordLoss {
-                records: previous.records.saturating_add(newly_lost),
-                counted_to: log_start,
-                time_ms,
-            },
-        );
-        self.set_group_field(id, GROUP_LOSSES_TAG, &losses);
+    }
+
+    pub(in crate::metadata::state) fn report_log_start(
+        &mut self,
+        id: TopicIdPartition,
+        report: ReportedLogStart,
+    ) -> CommandReply {
+        let is_delayed = self
+            .image
+            .reported_log_starts
+            .get(&id)
+            .is_some_and(|last| last.time_ms >= report.time_ms && last.log_start >= report.log_start);
+        if !is_delayed && self.image.partition(id.topic, id.partition).is_some() {
+            self.image.reported_log_starts.insert(id, report);
+        }
+        CommandReply::Done
+    }
+
+    /// Stores the losses that follow from the reported log start offsets, before the group's offsets in `partitions`
+    /// change.
+    pub(in crate::metadata::state) fn record_reported_losses(
+        &mut self,
+        id: &GroupId,
+        mut partitions: impl Iterator<Item = TopicIdPartition>,
+    ) {
+        let is_behind = |partition| {
+            let report = self.image.reported_log_starts.get(&partition)?;
+            Some(report.has_passed(self.image.consumer_groups.get(id)?.committed(partition)?))
+        };
+        if partitions.any(|partition| is_behind(partition) == Some(true)) {
+            self.set_group_field(id, GROUP_LOSSES_TAG, &self.current_losses(id));
+        }
+    }
+
+    pub(in crate::metadata::state) fn forget_log_starts(&mut self, topic: TopicId) {
+        let partitions: Vec<_> = self.image.reported_log_starts_of(topic).map(|(id, _)| *id).collect();
+        partitions.iter().for_each(|id| _ = self.image.reported_log_starts.remove(id));
     }
 
     /// Drops the totals of partitions whose offsets were deleted.
@@ -67,7 +139,6 @@ impl MetadataState {
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::ids::{PartitionIndex, TopicId};
 
     use super::*;
     use crate::group::GroupCommand;
@@ -88,6 +159,31 @@ mod tests {
                 .unwrap();
         let restored = AppliedMetadataState::decode_snapshot(&snapshot).unwrap();
         restored.state.image().losses(&id).get(&PARTITION).map_or(0, |loss| loss.records)
+    }
+
+    #[test]
+    fn one_report_counts_for_every_group_and_outlasts_their_next_commit() {
+        let seek =
+            |offset, time_ms| GroupCommand::Reset { offsets: vec![(PARTITION, Offset(offset))], time_ms };
+        let mut cluster = MetadataFixture::with_brokers(1);
+        cluster.apply_ok(Command::RaiseLevel { level: feature_level::CLUSTER_LIMITS });
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        total_after(&mut cluster, seek(10, 1));
+        cluster.apply_ok(Command::ReportLogStart(
+            PARTITION,
+            ReportedLogStart { log_start: Offset(30), time_ms: 2 },
+        ));
+        assert_eq!(total_after(&mut cluster, GroupCommand::SetPaused { paused: true }), 20);
+        assert_eq!(total_after(&mut cluster, seek(50, 3)), 20);
+        total_after(&mut cluster, GroupCommand::Delete);
+        assert_eq!(
+            total_after(&mut cluster, seek(0, 4)),
+            0,
+            "the records were removed before the group existed"
+        );
+        cluster.apply_ok(Command::DeleteTopic { id: PARTITION.topic, time_ms: 5 });
+        cluster.apply_ok(Command::PurgeTopic { id: PARTITION.topic });
+        assert!(cluster.state.image().reported_log_starts.is_empty());
     }
 
     #[test]

@@ -311,6 +311,7 @@ fn topic_attributes_are_stored_separately_and_keep_unknown_tags() {
 }
 
 mod claims;
+mod cluster_limits;
 mod crons;
 mod full_collections;
 mod group_configs;

@@ -7,10 +7,10 @@ use super::*;
 use crate::group::OffsetAndMetadata;
 use crate::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
 use crate::metadata::feature_level::STATE_LIMITS;
-use crate::metadata::limits::{self, LimitUsage, RETRY_WINDOW_MS, StateLimit};
+use crate::metadata::limits::{self, LimitUsage, StateLimit};
 use crate::metadata::remote_storage::RemoteStorageCommand;
 use crate::queue::QueueSettings;
-use crate::transaction::{PendingOffsets, ProducerIdentity, TransactionCommand, TxnState};
+use crate::transaction::{ID_EXPIRY_MS, PendingOffsets, ProducerIdentity, TransactionCommand, TxnState};
 
 fn restored(fill: impl FnOnce(&mut MetadataImage)) -> MetadataState {
     let applied = state_with(|image| {
@@ -28,7 +28,10 @@ fn propose(state: &mut MetadataState, command: &Command) -> Result<(), String> {
 }
 
 fn usage(state: &MetadataState, limit: StateLimit, now_ms: i64) -> LimitUsage {
-    limits::cluster_usage(state.image(), now_ms).into_iter().find(|usage| usage.limit == limit).unwrap()
+    limits::cluster_usage(state.image(), now_ms)
+        .into_iter()
+        .find(|usage| usage.limit.name == limit.name)
+        .unwrap()
 }
 
 #[track_caller]
@@ -159,11 +162,11 @@ fn transactions_beyond_the_limits_are_refused_until_others_end() {
 }
 
 #[test]
-fn full_table_of_transactional_ids_needs_attention_only_while_they_are_in_use() {
+fn full_table_of_transactional_ids_needs_attention_until_they_expire() {
     let state =
         restored(|image| (0..100_000).for_each(|number| put_transaction(image, number, TxnState::Idle)));
     let usages =
-        [RETRY_WINDOW_MS, RETRY_WINDOW_MS + 1].map(|now_ms| usage(&state, limits::TRANSACTIONAL_IDS, now_ms));
+        [ID_EXPIRY_MS, ID_EXPIRY_MS + 60_000].map(|now_ms| usage(&state, limits::TRANSACTIONAL_IDS, now_ms));
     assert_eq!(usages.map(|usage| (usage.used, usage.needs_attention)), [(100_000, true), (100_000, false)]);
 }
 

@@ -8,8 +8,8 @@ use wire::topic_pattern::TopicPattern;
 use super::*;
 use crate::group::classic::{ClassicGroup, ClassicMember, SupportedProtocol};
 use crate::group::{
-    Assignor, CommitterIdentity, GroupError, GroupReply, JoinCommand, KafkaCommitCommand,
-    OffsetCommitCommand, PartitionOffsetCommit, RejectedOffset, Subscription, TOTAL_GROUP_BYTES_MAX,
+    Assignor, CommitterIdentity, GroupError, GroupLimits, GroupReply, JoinCommand, KafkaCommitCommand,
+    OffsetCommitCommand, PartitionOffsetCommit, RejectedOffset, Subscription,
 };
 use crate::metadata::command::CommandReplies;
 use crate::metadata::command_error::MetadataCommandError;
@@ -236,7 +236,7 @@ fn large_groups_span_several_parts_and_inconsistent_parts_are_rejected() {
     }
     assert!(parts.len() >= 3, "{} parts", parts.len());
     let largest = parts.iter().map(Vec::len).max().unwrap();
-    assert!(largest < 6 << 20 && bytes.len() < TOTAL_GROUP_BYTES_MAX, "{largest} of {}", bytes.len());
+    assert!(largest < 6 << 20 && bytes.len() < GroupLimits::default().bytes, "{largest} of {}", bytes.len());
     let duplicated = [first, &parts[0], &parts[0]].concat();
     assert!(AppliedMetadataState::decode_snapshot(&duplicated).is_err(), "duplicate part");
     let orphaned_offsets = [first, &parts[parts.len() - 1]].concat();

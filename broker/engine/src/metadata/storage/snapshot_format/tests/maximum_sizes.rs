@@ -144,7 +144,7 @@ fn topics_with_all_labels_and_kafka_settings_are_split_by_size() {
 fn offsets_of_many_topics_are_split_by_a_size_that_includes_the_group_name() {
     let committed =
         OffsetAndMetadata { offset: Offset(1), leader_epoch: None, metadata: String::new(), time_ms: 1 };
-    let committed = Arc::new(BTreeMap::from([(PartitionIndex(0), committed)]));
+    let committed = Arc::new(crate::group::TopicOffsets::from_iter([(PartitionIndex(0), committed)]));
     let offsets = (0..1_000).map(|number| (topic_id(number), committed.clone())).collect();
     let entry = GroupWithOffsets::new(Group::default(), offsets);
     let groups = (0..64).map(|number| (GroupId(name(number)), entry.clone())).collect();
