@@ -4,8 +4,8 @@ import json
 import os
 from pathlib import Path
 
+from definitions import Message
 from isolated_cluster import eventually, require
-from kafka_client import Message
 from limit_cluster import LimitCluster, Steps, assert_equal, rejected
 from transaction_limits import add_partition, init_producers
 
@@ -19,7 +19,9 @@ def configured_limit(cluster: LimitCluster, setting: str, default: int) -> int:
 
 
 def wait_for_warning(cluster: LimitCluster, setting: str) -> None:
-    eventually(lambda: require(setting in json.dumps(cluster.call("explain")), f"no finding names {setting}"))
+    eventually(
+        lambda: require(setting in json.dumps(cluster.call("explain/cluster")), f"no finding names {setting}")
+    )
 
 
 def commit_request(group: str, topic: str, offset: int) -> Message:
@@ -42,7 +44,9 @@ def commit_cost(cluster: LimitCluster) -> Steps:
         with cluster.kafka.connect(cluster.kafka.locate(None)) as connection:
             for offset in range(MEASURED_COMMITS):
                 connection.write("OffsetCommit", commit_request("measured", topic, offset), 8)
-                assert_equal(connection.read("OffsetCommit", 8)["Topics"][0]["Partitions"][0]["ErrorCode"], 0)
+                assert_equal(
+                    connection.read("OffsetCommit", 8)["Topics"][0]["Partitions"][0]["ErrorCode"], "NONE"
+                )
         return (cpu_seconds() - started) * 1e6 / MEASURED_COMMITS
 
     empty = measure_microseconds()

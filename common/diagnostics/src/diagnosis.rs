@@ -1,6 +1,7 @@
 //! The result of `explain`: the ranked causes and the causes that were ruled out.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -91,6 +92,14 @@ impl Diagnosis {
     }
 }
 
+/// Limits the number of causes, and keeps the first of each code, so that many similar causes hide no other problem.
+fn truncate_repeated_codes(causes: &mut Vec<Cause>) {
+    let mut unseen: BTreeSet<String> = causes.iter().map(|cause| cause.code.clone()).collect();
+    let mut repetitions = unseen.len()..CAUSES_MAX;
+    causes.retain(|cause| unseen.remove(&cause.code) || repetitions.next().is_some());
+    causes.truncate(CAUSES_MAX);
+}
+
 /// Ranks the findings and builds the diagnosis. Causes are ordered by impact (stopped, slowed, at risk), then
 /// by the share of the problem that they explain, weighted by certainty.
 pub(crate) fn build_diagnosis(
@@ -102,7 +111,7 @@ pub(crate) fn build_diagnosis(
     let code_position = |cause: &Cause| Code::ALL.iter().position(|code| code.name() == cause.code);
     causes.sort_by_key(|cause| (cause.impact, Reverse(cause.score()), code_position(cause)));
     causes.dedup_by(|b, a| a.code == b.code && a.text == b.text);
-    causes.truncate(CAUSES_MAX);
+    truncate_repeated_codes(&mut causes);
     let state = match causes.first().map(|cause| cause.impact) {
         None => SubjectHealth::Ok,
         Some(CauseImpact::Threatens) => SubjectHealth::Threatened,

@@ -120,8 +120,10 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
             cause.with_impact(impact).with_subject(subject)
         })
     };
-    let groups = facts.groups.keys();
-    let groups = groups.filter_map(|name| {
+    // Among causes of equal rank, those of groups with members come first.
+    let mut groups = Vec::from_iter(&facts.groups);
+    groups.sort_by_key(|(_, group)| group.members.is_empty());
+    let groups = groups.into_iter().filter_map(|(name, _)| {
         top_cause_of(format!("group {name}"), lagging_groups::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
     });
     let queues = facts.queues.iter().filter_map(|(name, queue)| {
