@@ -29,6 +29,7 @@ type scriptedRequest struct {
 	Max                   int
 	Wait, After           string
 	Done, Release, Extend []string
+	Failed                []string
 	state, oldestJobMs    string
 	response              chan fields
 }
@@ -146,10 +147,15 @@ func TestRunningJobAdoptsTheLeaseOfItsRedelivery(t *testing.T) {
 	wantEqual(t, strings.Join(w.nextSettle().Done, " "), "new")
 }
 
-func TestOverdueJobIsReportedWhenEmptyAndBlocksItsRedelivery(t *testing.T) {
-	w := startScriptedWorker(t, altair.WorkOptions{Concurrency: 2, TimeLimit: 10 * time.Millisecond})
+func TestOverdueJobIsReportedWhenEmptyAndFailsOncePerTimeLimit(t *testing.T) {
+	w := startScriptedWorker(t, altair.WorkOptions{Concurrency: 2, TimeLimit: time.Second})
 	w.wantReceive("low", "working").response <- fields{"messages": leased("old")}
 	w.nextSettle().response <- nil
+	w.wantReceive("low", "working").response <- fields{"messages": leased("early")}
+	outcome := w.nextSettle()
+	wantEqual(t, strings.Join(outcome.Release, " "), "early")
+	wantEqual(t, outcome.After == "", false)
+	outcome.response <- nil
 	w.wantReceive("low", "working").response <- fields{"isolate_ms": hourMs}
 	w.wantReceive("low", "isolating").response <- nil
 	w.wantReceive("high", "working").response <- nil
@@ -157,9 +163,7 @@ func TestOverdueJobIsReportedWhenEmptyAndBlocksItsRedelivery(t *testing.T) {
 	wantEqual(t, request.oldestJobMs == "0", false)
 	request.response <- fields{"messages": leased("new"), "isolate_ms": hourMs}
 	w.wantRenewal("new")
-	outcome := w.nextSettle()
-	wantEqual(t, strings.Join(outcome.Release, " "), "new")
-	wantEqual(t, outcome.After == "", false)
+	wantEqual(t, strings.Join(w.nextSettle().Failed, " "), "new")
 }
 
 func TestWorkerHoldsOneUnprotectedLastAttempt(t *testing.T) {

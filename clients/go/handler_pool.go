@@ -102,6 +102,7 @@ func (p *handlerPool) finish(result handlerResult) {
 func (p *handlerPool) failOverdue(q *workerQueue, l *lease) {
 	p.overdue++
 	p.lastOverdue, l.isOverdue = time.Now(), true
+	l.lastFailure = p.lastOverdue
 	err := timeLimitError(p.TimeLimit)
 	q.settlements.add(l, outcome.Outcome{Action: outcome.Fail, Reason: err.Error()})
 	q.buffer.endRun(l.run)

@@ -10,7 +10,7 @@ import (
 type lease struct {
 	token string
 	topicPartition
-	offset int64
+	offset, timestampMs int64
 	// run holds the messages that must be handled after this one.
 	run *keyRun
 	// started is when the handler started, or zero before that.
@@ -21,6 +21,8 @@ type lease struct {
 	isRevoked bool
 	// isOverdue is set once the handler has reached its time limit, which fails the message.
 	isOverdue bool
+	// lastFailure is when the message of an overdue handler was last failed.
+	lastFailure time.Time
 
 	// These fields are set while the handler runs.
 	handlerContext context.Context
@@ -31,6 +33,11 @@ type lease struct {
 func (l *lease) String() string { return fmt.Sprintf("%s/%d@%d", l.Topic, l.Partition, l.offset) }
 
 func (l *lease) isLost(now time.Time) bool { return l.isRevoked || now.After(l.expires) }
+
+// isNextInRun reports whether the message is the first that waits in its run. An adopted lease has no run.
+func (l *lease) isNextInRun() bool {
+	return l.run != nil && len(l.run.jobs) > 0 && l.run.jobs[0].lease == l
+}
 
 // openContext returns the handler's context, which is canceled when the lease is lost.
 func (l *lease) openContext(parent context.Context) context.Context {

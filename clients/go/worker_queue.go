@@ -125,16 +125,36 @@ func (w *worker) finishReceive(result receiveResult) {
 	for _, document := range result.Messages {
 		l := &lease{
 			token: document.Lease, topicPartition: topicPartition{document.Topic, document.Partition},
-			offset: document.Offset, expires: result.arrived.Add(q.lease),
+			offset: document.Offset, timestampMs: document.TimestampMs, expires: result.arrived.Add(q.lease),
 		}
 		jobs = append(jobs, job{l, QueueMessage{
 			Message: document.toMessage(), Attempt: document.Attempt, LastAttempt: document.LastAttempt, Queue: q.name,
 		}})
 	}
 	q.buffer.add(jobs, q.isKeyed, q.settlements.hold)
-	// An adopted lease has no run.
-	if result.IsolateMs == nil && len(jobs) > 0 && jobs[0].message.LastAttempt && jobs[0].lease.run != nil {
+	q.failOverdueRedeliveries(jobs, w.TimeLimit, result.arrived)
+	if result.IsolateMs == nil && len(jobs) > 0 && jobs[0].message.LastAttempt && jobs[0].lease.isNextInRun() {
 		w.guardLastAttempt(q, jobs[0].lease, result.arrived)
+	}
+}
+
+// failOverdueRedeliveries fails the message of an overdue handler again, at most once per time limit, so that it uses
+// up its attempts.
+func (q *workerQueue) failOverdueRedeliveries(jobs []job, limit time.Duration, now time.Time) {
+	for _, next := range jobs {
+		l := next.lease
+		if !l.isNextInRun() {
+			continue
+		}
+		running := q.buffer.running[l.run.key]
+		if running != nil && running.isOverdue && now.Sub(running.lastFailure) >= limit &&
+			running.offset == l.offset && running.timestampMs == l.timestampMs {
+			running.lastFailure = now
+			popFront(&l.run.jobs)
+			q.buffer.waiting--
+			q.settlements.add(l, outcome.Outcome{Action: outcome.Fail, Reason: "the handler still runs after its time limit"})
+			q.buffer.endRun(l.run)
+		}
 	}
 }
 

@@ -46,6 +46,24 @@ def overdue_handler(fixture: ScenarioFixture) -> None:
     fixture.finish()
 
 
+def overdue_redelivery(fixture: ScenarioFixture, mode: str = "queue") -> None:
+    """Check that a single worker uses up the attempts of a job whose handler never returns."""
+    fixture.restrict(*UNCANCELLABLE_WORKERS)
+    fixture.api.create_topic(f"{fixture.topic}.dlq")
+    fixture.create_queues(mode=mode, max_attempts=3, dead_letters=f"{fixture.topic}.dlq")
+    fixture.produce([{"key": "a", "action": "hang"}])
+    for worker in fixture.start_workers(concurrency=2, DRIVER_TIME_LIMIT="1s"):
+        fixture.api.wait_for_queue(worker.queue, lag_records=0)
+        causes = [(letter["reason"], letter["error"]) for letter in fixture.dead_letters(worker)]
+        worker.expect("dead letters", causes, [("attempts", "the handler still runs after its time limit")])
+        worker.expect("runs", worker.attempts("start"), [1])
+
+
+def overdue_keyed_redelivery(fixture: ScenarioFixture) -> None:
+    """Check that a job whose handler never returns also uses up its attempts while it keeps its key."""
+    overdue_redelivery(fixture, "keyed-queue")
+
+
 def hung_handlers(fixture: ScenarioFixture) -> None:
     """Check that a worker fails when overdue handlers keep all its slots, so that it is restarted."""
     fixture.restrict(*UNCANCELLABLE_WORKERS)

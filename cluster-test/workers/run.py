@@ -39,6 +39,8 @@ BACKGROUND_SCENARIOS = [
     isolation_scenarios.held_suspects,
     isolation_scenarios.suspect_beside_overdue_job,
     scenarios.blocking_key,
+    job_scenarios.overdue_redelivery,
+    job_scenarios.overdue_keyed_redelivery,
 ]
 BACKGROUND_THREADS = 4
 SCENARIOS = [

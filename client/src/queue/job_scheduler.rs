@@ -69,6 +69,8 @@ struct RunningJob {
     started_at: Instant,
     /// When the record was failed because its handler could not be dropped at the time limit.
     overdue_since: Option<Instant>,
+    /// When the record of an overdue handler was last failed.
+    failed_at: Option<Instant>,
 }
 
 /// The offset, partition, queue index, timestamp and topic of a record. A recreated topic reuses the offsets.
@@ -207,7 +209,7 @@ impl JobScheduler {
     pub(super) fn on_received(
         &mut self,
         index: usize,
-        (records, isolation_time): ReceivedRecords,
+        (mut records, isolation_time): ReceivedRecords,
         now: Instant,
     ) {
         let has_free_handler = self.free_handlers() > 0;
@@ -228,6 +230,7 @@ impl JobScheduler {
             }
             (None, None) => self.isolation = None,
         }
+        self.fail_overdue_redeliveries(index, &mut records, now);
         for record in records {
             if isolation_time.is_none()
                 && record.is_last_attempt()
@@ -236,6 +239,29 @@ impl JobScheduler {
                 self.release(record, SURPLUS_LAST_ATTEMPT_DELAY);
             } else if let Some(record) = self.merge_redelivery(index, record, now) {
                 self.queues[index].buffer.push(record, now);
+            }
+        }
+    }
+
+    /// Fails the record of an overdue handler again, at most once per time limit, so that it uses up its attempts.
+    /// Releases the rest of its key batch.
+    fn fail_overdue_redeliveries(&mut self, index: usize, records: &mut Vec<QueueRecord>, now: Instant) {
+        let Some(limit) = self.options.time_limit else { return };
+        let mut failed = Vec::new();
+        for running in self.running.values_mut() {
+            if running.failed_at.is_some_and(|failed_at| now - failed_at >= limit)
+                && let Some(position) =
+                    records.iter().position(|record| record_id(index, record) == running.record)
+            {
+                running.failed_at = Some(now);
+                failed.push(records.remove(position));
+            }
+        }
+        for record in failed {
+            let job = Job::new(&record, &self.queues[index].settler);
+            self.track(job.settle(Outcome::Failed("the handler still runs after its time limit".to_owned())));
+            for next in records.extract_if(.., |next| next.lease.is_in_key_batch_of(&record.lease)) {
+                self.release(next, Duration::ZERO);
             }
         }
     }
@@ -292,6 +318,7 @@ impl JobScheduler {
                 key,
                 started_at: now,
                 overdue_since: None,
+                failed_at: None,
             };
             if running.key.is_none() {
                 self.unordered_jobs.insert(running.record.clone(), id);
@@ -310,7 +337,7 @@ impl JobScheduler {
 
     /// Settles a job and frees its handler. `outcome` is `None` if the handler exceeded the time limit.
     pub(super) fn finish(&mut self, id: JobId, outcome: Option<Outcome>, now: Instant) {
-        let Some(RunningJob { job, queue, record, key, started_at, overdue_since }) =
+        let Some(RunningJob { job, queue, record, key, started_at, overdue_since, .. }) =
             self.running.remove(&id)
         else {
             return;
@@ -372,6 +399,7 @@ impl JobScheduler {
         for running in self.running.values_mut().filter(|running| running.overdue_since.is_none()) {
             if (now - running.started_at).saturating_sub(OVERDUE_MARGIN) > limit {
                 running.overdue_since = Some(now);
+                running.failed_at = Some(now);
                 running.job.lease.mark_overdue();
                 running.key.iter().for_each(|key| self.queues[running.queue].buffer.mark_overdue(key));
                 overdue.push(running.job.clone());

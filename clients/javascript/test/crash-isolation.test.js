@@ -103,15 +103,18 @@ test("a running job adopts the lease of its redelivery", options, async (context
   assert.deepEqual((await next("settle")).done, ["new"]);
 });
 
-test("an overdue job is reported in the state `empty`, and blocks its redelivery", options, async (context) => {
-  const { next, respond } = startScriptedWorker(context, { concurrency: 2, timeLimit: 10 });
+test("an overdue job is reported in the state `empty`, and fails once per time limit", options, async (context) => {
+  const { next, respond } = startScriptedWorker(context, { concurrency: 2, timeLimit: 1000 });
   await respond("working", { messages: [leased("old")] });
   (await next("settle")).respond(SETTLED);
+  await respond("working", { messages: [leased("early")] });
+  const outcome = await next("settle");
+  assert.deepEqual([outcome.release, Boolean(outcome.after)], [["early"], true]);
+  outcome.respond(SETTLED);
   await respond("working", { isolate_ms: HOUR_MS });
   assert.match(await respond("empty", { messages: [leased("new")], isolate_ms: HOUR_MS }), /oldest_job_ms=[1-9]/);
   (await next("settle")).respond(SETTLED);
-  const { release, after } = await next("settle");
-  assert.deepEqual([release, Boolean(after)], [["new"], true]);
+  assert.deepEqual((await next("settle")).failed, ["new"]);
 });
 
 test("a worker holds one unprotected last attempt", options, async (context) => {

@@ -27,7 +27,7 @@ class Worker:
         self.offsets, self.plans = itertools.count(1), {}
         self.high, self.low = QueueBuffer("high"), QueueBuffer("low")
         self.scheduler = scheduler.JobScheduler(
-            [self.high, self.low], concurrency, 100, self.wake, lambda: None
+            [self.high, self.low], concurrency, 100, self.wake, lambda: None, time_limit=60
         )
         self.high.record_response(is_full=False)
 
@@ -232,6 +232,26 @@ def test_a_redelivery_replaces_only_the_same_prefetched_record(create):
     (old,) = worker.receive(worker.high, OLD)
     others = worker.receive(worker.high, NEW, NEW | {"timestamp_ms": 2}) + worker.receive(worker.low, NEW)
     assert (worker.start(), worker.settle()) == (others, {old: RELEASE})
+
+
+@pytest.mark.parametrize("delivery", ["ordinary", "suspect", "last_attempt"])
+def test_an_overdue_record_fails_again_once_per_time_limit(create, delivery):
+    worker = create(2)
+    worker.receive(worker.high, KEYED | OLD)
+    worker.start()
+    worker.now += 60
+    worker.scheduler.fail_overdue(60, Outcome("failed"))
+    worker.settle()
+    failure = Outcome("failed", reason="the handler still runs after its time limit")
+    for wait, offset, fails in [(59, 0, False), (0, 0, True), (58, 0, False), (0, 99, False), (0, 0, True)]:
+        worker.now += wait
+        document = KEYED | {"offset": offset, "last_attempt": delivery == "last_attempt"}
+        isolate_ms = 1000 if delivery == "suspect" else None
+        first, follower = worker.receive(worker.high, document, KEYED, isolate_ms=isolate_ms)
+        worker.advance(1)
+        outcomes = worker.settle()
+        assert (outcomes[first] == failure, outcomes[follower] == failure) == (fails, False)
+        assert (worker.start(), worker.high.waiting) == ([], 0)
 
 
 def test_an_overdue_job_keeps_its_handler_and_its_key(create):

@@ -82,8 +82,8 @@ export class HandlerPool {
 
   /** Adds a queue with a lower priority than the earlier ones. @param {BufferedQueue} queue */
   addQueue(queue) {
-    const { prefetch, concurrency } = this.#settings;
-    const buffer = new PrefetchBuffer(queue, new PrefetchWindow(prefetch, concurrency));
+    const { prefetch, concurrency, timeLimitMs } = this.#settings;
+    const buffer = new PrefetchBuffer(queue, new PrefetchWindow(prefetch, concurrency), timeLimitMs);
     this.#buffers.push(buffer);
     return buffer;
   }
@@ -231,6 +231,7 @@ export class HandlerPool {
     if (this.#overdue.size === this.#settings.concurrency) this.#hungSince = performance.now();
     const error = new DOMException(`time limit of ${describeDuration(timeLimitMs)} exceeded`, "TimeoutError");
     buffer.settle(job, outcomeFromThrown(error));
+    job.run.failureTime = performance.now();
     job.lease.abort(error);
     this.#settings.onError(error, message);
     this.#settings.onProgress();

@@ -16,7 +16,8 @@ import { QueueMessage } from "./queue-message.js";
  * @property {string} key The ordering key, or the identity of a message that has none.
  * @property {Job[]} waiting The messages that have not started.
  * @property {{ time: number, isLate: boolean }} response Shared by the runs of one response.
- * @property {{ lease: Lease, startTime: number }} [current] The message whose handler is running.
+ * @property {{ document: LeasedDocument, lease: Lease, startTime: number }} [current] The running message.
+ * @property {number} [failureTime] When the running message was last failed for exceeding its time limit.
  * @property {KeyRun} [successor] A later delivery of the same key, which starts when the running handler returns.
  */
 /** @typedef {{ name: string, isKeyed: boolean, leases: import("./lease-keeper.js").LeaseKeeper }} BufferedQueue */
@@ -33,6 +34,7 @@ const PRIORITY_WAIT_MS = 100;
 /** Holds the messages of one queue until they start, and lets at most one message per key run. */
 export class PrefetchBuffer {
   #queue;
+  #timeLimitMs;
   /** The runs that wait only for a free handler. @type {KeyRun[]} */
   #startable = [];
   /** All runs that have messages that have not started, oldest first. @type {Set<KeyRun>} */
@@ -47,8 +49,9 @@ export class PrefetchBuffer {
    * @param {BufferedQueue} queue
    * @param {import("./prefetch-window.js").PrefetchWindow} window
    */
-  constructor(queue, window) {
+  constructor(queue, window, timeLimitMs = Number.POSITIVE_INFINITY) {
     this.#queue = queue;
+    this.#timeLimitMs = timeLimitMs;
     this.window = window;
   }
 
@@ -112,7 +115,7 @@ export class PrefetchBuffer {
     run.waiting.shift();
     this.waitingCount -= 1;
     if (run.waiting.length === 0) this.#unfinished.delete(run);
-    run.current = { lease: job.lease, startTime: now };
+    run.current = { document: job.document, lease: job.lease, startTime: now };
     this.window.recordStart(run.response, now);
     return { job, message: new QueueMessage(job.document, job.lease, this.#queue.name) };
   }
@@ -169,10 +172,27 @@ export class PrefetchBuffer {
     }
     if (previous?.current) {
       previous.successor = run;
+      this.#failOverdueRedelivery(previous, run);
     } else {
       this.#runsByKey.set(run.key, run);
       this.#startable.push(run);
     }
+  }
+
+  /**
+   * Fails the message of an overdue handler again, at most once per time limit, so that it uses up its attempts.
+   * @param {KeyRun} active @param {KeyRun} redelivery
+   */
+  #failOverdueRedelivery(active, redelivery) {
+    const [job] = redelivery.waiting;
+    const now = performance.now();
+    if (!job || !active.current || !active.failureTime || now - active.failureTime < this.#timeLimitMs) return;
+    if (messageIdentity(job.document) !== messageIdentity(active.current.document)) return;
+    active.failureTime = now;
+    redelivery.waiting.shift();
+    this.waitingCount -= 1;
+    this.#unfinished.delete(redelivery);
+    this.settle(job, { list: "failed", reason: "the handler still runs after its time limit" });
   }
 
   /** @param {KeyRun} run @param {number} [delayMs] Applies to the first message, which blocks the later ones. */

@@ -24,12 +24,17 @@ export type KeyRun = {
         isLate: boolean;
     };
     /**
-     * The message whose handler is running.
+     * The running message.
      */
     current?: {
+        document: LeasedDocument;
         lease: Lease;
         startTime: number;
     };
+    /**
+     * When the running message was last failed for exceeding its time limit.
+     */
+    failureTime?: number;
     /**
      * A later delivery of the same key, which starts when the running handler returns.
      */
@@ -49,7 +54,7 @@ export declare class PrefetchBuffer {
      * @param {BufferedQueue} queue
      * @param {import("./prefetch-window.js").PrefetchWindow} window
      */
-    constructor(queue: BufferedQueue, window: import("./prefetch-window.js").PrefetchWindow);
+    constructor(queue: BufferedQueue, window: import("./prefetch-window.js").PrefetchWindow, timeLimitMs?: number);
     get startableCount(): number;
     get isDrained(): boolean;
     /** Begins the wait for the next response. Returns the time left for which lower queues yield. @param {number} now */

@@ -23,6 +23,8 @@ class Job:
     started_at: float = 0
     is_overdue: bool = False
     """The job has failed at the time limit, and its handler's result is ignored."""
+    failed_at: float = inf
+    """When the record of an overdue job was last failed."""
     first_refusal_time: float | None = None
 
     def is_lost(self) -> bool:

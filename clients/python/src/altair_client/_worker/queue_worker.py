@@ -39,7 +39,7 @@ class QueueWorker:
         self.config = config
         self._queues = [QueueBuffer(name) for name in config.queues]
         self.scheduler = JobScheduler(
-            self._queues, config.concurrency, config.prefetch, wake_handler, self._notify
+            self._queues, config.concurrency, config.prefetch, wake_handler, self._notify, config.time_limit
         )
         self.failure: BaseException | None = None
         self._pool = pool

@@ -44,10 +44,12 @@ class JobScheduler:
         prefetch: int,
         wake_handler: Callable[[], object],
         notify: Callable[[], None],
+        time_limit: float | None = None,
     ) -> None:
         self._queues = queues
         self._wake_handler = wake_handler
         self._notify = notify
+        self._time_limit = time_limit
         self._lock = threading.Lock()
         self._window = PrefetchWindow(prefetch)
         self._worker_id = create_worker_id()
@@ -108,8 +110,9 @@ class JobScheduler:
             for run in runs.values():
                 if self._enqueue(run):
                     jobs += run.waiting
+                    self._fail_overdue_redelivery(run, now)
             queue.waiting += len(jobs)
-            if isolate_ms is None and jobs and jobs[0].document.get("last_attempt"):
+            if isolate_ms is None and jobs and jobs[0].run.waiting and jobs[0].document.get("last_attempt"):
                 self._guard_last_attempt(jobs[0], now)
             self._dispatch(now)
         self._notify()
@@ -180,7 +183,7 @@ class JobScheduler:
             now = monotonic()
             jobs = [job for job in self.running if now - job.started_at >= time_limit]
             for job in jobs:
-                job.is_overdue, job.lease_deadline = True, 0
+                job.is_overdue, job.lease_deadline, job.failed_at = True, 0, now
                 self._record_outcome(job, outcome, now)
             self.overdue += len(jobs)
             return jobs
@@ -262,6 +265,16 @@ class JobScheduler:
             job.lease_deadline = run.waiting[-1].lease_deadline
             return False
         return True
+
+    def _fail_overdue_redelivery(self, run: JobRun, now: float) -> None:
+        """Fail an overdue job's record again, at most once per time limit, to use up its attempts."""
+        job, redelivery = self._runs[run.key].current, run.waiting[0]
+        if not job or not self._time_limit or now - job.failed_at < self._time_limit:
+            return
+        if _record_identity(run.queue, job.document) == _record_identity(run.queue, redelivery.document):
+            job.failed_at = now
+            self._release_waiting(run)
+            redelivery.outcome = Outcome("failed", reason="the handler still runs after its time limit")
 
     def _activate(self, run: JobRun) -> None:
         self._runs[run.key] = run
