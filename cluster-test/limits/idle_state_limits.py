@@ -7,7 +7,7 @@ from pathlib import Path
 from definitions import Message
 from isolated_cluster import eventually, require
 from limit_cluster import LimitCluster, Steps, assert_equal, rejected
-from transaction_limits import add_partition, init_producers
+from transaction_limits import OFFSET_BYTES, add_partition, init_producers
 
 SMALL_SETTINGS = {"limits.consumer_groups": "200", "limits.transactional_ids": "200"}
 # The brokers write a metadata snapshot after at most this many entries, so the measurement includes one.
@@ -121,6 +121,25 @@ def finished_groups(cluster: LimitCluster) -> Steps:
         kafka.call("OffsetCommit", **commit_request("another", topic, 0))
     cluster.rest("DELETE", f"groups/{groups[0]}")
     kafka.call("OffsetCommit", **commit_request("another", topic, 0))
+
+
+# Limit: Committed offsets in one backup or mirror
+def copied_offsets(cluster: LimitCluster) -> Steps:
+    topic, other = cluster.create_topic("copied", 8), cluster.create_topic("not-consumed")
+    # The offsets of 4,096 such groups take 128 MiB.
+    partitions = [
+        {"PartitionIndex": index, "CommittedMetadata": "m" * (4096 - OFFSET_BYTES)} for index in range(8)
+    ]
+    topics = [{"Name": topic, "Partitions": partitions}]
+    cluster.kafka.call_all(
+        "OffsetCommit", ({"GroupId": f"copied-{number}", "Topics": topics} for number in range(4096))
+    )
+    yield
+    assert_equal(len(cluster.grpc.call("Backup.SnapshotTransactions", topics=[topic]).groups), 4096)
+    cluster.kafka.call("OffsetCommit", **commit_request("one-more", topic, 0))
+    with rejected("can copy 128 MiB"):
+        cluster.grpc.call("Backup.SnapshotTransactions", topics=[topic])
+    cluster.grpc.call("Backup.SnapshotTransactions", topics=[other])
 
 
 CASES = [transactional_ids, finished_groups]

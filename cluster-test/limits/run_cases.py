@@ -41,6 +41,7 @@ SUITES = {
     "schemas": Suite(schema_limits.CASES),
     "state": Suite(partition_limits.CASES + state_limits.CASES, settings=state_limits.SETTINGS),
     "idle-state": Suite([idle_state_limits.commit_cost, *idle_state_limits.CASES], replaced=(3,)),
+    "backups": Suite([idle_state_limits.copied_offsets], replaced=(3,)),
     "low-limits": Suite(idle_state_limits.CASES, settings=idle_state_limits.SMALL_SETTINGS, replaced=(3,)),
     "share-groups": Suite(share_limits.CASES, replaced=(3,)),
     "small-brokers": Suite(

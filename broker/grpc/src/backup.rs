@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use engine::partition::run_blocking_in_place;
 use wire::api_error::ApiError;
 use wire::ids::{Offset, PartitionIndex};
 use wire::pb;
@@ -36,7 +37,8 @@ calls! {
     }
     snapshot_transactions(pb::SnapshotTransactionsRequest { topics })
         -> pb::SnapshotTransactionsResponse within DEFAULT_METADATA_TIMEOUT {
-        snapshot_to_proto(api.backup.snapshot_transactions(&context, topics).await?)
+        let snapshot = api.backup.snapshot_transactions(&context, topics).await?;
+        run_blocking_in_place(|| snapshot_to_proto(snapshot))
     }
     read_partition(pb::ReadPartitionRequest { topic, partition, offset, max_bytes })
         -> pb::ReadPartitionResponse within READ_TIMEOUT {

@@ -267,6 +267,15 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn file_that_would_be_too_large_to_read_is_not_written() {
+        let store = BackupStore::new(Arc::new(MemoryStore::default()), None);
+        let error =
+            store.put("nightly/runs/large".into(), vec![0; (256 << 20) + 1].into()).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::RequestTooLarge);
+        assert!(store.list_files("nightly".into()).await.unwrap().is_empty());
+    }
+
+    #[tokio::test]
     async fn run_fails_if_the_store_drops_its_manifest() {
         let objects = Arc::new(MemoryStore::default());
         let store = BackupStore::new(objects.clone(), None);

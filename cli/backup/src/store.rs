@@ -9,11 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use encryption::sealed::{self, UnsealError};
 use encryption::{RootKeyId, RootKeys, system_random};
-use object_storage::{FileEntry, ObjectStore, StoreError};
+use object_storage::{FileEntry, ObjectStore, StoreError, StoreOptions};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::file_naming;
+
+/// A larger file could not be read, and such a manifest would block every later run.
+const MAX_FILE_BYTES: usize = StoreOptions::for_backups(std::time::Duration::ZERO).max_object_bytes;
 
 /// An object store that holds backups. With keys, it encrypts every file with AES-256-GCM.
 #[derive(Debug)]
@@ -42,6 +45,12 @@ impl BackupStore {
         if let Some(keys) = &self.keys {
             content =
                 sealed::seal(keys.first(), authenticated_name(&name), &content, &system_random()).into();
+        }
+        if content.len() > MAX_FILE_BYTES {
+            let message =
+                format!("cannot write {name}: a backup file is limited to {} MiB", MAX_FILE_BYTES >> 20);
+            return Err(ApiError::new(ErrorCode::RequestTooLarge, message)
+                .hint("back up fewer topics at a time, or delete unused consumer groups"));
         }
         self.objects.put(name, content).await.map_err(to_api_error)
     }

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::group::{GroupWithOffsets, OffsetAndMetadata, RESET_TO_EARLIEST};
+use engine::group::{GroupLimits, GroupWithOffsets, OffsetAndMetadata, RESET_TO_EARLIEST};
 use engine::metadata::image::MetadataImage;
+use engine::partition::run_blocking_in_place;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, TopicId, TopicIdPartition, TopicPartition};
 
 use crate::backup::BackupLayer;
@@ -32,6 +34,26 @@ impl BackupLayer {
         image: &MetadataImage,
         topics: &BTreeMap<TopicId, String>,
     ) -> Result<Vec<BackupGroupOffsets>, ApiError> {
+        let groups = run_blocking_in_place(|| {
+            check_size(image, topics).map(|()| self.committed_and_unread(context, image, topics))
+        })?;
+        let distinct = groups.iter().flat_map(|(_, unread)| unread).cloned().collect();
+        let starts = self.log_starts(image, distinct, context.deadline).await?;
+        let complete = groups.into_iter().map(|(mut group, unread)| {
+            let start = |partition| starts.get(&partition).map(|start| (partition, bare_offset(*start)));
+            group.offsets.extend(unread.into_iter().filter_map(start));
+            group
+        });
+        Ok(complete.filter(|group| !group.offsets.is_empty()).collect())
+    }
+
+    /// Returns each group's committed offsets, and the partitions that it will read from their first record.
+    fn committed_and_unread(
+        &self,
+        context: &RequestContext,
+        image: &MetadataImage,
+        topics: &BTreeMap<TopicId, String>,
+    ) -> Vec<(BackupGroupOffsets, Vec<TopicPartition>)> {
         let named = |topic, partition| Some(TopicPartition { topic: topics.get(&topic)?.clone(), partition });
         let mut groups = Vec::new();
         for (id, entry) in image.consumer_groups.all().iter() {
@@ -48,14 +70,7 @@ impl BackupLayer {
             let unread = Vec::from_iter(unread.iter().filter_map(|id| named(id.topic, id.partition)));
             groups.push((BackupGroupOffsets { group_id, paused, offsets: committed.collect() }, unread));
         }
-        let distinct = groups.iter().flat_map(|(_, unread)| unread).cloned().collect();
-        let starts = self.log_starts(image, distinct, context.deadline).await?;
-        let complete = groups.into_iter().map(|(mut group, unread)| {
-            let start = |partition| starts.get(&partition).map(|start| (partition, bare_offset(*start)));
-            group.offsets.extend(unread.into_iter().filter_map(start));
-            group
-        });
-        Ok(complete.filter(|group| !group.offsets.is_empty()).collect())
+        groups
     }
 
     /// Fails if a leader does not report its log start offset. A guess could be out of range in the copy, where a consumer
@@ -100,4 +115,24 @@ impl BackupLayer {
         reset.retain(|_, offset| *offset == RESET_TO_EARLIEST.0.cast_signed());
         new.chain(reset.into_keys()).collect()
     }
+}
+
+/// Rejects a copy of more offsets than the broker's memory allows. Their response takes about eight times their size.
+fn check_size(image: &MetadataImage, topics: &BTreeMap<TopicId, String>) -> Result<(), ApiError> {
+    let groups = &image.consumer_groups;
+    let max_bytes = (groups.max_bytes() / 4).max(GroupLimits::default().bytes);
+    let by_group = topics
+        .keys()
+        .flat_map(|topic| groups.with_offsets_in(*topic).filter_map(|(_, entry)| entry.offsets.get(topic)));
+    let bytes: usize = by_group.flat_map(|offsets| offsets.values()).map(OffsetAndMetadata::bytes).sum();
+    if bytes <= max_bytes {
+        return Ok(());
+    }
+    let message = format!(
+        "the topics have {} MiB of committed offsets, and a backup or mirror can copy {} MiB",
+        bytes.div_ceil(1 << 20),
+        max_bytes >> 20
+    );
+    Err(ApiError::new(ErrorCode::GroupLimit, message)
+        .hint("copy fewer topics at a time, delete unused groups, or raise limits.consumer_group_bytes"))
 }

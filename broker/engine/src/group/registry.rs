@@ -178,6 +178,11 @@ impl ConsumerGroupRegistry {
         self.bytes
     }
 
+    /// Returns the limit on [`Self::bytes`].
+    pub fn max_bytes(&self) -> usize {
+        self.limits.bytes
+    }
+
     /// Applies one command.
     ///
     /// # Errors
