@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use engine::partition::run_blocking_in_place;
 use tonic::{Request, Response, Status};
 use wire::pb;
 use wire::pb::groups_server::Groups;
@@ -46,7 +47,8 @@ calls! {
         group_admin::reset_response(api.groups.reset_offsets(&context, group_admin::reset_request(request)?).await?)
     }
     list_groups(pb::ListGroupsRequest { filter }) -> pb::ListGroupsResponse within DEFAULT_METADATA_TIMEOUT {
-        let groups = api.groups.list_groups(&context, api::GroupListQuery { name: &filter, ..Default::default() })?;
+        let query = api::GroupListQuery { name: &filter, ..Default::default() };
+        let groups = run_blocking_in_place(|| api.groups.list_groups(&context, query))?;
         let groups = groups.into_iter().map(group_admin::summary_to_proto).collect();
         pb::ListGroupsResponse { groups, stale_ms: stale_ms(api) }
     }

@@ -5,6 +5,7 @@ use api::{
     Acks, DEFAULT_METADATA_TIMEOUT, ProduceRequest, TransactionDescription, TransactionOutcome,
     TransactionSelection, TransactionState,
 };
+use engine::partition::run_blocking_in_place;
 use wire::pb;
 use wire::pb::transactions_server::Transactions;
 
@@ -32,8 +33,10 @@ calls! {
             id => TransactionSelection::Id(id),
         };
         let context = request_context(&request, DEFAULT_METADATA_TIMEOUT);
-        let descriptions = self.api.transactions.describe_transactions(&context, selection)?;
-        let transactions = descriptions.into_iter().map(transaction_to_proto).collect();
+        let transactions = run_blocking_in_place(|| {
+            let descriptions = self.api.transactions.describe_transactions(&context, selection);
+            descriptions.map(|descriptions| descriptions.into_iter().map(transaction_to_proto).collect())
+        })?;
         Ok(tonic::Response::new(pb::ListTransactionsResponse { transactions }))
     }
 

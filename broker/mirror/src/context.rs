@@ -242,7 +242,11 @@ pub(crate) fn prefix_error(subject: &str, error: ApiError) -> ApiError {
 /// Like [`prefix_error`] for a consumer group or a queue, which the operator can exclude.
 pub(crate) fn group_error(subject: &str, error: ApiError) -> ApiError {
     let mut error = prefix_error(subject, error);
-    if !error.retriable() {
+    if error.code == ErrorCode::GroupLimit {
+        error
+            .message
+            .push_str(" (raise limits.consumer_groups or limits.consumer_group_bytes in this cluster)");
+    } else if !error.retriable() {
         error.message.push_str(" (to skip it, update the mirror to exclude the group)");
     }
     error

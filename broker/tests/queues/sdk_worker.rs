@@ -127,7 +127,17 @@ async fn slow_handlers_get_no_records_that_they_would_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handler_that_blocks_its_thread_fails_at_the_limit_and_does_not_delay_a_stop() {
-    let (broker, client) = start_with_queues(&["stuck"], |queue| queue.dead_letters(1, "dead")).await;
+    check_blocked_handler::<1>("time limit of 200ms exceeded").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn handler_that_keeps_blocking_uses_up_the_attempts_of_its_record() {
+    check_blocked_handler::<3>("still runs after its time limit").await;
+}
+
+async fn check_blocked_handler<const MAX_ATTEMPTS: u32>(reason: &str) {
+    let (broker, client) =
+        start_with_queues(&["stuck"], |queue| queue.dead_letters(MAX_ATTEMPTS, "dead")).await;
     send(&client, "stuck", 1).await;
     let (unblock, blocked) = std::sync::mpsc::channel::<()>();
     let blocked = Arc::new(Mutex::new(blocked));
@@ -135,11 +145,14 @@ async fn handler_that_blocks_its_thread_fails_at_the_limit_and_does_not_delay_a_
         let blocked = Arc::clone(&blocked);
         async move { tokio::task::block_in_place(|| blocked.lock().unwrap().recv()) }
     };
-    let worker = client.queue("stuck").time_limit(Duration::from_millis(200));
+    let worker = client
+        .queue("stuck")
+        .parallel(if MAX_ATTEMPTS == 1 { 1 } else { 2 })
+        .time_limit(Duration::from_millis(200));
     work_during(wait_until_empty(&client, &["stuck"]), |stop| worker.run_until(handler, stop)).await;
     drop(unblock);
     let request = pb::ListDeadLettersRequest { topic: "dead".into(), ..Default::default() };
     let letters = client.queues().list_dead_letters(request).await.unwrap().letters;
-    assert!(format!("{letters:?}").contains("time limit of 200ms exceeded"), "{letters:?}");
+    assert!(format!("{letters:?}").contains(reason), "{letters:?}");
     broker.stop().await;
 }

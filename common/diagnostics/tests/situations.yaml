@@ -801,3 +801,4 @@
 - { explain: cluster, expect: cron-overdue, facts: { conditions: [{ kind: cron-overdue, level: degraded, scope: warning, topic: t, message: m }] } }
 - { explain: cluster, expect: cron-skipped, facts: { conditions: [{ kind: cron-skipped, level: degraded, scope: warning, topic: t, message: m }] } }
 - { explain: cluster, expect: cron-ahead, facts: { conditions: [{ kind: cron-ahead, level: degraded, scope: warning, topic: t, message: m }] } }
+- { explain: queue q, expect: poison-record, also: [], facts: { queues: { q: { open: 900, waiting: 900, oldest_ms: 90000 } } } }

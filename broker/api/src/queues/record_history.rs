@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::group::GroupWithOffsets;
+use engine::metadata::image::MetadataImage;
+use engine::partition::run_blocking_in_place;
 use engine::queue::{OffsetRanges, QueueDefinition};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{Offset, TopicIdPartition, TopicPartition};
+use wire::ids::{GroupId, Offset, TopicId, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
 use crate::queues::QueueLayer;
@@ -85,9 +88,7 @@ impl QueueLayer {
                 }
                 let partition_id = TopicIdPartition { topic: topic.id, partition: tp.partition };
                 let is_visible = |name: &str| self.access.may_describe(&context, ResourceKind::Group, name);
-                for (name, entry) in
-                    image.consumer_groups.with_offsets_in(topic.id).filter(|(name, _)| is_visible(&name.0))
-                {
+                for (name, entry) in run_blocking_in_place(|| recent_groups(&image, topic.id, is_visible)) {
                     if let Some(committed) = entry.committed(partition_id) {
                         // The time is unknown, because a group stores only its latest commit.
                         let has_read = committed.offset > offset;
@@ -154,4 +155,19 @@ fn describe_status(reports: &[LeaderQueueReport], tp: &TopicPartition, offset: O
             (until_ms.unwrap_or_default(), format!("{state}; delivered {times}"))
         }
     }
+}
+
+/// Returns the visible groups with offsets in a topic, ordered by ID. Of very many, it returns those that were active last.
+fn recent_groups(
+    image: &MetadataImage,
+    topic: TopicId,
+    is_visible: impl Fn(&str) -> bool,
+) -> Vec<(&GroupId, &Arc<GroupWithOffsets>)> {
+    const MAX_GROUPS: usize = 10_000;
+    let mut groups: Vec<_> =
+        image.consumer_groups.with_offsets_in(topic).filter(|(id, _)| is_visible(&id.0)).collect();
+    groups.sort_by_cached_key(|(_, entry)| entry.idle_since_ms().map(std::cmp::Reverse));
+    groups.truncate(MAX_GROUPS);
+    groups.sort_by_key(|(id, _)| *id);
+    groups
 }

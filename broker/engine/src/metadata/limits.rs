@@ -8,6 +8,7 @@ use wire::error_code::ErrorCode;
 
 use super::command::{Command, SecurityEntryWrite, SerializedQueue};
 use super::cron::CRONS_MAX;
+use super::feature_level::CLUSTER_LIMITS;
 use super::image::MetadataImage;
 use super::mirror::{MIRROR_TOPICS_MAX, MIRRORS_MAX};
 use super::remote_storage::RemoteStorageCommand;
@@ -52,7 +53,7 @@ pub(crate) use limits;
 limits! {
     // `cluster_usage` replaces the first three maximums with the cluster's settings.
     GROUPS: "consumer_groups", 0, "consumer groups",
-        "delete unused groups, lower groups.offset_retention_ms, or raise limits.consumer_groups";
+        "delete unused groups or raise limits.consumer_groups, because at the limit new groups are rejected";
     GROUP_BYTES: "consumer_group_bytes", 0, "bytes of group members and committed offsets",
         "delete unused groups or offsets, or raise limits.consumer_group_bytes";
     TRANSACTIONAL_IDS: "transactional_ids", 0, "transactional IDs",
@@ -133,9 +134,21 @@ pub fn cluster_usage(image: &MetadataImage, now_ms: i64) -> Vec<LimitUsage> {
     };
     let (groups, max_ids) =
         (&image.consumer_groups, transactions.configured_limit.unwrap_or(MAX_TRANSACTIONAL_IDS));
+    let configured = |limit: StateLimit, max| {
+        let is_final = image.feature_level >= CLUSTER_LIMITS;
+        StateLimit {
+            max,
+            remedy: if is_final {
+                limit.remedy
+            } else {
+                "finalize the upgrade, which makes this limit a setting"
+            },
+            ..limit
+        }
+    };
     vec![
-        StateLimit { max: groups.limits.groups, ..GROUPS }.usage(groups.all().len()),
-        StateLimit { max: groups.limits.bytes, ..GROUP_BYTES }.usage(groups.bytes()),
+        configured(GROUPS, groups.limits.groups).usage(groups.all().len()),
+        configured(GROUP_BYTES, groups.limits.bytes).usage(groups.bytes()),
         GROUP_CONFIGS.usage(image.group_configs.len()),
         QUEUES.usage(image.queues.len()),
         QUEUE_BYTES.usage(image.queue_bytes),
@@ -146,7 +159,7 @@ pub fn cluster_usage(image: &MetadataImage, now_ms: i64) -> Vec<LimitUsage> {
         SCHEMA_BYTES.usage(image.schemas.stored_bytes()),
         MIRRORS.usage(image.mirrors.all().count()),
         MIRROR_TOPICS.usage(image.mirrors.all().map(|mirror| mirror.topics.len()).max().unwrap_or(0)),
-        id_usage(StateLimit { max: max_ids, ..TRANSACTIONAL_IDS }, false, ID_EXPIRY_MS),
+        id_usage(configured(TRANSACTIONAL_IDS, max_ids), false, ID_EXPIRY_MS),
         id_usage(ATOMIC_BATCH_KEYS, true, RETRY_WINDOW_MS),
         TRANSACTIONS.usage(transactions.in_progress_count()),
         TRANSACTION_BYTES.usage(transactions.in_progress_bytes()),

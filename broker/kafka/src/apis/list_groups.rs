@@ -1,6 +1,7 @@
 //! `ListGroups`: lists all groups. Only the coordinator returns a non-empty list.
 
 use api::KafkaGroupListing;
+use engine::partition::run_blocking_in_place;
 use wire::error_code::ErrorCode;
 
 use super::share_group_describe::group_state;
@@ -28,7 +29,7 @@ messages! {
 }
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
-    let groups = match call.api.groups.list_kafka_groups(&call.context) {
+    let groups = match run_blocking_in_place(|| call.api.groups.list_kafka_groups(&call.context)) {
         Ok(groups) => groups,
         // Clients query every broker and merge the responses.
         Err(error) if error.code == ErrorCode::NotCoordinator => Vec::new(),

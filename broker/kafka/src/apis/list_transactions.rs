@@ -1,6 +1,7 @@
 //! `ListTransactions`: lists the recently used transactional ids.
 
 use api::{TransactionDescription, TransactionSelection, TransactionState};
+use engine::partition::run_blocking_in_place;
 
 use crate::request_context::{KafkaRequestContext, deduplicate};
 use crate::transaction_conversions::{STATE_NAMES, state_name, txn_error_code};
@@ -30,6 +31,10 @@ messages! {
 const INVALID_REGULAR_EXPRESSION: i16 = 128;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+    run_blocking_in_place(|| list(&call, &request))
+}
+
+fn list(call: &KafkaRequestContext, request: &Request) -> Response {
     let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
     let Ok(regex) = pattern.map(api::compile_kafka_regex).transpose() else {
         return Response { error_code: INVALID_REGULAR_EXPRESSION, ..Default::default() };
@@ -37,7 +42,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     // Clients query every broker and concatenate the responses.
     let listed = call.api.transactions.is_transaction_coordinator().and_then(|is_coordinator| {
         if is_coordinator {
-            call.api.transactions.describe_transactions(&call.context, selection(&request))
+            call.api.transactions.describe_transactions(&call.context, selection(request))
         } else {
             Ok(Vec::new())
         }

@@ -7,6 +7,7 @@ use crate::command::record_format::{contents_json, format_preview};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, kind};
+use crate::stderr_messages;
 use crate::terminal_escaping::escape_line;
 use crate::value_syntax::format_duration_ms;
 
@@ -14,7 +15,8 @@ const PAGE_SIZE: u32 = 500;
 
 kind! {
     QUEUE_JOB = "jobs" [
-        id "RECORD", state "STATE", attempts "ATTEMPTS" Number, age_ms "AGE" Duration,
+        id "RECORD", state "STATE", attempts "ATTEMPTS" Number, failures "FAILURES" Number,
+        age_ms "AGE" Duration,
         "RUNNING" = job.running_ms.map_or_else(|| "-".to_owned(), format_duration_ms),
         next_delivery_ms "NEXT DELIVERY" Time, worker "WORKER", "VALUE" = format_preview(job.value.as_ref()),
         "LAST ERROR" = escape_line(job.last_error.as_deref().unwrap_or("-")).into_owned()
@@ -57,16 +59,16 @@ async fn list(context: &CommandContext, args: &JobsArgs) -> Result<(), CommandFa
         }
     }
     let (is_empty, unavailable) = (rows.is_empty(), Vec::from_iter(unavailable).join(", "));
+    let empty_note = "no matching jobs; records are listed from their first delivery";
     context.out.show(
-        CommandOutput::list(&QUEUE_JOB, rows)
-            .note_if(
-                is_empty && unavailable.is_empty(),
-                "no matching jobs; records are listed from their first delivery",
-            )
-            .note_if(!after.is_empty(), format!("there are more jobs; continue with --after {after}"))
-            .note_if(
-                !unavailable.is_empty(),
-                format!("jobs may be missing, because no leader responded for {unavailable}"),
-            ),
-    )
+        CommandOutput::list(&QUEUE_JOB, rows).note_if(is_empty && unavailable.is_empty(), empty_note),
+    )?;
+    // An incomplete list is reported in every output format.
+    if !after.is_empty() {
+        stderr_messages::note(&format!("there are more jobs; continue with --after {after}"));
+    }
+    if !unavailable.is_empty() {
+        stderr_messages::note(&format!("jobs may be missing, because no leader responded for {unavailable}"));
+    }
+    Ok(())
 }

@@ -64,7 +64,10 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         },
         None if blocking.is_some() || (retries_rejected && queue.waiting >= queue.open) => {}
         None if only_suspects_wait => {}
-        None if is_lagging && queue.has_idle_workers && !has_expired_leases => {
+        None if is_lagging
+            && (queue.has_idle_workers || queue.waiting >= queue.open)
+            && !has_expired_leases =>
+        {
             findings.causes.push(idle_workers(name, queue))
         }
         None if is_lagging && queue.leased == 0 && queue.waiting < queue.open && !has_expired_leases => {
