@@ -140,6 +140,3 @@ def copied_offsets(cluster: LimitCluster) -> Steps:
     with rejected("can copy 128 MiB"):
         cluster.grpc.call("Backup.SnapshotTransactions", topics=[topic])
     cluster.grpc.call("Backup.SnapshotTransactions", topics=[other])
-
-
-CASES = [transactional_ids, finished_groups]

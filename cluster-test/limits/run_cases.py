@@ -36,13 +36,14 @@ class Suite:
     """Once every broker is replaced, all state has been transferred, whichever broker serves it."""
 
 
+IDLE_STATE_CASES = [idle_state_limits.transactional_ids, idle_state_limits.finished_groups]
 SUITES = {
     "requests": Suite(request_limits.CASES + transaction_limits.CASES),
     "schemas": Suite(schema_limits.CASES),
     "state": Suite(partition_limits.CASES + state_limits.CASES, settings=state_limits.SETTINGS),
-    "idle-state": Suite([idle_state_limits.commit_cost, *idle_state_limits.CASES], replaced=(3,)),
+    "idle-state": Suite([idle_state_limits.commit_cost, *IDLE_STATE_CASES], replaced=(3,)),
     "backups": Suite([idle_state_limits.copied_offsets], replaced=(3,)),
-    "low-limits": Suite(idle_state_limits.CASES, settings=idle_state_limits.SMALL_SETTINGS, replaced=(3,)),
+    "low-limits": Suite(IDLE_STATE_CASES, settings=idle_state_limits.SMALL_SETTINGS, replaced=(3,)),
     "share-groups": Suite(share_limits.CASES, replaced=(3,)),
     "small-brokers": Suite(
         [broker_limits.replicas_per_broker, broker_limits.in_flight_share], memory_mib=768, replaced=(3,)
