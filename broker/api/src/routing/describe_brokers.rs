@@ -185,10 +185,15 @@ fn describe_entry(
     }
 }
 
+/// A broker with a new disk is a voter only once its lost replica has left the voters. Until then, the metadata group
+/// tolerates one failure less.
 fn metadata_role(image: &MetadataImage, broker: BrokerId) -> MetadataRole {
-    if image.metadata_voters.iter().any(|member| member.broker == broker) {
+    let current = image.broker(broker).map(|entry| entry.metadata_replica);
+    let voters = image.metadata_voters.iter().filter(|member| member.broker == broker);
+    let mut members = image.metadata_voters.iter().chain(&image.metadata_learners);
+    if current.is_some() && voters.map(|member| member.replica).eq(current) {
         MetadataRole::Voter
-    } else if image.metadata_learners.iter().any(|member| member.broker == broker) {
+    } else if members.any(|member| member.broker == broker && Some(member.replica) == current) {
         MetadataRole::Learner
     } else {
         MetadataRole::None
@@ -210,5 +215,30 @@ impl BrokerReplicaCounts {
             }
         }
         Self(counts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::metadata::image::MetadataGroupMember;
+    use engine::metadata::state::test_fixture::MetadataFixture;
+    use wire::ids::ReplicaId;
+
+    use super::*;
+
+    #[test]
+    fn broker_with_a_new_disk_is_no_voter_while_its_lost_replica_is_one() {
+        let mut state = MetadataFixture::with_brokers(1).state;
+        let [lost, current] =
+            [7, 1000].map(|id| MetadataGroupMember { replica: ReplicaId(id), broker: BrokerId(1) });
+        for (voters, learners, role) in [
+            (vec![lost], vec![], MetadataRole::None),
+            (vec![lost], vec![current], MetadataRole::Learner),
+            (vec![lost, current], vec![], MetadataRole::Learner),
+            (vec![current], vec![], MetadataRole::Voter),
+        ] {
+            state.set_membership(voters, learners);
+            assert_eq!(metadata_role(state.image(), BrokerId(1)), role);
+        }
     }
 }
