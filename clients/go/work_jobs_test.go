@@ -107,8 +107,9 @@ func testBlockedLastAttempt(t *testing.T, client *altair.Client, broker string) 
 	queue := createQueue(t, client, "blocked", fields{"mode": "keyed-queue", "max_attempts": 2, "discard": true})
 	queue.produce("a")
 	proxied, releases := countReleases(t, broker, "blocked/0@0")
-	worker := startWorker(t, proxied, altair.WorkOptions{Queue: queue.name, Concurrency: 2, TimeLimit: 50 * time.Millisecond}, nil)
+	worker := startWorker(t, proxied, altair.WorkOptions{Queue: queue.name, Concurrency: 2, TimeLimit: 5 * time.Second}, nil)
 	overdue := next(t, worker.calls)
+	// Only a redelivery within one further time limit is released. A later one fails.
 	waitFor(t, "the release of the last attempt", func() bool { return releases.Load() > 0 })
 	wantEqual(t, len(worker.calls), 0)
 	overdue.result <- nil
@@ -116,12 +117,12 @@ func testBlockedLastAttempt(t *testing.T, client *altair.Client, broker string) 
 }
 
 func testHungKey(t *testing.T, client *altair.Client, broker string) {
-	queue := createQueue(t, client, "hung-key", fields{"mode": "keyed-queue", "max_attempts": 2, "discard": true})
+	queue := createQueue(t, client, "hung-key", fields{"mode": "keyed-queue"})
 	queue.produce("a")
 	proxied, releases := countReleases(t, broker, "hung-key/0@0")
 	worker := startWorker(t, proxied, altair.WorkOptions{Queue: queue.name, Concurrency: 2, TimeLimit: 50 * time.Millisecond}, nil)
 	next(t, worker.calls)
-	waitFor(t, "the release of the last attempt", func() bool { return releases.Load() > 0 })
+	waitFor(t, "the release of a redelivery", func() bool { return releases.Load() > 0 })
 	queue.produce("b")
 	wantEqual(t, string(next(t, worker.calls).Key), "b")
 }

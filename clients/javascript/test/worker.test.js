@@ -352,7 +352,7 @@ describe("a worker with slow handlers", { concurrency: true }, () => {
     );
     const { client, exchanges } = await startProxy(context);
     const delays = () => exchanges.flatMap(({ request }) => (request.after ? Number.parseInt(request.after, 10) : []));
-    const worker = startWorker(context, { queue: "hung-key", concurrency: 2, timeLimit: 50 }, hang, client);
+    const worker = startWorker(context, { queue: "hung-key", concurrency: 2, timeLimit: 1000 }, hang, client);
     await waitUntil(context, () => delays().length >= 2);
     await worker.stop();
     assert.ok(Number(delays()[1]) > Number(delays()[0]), String(delays()));

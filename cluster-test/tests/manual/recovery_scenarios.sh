@@ -232,6 +232,8 @@ scenario_differing_replicas() {
   follow replicas-that-differ 1
   expect_export 0 2999
   await_join 2
+  # A broker can join before the others have reconnected to it.
+  eventually prints "on 3 brokers" cli cluster scrub
   follow replicas-that-differ 2
   expect_recovered 0 2999
 }
