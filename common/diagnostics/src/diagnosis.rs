@@ -1,7 +1,7 @@
 //! The result of `explain`: the ranked causes and the causes that were ruled out.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -92,12 +92,17 @@ impl Diagnosis {
     }
 }
 
-/// Limits the number of causes, and keeps the first of each code, so that many similar causes hide no other problem.
+/// Limits the number of causes by dropping those of the most frequent codes, so that they hide no other problem.
 fn truncate_repeated_codes(causes: &mut Vec<Cause>) {
-    let mut unseen: BTreeSet<String> = causes.iter().map(|cause| cause.code.clone()).collect();
-    let mut repetitions = unseen.len()..CAUSES_MAX;
-    causes.retain(|cause| unseen.remove(&cause.code) || repetitions.next().is_some());
-    causes.truncate(CAUSES_MAX);
+    let (mut counts, mut ranked) = (BTreeMap::<&str, usize>::new(), Vec::new());
+    for (index, cause) in causes.iter().enumerate() {
+        let count = counts.entry(&cause.code).or_default();
+        *count += 1;
+        ranked.push((*count, index));
+    }
+    ranked.sort_unstable();
+    let kept: BTreeSet<usize> = ranked.into_iter().take(CAUSES_MAX).map(|(_, index)| index).collect();
+    *causes = kept.into_iter().map(|index| causes[index].clone()).collect();
 }
 
 /// Ranks the findings and builds the diagnosis. Causes are ordered by impact (stopped, slowed, at risk), then
