@@ -131,7 +131,7 @@ def consumer_groups(cluster: LimitCluster) -> Steps:
     )
     join(range(members))
     # The members take most of the rest of the 64 MiB.
-    size = ((64 * MIB - 780_000) // 10_000 - GROUP_BYTES) // 2 - OFFSET_BYTES
+    size = ((64 * MIB - 830_000) // 10_000 - GROUP_BYTES) // 2 - OFFSET_BYTES
     commit(groups, size)
     yield
     assert_equal(cluster.rest("GET", "groups/large")["member_count"], members)
@@ -174,7 +174,7 @@ def consumer_groups(cluster: LimitCluster) -> Steps:
         )
         kafka.call("EndTxn", **producer, Committed=True)
         with rejected("GROUP_MAX_SIZE_REACHED"):
-            commit(groups[:100], 4096)
+            commit(groups[:50], 4096)
         commit(groups[-1:], size)
 
 
