@@ -292,10 +292,10 @@ chart-test *ARGS:
     cargo build --locked --bin altair --bin altair-cli
     bash deploy/helm/tests/run.sh "${CARGO_TARGET_DIR:-target}/debug" {{ARGS}}
 
-# Count the instructions and allocations per record, and fail if either has risen by 10%.
+# Count the instructions and allocations per record, uncompressed and with lz4, and fail if one has risen by 10%.
 [group('full')]
 record-cost:
-    just perf --suite counts --only instructions
+    just perf --suite counts --only instructions,instructions-lz4
 
 # Build the Debian package, run lintian, test it in a copy of this system, and check that it is reproducible.
 [group('full')]
@@ -313,7 +313,7 @@ release:
 bench:
     cargo bench --locked -p raft-store -p partition-log -p altair-wire -p engine --bench append --bench wal --bench log --bench codec --bench metadata
 
-# Benchmark against hardware limits and other brokers: `just perf`, `just perf --only produce-1k --runs 5`.
+# Benchmark against hardware limits and other brokers: `just perf`, `just perf --suite production`, `just perf --suite sweep`.
 [group('benchmark')]
 perf *ARGS="--suite core":
     cargo build --release --locked --bins
@@ -340,11 +340,6 @@ perf-brokers *ARGS:
 [group('benchmark')]
 worker-speed BINARY_DIR="target/release" JOBS="20000" MIXED_JOBS="2400":
     cluster-test/workers/speed "${CARGO_TARGET_DIR:-target}/worker-speed" "{{BINARY_DIR}}" --jobs {{JOBS}} --mixed-jobs {{MIXED_JOBS}}
-
-# Compare the throughput of share groups in Apache Kafka and in BINARY, which should be a release build.
-[group('benchmark')]
-share-speed BINARY="target/release/altair" RECORDS="300000":
-    cluster-test/kafka/share-speed "${CARGO_TARGET_DIR:-target}/kafka" "{{BINARY}}" {{RECORDS}}
 
 # Measure scrubs and repairs on 10 GiB in TMPDIR, with the release binaries in BINARY_DIR.
 [group('benchmark')]

@@ -1,7 +1,7 @@
-// Command load writes records to three Kafka-protocol brokers on loopback, and measures throughput and latency.
+// Command load writes records to Kafka-protocol brokers on loopback, and measures throughput and latency.
 // It uses far less CPU time than kcat or the Java client, so it leaves most of a small machine to the brokers.
 //
-//	load -brokers 127.0.0.1:9092 -partitions 96 -producers 50 -rate 2000 -consume
+//	load -brokers 127.0.0.1:9092 -partitions 96 -producers 50 -rate 2000 -consumers 1
 //
 // It prints the line "measuring" when the warm-up ends, and a line of JSON when the measurement ends, so that
 // the caller can sample the brokers at both times. It then checks the record counts. The result is valid only
@@ -29,24 +29,35 @@ import (
 const stallTimeout = 90 * time.Second
 
 var (
-	brokers    = flag.String("brokers", "", "comma-separated bootstrap servers (required)")
-	topic      = flag.String("topic", "load", "topic to write to; it must have no other producer")
-	partitions = flag.Int("partitions", 12, "partitions of the topic, which is created if it does not exist")
-	settings   = flag.String("settings", "", "comma-separated name=value settings of a new topic")
-	producers  = flag.Int("producers", 1, "clients, each with its own connections and producer ID")
-	rate       = flag.Int("rate", 0, "records per second in total; 0 sends as fast as possible")
-	inFlight   = flag.Int("in-flight", 0, "if positive, the most records that all producers together have unacknowledged")
-	size       = flag.Int("size", 1024, "bytes per value")
-	linger     = flag.Duration("linger", 0, "time to wait for a batch to fill")
-	warmup     = flag.Duration("warmup", time.Second, "time to write before the measurement")
-	duration   = flag.Duration("for", 5*time.Second, "time to measure")
-	consume    = flag.Bool("consume", false, "also consume the records, and report end-to-end latency")
-	backlog    = flag.String("drain", "", "measure while a consumer reads all of this topic, and ignore -for")
-	cutoff     = flag.Duration("cutoff", 0, "if positive, the longest wait for outstanding records after the measurement")
-	retention  = flag.Bool("expect-deletion", false, "fail unless retention deletes records during the load")
+	brokers     = flag.String("brokers", "", "comma-separated bootstrap servers (required)")
+	topic       = flag.String("topic", "load", "topic to write to; it must have no other producer")
+	partitions  = flag.Int("partitions", 12, "partitions of the topic, which is created if it does not exist")
+	settings    = flag.String("settings", "", "comma-separated name=value settings of a new topic")
+	producers   = flag.Int("producers", 1, "clients, each with its own connections and producer ID")
+	rate        = flag.Int("rate", 0, "records per second in total; 0 sends as fast as possible")
+	inFlight    = flag.Int("in-flight", 0, "if positive, the most records that each producer has unacknowledged")
+	size        = flag.Int("size", 1024, "bytes per value")
+	linger      = flag.Duration("linger", 0, "time to wait for a batch to fill")
+	warmup      = flag.Duration("warmup", time.Second, "time to write before the measurement")
+	duration    = flag.Duration("for", 5*time.Second, "time to measure")
+	consumers   = flag.Int("consumers", 0, "consumers that each read every record; with any, latency is end to end")
+	replicas    = flag.Int("replicas", 3, "replication factor of a new topic")
+	compression = flag.String("compression", "none", "none, gzip, snappy, lz4 or zstd; with a codec, values are JSON text")
+	batch       = flag.Int("batch", 1, "records that are sent at once with the same key; -linger keeps them in one batch")
+	batchBytes  = flag.Int("batch-bytes", 1_000_012, "maximum size of a batch before compression")
+	transaction = flag.Int("transaction", 0, "if positive, commit transactions of this many records, and count those instead of records")
+	replay      = flag.Int64("replay", 0, "if positive, fill the topic to this many records, and measure reading it repeatedly")
+	backlog     = flag.String("drain", "", "measure while a consumer reads all of this topic, and ignore -for")
+	cutoff      = flag.Duration("cutoff", 0, "if positive, the longest wait for outstanding records after the measurement")
+	retention   = flag.Bool("expect-deletion", false, "fail unless retention deletes records during the load")
 )
 
-// report describes the measured period. With -consume, a record is complete when the consumer receives it,
+var codecs = map[string]kgo.CompressionCodec{
+	"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(),
+	"lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(),
+}
+
+// report describes the measured period. With -consumers, a record is complete when they receive it,
 // and otherwise when it is acknowledged.
 type report struct {
 	Records      int64   `json:"records"`
@@ -58,21 +69,39 @@ type report struct {
 	Incomplete int `json:"incomplete"`
 }
 
-func main() {
+func parseFlags() {
 	flag.Parse()
-	if *brokers == "" || *producers < 1 || *rate < 0 || *size < timestampBytes || *size > maxValueBytes {
-		log.Fatalf("set -brokers, -producers of at least 1, -rate of at least 0, and -size from %d to %d",
-			timestampBytes, maxValueBytes)
+	_, isKnownCodec := codecs[*compression]
+	switch {
+	case *brokers == "":
+		log.Fatal("-brokers is required")
+	case min(*producers, *batch, *replicas) < 1 || min(*rate, *consumers, *inFlight, *transaction) < 0:
+		log.Fatal("-producers, -batch and -replicas must be positive, and other counts must not be negative")
+	case *size < timestampBytes || *size > maxValueBytes:
+		log.Fatalf("-size must be from %d to %d", timestampBytes, maxValueBytes)
+	case !isKnownCodec:
+		log.Fatal("-compression must be none, gzip, snappy, lz4 or zstd")
+	case *cutoff > 0 && (*rate == 0 || *consumers > 1):
+		log.Fatal("-cutoff requires -rate, and at most one consumer")
+	case *inFlight > 0 && *batch > 1:
+		log.Fatal("-in-flight cannot be combined with -batch")
+	case *transaction > 0 && (max(*rate, *consumers, *inFlight) > 0 || *batch > 1):
+		log.Fatal("-transaction cannot be combined with -rate, -consumers, -in-flight or -batch")
 	}
-	if *cutoff > 0 && *rate == 0 {
-		log.Fatal("-cutoff requires -rate")
-	}
+}
+
+func main() {
+	parseFlags()
 	time.AfterFunc(*warmup+*duration+*cutoff+stallTimeout, func() {
 		log.Fatal("the load did not finish in time; a broker may be down, or the disk may be full")
 	})
 	admin := kadm.NewClient(connect())
 	createTopic(admin)
 	before := listOffsets(admin, *topic)
+	if *replay > 0 {
+		printReport(measureReplay(admin, sum(before.end)))
+		return
+	}
 
 	load := startWorkload(before.end)
 	if *cutoff > 0 {
@@ -81,7 +110,7 @@ func main() {
 	time.Sleep(time.Until(load.measureFrom))
 	fmt.Println("measuring")
 	if *cutoff > 0 {
-		check("printing the report", json.NewEncoder(os.Stdout).Encode(load.measureWithCutoff()))
+		printReport(load.measureWithCutoff())
 		return
 	}
 	var drainedBytes int64
@@ -89,16 +118,24 @@ func main() {
 		time.Sleep(*duration)
 	} else {
 		drainedBytes = drain(listOffsets(admin, *backlog))
+		load.stopAt.Store(new(time.Now()))
 	}
 	result := load.finish()
 	result.DrainedBytes = drainedBytes
-	check("printing the report", json.NewEncoder(os.Stdout).Encode(result))
+	printReport(result)
 
 	after := listOffsets(admin, *topic)
-	expectCount("stored", sum(after.end)-sum(before.end), load.sent.Load())
+	// Transaction markers also have offsets.
+	if stored := sum(after.end) - sum(before.end); *transaction == 0 || stored < load.sent.Load() {
+		expectCount("stored", stored, load.sent.Load())
+	}
 	if *retention && sum(after.start) == sum(before.start) {
 		log.Fatal("retention deleted no records")
 	}
+}
+
+func printReport(result report) {
+	check("printing the report", json.NewEncoder(os.Stdout).Encode(result))
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log"
+	"strconv"
 	"strings"
 	"time"
 
@@ -13,23 +14,22 @@ import (
 )
 
 const (
-	replicationFactor = 3
-	retryBackoff      = 100 * time.Millisecond
-	leaderTimeout     = time.Minute
+	retryBackoff  = 100 * time.Millisecond
+	leaderTimeout = time.Minute
 )
 
 // offsetRange holds the log start and end offsets of every partition of a topic.
 type offsetRange struct{ start, end kadm.ListedOffsets }
 
 func createTopic(admin *kadm.Client) {
-	configs := map[string]*string{"min.insync.replicas": new("2")}
+	configs := map[string]*string{"min.insync.replicas": new(strconv.Itoa(*replicas/2 + 1))}
 	for setting := range strings.FieldsFuncSeq(*settings, func(r rune) bool { return r == ',' }) {
 		name, value, _ := strings.Cut(setting, "=")
 		configs[name] = &value
 	}
 	// A new Kafka cluster rejects the replication factor until all brokers have registered.
 	retry("creating the topic", func() error {
-		_, err := admin.CreateTopic(context.Background(), int32(*partitions), replicationFactor, configs, *topic)
+		_, err := admin.CreateTopic(context.Background(), int32(*partitions), int16(*replicas), configs, *topic)
 		if errors.Is(err, kerr.InvalidReplicationFactor) {
 			return err
 		}
@@ -69,6 +69,7 @@ func sum(offsets kadm.ListedOffsets) (total int64) {
 // drain reads all records in the range, and returns the size of their values.
 func drain(offsets offsetRange) (bytes int64) {
 	consumer := newConsumer(offsets.start)
+	defer consumer.Close()
 	received, expected := int64(0), sum(offsets.end)-sum(offsets.start)
 	for received < expected {
 		poll(consumer, func(record *kgo.Record) {

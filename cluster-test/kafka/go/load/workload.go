@@ -2,11 +2,9 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
+	"fmt"
 	"log"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,21 +13,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-const (
-	// A value starts with the record's intended send time, in nanoseconds after the start of the measurement.
-	timestampBytes     = 8
-	maxValueBytes      = 512 << 10
-	maxBufferedRecords = 20_000
-)
+const maxBufferedRecords = 20_000
 
-// workload runs the producers and the optional consumer of their records.
+// workload runs the producers and the consumers of their records.
 type workload struct {
 	measureFrom time.Time
-	value       []byte
+	values      valuePool
 	senders     sync.WaitGroup
-	// window has one element for each unacknowledged record, if -in-flight is set.
-	window chan struct{}
-	// stopAt is nil until the measurement ends.
+	// stopAt is the end of the measurement, or nil while that is unknown.
 	stopAt atomic.Pointer[time.Time]
 	// These counts include the warm-up.
 	sent, completed atomic.Int64
@@ -45,13 +36,14 @@ func startWorkload(endOffsets kadm.ListedOffsets) *workload {
 	clients := make([]*kgo.Client, *producers)
 	var connecting sync.WaitGroup
 	for index := range clients {
-		connecting.Go(func() { clients[index] = newProducer() })
+		connecting.Go(func() { clients[index] = newProducer(index) })
 	}
 	connecting.Wait()
-	w := &workload{measureFrom: time.Now().Add(*warmup), value: make([]byte, *size)}
-	w.window = make(chan struct{}, max(*inFlight, 0))
-	rand.Read(w.value)
-	if *consume {
+	w := &workload{values: newValuePool(), measureFrom: time.Now().Add(*warmup)}
+	if *backlog == "" {
+		w.stopAt.Store(new(w.measureFrom.Add(*duration)))
+	}
+	for range *consumers {
 		go func() {
 			for consumer := newConsumer(endOffsets); ; {
 				poll(consumer, w.complete)
@@ -59,14 +51,22 @@ func startWorkload(endOffsets kadm.ListedOffsets) *workload {
 		}()
 	}
 	for index, client := range clients {
-		w.senders.Go(func() { w.send(client, index) })
+		if *transaction > 0 {
+			w.senders.Go(func() { w.sendTransactions(client) })
+		} else {
+			w.senders.Go(func() { w.send(client, index) })
+		}
 	}
 	return w
 }
 
-func newProducer() *kgo.Client {
-	client := connect(kgo.ProducerLinger(*linger), kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.MaxBufferedRecords(maxBufferedRecords))
+func newProducer(index int) *kgo.Client {
+	options := []kgo.Opt{kgo.ProducerLinger(*linger), kgo.ProducerBatchCompression(codecs[*compression]),
+		kgo.ProducerBatchMaxBytes(int32(*batchBytes)), kgo.MaxBufferedRecords(maxBufferedRecords)}
+	if *transaction > 0 {
+		options = append(options, kgo.TransactionalID(fmt.Sprint(*topic, "-", index)))
+	}
+	client := connect(options...)
 	retry("requesting a producer ID", func() error {
 		_, _, err := client.ProducerID(context.Background())
 		return err
@@ -77,39 +77,63 @@ func newProducer() *kgo.Client {
 // send writes one producer's share of the records. At a fixed rate, the schedule does not depend on the
 // responses, and every record that was due is sent. A stalled sender therefore cannot hide latency.
 func (w *workload) send(client *kgo.Client, index int) {
+	// window has one element for each unacknowledged record, if -in-flight is set.
+	window := make(chan struct{}, *inFlight)
 	onAck := func(record *kgo.Record, err error) {
 		check("producing", err)
 		if *inFlight > 0 {
-			<-w.window
+			<-window
 		}
-		if !*consume {
+		if *consumers == 0 {
 			w.complete(record)
 		}
 	}
 	for number := index; ; number += *producers {
 		if *inFlight > 0 {
-			w.window <- struct{}{}
+			window <- struct{}{}
 		}
 		due := time.Now()
 		if *rate > 0 {
-			due = w.measureFrom.Add(time.Duration(number)*time.Second/time.Duration(*rate) - *warmup)
-			time.Sleep(time.Until(due))
+			due = w.measureFrom.Add(time.Duration(number*(*batch))*time.Second/time.Duration(*rate) - *warmup)
 		}
-		if stopAt := w.stopAt.Load(); stopAt != nil && due.After(*stopAt) {
-			if *inFlight > 0 {
-				<-w.window
-			}
+		if w.isAfterEnd(due) {
 			break
 		}
-		key, value := strconv.AppendInt(nil, w.sent.Add(1), 10), slices.Clone(w.value)
-		binary.BigEndian.PutUint64(value, uint64(due.Sub(w.measureFrom)))
-		client.Produce(context.Background(), &kgo.Record{Topic: *topic, Key: key, Value: value}, onAck)
+		if *rate > 0 {
+			time.Sleep(time.Until(due))
+		}
+		key := w.sent.Add(int64(*batch))
+		for position := range int64(*batch) {
+			client.Produce(context.Background(), w.values.newRecord(key, key+position, due.Sub(w.measureFrom)), onAck)
+		}
 	}
 	check("flushing", client.Flush(context.Background()))
 }
 
+// sendTransactions commits one transaction at a time. Its records are complete once it has committed.
+func (w *workload) sendTransactions(client *kgo.Client) {
+	records := make([]*kgo.Record, *transaction)
+	for due := time.Now(); !w.isAfterEnd(due); due = time.Now() {
+		for index := range records {
+			number := w.sent.Add(1)
+			records[index] = w.values.newRecord(number, number, due.Sub(w.measureFrom))
+		}
+		check("beginning a transaction", client.BeginTransaction())
+		check("producing", client.ProduceSync(context.Background(), records...).FirstErr())
+		check("committing", client.EndTransaction(context.Background(), kgo.TryCommit))
+		for _, record := range records {
+			w.complete(record)
+		}
+	}
+}
+
+func (w *workload) isAfterEnd(due time.Time) bool {
+	stopAt := w.stopAt.Load()
+	return stopAt != nil && due.After(*stopAt)
+}
+
 func (w *workload) complete(record *kgo.Record) {
-	due, now := time.Duration(binary.BigEndian.Uint64(record.Value)), time.Since(w.measureFrom)
+	due, now := dueTime(record), time.Since(w.measureFrom)
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	if now >= 0 {
@@ -121,17 +145,17 @@ func (w *workload) complete(record *kgo.Record) {
 	w.completed.Add(1)
 }
 
-// finish stops the producers, and waits until every record is complete.
+// finish waits until the producers have stopped and every record is complete.
 func (w *workload) finish() report {
-	w.stopAt.Store(new(time.Now()))
 	w.senders.Wait()
-	for w.completed.Load() < w.sent.Load() {
+	expected := w.sent.Load() * int64(max(*consumers, 1))
+	for w.completed.Load() < expected {
 		time.Sleep(time.Millisecond)
 	}
 	seconds := time.Since(w.measureFrom).Seconds()
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
-	expectCount("completed", w.completed.Load(), w.sent.Load())
+	expectCount("completed", w.completed.Load(), expected)
 	if w.measured == 0 {
 		log.Fatal("no record was completed during the measurement")
 	}
@@ -140,14 +164,13 @@ func (w *workload) finish() report {
 	if len(w.latencies) == 0 {
 		w.latencies = append(w.latencies, time.Since(w.measureFrom))
 	}
-	return w.summarize(w.measured, seconds)
+	return w.summarize(w.measured/int64(max(*consumers, *transaction, 1)), seconds)
 }
 
 // measureWithCutoff reports the records that complete during the measurement, and the latencies of those that
 // are due in it. Unlike finish, it returns even if the cluster has stalled.
 func (w *workload) measureWithCutoff() report {
 	end := w.measureFrom.Add(*duration)
-	w.stopAt.Store(&end)
 	time.Sleep(time.Until(end))
 	w.mutex.Lock()
 	defer w.mutex.Unlock()

@@ -17,7 +17,6 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.concurrent.locks.ReentrantReadWriteLock;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
@@ -48,7 +47,6 @@ import org.apache.kafka.common.serialization.StringSerializer;
  * <ul>
  *   <li>{@code transcript} prints records, delivery counts and errors. transcript.txt is the output with Kafka.
  *   <li>{@code kills --kill-file FILE} runs twenty consumers while brokers are killed.
- *   <li>{@code speed RECORDS} prints how many records per second the consumers receive and accept.
  * </ul>
  */
 final class ShareGroups {
@@ -80,7 +78,6 @@ final class ShareGroups {
             switch (arguments[0]) {
                 case "transcript" -> printTranscript(arguments[2]);
                 case "kills" -> new ShareGroups(arguments[2], 3, Optional.of((short) 3)).consumeDuringKills(Path.of(arguments[4]));
-                case "speed" -> new ShareGroups(arguments[2], 6, Optional.of((short) 3)).measureSpeed(Long.parseLong(arguments[3]));
                 default -> throw new IllegalArgumentException("unknown mode " + arguments[0]);
             }
             System.exit(0);
@@ -281,52 +278,6 @@ final class ShareGroups {
             consumer.get();
         }
         System.out.println(delivered.size() + " records delivered, " + confirmedAt.size() + " accepts confirmed, " + kills + " kills");
-    }
-
-    /** Measures how fast six consumers with default settings drain a backlog of 100-byte records. */
-    private void measureSpeed(long records) throws Exception {
-        startAtEarliest(Map.of(LOCK_DURATION, "60000"));
-        AtomicLong accepted = new AtomicLong();
-        Set<Object> active = ConcurrentHashMap.newKeySet();
-        ReentrantReadWriteLock pause = new ReentrantReadWriteLock(true);
-        List<Future<?>> consumers = startConsumers(6, "implicit", consumer -> {
-            consumer.setAcknowledgementCommitCallback((offsets, error) -> {
-                if (error == null) {
-                    offsets.values().forEach(confirmed -> accepted.addAndGet(confirmed.size()));
-                }
-            });
-            while (!Thread.interrupted()) {
-                pause.readLock().lock();
-                if (!consumer.poll(POLL).isEmpty()) {
-                    active.add(consumer);
-                }
-                pause.readLock().unlock();
-            }
-        });
-        AtomicLong produced = new AtomicLong();
-        await("all consumers", () -> rethrow(consumers) && produced.addAndGet(produceBacklog(600)) > 0 && active.size() == 6);
-        double seconds = 0;
-        // The first two rounds warm up the brokers and the client.
-        for (int round = 0; round < 3; round++) {
-            pause.writeLock().lock();
-            long total = produced.addAndGet(produceBacklog(records));
-            long started = System.nanoTime();
-            pause.writeLock().unlock();
-            // The last acknowledgements wait for a long poll, so the measurement ends at 95% of the backlog.
-            await("the backlog", () -> rethrow(consumers) && accepted.get() >= total - records / 20);
-            seconds = (System.nanoTime() - started) / 1e9;
-            await("all records", () -> accepted.get() >= total);
-        }
-        System.out.println(Math.round((records - records / 20) / seconds));
-    }
-
-    private long produceBacklog(long records) {
-        String value = "x".repeat(100);
-        for (long number = 0; number < records; number++) {
-            producer.send(new ProducerRecord<>(topic, (int) (number % 6), null, value));
-        }
-        producer.flush();
-        return records;
     }
 
     private List<Future<?>> startConsumers(int count, String mode, java.util.function.Consumer<ShareConsumer<String, String>> loop) {

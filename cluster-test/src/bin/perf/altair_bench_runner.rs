@@ -1,5 +1,6 @@
 //! Runs `altair-cli bench` against Altair, with a new cluster for each run.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -41,21 +42,22 @@ pub(super) async fn bench_cluster(
     bench_args: &[&str],
     seconds: Option<u64>,
 ) -> Result<Measurements> {
-    bench_with_options((Vec::new(), Vec::new()), bootstrap, bench_args, seconds).await
+    bench_with_options(&altair_cli(), (Vec::new(), Vec::new()), bootstrap, bench_args, seconds).await
 }
 
-/// Like [`bench_cluster`], with additional global arguments and environment variables.
+/// Like [`bench_cluster`], with the given `altair-cli`, and additional global arguments and environment variables.
 ///
 /// # Errors
 /// Fails if the benchmark fails.
 pub(super) async fn bench_with_options(
+    cli: &Path,
     (global_args, environment): (Vec<String>, Vec<String>),
     bootstrap: &[String],
     bench_args: &[&str],
     seconds: Option<u64>,
 ) -> Result<Measurements> {
     let mut args = environment;
-    let cli_path = altair_cli().display().to_string();
+    let cli_path = cli.display().to_string();
     args.extend([&cli_path, "--addr", &bootstrap.join(","), "-o", "json"].map(str::to_owned));
     args.extend(global_args);
     args.extend(["bench"].iter().chain(bench_args).map(|arg| (*arg).to_owned()));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_test::harness::{self, find_executable};
+use cluster_test::harness;
 
 use super::altair_bench_runner::bench_new_cluster;
 use super::benchmark_framework::{
@@ -13,8 +13,8 @@ use super::nats_cluster::NatsFsyncPolicy;
 use super::nats_load::{NatsPublishParams, consume, publish};
 use super::unbatched_clients::{self, Protocol};
 use super::{
-    hardware_limits, kafka_comparison, kafka_perf_tools, keep_alive_cpu_cost, partition_scale_suite, queues,
-    record_size, security_overhead, slow_links,
+    hardware_limits, keep_alive_cpu_cost, partition_scale_suite, queues, record_size, security_overhead,
+    slow_links,
 };
 
 const ALTAIR_ACKS_ALL: &str = "Altair, acks=all";
@@ -26,16 +26,13 @@ const MACHINE: &str = "this machine";
 pub(super) const PRODUCE_1K_ARGS: &str = "produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s";
 const SINGLE_RECORD_WARMUP: Duration = Duration::from_secs(3);
 
-/// Returns all benchmarks of the suite. Benchmarks that write at full speed start measuring after a warm-up
+/// Returns the suite's own benchmarks. Those that write at full speed start measuring after a warm-up
 /// of eight seconds on every system (`nats_load::FULL_SPEED_WARMUP`).
 pub(super) fn benchmarks(options: RunOptions) -> Vec<Benchmark> {
     let duration = options.duration;
     let mut all = vec![machine_limits(duration), one_broker(duration)];
     all.extend(produce_benchmarks(duration));
     all.push(one_partition(duration));
-    if kafka_perf_tools::is_available() && find_executable("kcat").is_some() {
-        all.push(kafka_comparison::benchmark(options));
-    }
     all.extend([consume_1k(), tail_1k(duration), e2e_1k(duration), acks_leader(duration)]);
     all.extend(unbatched_benchmarks(duration));
     all.extend([

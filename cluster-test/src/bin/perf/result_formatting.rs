@@ -17,7 +17,7 @@ const MARKDOWN_HEADER: &str =
 
 /// Prints a benchmark's line of `--list`.
 pub(super) fn print_description(benchmark: &Benchmark) {
-    print(&format!("{:<16} {}", benchmark.name, benchmark.description));
+    print(&format!("{:<18} {}", benchmark.name, benchmark.description));
 }
 
 /// Prints the table rows of one benchmark. The first benchmark starts the table.

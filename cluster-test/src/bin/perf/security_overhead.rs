@@ -21,7 +21,7 @@ const CONCURRENT_LOGINS: usize = 16;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster with TLS and authentication enabled, and its certificate files.
-pub(super) struct SecuredCluster {
+struct SecuredCluster {
     cluster: TestCluster,
     certificates: tempfile::TempDir,
     /// Shared by all logins so that the password is hashed only once. Hashing is client-side work, which in
@@ -30,7 +30,7 @@ pub(super) struct SecuredCluster {
 }
 
 impl SecuredCluster {
-    pub(super) async fn start() -> Result<Self> {
+    async fn start() -> Result<Self> {
         let certificates = tempfile::tempdir()?;
         let cert_dir = certificates.path().display().to_string();
         let output = run(altair(), ["certs", "create", "--out", &cert_dir], None).await?;
@@ -69,10 +69,7 @@ impl SecuredCluster {
 
     /// Logs in repeatedly at full speed while `workload` runs. Returns the number of logins and the result of
     /// the workload.
-    pub(super) async fn logins_during<T>(
-        &self,
-        workload: impl Future<Output = Result<T>>,
-    ) -> Result<(f64, T)> {
+    async fn logins_during<T>(&self, workload: impl Future<Output = Result<T>>) -> Result<(f64, T)> {
         let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
         let login_loops = (0..CONCURRENT_LOGINS).map(|_| async {
             while !stop.load(Ordering::Relaxed) {
@@ -91,7 +88,7 @@ impl SecuredCluster {
     }
 
     /// Sets a produce quota that is too high to be reached.
-    pub(super) async fn set_quota(&self) -> Result<()> {
+    async fn set_quota(&self) -> Result<()> {
         let (auth_args, environment) = self.cli_auth_options();
         let address = self.cluster.brokers.bootstrap().join(",");
         let mut args = environment;
@@ -103,12 +100,9 @@ impl SecuredCluster {
         Ok(())
     }
 
-    pub(super) async fn create_topic(&self, name: &str, partitions: u32) -> Result<()> {
-        self.cluster.create_topic(&self.log_in().await?, name, partitions, 3).await
-    }
-
-    pub(super) async fn produce(&self, bench_args: &[&str], duration: Duration) -> Result<Measurements> {
+    async fn produce(&self, bench_args: &[&str], duration: Duration) -> Result<Measurements> {
         bench_with_options(
+            &cluster_test::harness::altair_cli(),
             self.cli_auth_options(),
             &self.cluster.brokers.bootstrap(),
             bench_args,

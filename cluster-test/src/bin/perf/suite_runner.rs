@@ -4,7 +4,8 @@ use anyhow::Result;
 
 use super::args::{Args, Suite};
 use super::benchmark_framework::{self, RunOptions};
-use super::{partition_scale_plot, result_formatting, wait_for_idle_disks};
+use super::kafka_comparison::ratio_plot;
+use super::{result_formatting, wait_for_idle_disks};
 
 /// Returns whether every result met its target.
 pub(super) fn run(args: &Args) -> Result<bool> {
@@ -12,6 +13,9 @@ pub(super) fn run(args: &Args) -> Result<bool> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     if args.suite == Suite::Faults {
         return runtime.block_on(args.run_fault_suite()).map(|()| true);
+    }
+    if args.suite == Suite::Sweep {
+        return runtime.block_on(args.run_sweep());
     }
     let plan = RunOptions { runs: args.runs, duration: std::time::Duration::from_secs(args.secs) };
     let benchmarks = benchmark_framework::select_by_name(args.suite.benchmarks(plan, args), &args.only)?;
@@ -32,7 +36,7 @@ pub(super) fn run(args: &Args) -> Result<bool> {
         result_formatting::print(&result_formatting::format_json(&results)?);
     }
     if let Some(path) = &args.plot {
-        partition_scale_plot::draw(&results, path)?;
+        ratio_plot::draw(&results, path)?;
     }
     benchmark_framework::check_results(&results)
 }

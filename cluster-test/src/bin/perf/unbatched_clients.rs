@@ -39,7 +39,7 @@ pub(super) enum Protocol {
 }
 
 /// A three-broker cluster with the benchmark topic, and the listener to produce to.
-pub(super) struct ClusterAndListener {
+struct ClusterAndListener {
     cluster: TestCluster,
     protocol: Protocol,
     address: SocketAddr,
@@ -74,7 +74,7 @@ pub(super) async fn measure(
 }
 
 impl ClusterAndListener {
-    pub(super) async fn start(binary: &Path, protocol: Protocol) -> Result<Self> {
+    async fn start(binary: &Path, protocol: Protocol) -> Result<Self> {
         let cluster = TestCluster::start_binary(binary, REPLICAS).await?;
         let client = cluster.client().await?;
         cluster
@@ -90,7 +90,7 @@ impl ClusterAndListener {
     }
 
     /// Writes on all connections for `duration`. Returns a histogram of the record latencies in microseconds.
-    pub(super) async fn write(&self, duration: Duration) -> Result<Histogram<u64>> {
+    async fn write(&self, duration: Duration) -> Result<Histogram<u64>> {
         let deadline = Instant::now() + duration;
         let writers =
             (0..CONNECTIONS).map(|_| tokio::spawn(write_one_by_one(self.protocol, self.address, deadline)));
@@ -225,7 +225,7 @@ fn kafka_response_length(buffer: &[u8]) -> Result<Option<usize>> {
     Ok(Some(response.len()))
 }
 
-pub(super) fn http_response_length(buffer: &[u8]) -> Result<Option<usize>> {
+fn http_response_length(buffer: &[u8]) -> Result<Option<usize>> {
     let Some(end) = buffer.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
     let head = std::str::from_utf8(&buffer[..end])?;
     ensure!(head.starts_with("HTTP/1.1 200 "), "{}", String::from_utf8_lossy(buffer));

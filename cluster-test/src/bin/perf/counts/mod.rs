@@ -18,9 +18,38 @@ use super::benchmark_framework::{ALTAIR, Benchmark, FSYNC_ALL, Measurements, Sys
 use super::kafka_comparison::cluster::BenchmarkCluster;
 use super::requests::{BASELINE, run_load};
 
-/// The counts of the current code. The suite fails at [`MAX_INCREASE`] times as many. Lower them with every gain.
-const INSTRUCTIONS_PER_RECORD: f64 = 340_000.0;
-const ALLOCATIONS_PER_RECORD: f64 = 221.0;
+/// A load that runs under callgrind.
+struct CountedLoad {
+    name: &'static str,
+    description: &'static str,
+    partitions: u32,
+    /// In the brokers' slowed time.
+    records_per_second: u32,
+    flags: &'static str,
+    /// The counts per record of the current code. The suite fails at [`MAX_INCREASE`] times as many. Lower them
+    /// with every gain.
+    instructions: f64,
+    allocations: f64,
+}
+
+const SINGLE_RECORDS: CountedLoad = CountedLoad {
+    name: "instructions",
+    description: "instructions, allocations and task polls per record, 50 producers, 96 partitions",
+    partitions: PARTITIONS,
+    records_per_second: RECORDS_PER_SECOND,
+    flags: "-producers 50",
+    instructions: 340_000.0,
+    allocations: 221.0,
+};
+const LZ4_BATCHES: CountedLoad = CountedLoad {
+    name: "instructions-lz4",
+    description: "the same for lz4 batches of 100 JSON records of 500 bytes, 12 partitions",
+    partitions: 12,
+    records_per_second: 20_000,
+    flags: "-compression lz4 -size 500 -batch 100 -linger 20ms",
+    instructions: 100_000.0,
+    allocations: 3.2,
+};
 const MAX_INCREASE: f64 = 1.1;
 /// A much lower count is either a gain that must be recorded above, or a measurement that misses something.
 const MAX_DECREASE: f64 = 0.8;
@@ -56,27 +85,32 @@ pub(super) fn benchmarks(duration: Duration, baseline: Option<&Path>) -> Vec<Ben
             "kernel events per record, 50 producers, 96 partitions, 2,000 records/s",
             "-partitions 96 -producers 50 -rate 2000 -linger 1ms",
         ),
-        instructions(&binaries),
+        with_floor(instructions(&SINGLE_RECORDS, &binaries)),
+        instructions(&LZ4_BATCHES, &binaries),
     ]
 }
 
-fn instructions(binaries: &[(&'static str, PathBuf)]) -> Benchmark {
+fn instructions(load: &'static CountedLoad, binaries: &[(&'static str, PathBuf)]) -> Benchmark {
     let system = |(name, binary): (_, PathBuf)| {
-        SystemUnderTest::new(name, FSYNC_ALL, move || count_instructions(binary.clone()))
+        SystemUnderTest::new(name, FSYNC_ALL, move || count_instructions(load, binary.clone()))
     };
-    let floor = SystemUnderTest::new(FLOOR, "none", || std::future::ready(count_floor()));
-    let systems = binaries.iter().cloned().map(system).chain([floor]).collect();
+    let systems = binaries.iter().cloned().map(system).collect();
     let [instructions, allocations, ..] = callgrind::ROWS;
     let mut rows = vec![
-        instructions.at_most(MAX_INCREASE * INSTRUCTIONS_PER_RECORD),
-        allocations.at_most(MAX_INCREASE * ALLOCATIONS_PER_RECORD),
-        instructions.at_least(MAX_DECREASE * INSTRUCTIONS_PER_RECORD),
-        allocations.at_least(MAX_DECREASE * ALLOCATIONS_PER_RECORD),
-        instructions.relative_to(BASELINE),
+        instructions.at_most(MAX_INCREASE * load.instructions),
+        allocations.at_most(MAX_INCREASE * load.allocations),
+        instructions.at_least(MAX_DECREASE * load.instructions),
+        allocations.at_least(MAX_DECREASE * load.allocations),
     ];
-    rows.extend(callgrind::ROWS.map(|row| row.relative_to(FLOOR)));
-    let description = "instructions, allocations and task polls per record, 50 producers, 96 partitions";
-    Benchmark { runs: Some(1), ..Benchmark::new("instructions", description, systems, rows) }
+    rows.extend(callgrind::ROWS.map(|row| row.relative_to(BASELINE)));
+    Benchmark { runs: Some(1), ..Benchmark::new(load.name, load.description, systems, rows) }
+}
+
+fn with_floor(mut benchmark: Benchmark) -> Benchmark {
+    benchmark.systems.push(SystemUnderTest::new(FLOOR, "none", || std::future::ready(count_floor())));
+    // Without a baseline, its rows are omitted if earlier rows have the same values.
+    benchmark.rows.splice(..0, callgrind::ROWS.map(|row| row.relative_to(FLOOR)));
+    benchmark
 }
 
 async fn count_kernel_events(binary: PathBuf, flags: &str, duration: Duration) -> Result<Measurements> {
@@ -86,15 +120,16 @@ async fn count_kernel_events(binary: PathBuf, flags: &str, duration: Duration) -
     per_record(duration, |duration| kernel_events::count(&pids, || write(&cluster, flags, duration)))
 }
 
-async fn count_instructions(binary: PathBuf) -> Result<Measurements> {
+async fn count_instructions(load: &CountedLoad, binary: PathBuf) -> Result<Measurements> {
     let (callgrind, clock) = (Callgrind::new()?, SlowClock::build()?);
     let wrapper = [clock.command(), callgrind.command()].concat();
     let cluster = TestCluster::start_wrapped(&binary, 3, &wrapper, &[("peer.dead_ms", "1m")]).await?;
     let pids: Vec<_> = cluster.pids().collect();
     let cluster = BenchmarkCluster::Altair(Box::new(cluster));
-    let flags = format!("-partitions {PARTITIONS} -producers 50 -rate {}", RECORDS_PER_SECOND / SLOWDOWN);
+    let CountedLoad { partitions, records_per_second, flags, .. } = load;
+    let flags = format!("-partitions {partitions} {flags} -rate {}", records_per_second / SLOWDOWN);
     // Creates the topic and connects the replicas.
-    write(&cluster, &format!("-partitions {PARTITIONS} -rate 500"), SHORT_LOAD)?;
+    write(&cluster, &format!("-partitions {partitions} -rate 500"), SHORT_LOAD)?;
     clock.start()?;
     // The long load is longer by one second of the brokers' time, which is the period of most of their tasks.
     per_record(Duration::from_secs(SLOWDOWN.into()), |duration| {

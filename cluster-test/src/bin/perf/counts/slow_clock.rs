@@ -10,7 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// One second of the brokers' time takes this many seconds.
 pub(super) const SLOWDOWN: u32 = 40;
 
-/// The preloaded library `slow_clock.c`, and the file that starts it.
+/// The preloaded library of `slow_clock.c` and `hidden_vdso.c`, and the file that starts it.
 pub(super) struct SlowClock {
     library: tempfile::TempPath,
     start_file: tempfile::NamedTempFile,
@@ -25,6 +25,7 @@ impl SlowClock {
         command.args(["-shared", "-fPIC", "-O2", "-std=gnu11", "-D_GNU_SOURCE", "-o"]).arg(&library);
         command.arg(format!("-DSLOWDOWN={SLOWDOWN}")).arg(format!("-DSTART_FILE={:?}", start_file.path()));
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin/perf/counts/slow_clock.c"));
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin/perf/counts/hidden_vdso.c"));
         ensure!(command.status().context("failed to run cc")?.success(), "failed to build slow_clock.c");
         Ok(Self { library, start_file })
     }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, cpu_seconds};
 
-use crate::kafka_perf_tools::oracle_command;
+use super::oracle::oracle_command;
 
 const BROKERS: u32 = 3;
 /// The `oracle` script enables an authorizer, which Kafka does not run by default.

@@ -109,7 +109,7 @@ pub(super) fn keyed_benchmark() -> Benchmark {
     )
 }
 
-pub(super) async fn start_cluster() -> Result<(TestCluster, Client)> {
+async fn start_cluster() -> Result<(TestCluster, Client)> {
     let cluster = TestCluster::start_with(3, &[("push.allow", "[127.0.0.1/32]")]).await?;
     let client = cluster.client().await?;
     cluster.create_topic(&client, "orders", PARTITIONS, 3).await?;
@@ -117,11 +117,7 @@ pub(super) async fn start_cluster() -> Result<(TestCluster, Client)> {
 }
 
 /// Produces `count` records as fast as the producer accepts them, and waits for all acks.
-pub(super) async fn produce_records(
-    client: &Client,
-    count: u64,
-    record: impl Fn(u64) -> ProducerRecord,
-) -> Result<()> {
+async fn produce_records(client: &Client, count: u64, record: impl Fn(u64) -> ProducerRecord) -> Result<()> {
     let producer = client.producer(ProducerConfig::default())?;
     let mut deliveries = Vec::with_capacity(10_000);
     for number in 0..count {
@@ -138,7 +134,7 @@ pub(super) async fn produce_records(
     Ok(())
 }
 
-pub(super) fn order_record(number: u64) -> ProducerRecord {
+fn order_record(number: u64) -> ProducerRecord {
     ProducerRecord::new("orders", "x".repeat(100)).key(number.to_string())
 }
 
@@ -190,7 +186,7 @@ async fn measure_keyed_queue() -> Result<Measurements> {
 }
 
 /// Receives `count` records from a queue and acknowledges each one individually.
-pub(super) async fn ack_individually(client: &Client, queue: &str, count: u64, workers: u32) -> Result<()> {
+async fn ack_individually(client: &Client, queue: &str, count: u64, workers: u32) -> Result<()> {
     let (processed, finished) = (AtomicU64::new(0), Arc::new(Notify::new()));
     let notify_finished = Arc::clone(&finished);
     let handler = move |record: QueueRecord| {
@@ -222,7 +218,7 @@ async fn measure_webhook() -> Result<Measurements> {
 }
 
 /// Creates a webhook subscription and waits until the endpoint has received `count` requests.
-pub(super) async fn deliver_to_webhook(client: &Client, count: u64) -> Result<()> {
+async fn deliver_to_webhook(client: &Client, count: u64) -> Result<()> {
     let endpoint = WebhookSink::start().await?;
     let queue = NewQueue::new("push").topic("orders").from_earliest().endpoint(endpoint.url());
     client.queues().create_queue(queue).await?;

@@ -24,7 +24,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const FAULT_DELAY: Duration = Duration::from_secs(3);
 const MEASUREMENT_DELAY: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const LOAD_FLAGS: &str = "-linger 5ms -consume -cutoff 5s";
+const LOAD_FLAGS: &str = "-linger 5ms -consumers 1 -cutoff 5s";
 
 /// The name of a row for `--only`, its label, and its fault.
 type TableRow = (&'static str, &'static str, BrokerFault);

@@ -16,6 +16,7 @@ use crate::kafka_comparison::cluster::BenchmarkCluster;
 use crate::kafka_comparison::jit;
 
 const WAL_THREAD_NAME: &str = "wal";
+const TICKS_PER_SECOND: f64 = 100.0;
 
 /// What the client and the brokers did in the measured period of one load.
 pub(crate) struct LoadResult {
@@ -34,12 +35,13 @@ pub(crate) struct ClientReport {
     pub(super) incomplete: u64,
 }
 
-/// Totals over all brokers.
+/// Totals over all brokers, and the idle time of their machine.
 #[derive(Default)]
 pub(super) struct BrokerCounters {
     cpu_seconds: f64,
     wal_cpu_seconds: f64,
     jit_cpu_seconds: f64,
+    idle_seconds: f64,
     pub(super) disk_read_bytes: f64,
 }
 
@@ -75,6 +77,14 @@ pub(super) fn build_client() -> Result<&'static PathBuf> {
     Ok(BINARY.get_or_init(|| binary))
 }
 
+/// Returns the mean time for which a CPU was idle or waited for the disk.
+fn read_idle_seconds() -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/stat")?;
+    let ticks = stat.split_whitespace().skip(4).take(2).map(str::parse::<f64>).sum::<Result<f64, _>>()?;
+    let cpus = stat.lines().skip(1).filter(|line| line.starts_with("cpu")).count();
+    Ok(ticks / TICKS_PER_SECOND / cpus as f64)
+}
+
 impl LoadResult {
     pub(super) fn records_per_second(&self) -> f64 {
         self.client.records / self.client.seconds
@@ -85,13 +95,14 @@ impl LoadResult {
         100.0 * self.brokers.jit_cpu_seconds / self.client.seconds
     }
 
-    pub(super) fn measurements(&self) -> Measurements {
+    pub(crate) fn measurements(&self) -> Measurements {
         let mut measurements = Measurements::from([
             ("records", self.records_per_second()),
             ("p50", self.client.p50_ms),
             ("p99", self.client.p99_ms),
             ("cpu", 1e6 * self.brokers.cpu_seconds / self.client.records),
             ("jit_percent", self.jit_percent()),
+            ("idle_percent", 100.0 * self.brokers.idle_seconds / self.client.seconds),
         ]);
         let wal_share = self.brokers.wal_cpu_seconds / self.brokers.cpu_seconds;
         if wal_share > 0.0 {
@@ -103,7 +114,8 @@ impl LoadResult {
 
 impl BrokerCounters {
     fn read(cluster: &BenchmarkCluster) -> Result<Self> {
-        let mut counters = Self { cpu_seconds: cluster.cpu_seconds()?, ..Self::default() };
+        let idle_seconds = read_idle_seconds()?;
+        let mut counters = Self { idle_seconds, cpu_seconds: cluster.cpu_seconds()?, ..Self::default() };
         for pid in cluster.java_pids()? {
             counters.jit_cpu_seconds += jit::cpu_seconds(&pid)?;
         }
@@ -122,6 +134,7 @@ impl BrokerCounters {
             cpu_seconds: self.cpu_seconds - earlier.cpu_seconds,
             wal_cpu_seconds: self.wal_cpu_seconds - earlier.wal_cpu_seconds,
             jit_cpu_seconds: self.jit_cpu_seconds - earlier.jit_cpu_seconds,
+            idle_seconds: self.idle_seconds - earlier.idle_seconds,
             disk_read_bytes: self.disk_read_bytes - earlier.disk_read_bytes,
         }
     }

@@ -8,6 +8,7 @@ pub(super) mod faulty_broker;
 pub(super) mod injected_latency;
 mod latency;
 mod load_client;
+mod production;
 mod warm_cluster;
 
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ const WAL_ROWS: [ResultTableRowSpec; 2] = [
     ResultTableRowSpec::new("max_cores", "cores", "… resulting ceiling per broker"),
 ];
 
-/// The options of the suite.
+/// The options of this suite and of the `production` suite.
 pub(super) struct RequestSuite {
     pub(super) options: RunOptions,
     pub(super) keys: u32,
@@ -56,12 +57,12 @@ impl RequestSuite {
             self.small_load(
                 "low-rate",
                 "brokers' CPU time per record at 500 records/s",
-                "-rate 500 -consume",
+                "-rate 500 -consumers 1",
             ),
             self.small_load(
                 "many-producers",
                 "brokers' CPU time per record, 50 producers, 96 partitions, 2,000 records/s",
-                "-partitions 96 -producers 50 -rate 2000 -linger 1ms -consume",
+                "-partitions 96 -producers 50 -rate 2000 -linger 1ms -consumers 1",
             ),
             self.single_records("http-single", "single records, 64 HTTP connections", Protocol::Http),
             self.single_records("grpc-single", "single records, 64 gRPC connections", Protocol::Grpc),

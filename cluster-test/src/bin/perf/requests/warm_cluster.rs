@@ -16,9 +16,14 @@ use crate::nats_load::FULL_SPEED_WARMUP;
 
 /// The client's flags for bulk writes, and for end-to-end latency.
 pub(super) const BULK_FLAGS: &str = "-linger 5ms";
-pub(super) const LATENCY_FLAGS: &str = "-linger 1ms -consume";
+pub(super) const LATENCY_FLAGS: &str = "-linger 1ms -consumers 1";
 /// The topic that the warm-up of Altair fills.
 pub(super) const WARMUP_TOPIC: &str = "warmup";
+/// A JVM warms up with the number of requests, so most of a round sends small batches.
+const UNCOMPRESSED_WARMUP: WarmupLoads = &[("-linger 1ms -consumers 1 -rate 5000", 4), (BULK_FLAGS, 1)];
+
+/// The client's flags and the seconds of each load in one round of Kafka's warm-up.
+pub(super) type WarmupLoads = &'static [(&'static str, u64)];
 
 pub(super) struct WarmCluster {
     name: &'static str,
@@ -28,7 +33,7 @@ pub(super) struct WarmCluster {
 
 enum BrokerKind {
     Altair { binary: PathBuf },
-    Kafka { max_warmup: Duration },
+    Kafka { loads: WarmupLoads, max_warmup: Duration },
 }
 
 impl WarmCluster {
@@ -37,7 +42,11 @@ impl WarmCluster {
     }
 
     pub(super) fn kafka(max_warmup: Duration) -> Rc<Self> {
-        Rc::new(Self { name: KAFKA, kind: BrokerKind::Kafka { max_warmup }, cluster: OnceCell::new() })
+        Self::kafka_for(UNCOMPRESSED_WARMUP, max_warmup)
+    }
+
+    pub(super) fn kafka_for(loads: WarmupLoads, max_warmup: Duration) -> Rc<Self> {
+        Rc::new(Self { name: KAFKA, kind: BrokerKind::Kafka { loads, max_warmup }, cluster: OnceCell::new() })
     }
 
     pub(super) fn name(&self) -> &'static str {
@@ -75,9 +84,11 @@ impl WarmCluster {
                 run_load(&cluster, &flags, FULL_SPEED_WARMUP)?;
                 cluster
             }
-            BrokerKind::Kafka { max_warmup } => {
+            BrokerKind::Kafka { loads, max_warmup } => {
                 let cluster = BenchmarkCluster::start_kafka()?;
-                jit::repeat_until_warm(*max_warmup, |number| run_kafka_warmup_round(&cluster, number))?;
+                jit::repeat_until_warm(*max_warmup, |number| {
+                    run_kafka_warmup_round(&cluster, loads, number)
+                })?;
                 cluster
             }
         };
@@ -86,13 +97,14 @@ impl WarmCluster {
     }
 }
 
-/// Returns the JIT compilers' CPU usage. A JVM warms up with the number of requests, so most of a round sends
-/// small batches.
-fn run_kafka_warmup_round(cluster: &BenchmarkCluster, number: u32) -> Result<f64> {
-    let small = run_load(cluster, &format!("{LATENCY_FLAGS} -warmup 0s -rate 5000"), Duration::from_secs(4))?;
-    let bulk = run_load(cluster, &format!("{BULK_FLAGS} -warmup 0s"), Duration::from_secs(1))?;
-    let jit_percent = small.jit_percent().max(bulk.jit_percent());
-    let rate = bulk.records_per_second();
-    print_err(&format!("  warm-up {number}: {rate:.0} records/s, JIT compilers: {jit_percent:.0}% of a CPU"));
-    Ok(jit_percent)
+/// Returns the JIT compilers' highest CPU usage during any of the loads.
+fn run_kafka_warmup_round(cluster: &BenchmarkCluster, loads: WarmupLoads, number: u32) -> Result<f64> {
+    let mut percents = Vec::new();
+    for (flags, seconds) in loads {
+        percents.push(
+            run_load(cluster, &format!("{flags} -warmup 0s"), Duration::from_secs(*seconds))?.jit_percent(),
+        );
+    }
+    print_err(&format!("  warm-up {number}: JIT compilers during each load: {percents:.0?}% of a CPU"));
+    Ok(percents.into_iter().fold(0.0, f64::max))
 }

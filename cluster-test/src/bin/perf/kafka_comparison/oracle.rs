@@ -1,10 +1,10 @@
-//! Runs Apache Kafka's broker and tools through the script `cluster-test/kafka/oracle`.
+//! Runs Apache Kafka through the script `cluster-test/kafka/oracle`.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_test::harness::{TestCluster, altair, find_executable};
+use cluster_test::harness::{altair, find_executable};
 
 /// Environment variable that names a directory with Kafka's jars, which are otherwise downloaded with Maven.
 const LIBRARIES_ENV: &str = "KAFKA_LIBRARIES";
@@ -17,7 +17,7 @@ const JAVA_OPTIONS: &str = "-Xms1G -Xmx1G -server -XX:+UseG1GC -XX:MaxGCPauseMil
                             -XX:MaxInlineLevel=15 -XX:-UseDynamicNumberOfCompilerThreads";
 
 /// Returns whether Kafka can be run, which needs Java and either Maven or the jars.
-pub(super) fn is_available() -> bool {
+pub(crate) fn is_available() -> bool {
     find_executable("java").is_some()
         && (find_executable("mvn").is_some() || std::env::var_os(LIBRARIES_ENV).is_some())
 }
@@ -40,36 +40,4 @@ pub(super) fn oracle_command(work_dir: &Path) -> Result<Command> {
     let mut command = Command::new(script);
     command.arg(work_dir).env(LIBRARIES_ENV, libraries).env("JAVA_OPTIONS", JAVA_OPTIONS);
     Ok(command)
-}
-
-/// Writes the given number of 1 KiB records to the topic `speed` with Kafka's `ProducerPerformance` tool.
-///
-/// # Errors
-/// Fails if the tool fails.
-pub(super) async fn write(cluster: &TestCluster, records: u64) -> Result<()> {
-    kafka_tool(
-        cluster,
-        records,
-        &["org.apache.kafka.tools.ProducerPerformance", "--record-size", "1024", "--throughput", "-1"],
-    )
-    .await
-}
-
-/// Reads the given number of records from the topic `speed` with Kafka's `ConsumerPerformance` tool.
-///
-/// # Errors
-/// Fails if the tool fails.
-pub(super) async fn read(cluster: &TestCluster, records: u64) -> Result<()> {
-    kafka_tool(cluster, records, &["org.apache.kafka.tools.ConsumerPerformance"]).await
-}
-
-async fn kafka_tool(cluster: &TestCluster, records: u64, kafka_tool: &[&str]) -> Result<()> {
-    let first_broker = cluster.brokers.ids().next().context("the cluster has no brokers")?;
-    let (address, count) = (cluster.brokers.addresses(first_broker)?.kafka.to_string(), records.to_string());
-    let common_args = ["--topic", "speed", "--bootstrap-server", &address, "--num-records", &count];
-    let mut command = oracle_command(&cluster.dir().join("kafka-tools"))?;
-    command.arg("run").args(kafka_tool).args(common_args).stdin(Stdio::null());
-    let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
 }
