@@ -13,7 +13,7 @@ use crate::config::ReplicationConfig;
 /// How far behind a voter may be and still count as in sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LagLimits {
-    /// Maximum total size of the entries that the voter is missing.
+    /// Maximum total size of the entries that the voter is known to be missing.
     pub max_bytes: u64,
     /// Maximum time since the voter last had all of the leader's entries.
     pub max_ms: u64,
@@ -118,19 +118,19 @@ impl LeaderLogEndHistory {
                 && now_ms.saturating_sub(self.started_ms) <= limits.max_ms;
         };
         // The first sample that is ahead of the voter shows how long and by how many bytes it is behind.
-        let Some(missing) = self.samples.iter().position(|sample| sample.last_index > matched) else {
+        let mut samples = self.samples.iter().enumerate();
+        let Some((position, ahead)) = samples.find(|(_, sample)| sample.last_index > matched) else {
             return true;
         };
-        let since_ms = self.samples.get(missing).map_or(now_ms, |sample| sample.at_ms);
-        let covered_bytes = match missing.checked_sub(1).and_then(|before| self.samples.get(before)) {
-            Some(sample) => sample.bytes,
-            // The voter is missing entries from before the first sample, so its lag is unknown: a new replica
-            // may be missing almost everything. Only members of the initial ISR are known to be close.
-            None if !self.initial_isr.contains(&voter.replica) => return false,
-            None => self.samples.front().map_or(0, |sample| sample.bytes),
-        };
-        let lag_bytes = self.samples.back().map_or(0, |last| last.bytes.saturating_sub(covered_bytes));
-        lag_bytes <= limits.max_bytes && now_ms.saturating_sub(since_ms) <= limits.max_ms
+        // If the voter is missing entries from before the first sample, its lag is unknown: a new replica may
+        // be missing almost everything. Only members of the initial ISR are known to be close.
+        if position == 0 && !self.initial_isr.contains(&voter.replica) {
+            return false;
+        }
+        // Only the bytes after that sample are certainly missing. Of the earlier ones, the voter may lack
+        // just one entry in flight, and a busy partition writes more than `max_bytes` between two samples.
+        let lag_bytes = self.samples.back().map_or(0, |last| last.bytes.saturating_sub(ahead.bytes));
+        lag_bytes <= limits.max_bytes && now_ms.saturating_sub(ahead.at_ms) <= limits.max_ms
     }
 }
 
@@ -160,12 +160,25 @@ mod tests {
     }
 
     #[test]
-    fn voter_over_byte_lag_limit_leaves_isr_immediately() {
+    fn voter_over_byte_lag_limit_leaves_isr_before_the_time_limit() {
         let mut history = LeaderLogEndHistory::new(0, BTreeSet::new());
-        history.sample(0, 5, 100);
-        history.sample(200, 9, 1101);
-        assert_eq!(history.in_sync(200, LEADER, &voters(Some(5), true), LIMITS), [LEADER]);
-        assert_eq!(history.in_sync(200, LEADER, &voters(Some(9), true), LIMITS), [LEADER, OTHER]);
+        history.sample(0, 5, 50);
+        history.sample(200, 6, 100);
+        history.sample(400, 9, 1101);
+        assert_eq!(history.in_sync(400, LEADER, &voters(Some(5), true), LIMITS), [LEADER]);
+        assert_eq!(history.in_sync(400, LEADER, &voters(Some(9), true), LIMITS), [LEADER, OTHER]);
+    }
+
+    #[test]
+    fn voter_that_lacks_only_an_entry_in_flight_stays_in_sync_at_any_write_rate() {
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::new());
+        history.sample(0, 0, 0);
+        for round in 1..100 {
+            let (now_ms, last_index) = (round * 200, round * 500);
+            history.sample(now_ms, last_index, round * 50 * LIMITS.max_bytes);
+            let voters = voters(Some(last_index - 1), true);
+            assert_eq!(history.in_sync(now_ms, LEADER, &voters, LIMITS), [LEADER, OTHER]);
+        }
     }
 
     #[test]
