@@ -78,10 +78,12 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
     if cli.global.addr.is_empty() {
         cli.global.addr = dev_cluster_discovery::default_addresses(broker.map(|address| address.to_string()));
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return report_failure(&error.into(), &hint_context),
-    };
+    let threads = worker_threads(&cli.command);
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return report_failure(&error.into(), &hint_context),
+        };
     let (addresses, is_encrypted) = (cli.global.addresses(), cli.global.tls || cli.global.ca.is_some());
     let outcome = runtime.block_on(async {
         match Box::pin(command::execute(cli, hint_context.clone())).await {
@@ -97,6 +99,14 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report_failure(&failure, &hint_context),
+    }
+}
+
+/// A benchmark uses all cores, so that it measures the brokers and not its own client.
+fn worker_threads(command: &args::Command) -> usize {
+    match command {
+        args::Command::Bench(_) => std::thread::available_parallelism().map_or(1, usize::from).max(2),
+        _ => 2,
     }
 }
 

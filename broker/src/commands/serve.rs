@@ -28,8 +28,10 @@ use super::error_report::print_error;
 /// Timeout for a graceful shutdown. It is shorter than the 30 s grace period that containers get.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pool for blocking disk I/O can grow to this many threads per worker thread, and to at least
-/// `BLOCKING_POOL_MIN`. Each Raft group's flush and each uncached read occupies one briefly.
-const BLOCKING_THREADS_PER_WORKER: usize = 2;
+/// `BLOCKING_POOL_MIN`. Each Raft group's flush and each uncached read occupies one briefly. Flushes,
+/// password hashes and schema conversions can together take two per worker, and reads must not wait behind
+/// them.
+const BLOCKING_THREADS_PER_WORKER: usize = 4;
 const BLOCKING_POOL_MIN: usize = 16;
 /// Idle blocking threads exit after this time.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(5);

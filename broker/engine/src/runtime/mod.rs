@@ -54,6 +54,13 @@ pub use tls::{
 pub use wall_clock::Clock;
 pub use worker_standby::WorkerStandbys;
 
+/// Returns the number of worker threads of the current runtime, or 1 outside a runtime. Limits that grow with
+/// the machine use this instead of the host's cores, so that a simulation behaves the same on every host.
+#[must_use]
+pub fn worker_count() -> usize {
+    tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers())
+}
+
 /// A broker's injected dependencies: disk, network, clock, randomness and tasks. Cheap to clone.
 #[derive(Clone)]
 pub struct Env {

@@ -1,10 +1,11 @@
 //! Converts the keys and values of records between JSON and the formats of the schema registry.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use api::{Api, RequestContext, UnencodedRecord};
 use bytes::Bytes;
+use engine::runtime::{MemoryLimit, memory_limit, worker_count};
 use schema_formats::{Frame, KEY_SCHEMA_HEADER, Schema, SchemaId, VALUE_SCHEMA_HEADER};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::Semaphore;
@@ -29,7 +30,14 @@ pub(crate) const DECODE_CHUNK_RECORDS: usize = 256;
 const MAX_OUTPUT_BYTES: usize = 64 << 20;
 
 /// Limits the threads, and so the CPU and memory, that conversions use in this process.
-static CONVERSION_PERMITS: Semaphore = Semaphore::const_new(4);
+static CONVERSION_PERMITS: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(max_concurrent_conversions(worker_count(), &memory_limit())));
+
+/// Allows four conversions, or one per two workers as far as their output fits into a sixteenth of the
+/// memory.
+fn max_concurrent_conversions(workers: usize, memory: &MemoryLimit) -> usize {
+    (memory.fraction(16, usize::MAX) / MAX_OUTPUT_BYTES).min(workers / 2).max(4)
+}
 
 /// Decodes records with the schemas that a client may read. Does nothing unless the client asked for it.
 #[derive(Clone)]
@@ -239,4 +247,17 @@ async fn run_conversion<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'st
         work()
     };
     tokio::task::spawn_blocking(job).await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_conversions_need_both_workers_and_memory() {
+        for (workers, gib, expected) in [(2, 64_u64, 4), (16, 1, 4), (16, 6, 6), (16, 64, 8)] {
+            let memory = MemoryLimit { bytes: gib << 30, set_by: None };
+            assert_eq!(max_concurrent_conversions(workers, &memory), expected);
+        }
+    }
 }

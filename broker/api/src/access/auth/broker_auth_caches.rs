@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use engine::runtime::worker_count;
 use tokio::sync::Semaphore;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -12,8 +13,6 @@ use crate::access::auth::login_throttle::LoginThrottle;
 use crate::access::auth::oidc_tokens::OidcValidator;
 use crate::access::auth::sso_provider::SsoProvider;
 
-/// Maximum number of passwords that are hashed concurrently. Each hash takes milliseconds of CPU time.
-const MAX_CONCURRENT_HASHES: usize = 2;
 /// Maximum number of verified passwords to cache.
 const MAX_CACHED_PASSWORDS: usize = 10_000;
 
@@ -39,11 +38,17 @@ impl Default for BrokerAuthCaches {
         Self {
             passwords: Mutex::default(),
             throttle: LoginThrottle::default(),
-            hash_permits: Semaphore::new(MAX_CONCURRENT_HASHES),
+            hash_permits: Semaphore::new(max_concurrent_hashes(worker_count())),
             oidc: OidcValidator::default(),
             sso: OnceLock::new(),
         }
     }
+}
+
+/// Each password hash takes milliseconds of CPU time, so logins get half of the cores. The number is capped
+/// because concurrent attempts all pass the login throttle before the first of them fails.
+fn max_concurrent_hashes(workers: usize) -> usize {
+    (workers / 2).clamp(2, 8)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -70,4 +75,14 @@ impl BrokerAuthCaches {
 
 pub(crate) fn login_failed(message: &str) -> ApiError {
     ApiError::new(ErrorCode::LoginFailed, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_hashes_grow_with_the_workers_up_to_a_cap() {
+        assert_eq!([1, 2, 8, 16, 256].map(max_concurrent_hashes), [2, 2, 4, 8, 8]);
+    }
 }

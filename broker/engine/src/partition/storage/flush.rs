@@ -20,7 +20,7 @@ use openraft::async_runtime::WatchReceiver;
 use partition_log::{RemoteSegment, WRITEBACK_BYTES_MIN};
 use raft_store::{ReplicaFlushPosition, Wal};
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use wire::ids::{BrokerId, RaftGroupId};
 
@@ -35,7 +35,7 @@ use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
 use crate::raft::ActiveGroups;
 use crate::raft::PeerLiveness;
-use crate::runtime::{TaskSubject, format_error_chain};
+use crate::runtime::{TaskSubject, format_error_chain, worker_count};
 
 /// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
 const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,9 +60,9 @@ const STATE_SIZE_FACTOR: u64 = 4;
 /// `MAX_DELAY_FACTOR`. The factor is capped because a restart replays everything that was not flushed.
 const STATE_UNIT_BYTES: u64 = 64 << 10;
 const MAX_DELAY_FACTOR: u32 = 16;
-/// Maximum number of replicas flushed concurrently, which lets the filesystem journal combine several of them
-/// into one commit.
-const MAX_CONCURRENT_FLUSHES: usize = 8;
+/// One replica per worker thread is flushed concurrently, and at least this many, which lets the filesystem
+/// journal combine several of them into one commit.
+const MIN_FLUSH_CONCURRENCY: usize = 8;
 /// Maximum number of WAL files freed after one flush. Up to half the size of each has to be copied.
 const MAX_WAL_FILES_FREED: usize = 4;
 /// Timeout for acquiring a replica's file lock.
@@ -70,6 +70,10 @@ const FILE_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long to wait for Raft to pick up the flushed state as its snapshot. After a timeout, the next flush
 /// purges the log.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Raft purges in the background. Under WAL pressure, the result is polled at this interval, up to
+/// `MAX_PURGE_POLLS` times.
+const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_PURGE_POLLS: u32 = 10;
 
 /// Which replicas to flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,16 +176,51 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         } else {
             shared.replicas.all_by_group()
         };
-        let result = match flush_replicas(&shared, replicas, scope).await {
-            Ok(()) => free_sparse_wal_files(&shared).await,
-            failed => failed,
-        };
-        if let Err(reason) = result {
+        if let Err(reason) = flush_and_release(&shared, replicas, scope).await {
             shared.env.fatal.stop(reason);
             return;
         }
         next_flush = Instant::now() + interval;
     }
+}
+
+/// Flushes `replicas`, and then frees space in the WAL.
+async fn flush_and_release(
+    shared: &Arc<PartitionManagerContext>,
+    replicas: Vec<Arc<Replica>>,
+    scope: FlushScope,
+) -> Result<(), String> {
+    flush_replicas(shared, replicas, scope).await?;
+    let wal = &shared.wal;
+    if wal_usage_exceeds(wal, WAL_PRESSURE_PERCENT) {
+        let is_pinned = || !wal.pressure().oldest_groups.is_empty();
+        let result = release_purged_files(is_pinned, || wal.checkpoint(Vec::new())).await;
+        // After resource exhaustion, the next flush retries the checkpoint and reports a lasting failure.
+        if let Some(error) = result.err().filter(|error| !error.is_resource_exhausted()) {
+            return Err(format!("checkpoint failed: {}", format_error_chain(&error)));
+        }
+    }
+    free_sparse_wal_files(shared).await
+}
+
+/// Writes the checkpoints that release purged WAL files, unless the oldest file stays pinned by a group.
+///
+/// A file is released only when both retained checkpoints are newer than the purge. Leaving them to the next
+/// flushes would limit the write rate to one WAL per three ticks. Flushing again at once would purge entries
+/// that healthy followers are about to receive.
+async fn release_purged_files<T, E, F: Future<Output = Result<T, E>>>(
+    is_pinned: impl Fn() -> bool,
+    checkpoint: impl Fn() -> F,
+) -> Result<(), E> {
+    for _ in 0..MAX_PURGE_POLLS {
+        sleep(PURGE_POLL_INTERVAL).await;
+        if !is_pinned() {
+            checkpoint().await?;
+            checkpoint().await?;
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Advertises the disk state to the cluster. When space is low, this shrinks the WAL to what it needs and
@@ -277,10 +316,11 @@ pub(crate) async fn flush_replicas(
 ) -> Result<(), String> {
     let under_pressure = scope == FlushScope::Everything;
     shared.dirty.store(0, Ordering::Relaxed);
+    let concurrency = worker_count().max(MIN_FLUSH_CONCURRENCY);
     let mut flushed = Vec::new();
     let mut flushes = stream::iter(select_replicas(shared, replicas, scope))
         .map(|replica| flush_replica(shared, replica))
-        .buffered(MAX_CONCURRENT_FLUSHES);
+        .buffered(concurrency);
     while let Some(result) = flushes.next().await {
         flushed.extend(result.map_err(|error| format!("flush failed: {}", format_error_chain(&error)))?);
     }
@@ -308,14 +348,11 @@ pub(crate) async fn flush_replicas(
         other => other.map_err(|error| format!("checkpoint failed: {}", format_error_chain(&error)))?,
     };
     *locked(&shared.last_flush) = Some(Instant::now());
-    let finished =
-        stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(MAX_CONCURRENT_FLUSHES);
+    let finished = stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(concurrency);
     let checkpointed: Vec<Arc<Replica>> = finished.collect().await;
     let purged = if under_pressure { shared.replicas.all_by_group() } else { checkpointed };
     stream::iter(purged)
-        .for_each_concurrent(MAX_CONCURRENT_FLUSHES, |replica| {
-            purge_raft_log(shared, replica, under_pressure)
-        })
+        .for_each_concurrent(concurrency, |replica| purge_raft_log(shared, replica, under_pressure))
         .await;
     Ok(())
 }
@@ -526,5 +563,21 @@ mod tests {
         };
         assert!(!is_due(100, 7 << 20) && is_due(0, 8 << 20));
         assert!(!is_due(479, 9) && is_due(480, 9));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn extra_checkpoints_are_written_only_if_they_can_release_a_file() {
+        for (pinned_ms, result, expected) in [(20, Ok(()), 2), (60_000, Ok(()), 0), (0, Err("disk full"), 1)]
+        {
+            let (started, checkpoints) = (Instant::now(), std::cell::Cell::new(0));
+            let is_pinned = || started.elapsed() < Duration::from_millis(pinned_ms);
+            let checkpoint = || {
+                checkpoints.set(checkpoints.get() + 1);
+                std::future::ready(result)
+            };
+            assert_eq!(release_purged_files(is_pinned, checkpoint).await, result);
+            assert_eq!(checkpoints.get(), expected);
+            assert!(started.elapsed() < WRITE_BACK_INTERVAL);
+        }
     }
 }
