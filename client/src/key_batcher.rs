@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Request, Response, Status};
 use wire::api_error::ApiError;
@@ -50,7 +50,7 @@ type ResultSender = oneshot::Sender<BatchedResult>;
 pub(crate) struct KeyBatcher {
     connections: Arc<ConnectionPool>,
     /// The queues of lookups and of writes, by broker address. Lookups never wait for writes.
-    queues: [Mutex<BTreeMap<String, mpsc::Sender<QueuedKeyOperation>>>; 2],
+    queues: [Mutex<BTreeMap<String, KeyOperationQueue>>; 2],
     in_progress: Arc<AtomicUsize>,
     tasks: BackgroundTaskSet,
 }
@@ -61,6 +61,25 @@ struct QueuedKeyOperation {
     partition: u32,
     timeout: Duration,
     reply: ResultSender,
+}
+
+/// The sending side of the queue of one [`send_batches`] task.
+#[derive(Debug)]
+struct KeyOperationQueue {
+    sender: mpsc::Sender<QueuedKeyOperation>,
+    /// Wakes the task while it lingers, because it does not poll the queue then.
+    batch_full: Arc<Notify>,
+}
+
+impl KeyOperationQueue {
+    /// Returns false if the queue is full.
+    fn push(&self, operation: QueuedKeyOperation) -> bool {
+        let is_queued = self.sender.try_send(operation).is_ok();
+        if self.sender.max_capacity() - self.sender.capacity() >= MAX_BATCH_OPERATIONS {
+            self.batch_full.notify_one();
+        }
+        is_queued
+    }
 }
 
 /// Decrements the number of operations in progress when it is dropped.
@@ -127,10 +146,18 @@ impl KeyBatcher {
         let queue = queues.entry(address.to_owned()).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(MAX_QUEUED_OPERATIONS);
             let (connections, in_progress) = (Arc::clone(&self.connections), Arc::clone(&self.in_progress));
-            self.tasks.spawn(send_batches(connections, address.to_owned(), in_progress, receiver));
-            sender
+            let queue = KeyOperationQueue { sender, batch_full: Arc::default() };
+            let batch_full = Arc::clone(&queue.batch_full);
+            self.tasks.spawn(send_batches(
+                connections,
+                address.to_owned(),
+                in_progress,
+                receiver,
+                batch_full,
+            ));
+            queue
         });
-        queue.try_send(operation).is_ok()
+        queue.push(operation)
     }
 }
 
@@ -168,6 +195,7 @@ async fn send_batches(
     address: String,
     in_progress: Arc<AtomicUsize>,
     mut queue: mpsc::Receiver<QueuedKeyOperation>,
+    batch_full: Arc<Notify>,
 ) {
     let (connections, address) = (&*connections, address.as_str());
     let (mut calls, mut last_number) = (FuturesUnordered::<BoxFuture<'_, (u64, bool)>>::new(), 0_u64);
@@ -187,6 +215,7 @@ async fn send_batches(
                 linger_until = None;
                 continue;
             }
+            () = batch_full.notified(), if is_lingering => continue,
             first = queue.recv(), if !is_lingering => first,
         };
         let Some(first) = first else { return };
@@ -269,4 +298,22 @@ async fn exchange(
         }
     }
     Ok(Response::new(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn only_a_full_batch_wakes_the_lingering_task() {
+        let (sender, _receiver) = mpsc::channel(MAX_QUEUED_OPERATIONS);
+        let queue = KeyOperationQueue { sender, batch_full: Arc::default() };
+        for count in 1..=MAX_BATCH_OPERATIONS {
+            let (request, reply) = (KeyRequest::Get(pb::GetKeyRequest::default()), oneshot::channel().0);
+            assert!(queue.push(QueuedKeyOperation { request, partition: 0, timeout: Duration::ZERO, reply }));
+            assert_eq!(queue.batch_full.notified().now_or_never().is_some(), count == MAX_BATCH_OPERATIONS);
+        }
+    }
 }

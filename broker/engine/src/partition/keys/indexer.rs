@@ -29,6 +29,10 @@ use crate::runtime::{TaskSubject, WalDriver, format_error_chain};
 const STEP_BYTES: usize = 1 << 20;
 /// Delay between a write and its indexing, so that one step covers many writes. Lookups do not wait for it.
 const LINGER: Duration = Duration::from_millis(10);
+/// The delay for `BACKLOG_PERIOD` after a replica had more than one step to index. At such write rates,
+/// `LINGER` alone could cause the lag at which writes are throttled.
+const BACKLOG_LINGER: Duration = Duration::from_millis(1);
+const BACKLOG_PERIOD: Duration = Duration::from_secs(1);
 /// The delay is repeated up to this many times while every replica has fewer than `MIN_STEP_RECORDS` to index. Each
 /// step needs a blocking thread, which costs more than the lookups' scans of so few records.
 const MAX_LINGERS: u32 = 5;
@@ -156,6 +160,7 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
     let records = Arc::new(RecordCache::new(shared.storage.key_index_cache_bytes));
     let opened = Instant::now();
     let mut replicas = assign_tables(shared, &index, &records).await.map_err(describe)?;
+    let mut last_backlog = None;
     while !replicas.is_empty() {
         if index.has_failed() {
             return Err("the key index has failed".to_owned());
@@ -175,13 +180,14 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
         let (has_progress, caught_up) = index_round(shared, &index, &replicas).await.map_err(describe)?;
         let wait = async {
             if has_progress && caught_up.len() < replicas.len() {
+                last_backlog = Some(Instant::now());
                 return tokio::task::yield_now().await;
             }
             let mut writes: FuturesUnordered<_> =
                 caught_up.iter().map(|(replica, end)| replica.wait_readable(*end)).collect();
             tokio::select! {
                 biased;
-                Some(()) = writes.next() => linger(&caught_up).await,
+                Some(()) = writes.next() => linger(&caught_up, linger_delay(last_backlog)).await,
                 () = sleep(CHECK_INTERVAL) => {}
             }
         };
@@ -197,10 +203,14 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
     Ok(())
 }
 
+fn linger_delay(last_backlog: Option<Instant>) -> Duration {
+    if last_backlog.is_some_and(|at| at.elapsed() < BACKLOG_PERIOD) { BACKLOG_LINGER } else { LINGER }
+}
+
 /// Waits for more writes to the replicas, which are given with their indexed offsets.
-async fn linger(replicas: &[(Arc<Replica>, Offset)]) {
+async fn linger(replicas: &[(Arc<Replica>, Offset)], delay: Duration) {
     for _ in 0..MAX_LINGERS {
-        sleep(LINGER).await;
+        sleep(delay).await;
         if replicas.iter().any(|(replica, end)| replica.last_stable_offset().0 >= end.0 + MIN_STEP_RECORDS) {
             return;
         }
@@ -334,4 +344,17 @@ fn index_batches(
     }
     let misplaced = changes.commit(fetched.log_start.0..end.0)?.misplaced;
     Ok((IndexedPrefix { end, misplaced, ..prefix }, misplaced_tombstone))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn linger_is_short_only_after_a_recent_backlog() {
+        let last_backlog = Some(Instant::now());
+        assert_eq!([None, last_backlog].map(linger_delay), [LINGER, BACKLOG_LINGER]);
+        tokio::time::advance(BACKLOG_PERIOD).await;
+        assert_eq!(linger_delay(last_backlog), LINGER);
+    }
 }

@@ -159,13 +159,19 @@ impl Replica {
     }
 
     /// Waits until the log may have a transaction marker at or after `end`.
-    pub(super) async fn wait_for_transaction(&self, end: Offset, deadline: Instant) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_transaction(&self, end: Offset, deadline: Instant) -> Result<(), ApiError> {
         if Instant::now() >= deadline {
             return Err(self.not_ready_error("a transaction that wrote the key has not completed"));
         }
-        // The sleep limits the rate of searches while the partition has many other writes.
-        let appended = timeout(RECHECK_INTERVAL, self.core().log.high_watermark.wait_past(end));
-        let _ = tokio::join!(appended, tokio::time::sleep(RECHECK_INTERVAL / 20));
+        let log = &self.core().log;
+        // An older open transaction holds back the last stable offset, so any append may be the marker. The
+        // sleep limits the rate of searches while the partition has many other writes.
+        let appended = timeout(RECHECK_INTERVAL, log.high_watermark.wait_past(end));
+        tokio::select! {
+            biased;
+            _ = log.last_stable_offset.wait_past(log.last_stable_offset.get().min(end)) => {}
+            _ = futures::future::join(appended, tokio::time::sleep(RECHECK_INTERVAL / 20)) => {}
+        }
         Ok(())
     }
 

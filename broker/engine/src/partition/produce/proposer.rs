@@ -143,14 +143,15 @@ impl Proposer {
     /// Runs until the replica stops. Queued requests are then rejected, and requests in flight get an unknown
     /// outcome.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
+        let mut indexed = self.core.indexed.subscribe();
         loop {
             if self.in_flight.is_empty() {
                 self.pipeline = ConditionalWritePipeline::default();
             }
             let is_blocked = self.buffered.front().is_some_and(|next| self.pipeline.blocks(next));
             let max_in_flight = if is_blocked { 1 } else { IN_FLIGHT_MAX };
-            let delay =
-                self.throttle.delay(&self.core).or_else(|| self.linger.remaining(self.in_flight.len()));
+            let throttle_delay = self.throttle.delay(&self.core);
+            let delay = throttle_delay.or_else(|| self.linger.remaining(self.in_flight.len()));
             let check_interval = delay.unwrap_or(STALL_CHECK_INTERVAL);
             let has_capacity =
                 delay.is_none() && self.retries.is_empty() && self.in_flight.len() < max_in_flight;
@@ -163,6 +164,7 @@ impl Proposer {
                     None => break,
                 },
                 () = tokio::time::sleep(check_interval), if !has_capacity => self.fail_stalled_requests(),
+                Ok(()) = indexed.changed(), if throttle_delay.is_some() => {}
             }
         }
         self.close().await;

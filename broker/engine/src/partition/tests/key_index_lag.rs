@@ -113,3 +113,16 @@ async fn cached_record_is_returned_without_waiting_until_it_is_replaced_or_delet
     assert_eq!(look_up().await, None);
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_for_a_transaction_ends_without_delay_once_the_log_is_stable() {
+    let broker = start_with_topic(&FaultyDisk::without_crashes()).await;
+    let replica = broker.replica().unwrap();
+    write(&replica, 1, 1).await;
+    wait_until("the record is stable", || replica.last_stable_offset() == Offset(1)).await;
+    for (end, is_over) in [(0, true), (1, false)] {
+        let result = replica.wait_for_transaction(Offset(end), test_deadline()).now_or_never();
+        assert_eq!(result.is_some(), is_over);
+    }
+    broker.stop().await;
+}
