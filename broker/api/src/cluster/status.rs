@@ -140,6 +140,7 @@ impl Api {
         conditions.extend(problems.conditions());
         conditions
             .extend(image.brokers.keys().flat_map(|broker| broker_problems(&image, *broker, &statuses)));
+        conditions.extend(lost_metadata_voters(&image));
         conditions.extend(
             self.low_disk_reasons(&image, &statuses)
                 .map(|reason| HealthCondition::degraded(Code::DiskLow, reason)),
@@ -434,6 +435,22 @@ fn broker_problems(
     }
 }
 
+/// Returns a condition for each metadata voter whose broker has rejoined with a new replica. Until that voter
+/// is replaced, the metadata group tolerates one failure less, although every broker is up.
+fn lost_metadata_voters(image: &MetadataImage) -> Vec<HealthCondition> {
+    image
+        .metadata_voters
+        .iter()
+        .filter(|voter| {
+            image.broker(voter.broker).is_some_and(|entry| entry.metadata_replica != voter.replica)
+        })
+        .map(|voter| {
+            format!("the lost metadata replica of broker {} has not been replaced yet", voter.broker)
+        })
+        .map(|reason| HealthCondition::degraded(Code::BrokerNotReady, reason))
+        .collect()
+}
+
 fn hosts_no_replicas(image: &MetadataImage, id: BrokerId) -> bool {
     !image
         .live_topics()
@@ -465,10 +482,11 @@ fn reported_problems(image: &MetadataImage, id: BrokerId, status: &BrokerSelfRep
 
 #[cfg(test)]
 mod tests {
-    use wire::ids::RaftGroupId;
+    use wire::ids::{RaftGroupId, ReplicaId};
 
     use super::*;
     use engine::metadata::command::{Command, LeaderReport};
+    use engine::metadata::image::MetadataGroupMember;
     use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
 
     /// Creates three brokers and three partitions, led by brokers 1, 2 and 3.
@@ -633,6 +651,21 @@ mod tests {
                 expected,
                 "{erased} of {replicas}"
             );
+        }
+    }
+
+    #[test]
+    fn cluster_is_degraded_while_a_lost_metadata_replica_is_a_voter() {
+        let mut state = MetadataFixture::with_brokers(1).state;
+        let [lost, current] =
+            [7, 1000].map(|id| MetadataGroupMember { replica: ReplicaId(id), broker: BrokerId(1) });
+        for (voters, learners, level) in [
+            (vec![lost], vec![current], Some(HealthLevel::Degraded)),
+            (vec![lost, current], vec![], Some(HealthLevel::Degraded)),
+            (vec![current], vec![lost], None),
+        ] {
+            state.set_membership(voters, learners);
+            assert_eq!(lost_metadata_voters(state.image()).first().map(|condition| condition.level), level);
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::metadata::command::Command;
 use crate::metadata::replication::pending_leader_requests::ProposeOutcome;
 use crate::metadata::replication::proposer::propose_local;
 use crate::metadata::shared_context::SharedMetadataContext;
+use crate::runtime::TaskSubject;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of IDs in one command. Other commands are applied in between.
@@ -39,9 +40,15 @@ async fn evict(core: &SharedMetadataContext) {
     }
     for victims in victims.chunks(MAX_IDS_PER_COMMAND) {
         let command = Command::EvictTransactionalIds(victims.to_vec());
-        let outcome = propose_local(core, vec![command], PROPOSE_TIMEOUT).await;
-        if !matches!(outcome, ProposeOutcome::Applied(_)) {
-            tracing::debug!(?outcome, "failed to evict transactional IDs, will retry");
+        let result = match propose_local(core, vec![command], PROPOSE_TIMEOUT).await {
+            ProposeOutcome::Applied(_) => Ok(()),
+            ProposeOutcome::NotLeader => Err("this broker is not the metadata leader".to_owned()),
+            ProposeOutcome::Rejected(error) => Err(error.to_string()),
+            ProposeOutcome::Unknown(reason) => Err(reason),
+        };
+        core.env.tasks.failures().record("evicting transactional IDs", TaskSubject::Broker, &result);
+        if let Err(error) = result {
+            tracing::debug!(error, "failed to evict transactional IDs, will retry");
             break;
         }
     }
