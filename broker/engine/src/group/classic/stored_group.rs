@@ -61,9 +61,12 @@ impl ClassicMember {
     pub(in crate::group) fn bytes(&self) -> usize {
         let string_bytes =
             self.instance.as_ref().map_or(0, String::len) + self.client_id.len() + self.host.len();
-        let protocols: usize =
-            self.protocols.iter().map(|offered| offered.name.len() + offered.metadata.len() + 10).sum();
-        64 + string_bytes + protocols + self.assignment.len()
+        64 + string_bytes + self.protocol_bytes() + self.assignment.len()
+    }
+
+    /// Returns an upper bound of the stored size of the member's protocols, in bytes.
+    pub(crate) fn protocol_bytes(&self) -> usize {
+        self.protocols.iter().map(|offered| offered.name.len() + offered.metadata.len() + 10).sum()
     }
 }
 

@@ -54,10 +54,10 @@ impl Metadata {
     ) -> Result<ClassicResponse, ApiError> {
         let submitted = {
             let mut table = lock_table(&self.core)?;
-            if matches!(request, ClassicRequest::Join(_)) {
+            if let ClassicRequest::Join(join) = &request {
                 let image = self.core.image();
                 check_not_queue(&image, &group)?;
-                table.check_limits(&group, &image.consumer_groups)?;
+                table.check_limits(&group, join, &image.consumer_groups)?;
             }
             if let Some(mixed) = table.broker_assigned(&group) {
                 ControlFlow::Break((mixed, request))

@@ -10,9 +10,10 @@ use wire::api_error::ApiError;
 use wire::ids::{GroupId, MemberEpoch};
 
 use crate::group::classic::{
-    ClassicGroupMachine, ClassicResponse, GroupPersistRequest, PendingRequestId, StoredGroupChange,
+    ClassicGroupMachine, ClassicJoinRequest, ClassicResponse, GroupPersistRequest, PendingRequestId,
+    StoredGroupChange,
 };
-use crate::group::{ConsumerGroupRegistry, Group, GroupCommand, GroupError};
+use crate::group::{ConsumerGroupRegistry, Group, GroupCommand, GroupError, GroupWithOffsets};
 use crate::metadata::command::Command;
 use crate::metadata::feature_level::MIXED_GROUPS;
 use crate::metadata::image::MetadataImage;
@@ -199,22 +200,39 @@ impl ClassicGroupTable {
     }
 
     /// Checks the group count and size limits before a member joins. Unpersisted groups are subject to the
-    /// same limits as persisted ones.
+    /// same limits as persisted ones. A limit can be lowered below the current use, so only growth is
+    /// rejected.
     pub(crate) fn check_limits(
         &self,
         id: &GroupId,
+        join: &ClassicJoinRequest,
         stored: &ConsumerGroupRegistry,
     ) -> Result<(), GroupError> {
-        if (!self.groups.contains_key(id) && self.groups.len() >= stored.limits.groups)
-            || (stored.get(id).is_none() && stored.all().len() >= stored.limits.groups)
-        {
+        let entry = stored.get(id);
+        let is_table_full = !self.groups.contains_key(id) && self.groups.len() >= stored.limits.groups;
+        if entry.is_none() && (is_table_full || stored.all().len() >= stored.limits.groups) {
             return Err(GroupError::limit("consumer groups per cluster", stored.limits.groups));
         }
-        if self.bytes > stored.limits.bytes {
+        if self.bytes > stored.limits.bytes && entry.is_none_or(|entry| grows_table(entry, join)) {
             return Err(GroupError::limit("total bytes of consumer group state", stored.limits.bytes));
         }
         Ok(())
     }
+}
+
+/// True if a join adds a member to the table, or makes a member larger than it is stored.
+fn grows_table(entry: &GroupWithOffsets, join: &ClassicJoinRequest) -> bool {
+    // A group whose partitions the broker assigns is not in the table, and the registry checks its joins.
+    if !entry.group.members.is_empty() {
+        return false;
+    }
+    let Some(classic) = &entry.classic else { return true };
+    let instance = &join.details.instance;
+    let member = match join.member {
+        Some(id) => classic.members.get(&id),
+        None => classic.members.values().find(|member| instance.is_some() && member.instance == *instance),
+    };
+    member.is_none_or(|member| join.details.protocol_bytes() > member.protocol_bytes())
 }
 
 #[cfg(test)]
@@ -223,7 +241,7 @@ mod tests {
     use wire::ids::MemberId;
 
     use super::*;
-    use crate::group::classic::ClassicGroup;
+    use crate::group::classic::{ClassicGroup, ClassicMember, SupportedProtocol};
 
     #[test]
     fn newer_group_snapshot_replaces_the_queued_one() {
@@ -255,5 +273,40 @@ mod tests {
         assert!(
             matches!(&table.writes[0].change, StoredGroupChange::Replace(group) if group.generation == 2)
         );
+    }
+
+    #[test]
+    fn lowered_limits_reject_only_joins_that_grow() {
+        let [known, unknown] = [1, 2].map(|id| MemberId(Uuid::from_u128(id)));
+        let details = |instance: Option<&str>, bytes: usize| ClassicMember {
+            instance: instance.map(str::to_owned),
+            protocols: vec![SupportedProtocol { name: "range".into(), metadata: vec![0; bytes] }],
+            ..ClassicMember::default()
+        };
+        let classic =
+            ClassicGroup { members: [(known, details(Some("a"), 8))].into(), ..ClassicGroup::default() };
+        let entry = GroupWithOffsets::default().with_classic(Some(classic));
+        let mut stored = ConsumerGroupRegistry::from_stored([(GroupId("old".into()), entry)].into());
+        (stored.limits.groups, stored.limits.bytes) = (0, 1);
+        let table = ClassicGroupTable { bytes: 2, ..ClassicGroupTable::default() };
+        for (group, member, instance, bytes, is_accepted) in [
+            ("old", Some(known), Some("a"), 8, true),
+            ("old", None, Some("a"), 8, true),
+            ("old", Some(known), Some("a"), 9, false),
+            ("old", Some(unknown), None, 8, false),
+            ("old", None, None, 8, false),
+            ("new", None, None, 8, false),
+        ] {
+            let join = ClassicJoinRequest {
+                member,
+                new_member_id: unknown,
+                requires_known_member_id: true,
+                supports_skip_assignment: true,
+                protocol_type: "consumer".into(),
+                details: details(instance, bytes),
+            };
+            let result = table.check_limits(&GroupId(group.into()), &join, &stored);
+            assert_eq!(result.is_ok(), is_accepted, "{group} {join:?}");
+        }
     }
 }
