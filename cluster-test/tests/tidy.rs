@@ -253,6 +253,8 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
 /// files rather than broker data.
 const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "storage/disk/",
+    // Reads the scheduler's statistics.
+    "raft-store/src/wal/cpu_pressure.rs",
     // Corrupts the files of sled, which does not use `Disk`.
     "storage/key-index/src/index/tests.rs",
     // Regenerates files in the source tree.

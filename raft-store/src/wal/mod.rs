@@ -19,6 +19,7 @@ mod active_file;
 mod checkpoint_writer;
 mod config;
 mod conflict_marker;
+mod cpu_pressure;
 mod end_marker;
 mod entry_reader;
 mod entry_relocation;

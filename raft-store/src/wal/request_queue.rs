@@ -210,15 +210,6 @@ pub(crate) enum RequestQueueWaitOutcome {
 /// enough.
 const TARGET_BATCH_REQUESTS: usize = 32;
 
-/// How long a write waits for more requests to arrive (group commit).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct GroupCommitDelay {
-    /// Maximum number of times that the queue is polled.
-    pub(crate) max_polls: u32,
-    /// The interval between polls. The delay ends if no request arrives during an interval.
-    pub(crate) poll_interval: Duration,
-}
-
 impl RequestQueue {
     fn lock(&self) -> MutexGuard<'_, QueueState> {
         locked(&self.state)
@@ -347,15 +338,8 @@ impl RequestQueue {
     }
 
     /// Blocks the thread for the group commit delay, so that more requests can accumulate.
-    pub(crate) fn wait_for_batch(&self, delay: GroupCommitDelay) {
-        let mut previous_len = self.lock().requests.len();
-        for _ in 0..delay.max_polls {
-            let len = self.wait_for_len(TARGET_BATCH_REQUESTS, Some(delay.poll_interval)).requests.len();
-            if len >= TARGET_BATCH_REQUESTS || len == previous_len {
-                return;
-            }
-            previous_len = len;
-        }
+    pub(crate) fn wait_for_batch(&self, delay: Duration) {
+        drop(self.wait_for_len(TARGET_BATCH_REQUESTS, Some(delay)));
     }
 
     /// Waits asynchronously until a request is queued, the queue is closed, or `timeout` elapses.
@@ -431,8 +415,7 @@ mod tests {
         let push = || queue.push([WalRequest { op: WalOp::Barrier, completion: CompletionNotifier::Ignore }]);
         let (waiting, (done, finished)) = (Arc::clone(&queue), std::sync::mpsc::channel());
         std::thread::spawn(move || {
-            waiting
-                .wait_for_batch(GroupCommitDelay { max_polls: 1, poll_interval: Duration::from_secs(3600) });
+            waiting.wait_for_batch(Duration::from_secs(3600));
             done.send(()).unwrap();
         });
         while queue.lock().wake_at_len.is_none() {

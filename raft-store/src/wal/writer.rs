@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::active_file::{ActiveFile, free_unused_tails, start_file};
 use super::config::DirectIoMode;
+use super::cpu_pressure::CpuPressureGauge;
 use super::end_marker::{DurableWalEnd, EndMarkerWriter, MAX_COMMIT_HINTS};
 use super::error::WalError;
 use super::file_format::BLOCK_SIZE;
@@ -81,6 +82,8 @@ pub struct WalWriter {
     durable_lsn: u64,
     marker_pending: bool,
     group_commit: GroupCommitPolicy,
+    /// Set if the writer has a thread of its own.
+    pub(super) cpu_pressure: Option<CpuPressureGauge>,
     /// Entries before this location have had their payloads evicted from memory.
     evicted_upto: FrameLocation,
     /// An encoded write that is waiting for disk space or file descriptors.
@@ -129,6 +132,7 @@ impl WalWriter {
             durable_lsn: resume.next_lsn - 1,
             marker_pending: false,
             group_commit: GroupCommitPolicy::new(Instant::now()),
+            cpu_pressure: None,
             evicted_upto: FrameLocation { file: 0, offset: 0 },
             stalled_write: None,
             failed: false,
@@ -269,7 +273,9 @@ impl WalWriter {
         };
         match outcome {
             RequestQueueWaitOutcome::Ready => {
-                if let (WriterStepWaitMode::Block, Some(delay)) = (wait, self.group_commit.delay(was_idle)) {
+                if let (WriterStepWaitMode::Block, Some(delay)) =
+                    (wait, self.group_commit.delay(was_idle, Instant::now()))
+                {
                     self.shared.queue.wait_for_batch(delay);
                 }
                 Ok(self.take_batch())
@@ -332,6 +338,7 @@ impl WalWriter {
             &write.groups,
             WriteSample { requests, frame_bytes, duration },
             Instant::now(),
+            |elapsed| self.cpu_pressure.as_mut()?.sample(elapsed),
         );
         self.encoder.finish_write(write.first_lsn, std::mem::take(&mut write.groups));
         self.marker_pending = requests > 0 && self.shared.config.fsync;

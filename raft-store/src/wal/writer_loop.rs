@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::cpu_pressure::CpuPressureGauge;
 use super::error::WalError;
 use super::request_queue::RequestQueueWaitOutcome;
 use super::shared_state::WalShared;
@@ -20,6 +21,7 @@ pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
     let shared = Arc::clone(&writer.shared);
     let thread = std::thread::Builder::new().name("wal".into()).spawn(move || {
         let _guard = WriterPanicGuard(Arc::clone(&writer.shared));
+        writer.cpu_pressure = CpuPressureGauge::for_current_thread();
         loop {
             match writer.step(WriterStepWaitMode::Block) {
                 WriterStepOutcome::Closed | WriterStepOutcome::Failed => return,
