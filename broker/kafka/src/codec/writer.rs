@@ -6,6 +6,8 @@ use super::MessageVersion;
 
 /// Buffers smaller than this are copied, which is cheaper than a separate entry in a vectored write.
 const MIN_ZERO_COPY_BYTES: usize = 4 << 10;
+/// A chunk of copied buffers does not grow beyond this size. Growing would copy a response of small batches again.
+const MAX_COPIED_CHUNK_BYTES: usize = 64 << 10;
 
 /// Builds a response as a list of chunks. Large buffers, such as stored record batches, are referenced
 /// instead of copied.
@@ -36,6 +38,10 @@ impl Writer {
     /// Appends bytes, without copying them if there are at least [`MIN_ZERO_COPY_BYTES`].
     pub(crate) fn put_shared(&mut self, bytes: &Bytes) {
         if bytes.len() < MIN_ZERO_COPY_BYTES {
+            if self.current.len() + bytes.len() > MAX_COPIED_CHUNK_BYTES {
+                let next = BytesMut::with_capacity(MAX_COPIED_CHUNK_BYTES);
+                self.chunks.push(std::mem::replace(&mut self.current, next).freeze());
+            }
             return self.put(bytes);
         }
         if !self.current.is_empty() {
@@ -99,4 +105,19 @@ impl Writer {
 /// Returns the total size of the chunks in bytes.
 pub fn total_len(chunks: &[Bytes]) -> usize {
     chunks.iter().map(Bytes::len).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_buffers_are_copied_in_order_into_chunks_of_limited_size() {
+        let mut writer = Writer::new(MessageVersion { number: 0, is_flexible: false });
+        let buffers: Vec<_> = (0..=255).map(|byte| Bytes::from(vec![byte; 1000])).collect();
+        buffers.iter().for_each(|buffer| writer.put_shared(buffer));
+        let chunks = writer.into_chunks();
+        assert_eq!(chunks.iter().map(Bytes::len).collect::<Vec<_>>(), [65_000, 65_000, 65_000, 61_000]);
+        assert!(chunks.concat() == buffers.concat());
+    }
 }
