@@ -1,7 +1,9 @@
 //! `bench produce`: measures write throughput and acknowledgement latency.
 
+use std::sync::Arc;
+
 use client::Producer;
-use futures::future::try_join_all;
+use tokio::task::JoinSet;
 
 use super::args::BenchProduceCommandArgs;
 use super::report::BenchCommandResult as BenchResult;
@@ -23,17 +25,36 @@ pub(super) async fn measure(
         None => load,
     };
     let producers = create_producers(context, args)?;
-    let meter = LiveThroughputDisplay::new(context, args.span.no_progress);
+    let meter = Arc::new(LiveThroughputDisplay::new(context, args.span.no_progress));
     let window = MeasurementWindow::after(args.span.warmup, args.span.duration);
-    let run = WorkloadRunParams { window, until: StopCondition::WindowEnds, meter: &meter };
-    let sends = producers.iter().map(|producer| send(producer, &load, run));
-    let work = async { tokio::join!(try_join_all(sends), measure_usage(window)) };
+    // Each producer has a task of its own, so that several of them can use several cores.
+    let mut sends = JoinSet::new();
+    for producer in producers {
+        let (load, meter) = (load.clone(), meter.clone());
+        sends.spawn(async move {
+            send(
+                &producer,
+                &load,
+                WorkloadRunParams { window, until: StopCondition::WindowEnds, meter: &meter },
+            )
+            .await
+        });
+    }
+    let collect = async move {
+        let mut total = BenchRecordStats::default();
+        while let Some(stats) = sends.join_next().await {
+            total =
+                total.merge(&stats.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?);
+        }
+        Ok::<_, CommandFailure>(total)
+    };
+    let work = async { tokio::join!(collect, measure_usage(window)) };
     let (producer_stats, usage) = meter.show_during("produce", work).await;
     Ok(BenchResult {
         bench: "produce",
         settings: Some(args.writing.clone()),
         seconds: window.seconds(),
-        stats: producer_stats?.iter().fold(BenchRecordStats::default(), BenchRecordStats::merge),
+        stats: producer_stats?,
         arrived: None,
         corrected: load.is_rate_limited(),
         usage,

@@ -54,7 +54,11 @@ impl Default for LatencyHistogram {
 
 impl LatencyHistogram {
     pub(super) fn add(&mut self, latency: Duration) {
-        self.0.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
+        self.add_many(latency, 1);
+    }
+
+    pub(super) fn add_many(&mut self, latency: Duration, count: u64) {
+        self.0.saturating_record_n(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1), count);
     }
 
     pub(super) fn merge(&mut self, other: &Self) {

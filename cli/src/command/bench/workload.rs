@@ -14,8 +14,12 @@ use super::statistics::{BenchRecordStats, LiveThroughputDisplay, MeasurementWind
 use crate::context::millis;
 use crate::exit_codes::CommandFailure;
 
-/// Maximum number of pending acknowledgements per channel; sending blocks at the limit.
+/// Maximum number of pending record groups per channel; sending blocks at the limit.
 const ACK_CHANNEL_CAPACITY: usize = 64 << 10;
+/// At full speed, small records are timed in groups of up to this size, because timing each one would cost as much as
+/// sending it. Each record gets the latency from its group's first send to its group's last acknowledgement.
+const GROUP_BYTES_MAX: usize = 4 << 10;
+const GROUP_RECORDS_MAX: usize = 32;
 /// Timer delay up to this limit is attributed to the local timer and excluded from the measured latency.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// Number of distinct keys in a keyed workload.
@@ -136,6 +140,14 @@ impl ProducerWorkload {
         self.partitions.map_or(KEY_COUNT, |partitions| partitions as usize)
     }
 
+    /// Returns the maximum number of records that are timed together.
+    fn group_len(&self) -> usize {
+        match self.sizes[..] {
+            [size] if !self.is_rate_limited() => (GROUP_BYTES_MAX / size.max(1)).clamp(1, GROUP_RECORDS_MAX),
+            _ => 1,
+        }
+    }
+
     fn record(&self, channel: usize, sequence: u64, due: Instant) -> ProducerRecord {
         let index = usize::try_from(sequence % (1 << 15)).unwrap_or(0);
         let size = self.sizes[index % self.sizes.len()];
@@ -210,8 +222,8 @@ pub(super) struct WorkloadRunParams<'a> {
     pub(super) meter: &'a LiveThroughputDisplay,
 }
 
-/// A record in flight: its scheduled send time, its size and its pending acknowledgement.
-type InFlightRecord = (Instant, usize, Delivery);
+/// Consecutive records in flight: their scheduled send time, and the size and pending acknowledgement of each.
+type InFlightGroup = (Instant, Vec<(usize, Delivery)>);
 
 /// Sends `load` and waits for all acknowledgements.
 ///
@@ -240,9 +252,9 @@ async fn send_all(
     producer: &Producer,
     load: &ProducerWorkload,
     run: WorkloadRunParams<'_>,
-    senders: Vec<mpsc::Sender<InFlightRecord>>,
+    senders: Vec<mpsc::Sender<InFlightGroup>>,
 ) -> Result<(), CommandFailure> {
-    let started_at = Instant::now();
+    let (started_at, group_len) = (Instant::now(), load.group_len());
     let (mut sequence, mut channel, mut channel_bytes, mut total) = (0_u64, 0, 0, 0);
     loop {
         let due = match load.send_interval {
@@ -256,14 +268,24 @@ async fn send_all(
         if finished {
             return Ok(());
         }
-        let record = load.record(channel, sequence, due);
-        let bytes = record.value.as_ref().map_or(0, Bytes::len);
-        let delivery = producer.send(record).await.map_err(|error| CommandFailure::Api(error.into_api()))?;
+        let mut group = Vec::with_capacity(group_len);
+        for _ in 0..group_len {
+            let record = load.record(channel, sequence, due);
+            let bytes = record.value.as_ref().map_or(0, Bytes::len);
+            let delivery =
+                producer.send(record).await.map_err(|error| CommandFailure::Api(error.into_api()))?;
+            group.push((bytes, delivery));
+            sequence += 1;
+            total += bytes as u64;
+            channel_bytes += bytes;
+            if channel_bytes >= load.batch_bytes
+                || matches!(run.until, StopCondition::Bytes(max) if total >= max)
+            {
+                break;
+            }
+        }
         // The channel is closed only if its receiver panicked, in which case there is nothing to report to.
-        let _ = senders[channel].send((due, bytes, delivery)).await;
-        sequence += 1;
-        total += bytes as u64;
-        channel_bytes += bytes;
+        let _ = senders[channel].send((due, group)).await;
         if channel_bytes >= load.batch_bytes || load.is_rate_limited() {
             channel = (channel + 1) % senders.len();
             channel_bytes = 0;
@@ -281,26 +303,28 @@ async fn wait_until(due: Instant) -> Instant {
 
 /// Collects the acknowledgements of one channel.
 async fn collect_acks(
-    mut channel: mpsc::Receiver<InFlightRecord>,
+    mut channel: mpsc::Receiver<InFlightGroup>,
     run: WorkloadRunParams<'_>,
 ) -> BenchRecordStats {
     let WorkloadRunParams { window, meter, .. } = run;
     let mut stats = BenchRecordStats::default();
-    while let Some((due, bytes, delivery)) = channel.recv().await {
-        match delivery.await {
-            Ok(_) => {
-                let now = Instant::now();
-                meter.count(1, bytes as u64);
-                if window.contains(now) {
-                    stats.records += 1;
-                    stats.bytes += bytes as u64;
-                }
-                if window.contains(due) {
-                    stats.latencies.add(now - due);
-                }
+    while let Some((due, group)) = channel.recv().await {
+        let (mut records, mut bytes) = (0, 0);
+        for (size, delivery) in group {
+            match delivery.await {
+                Ok(_) => (records, bytes) = (records + 1, bytes + size as u64),
+                Err(DeliveryError::Failed(_)) => stats.failed += 1,
+                Err(DeliveryError::Unknown(_)) => stats.unknown += 1,
             }
-            Err(DeliveryError::Failed(_)) => stats.failed += 1,
-            Err(DeliveryError::Unknown(_)) => stats.unknown += 1,
+        }
+        let now = Instant::now();
+        meter.count(records, bytes);
+        if window.contains(now) {
+            stats.records += records;
+            stats.bytes += bytes;
+        }
+        if window.contains(due) && records > 0 {
+            stats.latencies.add_many(now - due, records);
         }
     }
     stats
