@@ -46,30 +46,36 @@ mod compression_codecs;
 mod compression_type;
 mod crc_combine;
 mod decode;
+mod decompression_buffer;
 mod error;
 mod filter_records;
+mod lz4_frame;
 mod marker;
 mod null;
 mod recompress;
 mod record_iter;
+mod reuse_pool;
 mod stray_producer_fields;
 mod validate_without_decompress;
 mod varint;
+mod zstd_contexts;
 
 pub use batch_header::{
     BatchHeader, BatchIter, ProducerStamp, is_outside_transactions, records_in, seal, set_append_time,
     set_producer, set_transaction, settled, split_batches, stamp,
 };
 pub use builder::RecordBatchBuilder;
-pub use client_batch_checks::{admit_and_visit, admit_batch, admit_batch_within, admit_split};
-pub use compression_codecs::inflate_limit;
+pub use client_batch_checks::{
+    admit_and_inspect, admit_and_visit, admit_batch, admit_batch_within, admit_split,
+};
+pub use compression_codecs::{inflate_limit, pooled_codec_bytes};
 pub use compression_type::Compression;
-pub use crc_combine::append_checksum;
+pub use crc_combine::{append_checksum, append_records_checksum};
 pub use decode::{OwnedRecord, decode_batch, decode_records};
 pub use error::RecordError;
 pub use filter_records::{
-    RecordKeyView, decompress_batch, dense, filler, filler_for_skipped, keys, recompress_batch,
-    retain_records,
+    DecompressedBatch, RecordKeyView, decompress_batch, dense, filler, filler_for_skipped, keys,
+    recompress_batch, retain_records,
 };
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};

@@ -6,6 +6,7 @@ use std::process::Command;
 fn every_fuzz_target_executes_an_input() {
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../../common/schema-formats/samples/order.avsc");
     for target in [
+        env!("CARGO_BIN_EXE_fuzz-batch"),
         env!("CARGO_BIN_EXE_fuzz-kafka"),
         env!("CARGO_BIN_EXE_fuzz-keys"),
         env!("CARGO_BIN_EXE_fuzz-payload"),

@@ -7,8 +7,7 @@ use std::num::NonZeroU32;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use wire::limits::INFLATED_BYTES_MAX;
-use wire::record::{BATCH_HEADER_LEN, BatchHeader, Compression, ProducerStamp, decompress_batch};
+use wire::record::{BatchHeader, Compression, DecompressedBatch, ProducerStamp, append_records_checksum};
 
 /// Set in every checksum and in no sequence number, so that one field can hold either.
 const CHECKSUM_BIT: u32 = 1 << 31;
@@ -31,20 +30,25 @@ impl ContentChecksum {
     /// written under an idempotency key, whose sequence number is already a checksum.
     #[must_use]
     pub fn from_batch(batch: &Bytes) -> Option<Self> {
+        BatchHeader::parse(batch).ok()?.producer()?;
+        Self::from_records(batch, DecompressedBatch::new(batch).ok()?.records())
+    }
+
+    /// Like [`ContentChecksum::from_batch`], for a caller that already has the batch's uncompressed `records`.
+    #[must_use]
+    pub fn from_records(batch: &[u8], records: &[u8]) -> Option<Self> {
         let header = BatchHeader::parse(batch).ok()?;
         let stamp = header.producer().filter(|stamp| stamp.id.0 < ProducerStamp::FIRST_KEY_ID)?;
-        let uncompressed = match header.compression().ok()? {
-            Compression::None => batch.clone(),
-            _ => decompress_batch(batch, INFLATED_BYTES_MAX).ok()?,
-        };
-        let records = uncompressed.get(BATCH_HEADER_LEN..)?;
         let crc = crc32c::crc32c(&stamp.first_sequence.to_le_bytes());
         if let EXCLUDE_TIMESTAMPS | EXCLUDE_HEADERS | ALLOW_GAP = header.leader_epoch {
             let crc = append_without_timestamps(crc, records, header.leader_epoch != EXCLUDE_HEADERS)?;
             return Self::from_entry_bits(crc & !CHECKSUM_BIT).or(Self::from_bits(CHECKSUM_BIT));
         }
-        let crc =
-            crc32c::crc32c_append(crc32c::crc32c_append(crc, &header.base_timestamp.to_le_bytes()), records);
+        let crc = crc32c::crc32c_append(crc, &header.base_timestamp.to_le_bytes());
+        let crc = match header.compression().ok()? {
+            Compression::None => append_records_checksum(crc, batch.first_chunk()?, records),
+            _ => crc32c::crc32c_append(crc, records),
+        };
         Self::from_bits(crc | CHECKSUM_BIT)
     }
 
@@ -188,6 +192,16 @@ mod tests {
             set_append_time(&mut stamped, 99);
             assert_eq!([checksum(&original), checksum(&stamped.into())], [0xcbe5_d482; 2], "{compression:?}");
         }
+    }
+
+    #[test]
+    fn checksum_derived_from_the_batch_crc_equals_the_checksum_of_the_records() {
+        let [derived, computed] = [Compression::None, Compression::Lz4].map(|compression| {
+            let mut builder = RecordBatchBuilder::new(compression).producer(ProducerId(7), 0, 3);
+            builder.push(5, None, Some(&b"value".repeat(9000)), &[]);
+            checksum(&builder.build().unwrap())
+        });
+        assert_eq!(derived, computed);
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub fn admit_split(
     batch: (BatchHeader, Bytes),
     budget: &mut usize,
 ) -> Result<(BatchHeader, Bytes), RecordError> {
-    admit(batch, budget, |_| {})
+    admit_and_inspect(batch, budget, None, &mut |_| {})
 }
 
 /// Like [`admit_split`], and passes each record to `visit` in the same pass. The batch can still be rejected
@@ -58,13 +58,19 @@ pub fn admit_and_visit(
     budget: &mut usize,
     visit: &mut dyn FnMut(&RecordView<'_>),
 ) -> Result<(BatchHeader, Bytes), RecordError> {
-    admit(batch, budget, visit)
+    admit_and_inspect(batch, budget, Some(visit), &mut |_| {})
 }
 
-fn admit(
+/// Like [`admit_and_visit`]. If the batch is valid, also passes all of its uncompressed records to `inspect`, so that
+/// the caller does not have to decompress them again.
+///
+/// # Errors
+/// As [`admit_batch_within`].
+pub fn admit_and_inspect(
     (header, batch): (BatchHeader, Bytes),
     budget: &mut usize,
-    visit: impl FnMut(&RecordView<'_>),
+    visit: Option<&mut dyn FnMut(&RecordView<'_>)>,
+    inspect: &mut dyn FnMut(&[u8]),
 ) -> Result<(BatchHeader, Bytes), RecordError> {
     debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header must belong to the batch");
     check_envelope(&header, &batch, true)?;
@@ -72,16 +78,25 @@ fn admit(
         return Err(RecordError::UnsupportedAttributes(header.attributes));
     }
     let block = &batch[BATCH_HEADER_LEN..];
-    let max_timestamp = match header.compression()? {
-        Compression::None => max_record_timestamp(&header, block, visit)?,
+    let decompressed;
+    let records = match header.compression()? {
+        Compression::None => block,
         compression => {
             check_count_plausible(&header, block.len())?;
-            let records = decompress_block(compression, block, INFLATED_BYTES_MAX.min(*budget))?;
-            assert!(records.len() <= *budget, "the decompressed size must be within the request's budget");
-            *budget -= records.len();
-            max_record_timestamp(&header, &records, visit)?
+            decompressed = decompress_block(compression, block, INFLATED_BYTES_MAX.min(*budget))?;
+            assert!(
+                decompressed.len() <= *budget,
+                "the decompressed size must be within the request's budget"
+            );
+            *budget -= decompressed.len();
+            &decompressed
         }
     };
+    let max_timestamp = match visit {
+        Some(visit) => max_record_timestamp(&header, records, visit)?,
+        None => max_record_timestamp(&header, records, |_| {})?,
+    };
+    inspect(records);
     // With log append time, the header's timestamp applies to every record, so there is nothing to compare it
     // with.
     if header.has_append_time() || max_timestamp == header.max_timestamp {

@@ -1,9 +1,11 @@
 //! Compression codecs for record batches. Decompression is bounded in both size and ratio.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 
 use super::compression_type::Compression;
+use super::decompression_buffer::{BUFFERS, DecompressionBuffer, DecompressionError};
 use super::error::RecordError;
+use super::{lz4_frame, zstd_contexts};
 use crate::limits::{INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX};
 
 /// Maximum zstd window size, as a power of two. Larger windows are rejected, because the sender would
@@ -11,7 +13,6 @@ use crate::limits::{INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX};
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 /// The window of a streaming encoder at level 22. The decoder touches only as much of it as it outputs.
 pub(super) const PRODUCER_ZSTD_WINDOW_LOG_MAX: u32 = 27;
-const ZSTD_LEVEL: i32 = 3;
 /// The magic bytes of the xerial snappy framing. They are followed by the version and the minimum compatible
 /// version, 4 bytes each.
 const XERIAL_MAGIC: &[u8; 8] = b"\x82SNAPPY\0";
@@ -28,13 +29,19 @@ pub fn inflate_limit(compressed_len: usize, max: usize) -> usize {
     max.min(INFLATE_FLOOR_BYTES.max(compressed_len.saturating_mul(INFLATE_RATIO_MAX)))
 }
 
+/// Returns the memory of the unused buffers and codec contexts that the process keeps for later batches.
+#[must_use]
+pub fn pooled_codec_bytes() -> usize {
+    BUFFERS.bytes() + zstd_contexts::pooled_bytes()
+}
+
 pub(crate) fn compress_block(compression: Compression, raw: &[u8]) -> Result<Vec<u8>, RecordError> {
     let result = match compression {
         Compression::None => Ok(raw.to_vec()),
         Compression::Gzip => compress_gzip(raw),
         Compression::Snappy => compress_xerial_snappy(raw),
         Compression::Lz4 => compress_lz4(raw),
-        Compression::Zstd => zstd::bulk::compress(raw, ZSTD_LEVEL),
+        Compression::Zstd => zstd_contexts::compress(raw),
     };
     result.map_err(|source| RecordError::Deflate { compression, source })
 }
@@ -71,11 +78,11 @@ fn compress_xerial_snappy(raw: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Decompresses a block to at most [`inflate_limit`] bytes.
-pub(crate) fn decompress_block(
+pub(super) fn decompress_block(
     compression: Compression,
     block: &[u8],
     max: usize,
-) -> Result<Vec<u8>, RecordError> {
+) -> Result<DecompressionBuffer, RecordError> {
     let limit = inflate_limit(block.len(), max);
     let decompressed = decompress_with_limit(compression, block, limit, ZSTD_WINDOW_LOG_MAX)?;
     assert!(decompressed.len() <= limit, "the decompressed size must be within the limit (I14)");
@@ -87,81 +94,55 @@ pub(super) fn decompress_with_limit(
     block: &[u8],
     limit: usize,
     zstd_window_log_max: u32,
-) -> Result<Vec<u8>, RecordError> {
-    let to_error = |source| RecordError::Inflate { compression, source };
-    match compression {
-        Compression::None if block.len() > limit => Err(RecordError::InflatedTooLarge { limit }),
-        Compression::None => Ok(block.to_vec()),
-        Compression::Gzip => read_with_limit(compression, flate2::read::MultiGzDecoder::new(block), limit),
-        Compression::Snappy => decompress_snappy(block, limit),
-        Compression::Lz4 => read_with_limit(compression, lz4_flex::frame::FrameDecoder::new(block), limit),
-        Compression::Zstd => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(block).map_err(to_error)?;
-            decoder.window_log_max(zstd_window_log_max).map_err(to_error)?;
-            read_with_limit(compression, decoder, limit)
-        }
+) -> Result<DecompressionBuffer, RecordError> {
+    let mut out = DecompressionBuffer::new(limit);
+    let result = match compression {
+        Compression::None => out.read_from(block),
+        Compression::Gzip => out.read_from(flate2::bufread::MultiGzDecoder::new(block)),
+        Compression::Snappy => decompress_snappy(block, &mut out),
+        Compression::Lz4 => lz4_frame::decompress(block, &mut out),
+        Compression::Zstd => zstd_contexts::decompress(block, zstd_window_log_max, &mut out),
+    };
+    match result {
+        Ok(()) => Ok(out),
+        Err(DecompressionError::TooLarge) => Err(RecordError::InflatedTooLarge { limit }),
+        Err(DecompressionError::Invalid(source)) => Err(RecordError::Inflate { compression, source }),
     }
 }
 
-/// Reads a decoder to the end, up to `limit` bytes. The buffer grows with the actual output rather than with
-/// a declared size.
-fn read_with_limit(
-    compression: Compression,
-    decoder: impl Read,
-    limit: usize,
-) -> Result<Vec<u8>, RecordError> {
-    let mut out = Vec::new();
-    // Read one extra byte to distinguish output of exactly `limit` bytes from longer output.
-    let read = decoder.take(limit as u64 + 1).read_to_end(&mut out);
-    let read = read.map_err(|source| RecordError::Inflate { compression, source })?;
-    if read > limit { Err(RecordError::InflatedTooLarge { limit }) } else { Ok(out) }
-}
-
-fn decompress_snappy(block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
-    let mut out = Vec::new();
+fn decompress_snappy(block: &[u8], out: &mut DecompressionBuffer) -> Result<(), DecompressionError> {
     if !block.starts_with(XERIAL_MAGIC) {
-        decompress_snappy_block(block, limit, &mut out)?;
-        return Ok(out);
+        return decompress_snappy_block(block, out);
     }
+    let invalid = |reason: &'static str| DecompressionError::invalid(reason);
     let mut rest =
-        block.get(XERIAL_HEADER_LEN..).ok_or_else(|| snappy_error("the framing header is truncated"))?;
+        block.get(XERIAL_HEADER_LEN..).ok_or_else(|| invalid("the framing header is truncated"))?;
     while !rest.is_empty() {
         let (length, tail) =
-            rest.split_first_chunk().ok_or_else(|| snappy_error("a block length is truncated"))?;
+            rest.split_first_chunk().ok_or_else(|| invalid("a block length is truncated"))?;
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         let (head, tail) = tail
             .split_at_checked(length)
-            .ok_or_else(|| snappy_error("a block extends past the end of the data"))?;
-        decompress_snappy_block(head, limit, &mut out)?;
+            .ok_or_else(|| invalid("a block extends past the end of the data"))?;
+        decompress_snappy_block(head, out)?;
         rest = tail;
     }
-    Ok(out)
+    Ok(())
 }
 
 /// Decompresses one raw snappy block into `out`. The declared length is checked against the maximum possible
 /// ratio before memory is allocated.
-fn decompress_snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
-    let to_error = |e: snap::Error| RecordError::Inflate {
-        compression: Compression::Snappy,
-        source: io::Error::new(io::ErrorKind::InvalidData, e),
-    };
-    let declared = snap::raw::decompress_len(block).map_err(to_error)?;
-    if declared > limit.saturating_sub(out.len()) {
-        return Err(RecordError::InflatedTooLarge { limit });
+fn decompress_snappy_block(block: &[u8], out: &mut DecompressionBuffer) -> Result<(), DecompressionError> {
+    let declared = snap::raw::decompress_len(block).map_err(DecompressionError::invalid)?;
+    if declared > out.remaining() {
+        return Err(DecompressionError::TooLarge);
     }
     if declared > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
-        return Err(snappy_error("a block declares an impossible decompressed size"));
+        return Err(DecompressionError::invalid("a block declares an impossible decompressed size"));
     }
-    let start = out.len();
-    out.resize(start + declared, 0);
-    let written = snap::raw::Decoder::new().decompress(block, &mut out[start..]).map_err(to_error)?;
-    out.truncate(start + written);
-    Ok(())
+    let written = snap::raw::Decoder::new().decompress(block, out.split(declared).1);
+    out.advance(written.map_err(DecompressionError::invalid)?)
 }
 
-fn snappy_error(reason: &'static str) -> RecordError {
-    RecordError::Inflate {
-        compression: Compression::Snappy,
-        source: io::Error::new(io::ErrorKind::InvalidData, reason),
-    }
-}
+#[cfg(test)]
+mod tests;

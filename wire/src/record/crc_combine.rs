@@ -21,11 +21,23 @@ pub fn append_checksum(prefix_crc: u32, header: &[u8; BATCH_HEADER_LEN], records
     if records.len() < MIN_COMBINE_BYTES {
         return crc32c::crc32c_append(crc32c::crc32c_append(prefix_crc, header), records);
     }
-    let mut batch_crc = [0; 4];
-    batch_crc.copy_from_slice(&header[CRC_POS..CRC_START]);
     let prefix_crc = crc32c::crc32c_append(prefix_crc, &header[..CRC_START]);
     let covered_len = (BATCH_HEADER_LEN - CRC_START + records.len()) as u64;
-    shift(prefix_crc, covered_len) ^ u32::from_be_bytes(batch_crc)
+    shift(prefix_crc, covered_len) ^ stored_crc(header)
+}
+
+/// Like [`append_checksum`], but extends `prefix_crc` only with the records, as they are stored after `header`.
+#[must_use]
+pub fn append_records_checksum(prefix_crc: u32, header: &[u8; BATCH_HEADER_LEN], records: &[u8]) -> u32 {
+    if records.len() < MIN_COMBINE_BYTES {
+        return crc32c::crc32c_append(prefix_crc, records);
+    }
+    // The header's contribution is part of the stored CRC, and adding it again cancels it.
+    shift(prefix_crc ^ crc32c::crc32c(&header[CRC_START..]), records.len() as u64) ^ stored_crc(header)
+}
+
+fn stored_crc(header: &[u8; BATCH_HEADER_LEN]) -> u32 {
+    u32::from_be_bytes(std::array::from_fn(|index| header[CRC_POS + index]))
 }
 
 /// Returns the contribution of `checksum` to the checksum of data that is `bytes` bytes longer. Each

@@ -63,7 +63,7 @@ pub fn decode_batch(
         Compression::None => Bytes::copy_from_slice(block),
         compressed => {
             check_count_plausible(&header, block.len())?;
-            Bytes::from(decompress_block(compressed, block, max_inflated)?)
+            decompress_block(compressed, block, max_inflated)?.into_bytes()
         }
     };
     let count = usize::try_from(header.record_count).unwrap_or(0);
@@ -76,7 +76,7 @@ pub fn decode_batch(
     Ok((header, out))
 }
 
-fn to_owned_record(
+pub(super) fn to_owned_record(
     header: &BatchHeader,
     buffer: &Bytes,
     view: &RecordView<'_>,

@@ -1,7 +1,6 @@
 //! Removes records from batches, for compaction and consumer filters. The remaining records keep their
 //! offsets.
 
-use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -12,10 +11,11 @@ use super::batch_header::{
 use super::builder::RecordBatchBuilder;
 use super::compression_codecs::{PRODUCER_ZSTD_WINDOW_LOG_MAX, decompress_block, decompress_with_limit};
 use super::compression_type::Compression;
-use super::decode::decode_records;
+use super::decode::{OwnedRecord, decode_records, to_owned_record};
+use super::decompression_buffer::DecompressionBuffer;
 use super::error::RecordError;
 use super::recompress::compress_within_ratio;
-use super::record_iter::{for_each_record, next_header};
+use super::record_iter::{RecordView, for_each_record, next_header, parse_record};
 use super::validate_without_decompress::check_envelope;
 use super::varint::Cursor;
 use super::{BATCH_HEADER_LEN, MAGIC};
@@ -50,19 +50,114 @@ impl<'a> RecordKeyView<'a> {
     }
 }
 
+/// A validated batch whose records can be read several times, but are decompressed only once.
+pub struct DecompressedBatch<'a> {
+    header: BatchHeader,
+    batch: &'a [u8],
+    /// `None` if the batch is not compressed.
+    decompressed: Option<DecompressionBuffer>,
+}
+
+impl<'a> DecompressedBatch<'a> {
+    /// Decompresses the records of `batch` if necessary.
+    ///
+    /// # Errors
+    /// If the header is invalid, or the records cannot be decompressed.
+    pub fn new(batch: &'a [u8]) -> Result<Self, RecordError> {
+        let header = BatchHeader::parse(batch)?;
+        let batch = &batch[..header.total_len().min(batch.len())];
+        let decompressed = match header.compression()? {
+            Compression::None => None,
+            compression => {
+                Some(decompress_block(compression, &batch[BATCH_HEADER_LEN..], INFLATED_BYTES_MAX)?)
+            }
+        };
+        Ok(Self { header, batch, decompressed })
+    }
+
+    /// Returns the encoded records, without compression.
+    #[must_use]
+    pub fn records(&self) -> &[u8] {
+        self.decompressed.as_deref().unwrap_or(&self.batch[BATCH_HEADER_LEN..])
+    }
+
+    /// See [`keys`].
+    ///
+    /// # Errors
+    /// If the records do not match the header.
+    pub fn keys(&self, mut visit: impl FnMut(RecordKeyView<'_>)) -> Result<(), RecordError> {
+        let header = self.header;
+        for_each_record(&header, self.records(), |record| {
+            let offset = Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()));
+            let (is_tombstone, headers) = (record.value.is_none(), record.headers);
+            visit(RecordKeyView { offset, key: record.key, is_tombstone, headers });
+            Ok(())
+        })
+    }
+
+    /// Visits each record in order.
+    ///
+    /// # Errors
+    /// As [`DecompressedBatch::keys`].
+    pub fn visit(&self, visit: &mut dyn FnMut(&RecordView<'_>)) -> Result<(), RecordError> {
+        for_each_record(&self.header, self.records(), |record| {
+            visit(&record);
+            Ok(())
+        })
+    }
+
+    /// Returns a copy of the record at `offset`, if the batch has one.
+    ///
+    /// # Errors
+    /// As [`DecompressedBatch::keys`].
+    pub fn record_at(&self, offset: Offset) -> Result<Option<OwnedRecord>, RecordError> {
+        let mut found = None;
+        self.visit(&mut |record| {
+            if self.header.base_offset + u64::from(record.offset_delta.cast_unsigned()) == offset.0 {
+                found = Some(Bytes::copy_from_slice(record.bytes));
+            }
+        })?;
+        found
+            .map(|bytes| to_owned_record(&self.header, &bytes, &parse_record(&mut Cursor::new(&bytes))?))
+            .transpose()
+    }
+
+    /// See [`retain_records`].
+    ///
+    /// # Errors
+    /// As [`DecompressedBatch::keys`]; [`RecordError::Deflate`].
+    pub fn retain(&self, mut should_keep: impl FnMut(Offset) -> bool) -> Result<Option<Bytes>, RecordError> {
+        let Self { header, batch, .. } = *self;
+        let mut out = Vec::with_capacity(batch.len());
+        out.extend_from_slice(&batch[..BATCH_HEADER_LEN]);
+        let (mut count, mut last_delta, mut max_timestamp) = (0_i32, 0, i64::MIN);
+        for_each_record(&header, self.records(), |record| {
+            if should_keep(Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()))) {
+                out.extend_from_slice(record.bytes);
+                (count, last_delta) = (count + 1, record.offset_delta);
+                max_timestamp = max_timestamp.max(record.timestamp_ms(&header));
+            }
+            Ok(())
+        })?;
+        if count == 0 {
+            return Ok(None);
+        }
+        compress_records(&mut out, header.compression()?)?;
+        if !header.has_append_time() {
+            out[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&max_timestamp.to_be_bytes());
+        }
+        out[LAST_OFFSET_DELTA_POS..LAST_OFFSET_DELTA_POS + 4].copy_from_slice(&last_delta.to_be_bytes());
+        out[RECORD_COUNT_POS..BATCH_HEADER_LEN].copy_from_slice(&count.to_be_bytes());
+        finalize_batch(out).map(Some)
+    }
+}
+
 /// Visits the records of a validated batch in order.
 ///
 /// # Errors
 /// If the records cannot be decompressed or do not match the header.
-pub fn keys(batch: &[u8], mut visit: impl FnMut(RecordKeyView<'_>)) -> Result<(), RecordError> {
-    let header = BatchHeader::parse(batch)?;
-    let records = decompressed_records(&header, batch)?;
-    for_each_record(&header, &records, |record| {
-        let offset = Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()));
-        let (is_tombstone, headers) = (record.value.is_none(), record.headers);
-        visit(RecordKeyView { offset, key: record.key, is_tombstone, headers });
-        Ok(())
-    })
+pub fn keys(batch: &[u8], visit: impl FnMut(RecordKeyView<'_>)) -> Result<(), RecordError> {
+    DecompressedBatch::new(batch)?.keys(visit)
 }
 
 /// Rebuilds a validated batch with only the records for which `should_keep` returns true. The new batch ends
@@ -72,31 +167,9 @@ pub fn keys(batch: &[u8], mut visit: impl FnMut(RecordKeyView<'_>)) -> Result<()
 /// As [`keys`]; [`RecordError::Deflate`].
 pub fn retain_records(
     batch: &[u8],
-    mut should_keep: impl FnMut(Offset) -> bool,
+    should_keep: impl FnMut(Offset) -> bool,
 ) -> Result<Option<Bytes>, RecordError> {
-    let header = BatchHeader::parse(batch)?;
-    let records = decompressed_records(&header, batch)?;
-    let mut out = Vec::with_capacity(batch.len());
-    out.extend_from_slice(&batch[..BATCH_HEADER_LEN]);
-    let (mut count, mut last_delta, mut max_timestamp) = (0_i32, 0, i64::MIN);
-    for_each_record(&header, &records, |record| {
-        if should_keep(Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()))) {
-            out.extend_from_slice(record.bytes);
-            (count, last_delta) = (count + 1, record.offset_delta);
-            max_timestamp = max_timestamp.max(record.timestamp_ms(&header));
-        }
-        Ok(())
-    })?;
-    if count == 0 {
-        return Ok(None);
-    }
-    compress_records(&mut out, header.compression()?)?;
-    if !header.has_append_time() {
-        out[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&max_timestamp.to_be_bytes());
-    }
-    out[LAST_OFFSET_DELTA_POS..LAST_OFFSET_DELTA_POS + 4].copy_from_slice(&last_delta.to_be_bytes());
-    out[RECORD_COUNT_POS..BATCH_HEADER_LEN].copy_from_slice(&count.to_be_bytes());
-    finalize_batch(out).map(Some)
+    DecompressedBatch::new(batch)?.retain(should_keep)
 }
 
 /// Deprecated alias of [`retain_records`].
@@ -216,14 +289,6 @@ fn compress_records(batch: &mut Vec<u8>, compression: Compression) -> Result<(),
         batch[CRC_START + 1] |= codec.id();
     }
     Ok(())
-}
-
-fn decompressed_records<'a>(header: &BatchHeader, batch: &'a [u8]) -> Result<Cow<'a, [u8]>, RecordError> {
-    let block = &batch[BATCH_HEADER_LEN..header.total_len().min(batch.len())];
-    Ok(match header.compression()? {
-        Compression::None => Cow::Borrowed(block),
-        compression => Cow::Owned(decompress_block(compression, block, INFLATED_BYTES_MAX)?),
-    })
 }
 
 /// Writes the batch length and the checksum.

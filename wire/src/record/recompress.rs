@@ -6,6 +6,7 @@
 use super::compression_codecs::{compress_block, inflate_limit};
 use super::compression_type::Compression;
 use super::error::RecordError;
+use super::zstd_contexts::SINGLE_SEGMENT;
 use crate::limits::INFLATE_RATIO_MAX;
 
 /// The length of a gzip header without optional fields (RFC 1952).
@@ -38,7 +39,8 @@ pub(super) fn compress_within_ratio(
 /// Returns the header length of a frame that has a content size and no dictionary (RFC 8878, section 3.1.1.1).
 fn zstd_header_len(frame: &[u8]) -> usize {
     let descriptor = frame[4];
-    let (has_window_descriptor, content_size_len) = (descriptor & 0x20 == 0, 1 << (descriptor >> 6));
+    let (has_window_descriptor, content_size_len) =
+        (descriptor & SINGLE_SEGMENT == 0, 1 << (descriptor >> 6));
     5 + usize::from(has_window_descriptor) + content_size_len
 }
 
@@ -55,7 +57,7 @@ mod tests {
                 let records = vec![7; len];
                 let (codec, block) = compress_within_ratio(compression, &records).unwrap();
                 assert!(block.len() < len / 20, "{compression}: {len} bytes became {}", block.len());
-                assert!(decompress_block(codec, &block, INFLATED_BYTES_MAX).unwrap() == records);
+                assert!(*decompress_block(codec, &block, INFLATED_BYTES_MAX).unwrap() == records);
             }
         }
     }

@@ -88,7 +88,8 @@ pub(crate) fn for_each_record<'a>(
     Ok(())
 }
 
-fn parse_record<'a>(cursor: &mut Cursor<'a>) -> Result<RecordView<'a>, RecordError> {
+#[inline]
+pub(super) fn parse_record<'a>(cursor: &mut Cursor<'a>) -> Result<RecordView<'a>, RecordError> {
     let length = usize::try_from(cursor.varint()?)
         .map_err(|_| RecordError::Malformed("the length of a record is negative"))?;
     let mut body = Cursor::new(cursor.take(length)?);

@@ -41,6 +41,7 @@ impl<'a> Cursor<'a> {
         self.rest.len()
     }
 
+    #[inline]
     pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8], RecordError> {
         let (head, tail) = self
             .rest
@@ -50,6 +51,7 @@ impl<'a> Cursor<'a> {
         Ok(head)
     }
 
+    #[inline]
     pub(crate) fn byte(&mut self) -> Result<u8, RecordError> {
         let (&first, tail) =
             self.rest.split_first().ok_or(RecordError::Malformed("a record is truncated"))?;
@@ -58,14 +60,20 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a varlong of at most ten bytes.
+    #[inline]
     pub(crate) fn varlong(&mut self) -> Result<i64, RecordError> {
-        // Fast path: nearly all integers in a record fit in one byte.
-        if let Some((&byte, tail)) = self.rest.split_first()
-            && byte < 0x80
-        {
-            self.rest = tail;
-            return Ok(i64::from(byte >> 1) ^ -i64::from(byte & 1));
-        }
+        // Nearly all integers in a record fit in two bytes.
+        let (value, rest) = match self.rest {
+            [low @ ..0x80, rest @ ..] => (i64::from(*low), rest),
+            [low, high @ ..0x80, rest @ ..] => (i64::from(low & 0x7f) | i64::from(*high) << 7, rest),
+            _ => return self.long_varlong(),
+        };
+        self.rest = rest;
+        Ok((value >> 1) ^ -(value & 1))
+    }
+
+    #[cold]
+    fn long_varlong(&mut self) -> Result<i64, RecordError> {
         let mut value: u64 = 0;
         for shift in (0..70).step_by(7) {
             let byte = self.byte()?;
@@ -83,12 +91,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a varint, which is a varlong that fits in 32 bits.
+    #[inline]
     pub(crate) fn varint(&mut self) -> Result<i32, RecordError> {
         i32::try_from(self.varlong()?)
             .map_err(|_| RecordError::Malformed("a variable-length integer exceeds 32 bits"))
     }
 
     /// Reads a byte string prefixed with its varint length. A length of −1 means null.
+    #[inline]
     pub(crate) fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, RecordError> {
         match self.varint()? {
             -1 => Ok(None),

@@ -13,6 +13,7 @@ use wire::ids::{Offset, TopicPartition};
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 
 use crate::backup::BackupLayer;
+use crate::records::record_checks::RecordChecks;
 use crate::records::validate_batches::validate_batches;
 use crate::routing::replica_lookup;
 use crate::topics::restore_checks::check_restore_supported;
@@ -115,14 +116,22 @@ impl BackupLayer {
             let topic = self.routing.topic(&image, &topic_partition.topic)?;
             check_restoring(topic)?;
             replica_lookup::partition(topic, topic_partition.partition)?;
-            let batches = validate_batches(topic, batches, &mut { INFLATED_REQUEST_BYTES_MAX }, None)?;
+            let checks = RecordChecks::with_key_check_only(topic);
+            let (batches, checksums) =
+                validate_batches(batches, &mut { INFLATED_REQUEST_BYTES_MAX }, &checks, None)?;
             if batches.iter().any(|(header, _)| header.has_gaps()) {
                 // Older brokers cannot apply batches with offset gaps.
                 self.access
                     .require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline)
                     .await?;
             }
-            let produce = PartitionProduceRequest { batches, acks: Acks::All, deadline, key_write: None };
+            let produce = PartitionProduceRequest {
+                batches,
+                checksums: Some(checksums),
+                acks: Acks::All,
+                deadline,
+                key_write: None,
+            };
             self.records.check_producer_ids_issued(&image, &produce).await?;
             self.records
                 .produce_local(&image, &topic_partition.topic, topic_partition.partition, produce)

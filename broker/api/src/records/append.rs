@@ -146,6 +146,7 @@ impl RecordsLayer {
             topic,
             partition,
             batches,
+            checksums,
             item_index,
             record_indexes,
             received_ms,
@@ -153,8 +154,13 @@ impl RecordsLayer {
             dedup,
             key_write,
         } = validated;
-        let produce =
-            PartitionProduceRequest { batches, acks: options.acks, deadline: options.deadline, key_write };
+        let produce = PartitionProduceRequest {
+            batches,
+            checksums,
+            acks: options.acks,
+            deadline: options.deadline,
+            key_write,
+        };
         let outcome = |result| PartitionProduceOutcome {
             topic: topic.clone(),
             partition,

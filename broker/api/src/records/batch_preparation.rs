@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
-use engine::partition::{KeyWrite, ProduceReceipt};
+use engine::partition::{ContentChecksum, KeyWrite, ProduceReceipt};
 use engine::transaction::ProducerIdentity;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -20,10 +20,8 @@ use crate::UnencodedRecord;
 use crate::invalid;
 use crate::records::RecordsLayer;
 use crate::records::idempotency::{DedupMode, IdempotencyKey};
-use crate::records::record_limits::RecordLimits;
-use crate::records::validate_batches::{
-    RequestBudget, check_key_partition, validate_batches, validate_encoded_batch,
-};
+use crate::records::record_checks::RecordChecks;
+use crate::records::validate_batches::{RequestBudget, validate_batches, validate_encoded_batch};
 use crate::routing::replica_lookup;
 use crate::topics::restore_checks::reject_if_restoring;
 
@@ -32,6 +30,8 @@ pub(crate) struct ValidatedBatches {
     pub(crate) topic: String,
     pub(crate) partition: PartitionIndex,
     pub(super) batches: Vec<(BatchHeader, Bytes)>,
+    /// The content checksum of each batch, if they are known.
+    pub(super) checksums: Option<Vec<Option<ContentChecksum>>>,
     /// This field and the next three are copied to [`PartitionProduceOutcome`].
     pub(super) item_index: usize,
     pub(super) record_indexes: Vec<usize>,
@@ -61,6 +61,7 @@ impl ValidatedBatches {
     /// Appends the batches of `other`, which must be for the same partition.
     pub(crate) fn extend(&mut self, other: Self) {
         self.batches.extend(other.batches);
+        self.checksums = None;
     }
 
     /// Makes the record indexes relative to a larger item in which these records start at `first_index`.
@@ -76,6 +77,7 @@ impl ValidatedBatches {
         producer: ProducerIdentity,
         next_sequence: &mut u32,
     ) -> Result<(), ApiError> {
+        self.checksums = None;
         for (header, batch) in &mut self.batches {
             let mut stamped = BytesMut::from(&batch[..]);
             set_transaction(&mut stamped, producer.id, producer.epoch, *next_sequence);
@@ -161,15 +163,16 @@ impl RecordsLayer {
                 replica_lookup::partition(topic, partition)?;
                 let received_ms = self.access.now_ms();
                 let validator = self.schemas.validator(image, topic, budget.deadline);
-                let batches = validate_batches(topic, bytes, &mut budget.decompress_bytes, validator)?;
+                let checks = RecordChecks::new(topic, partition, received_ms);
+                let (batches, checksums) =
+                    validate_batches(bytes, &mut budget.decompress_bytes, &checks, validator)?;
                 check_transactional_batches(image, &batches)?;
-                check_key_partition(topic, partition, &batches)?;
-                RecordLimits::from_topic(topic).check(&batches, received_ms)?;
                 let (batches, append_ms) = apply_append_time(topic, batches, received_ms);
                 Ok(vec![ValidatedBatches {
                     topic: item.topic,
                     partition,
                     batches,
+                    checksums: Some(checksums),
                     item_index,
                     record_indexes: Vec::new(),
                     received_ms,
@@ -249,16 +252,18 @@ impl RecordsLayer {
                     self.access.deps().metadata.image().feature_level,
                 );
             }
+            let checks = if dedup == DedupMode::Probe {
+                RecordChecks::with_key_check_only(topic)
+            } else {
+                RecordChecks::new(topic, partition, now)
+            };
             let (batches, append_ms) =
-                apply_append_time(topic, vec![validate_encoded_batch(topic, builder.build()?)?], now);
-            if dedup != DedupMode::Probe {
-                RecordLimits::from_topic(topic).check(&batches, now)?;
-                check_key_partition(topic, partition, &batches)?;
-            }
+                apply_append_time(topic, vec![validate_encoded_batch(builder.build()?, &checks)?], now);
             validated.push(ValidatedBatches {
                 topic: topic.name.clone(),
                 partition,
                 batches,
+                checksums: None,
                 item_index: 0,
                 record_indexes,
                 received_ms: now,

@@ -8,7 +8,7 @@ use engine::queue::Filter;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
-use wire::record::{BatchHeader, RecordError, filler_for_skipped, keys, retain_records};
+use wire::record::{BatchHeader, DecompressedBatch, RecordError, filler_for_skipped};
 
 /// Parses a filter expression. Returns `None`, which matches every record, if the text is blank.
 ///
@@ -53,7 +53,8 @@ pub(super) fn apply_filter(
 /// Reduces a batch to its matching records. Returns `None` if no record at or after `from` matches.
 fn filter_batch(batch: Bytes, filter: &Filter, from: Offset) -> Result<Option<Bytes>, RecordError> {
     let (mut decisions, mut has_match) = (Vec::new(), false);
-    keys(&batch, |record| {
+    let records = DecompressedBatch::new(&batch)?;
+    records.keys(|record| {
         let headers: Vec<_> = record.headers().collect();
         let is_match = filter.matches(record.key, &headers);
         has_match |= is_match && record.offset >= from;
@@ -66,7 +67,7 @@ fn filter_batch(batch: Bytes, filter: &Filter, from: Offset) -> Result<Option<By
         return Ok(Some(batch));
     }
     let mut decisions = decisions.into_iter();
-    retain_records(&batch, |_| decisions.next().unwrap_or(true))
+    records.retain(|_| decisions.next().unwrap_or(true))
 }
 
 #[cfg(test)]

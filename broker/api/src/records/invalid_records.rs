@@ -3,18 +3,15 @@
 //! This is a second pass over a rejected batch. The validation of accepted batches does not pay for it.
 
 use bytes::Bytes;
-use engine::metadata::image::Topic;
 use engine::partition::run_blocking_in_place;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::PartitionIndex;
-use wire::murmur2::partition_for_key;
 use wire::record::{RecordView, admit_and_visit, split_batches};
 
 use crate::records::RecordsLayer;
 use crate::records::produce_types::PartitionProduceOutcome;
-use crate::records::record_limits::RecordLimits;
-use crate::records::validate_batches::{RequestBudget, misplaced_key_error, missing_key_error};
+use crate::records::record_checks::{RecordChecks, RecordViolations};
+use crate::records::validate_batches::RequestBudget;
 use crate::schemas::validator::is_unknown_id;
 
 /// Maximum number of invalid records that are reported for one request, which bounds the size of its response.
@@ -45,19 +42,16 @@ impl RecordsLayer {
         let is_certain =
             |error: &ApiError| is_record_error(error) && (is_unknown_id(rejection) || !is_unknown_id(error));
         let mut schemas = self.schemas.validator(&image, topic, budget.validation.deadline);
-        let (limits, capacity) = (RecordLimits::from_topic(topic), MAX_REPORTED_RECORDS - budget.reported);
+        let checks = RecordChecks::new(topic, outcome.partition, outcome.received_ms);
+        let capacity = MAX_REPORTED_RECORDS - budget.reported;
         let (mut invalid, mut index) = (Vec::<(usize, ApiError)>::new(), 0);
         run_blocking_in_place(|| {
             for batch in split_batches(batches.clone()).map_while(Result::ok) {
                 let mut check = |record: &RecordView<'_>| {
                     if invalid.len() < capacity {
-                        let parts = (record.key(), record.value());
-                        let result = schemas
-                            .as_mut()
-                            .map_or(Ok(()), |schemas| schemas.check(parts, |name| record.last_header(name)))
-                            .and_then(|()| check_key(topic, outcome.partition, record))
-                            .and_then(|()| limits.check_record(&batch.0, record, outcome.received_ms));
-                        invalid.extend(result.err().filter(is_certain).map(|error| (index, error)));
+                        let mut found = RecordViolations::default();
+                        checks.check_record(&batch.0, record, schemas.as_mut(), &mut found);
+                        invalid.extend(found.into_error().filter(is_certain).map(|error| (index, error)));
                     }
                     index += 1;
                 };
@@ -75,15 +69,4 @@ impl RecordsLayer {
 
 fn is_record_error(error: &ApiError) -> bool {
     matches!(error.code, ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp | ErrorCode::SchemaViolation)
-}
-
-fn check_key(topic: &Topic, partition: PartitionIndex, record: &RecordView<'_>) -> Result<(), ApiError> {
-    match record.key() {
-        None if topic.is_compacted() => Err(missing_key_error(topic)),
-        Some(key) if record.value().is_some() && topic.has_key_index() => {
-            let expected = partition_for_key(key, crate::count(topic.partitions.len()));
-            if expected == partition { Ok(()) } else { Err(misplaced_key_error(topic, partition, expected)) }
-        }
-        _ => Ok(()),
-    }
 }

@@ -27,6 +27,7 @@ pub(crate) mod producer_id_allocation;
 pub(crate) mod producer_id_authorization;
 pub(crate) mod producer_id_block;
 pub(crate) mod read_replica;
+pub(crate) mod record_checks;
 mod record_limits;
 pub(crate) mod remote_offsets;
 pub(crate) mod rpc;

@@ -259,7 +259,7 @@ fn produce_from_proto(
     let deadline = Instant::now() + Duration::from_millis(u64::from(request.timeout_ms));
     Ok((
         TopicPartition { topic: item.topic, partition },
-        PartitionProduceRequest { batches, acks, deadline, key_write: None },
+        PartitionProduceRequest { checksums: None, batches, acks, deadline, key_write: None },
     ))
 }
 
@@ -557,6 +557,7 @@ mod tests {
         let batches: Vec<_> =
             ["a", "b"].map(batch).into_iter().map(|b| (BatchHeader::parse(&b).unwrap(), b)).collect();
         let produce = PartitionProduceRequest {
+            checksums: None,
             batches,
             acks: Acks::Leader,
             deadline: Instant::now(),

@@ -3,19 +3,20 @@
 use bytes::Bytes;
 use engine::metadata::image::Topic;
 use engine::metadata::topic::config::BASELINE_BATCH_BYTES_MAX;
-use engine::partition::{MAX_INLINE_DECOMPRESS_BYTES, run_blocking_in_place};
+use engine::partition::{ContentChecksum, is_slow_to_decompress, run_blocking_in_place};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::PartitionIndex;
 use wire::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
-use wire::murmur2::partition_for_key;
 use wire::record::{
-    BatchHeader, Compression, RecordError, RecordView, admit_and_visit, admit_split, keys, recompress_batch,
-    split_batches,
+    BatchHeader, Compression, DecompressedBatch, RecordError, RecordView, admit_and_inspect,
+    recompress_batch, split_batches,
 };
 
 use crate::invalid;
+use crate::records::record_checks::{RecordChecks, RecordViolations};
 use crate::schemas::validator::{RecordValidator, validation_deadline};
+
+type ParsedBatch = (BatchHeader, Bytes);
 
 /// The work that the validation of one request may still cause.
 pub(crate) struct RequestBudget {
@@ -32,18 +33,17 @@ impl Default for RequestBudget {
 }
 
 /// Splits concatenated batches and validates each one, including its records. `decompress_budget` is the
-/// number of bytes that the request's batches may still decompress to.
+/// number of bytes that the request's batches may still decompress to. Also returns each batch's content checksum.
 ///
 /// This function does not yield, so the requests of one connection are submitted in the order in which they
 /// arrived.
 pub(crate) fn validate_batches(
-    topic: &Topic,
     bytes: Bytes,
     decompress_budget: &mut usize,
+    checks: &RecordChecks<'_>,
     mut schemas: Option<RecordValidator<'_>>,
-) -> Result<Vec<(BatchHeader, Bytes)>, ApiError> {
-    let mut batches = Vec::new();
-    let mut compressed_bytes = 0;
+) -> Result<(Vec<ParsedBatch>, Vec<Option<ContentChecksum>>), ApiError> {
+    let (topic, mut batches) = (checks.topic, Vec::new());
     for batch in split_batches(bytes) {
         let (header, batch) = batch?;
         if header.has_gaps() && !topic.is_restoring() {
@@ -55,44 +55,40 @@ pub(crate) fn validate_batches(
             .into());
         }
         check_batch_size(topic, batch.len())?;
-        if header.compression()? != Compression::None {
-            compressed_bytes += batch.len();
-        }
         batches.push((header, batch));
     }
     if batches.is_empty() {
         return Err(invalid("the request contains no records", "send at least one batch"));
     }
-    let is_cpu_bound = schemas.as_ref().is_some_and(RecordValidator::is_cpu_bound);
-    let mut validate =
-        |batch| require_keys_if_compacted(topic, admit(topic, batch, decompress_budget, schemas.as_mut())?);
-    let validate_all = || batches.into_iter().map(&mut validate).collect();
-    if is_cpu_bound || compressed_bytes > MAX_INLINE_DECOMPRESS_BYTES {
-        run_blocking_in_place(validate_all)
-    } else {
-        validate_all()
-    }
+    let is_cpu_bound =
+        schemas.as_ref().is_some_and(RecordValidator::is_cpu_bound) || is_slow_to_decompress(&batches);
+    let validate = |batch| admit(batch, decompress_budget, checks, schemas.as_mut());
+    let validate_all = || batches.into_iter().map(validate).collect();
+    if is_cpu_bound { run_blocking_in_place(validate_all) } else { validate_all() }
 }
 
-/// Validates the encoding of a batch and, in the same pass, its records against their schemas.
+/// Validates the encoding of a batch. The same pass checks its records and computes its content checksum.
 fn admit(
-    topic: &Topic,
-    batch: (BatchHeader, Bytes),
+    batch: ParsedBatch,
     decompress_budget: &mut usize,
+    checks: &RecordChecks<'_>,
     mut schemas: Option<&mut RecordValidator<'_>>,
-) -> Result<(BatchHeader, Bytes), ApiError> {
-    let mut violation = None;
+) -> Result<(ParsedBatch, Option<ContentChecksum>), ApiError> {
+    let (mut found, mut checksum) = (RecordViolations::default(), None);
     let compressed = (batch.0.compression()? != Compression::None).then(|| batch.1.clone());
-    let mut check = |batch, decompress_budget: &mut usize| match &mut schemas {
-        None => admit_split(batch, decompress_budget),
-        Some(schemas) => admit_and_visit(batch, decompress_budget, &mut |record: &RecordView<'_>| {
-            if violation.is_none()
-                && let Err(error) =
-                    schemas.check((record.key(), record.value()), |name| record.last_header(name))
-            {
-                violation = Some(error);
-            }
-        }),
+    let needs_records = schemas.is_some() || checks.needs_records();
+    let mut check = |(header, batch): ParsedBatch, decompress_budget: &mut usize| {
+        let visit: &mut dyn FnMut(&RecordView<'_>) = &mut |record| {
+            checks.check_record(&header, record, schemas.as_deref_mut(), &mut found);
+        };
+        admit_and_inspect(
+            (header, batch.clone()),
+            decompress_budget,
+            needs_records.then_some(visit),
+            &mut |records| {
+                checksum = ContentChecksum::from_records(&batch, records);
+            },
+        )
     };
     let admitted = match (check(batch, decompress_budget), compressed) {
         // A high compression ratio fails as `InflatedTooLarge` or `Count`, and a large zstd window as `Inflate`.
@@ -104,19 +100,16 @@ fn admit(
             ),
             Some(batch),
         ) => run_blocking_in_place(|| -> Result<_, ApiError> {
-            Ok(check(recompress(topic, &batch, decompress_budget)?, decompress_budget)?)
+            Ok(check(recompress(checks.topic, &batch, decompress_budget)?, decompress_budget)?)
         })?,
         (admitted, _) => admitted?,
     };
-    violation.map_or(Ok(admitted), Err)
+    checks.finish_batch(&admitted.0, found)?;
+    Ok((admitted, checksum))
 }
 
 /// Converts a batch that Kafka accepts, but whose compression ratio or window Altair's readers reject.
-fn recompress(
-    topic: &Topic,
-    batch: &[u8],
-    decompress_budget: &mut usize,
-) -> Result<(BatchHeader, Bytes), ApiError> {
+fn recompress(topic: &Topic, batch: &[u8], decompress_budget: &mut usize) -> Result<ParsedBatch, ApiError> {
     let max_bytes = INFLATED_BYTES_MAX.min(*decompress_budget);
     let convert = || {
         let converted = recompress_batch(batch, max_bytes).map_err(validation_error)?;
@@ -132,87 +125,22 @@ fn recompress(
 
 /// Checks the topic's constraints on a batch that this broker has just encoded. Its checksum and records are
 /// known to be valid.
-pub(crate) fn validate_encoded_batch(topic: &Topic, batch: Bytes) -> Result<(BatchHeader, Bytes), ApiError> {
-    let header = BatchHeader::parse(&batch)?;
+pub(crate) fn validate_encoded_batch(
+    batch: Bytes,
+    checks: &RecordChecks<'_>,
+) -> Result<ParsedBatch, ApiError> {
+    let (topic, header) = (checks.topic, BatchHeader::parse(&batch)?);
     // A delayed record has passed the limit of its own topic, which can be above that of the schedule topic.
     if topic.name != wire::topic_name::SCHEDULE || header.record_count > 1 {
         check_batch_size(topic, batch.len())?;
     }
-    require_keys_if_compacted(topic, (header, batch))
-}
-
-/// Rejects records without a key in a compacted topic. No later record could supersede them, so they would be
-/// kept forever.
-fn require_keys_if_compacted(
-    topic: &Topic,
-    validated: (BatchHeader, Bytes),
-) -> Result<(BatchHeader, Bytes), ApiError> {
-    if !topic.is_compacted() || topic.is_restoring() {
-        return Ok(validated);
+    let mut found = RecordViolations::default();
+    if checks.needs_records() {
+        DecompressedBatch::new(&batch)?
+            .visit(&mut |record| checks.check_record(&header, record, None, &mut found))?;
     }
-    let mut has_keyless_record = false;
-    keys(&validated.1, |record| has_keyless_record |= record.key.is_none())?;
-    if !has_keyless_record {
-        return Ok(validated);
-    }
-    Err(missing_key_error(topic))
-}
-
-pub(super) fn missing_key_error(topic: &Topic) -> ApiError {
-    let message = format!("topic {:?} is compacted, and a record has no key", topic.name);
-    ApiError::new(ErrorCode::InvalidRecord, message)
-        .reason("compaction keeps the newest record of each key")
-        .hint("give every record a key, or set cleanup_policy to delete")
-}
-
-/// Rejects a record of an indexed topic that is not in its key's murmur2 partition, where lookups search for it.
-/// Tombstones are accepted in every partition, because only they can delete a misplaced key that predates the index.
-pub(crate) fn check_key_partition(
-    topic: &Topic,
-    partition: PartitionIndex,
-    batches: &[(BatchHeader, Bytes)],
-) -> Result<(), ApiError> {
-    let partition_count = crate::count(topic.partitions.len());
-    if partition_count < 2 || !topic.has_key_index() {
-        return Ok(());
-    }
-    let find_misplaced = || -> Result<Option<PartitionIndex>, RecordError> {
-        let mut expected = None;
-        for (_, batch) in batches {
-            keys(batch, |record| {
-                let key = record.key.filter(|_| !record.is_tombstone);
-                let selected = key.map(|key| partition_for_key(key, partition_count));
-                expected = expected.or(selected.filter(|selected| *selected != partition));
-            })?;
-        }
-        Ok(expected)
-    };
-    let compressed_bytes: usize = batches
-        .iter()
-        .filter(|(header, _)| !matches!(header.compression(), Ok(Compression::None)))
-        .map(|(_, batch)| batch.len())
-        .sum();
-    let expected = if compressed_bytes > MAX_INLINE_DECOMPRESS_BYTES {
-        run_blocking_in_place(find_misplaced)
-    } else {
-        find_misplaced()
-    };
-    expected?.map_or(Ok(()), |expected| Err(misplaced_key_error(topic, partition, expected)))
-}
-
-pub(super) fn misplaced_key_error(
-    topic: &Topic,
-    partition: PartitionIndex,
-    expected: PartitionIndex,
-) -> ApiError {
-    let message = format!(
-        "topic {:?} has a key index, and a record for partition {partition} has a key that belongs in \
-         partition {expected}",
-        topic.name
-    );
-    ApiError::new(ErrorCode::InvalidRecord, message)
-        .reason("key lookups search only the partition that the murmur2 hash of the key selects")
-        .hint("do not choose the partition yourself; with librdkafka, set partitioner=murmur2_random")
+    checks.finish_batch(&header, found)?;
+    Ok((header, batch))
 }
 
 fn check_batch_size(topic: &Topic, bytes: usize) -> Result<(), ApiError> {
@@ -241,4 +169,78 @@ fn validation_error(error: RecordError) -> ApiError {
     ApiError::new(ErrorCode::InvalidRecord, error.to_string())
         .reason(format!("a batch may decompress to at most {} MiB", INFLATED_BYTES_MAX >> 20))
         .hint("put fewer records into a batch")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use engine::metadata::command::Command;
+    use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
+    use engine::metadata::topic::setting_table::{
+        DECOMPRESSED_RECORD_BYTES_MAX, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX,
+    };
+    use wire::ids::{PartitionIndex, ProducerId};
+    use wire::record::RecordBatchBuilder;
+
+    use super::*;
+
+    const NOW_MS: i64 = 1000;
+
+    fn topic_with_limit(name: &str, value: u32) -> Topic {
+        let mut cluster = MetadataFixture::with_brokers(1);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        let mut topic = Topic::clone(cluster.state.image().topic("t").unwrap());
+        Arc::make_mut(&mut topic.attributes).labels.insert(format!("kafka/{name}"), value.to_string());
+        topic
+    }
+
+    /// Validates a batch with a record of this timestamp and size, followed by a record without a key.
+    fn error_code(
+        topic: &Topic,
+        compression: Compression,
+        timestamp_ms: i64,
+        size: usize,
+    ) -> Option<ErrorCode> {
+        let mut builder = RecordBatchBuilder::new(compression).producer(ProducerId(1), 0, 0);
+        builder.push(timestamp_ms, Some(b"key"), Some(&vec![0; size]), &[]);
+        builder.push(NOW_MS, None, None, &[]);
+        let (batch, checks) = (builder.build().unwrap(), RecordChecks::new(topic, PartitionIndex(0), NOW_MS));
+        let result = validate_batches(batch.clone(), &mut { INFLATED_BYTES_MAX }, &checks, None);
+        let result =
+            result.map(|(_, checksums)| assert_eq!(checksums, [ContentChecksum::from_batch(&batch)]));
+        let code = result.err().map(|error| error.code);
+        assert_eq!(validate_encoded_batch(batch, &checks).err().map(|error| error.code), code);
+        code
+    }
+
+    #[test]
+    fn every_record_of_a_batch_must_be_within_the_limits() {
+        let [before, after, size] =
+            [(TIMESTAMP_BEFORE_MAX, 100), (TIMESTAMP_AFTER_MAX, 10), (DECOMPRESSED_RECORD_BYTES_MAX, 500)]
+                .map(|(name, value)| topic_with_limit(name, value));
+        for (topic, compression, timestamp_ms, size, expected) in [
+            (&before, Compression::Zstd, 900, 2 << 10, None),
+            (&before, Compression::None, -1, 1, None),
+            (&before, Compression::Gzip, 899, 400, Some(ErrorCode::InvalidTimestamp)),
+            (&after, Compression::Lz4, 1010, 400, None),
+            (&after, Compression::None, 1011, 1, Some(ErrorCode::InvalidTimestamp)),
+            (&size, Compression::None, 1000, 1000, None),
+            (&size, Compression::Snappy, 1000, 400, None),
+            (&size, Compression::Gzip, 1000, 1000, Some(ErrorCode::InvalidRecord)),
+        ] {
+            assert_eq!(
+                error_code(topic, compression, timestamp_ms, size),
+                expected,
+                "{timestamp_ms}, {size}"
+            );
+        }
+    }
+
+    #[test]
+    fn missing_key_determines_the_error_even_after_an_invalid_timestamp() {
+        let mut topic = topic_with_limit(TIMESTAMP_BEFORE_MAX, 100);
+        topic.overridden.insert("cleanup_policy=compact".to_owned());
+        assert_eq!(error_code(&topic, Compression::Lz4, 0, 400), Some(ErrorCode::InvalidRecord));
+    }
 }

@@ -34,7 +34,7 @@ impl PartitionManager {
             ("tail_cache", self.0.tail_budget.bytes() as u64),
             ("wal_cache", self.0.wal.metrics().cached_bytes.get()),
             ("remote_cache", self.0.remote.cached_bytes()),
-            ("read_buffers", pooled_read_buffer_bytes() as u64),
+            ("read_buffers", (pooled_read_buffer_bytes() + wire::record::pooled_codec_bytes()) as u64),
             ("segments", segments as u64),
             ("key_index", self.0.key_index.get().map_or(0, |index| index.memory_bytes())),
             ("key_records", key_records.unwrap_or(0) as u64),

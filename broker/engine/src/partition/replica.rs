@@ -24,6 +24,7 @@ use super::remote::upload_status::UploadStallTracker;
 use super::replication_health::PartitionHealth;
 use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
 use crate::metadata::mirror::TopicRole;
+use crate::partition::produce::batch_checksums::content_checksums;
 
 /// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -208,11 +209,16 @@ impl Replica {
         self.check_writable(produce.acks)?;
         self.check_role(&produce)?;
         let record_count = produce.records();
-        let PartitionProduceRequest { batches, acks, deadline, .. } = produce;
+        let PartitionProduceRequest { batches, checksums, acks, deadline, .. } = produce;
+        debug_assert!(
+            checksums.as_ref().is_none_or(|known| *known == content_checksums(&batches)),
+            "a batch must not change after its checksum is computed (I16)"
+        );
+        let checksums = checksums.unwrap_or_else(|| content_checksums(&batches));
         // Only an idempotent producer can repeat a pending write at the successor.
         let is_idempotent = batches.iter().all(|(header, _)| header.producer().is_some());
         let batches: Vec<Bytes> = batches.into_iter().map(|(_, batch)| batch).collect();
-        let queued = self.queue.enqueue(batches, acks, deadline, guard).await?;
+        let queued = self.queue.enqueue(batches, checksums, acks, deadline, guard).await?;
         let mut receipt = ProduceReceipt::accepted(acks, record_count);
         if acks == Acks::None {
             return Ok(receipt);

@@ -95,32 +95,10 @@ pub(crate) fn partition_to_proto(
             pb::PartitionFetched { batches: fetched.batches.to_contiguous(), ..with_offsets.clone() },
             None,
         )),
-        (false, false) => fetched
-            .batches
-            .iter()
-            .map(dense)
-            .collect::<Result<Vec<_>, _>>()
-            .map(|batches| {
-                // Batches that were rewritten without gaps can be larger than the stored ones.
-                let unread = batches.concat().into_iter().filter(|batch| next_offset(batch) > offset);
-                let (mut batches, mut first_omitted) = (Vec::new(), None);
-                for batch in unread {
-                    if !budget.try_reserve(batch.len()) {
-                        first_omitted =
-                            BatchHeader::parse(&batch).ok().map(|first| Offset(first.base_offset));
-                        break;
-                    }
-                    batches.push(batch);
-                }
-                (
-                    pb::PartitionFetched {
-                        batches: fetched.batches.with_batches(batches).to_contiguous(),
-                        ..with_offsets.clone()
-                    },
-                    first_omitted,
-                )
-            })
-            .map_err(ApiError::from),
+        (false, false) => batches_without_gaps(&fetched, offset, budget).map(|(batches, first_omitted)| {
+            let batches = fetched.batches.with_batches(batches).to_contiguous();
+            (pb::PartitionFetched { batches, ..with_offsets.clone() }, first_omitted)
+        }),
     };
     match converted {
         Ok((converted, first_omitted)) => {
@@ -132,6 +110,25 @@ pub(crate) fn partition_to_proto(
 
 fn next_offset(batch: &Bytes) -> Offset {
     BatchHeader::parse(batch).map_or(Offset(0), |header| header.next_offset())
+}
+
+/// Rewrites batches without gaps, which can make them larger, until `budget` is exhausted. Also returns the offset of
+/// the first batch that did not fit.
+fn batches_without_gaps(
+    fetched: &FetchResult,
+    offset: Offset,
+    budget: &mut FetchResponseByteBudget,
+) -> Result<(Vec<Bytes>, Option<Offset>), ApiError> {
+    let mut batches = Vec::new();
+    for stored in &fetched.batches {
+        for batch in dense(stored)?.into_iter().filter(|batch| next_offset(batch) > offset) {
+            if !budget.try_reserve(batch.len()) {
+                return Ok((batches, Some(Offset(BatchHeader::parse(&batch)?.base_offset))));
+            }
+            batches.push(batch);
+        }
+    }
+    Ok((batches, None))
 }
 
 /// Decodes records until `budget` is exhausted. Also returns the offset of the first record that did not fit.

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use key_index::KeyIndexError;
 use mutant::Mutant;
 use partition_log::{CompactionBounds, LogReader};
 use wire::ids::{Offset, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
-use wire::record::{BatchHeader, OwnedRecord, decode_records, keys};
+use wire::record::{BatchHeader, DecompressedBatch, OwnedRecord, decode_records};
 
 use super::index_state::IndexedPrefix;
 use super::log_scan::{KeySearchError, ReadMode, read_batches, scan_batches};
@@ -79,13 +78,13 @@ impl KeySearch {
         if mode == ReadMode::Blocking {
             self.check_index_lag()?;
         }
-        let mut newest: Option<(Offset, Bytes)> = None;
+        let mut newest = None;
         let mut pending = Vec::new();
         let scan_end =
             if mutant::is_active(Mutant::UnindexedIgnored) { self.unindexed_start } else { self.end };
         scan_batches(&self.reader, self.unindexed_start..scan_end, mode, |header, batch| {
-            let mut found = None;
-            keys(batch, |record| {
+            let (batch, mut found) = (DecompressedBatch::new(batch)?, None);
+            batch.keys(|record| {
                 if record.key == Some(key) && record.offset >= self.unindexed_start {
                     found = Some(record.offset);
                 }
@@ -95,14 +94,14 @@ impl KeySearch {
                 (Some(_), Some(open)) if pending.contains(&open) => {}
                 (Some(_), Some(open)) => pending.push(open),
                 (Some(offset), None) => {
-                    newest = Some((offset, batch.clone()));
+                    newest = batch.record_at(offset)?;
                     pending.clear();
                 }
             }
             Ok(())
         })?;
         let record = match newest {
-            Some((offset, batch)) => decode_record(&batch, offset)?.filter(|record| record.value.is_some()),
+            Some(record) => record.value.is_some().then_some(record),
             None => self.find_indexed(key, mode)?,
         };
         let record = record.filter(|record| !self.has_expired(record));
@@ -194,8 +193,4 @@ pub(super) fn bytes_to_end(core: &SharedReplicaState, offset: Offset) -> u64 {
 fn expiry_ms(record: &OwnedRecord) -> Option<i64> {
     let (_, value) = record.headers.iter().rfind(|(name, _)| name == EXPIRES_AT_HEADER)?;
     std::str::from_utf8(value).ok()?.parse().ok()
-}
-
-fn decode_record(batch: &Bytes, offset: Offset) -> Result<Option<OwnedRecord>, KeySearchError> {
-    Ok(decode_records(batch, INFLATED_BYTES_MAX)?.into_iter().find(|record| record.offset == offset))
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use partition_log::ContentChecksum;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, RaftIndex};
 use wire::record::BatchHeader;
@@ -34,6 +35,8 @@ impl fmt::Display for Acks {
 pub struct PartitionProduceRequest {
     /// Validated batches with their parsed headers, in the producer's order. At least one.
     pub batches: Vec<(BatchHeader, Bytes)>,
+    /// The content checksum of each batch, if the validation has computed them. Otherwise, the replica does.
+    pub checksums: Option<Vec<Option<ContentChecksum>>>,
     /// The acknowledgement level.
     pub acks: Acks,
     /// When the caller stops waiting. Before the append this is a definite failure; after it the outcome is

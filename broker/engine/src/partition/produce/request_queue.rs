@@ -18,7 +18,6 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftIndex};
 
-use super::batch_checksums::content_checksums;
 use super::produce_types::Acks;
 use super::raft_entry_packing::split_into_chunks;
 
@@ -194,13 +193,14 @@ impl ProduceQueue {
     pub(crate) async fn enqueue(
         &self,
         batches: Vec<Bytes>,
+        checksums: Vec<Option<ContentChecksum>>,
         acks: Acks,
         deadline: Instant,
         guard: Option<KeyGuard>,
     ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
         let until = deadline.min(Instant::now() + BACKPRESSURE_TIMEOUT);
         // A task that writes to many partitions exhausts Tokio's budget. Its yields must not count as a full queue.
-        let admit = tokio::task::coop::unconstrained(self.admit(batches, acks, deadline, guard));
+        let admit = tokio::task::coop::unconstrained(self.admit(batches, checksums, acks, deadline, guard));
         let admitted = timeout_at(until, admit).await;
         admitted.unwrap_or_else(|_| {
             Err(match Instant::now() >= deadline {
@@ -215,12 +215,14 @@ impl ProduceQueue {
     async fn admit(
         &self,
         batches: Vec<Bytes>,
+        checksums: Vec<Option<ContentChecksum>>,
         acks: Acks,
         deadline: Instant,
         guard: Option<KeyGuard>,
     ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
         let bytes: usize = batches.iter().map(Bytes::len).sum();
-        let mut checksums = content_checksums(&batches).into_iter();
+        assert_eq!(checksums.len(), batches.len(), "each batch must have a checksum slot");
+        let mut checksums = checksums.into_iter();
         let chunks = split_into_chunks(batches);
         let _admission = self.admission_lock.lock().await;
         let reservation = Some(Arc::new(ProduceCapacityPermits {
@@ -325,7 +327,7 @@ mod tests {
         let (queue, mut receiver) = queue();
         for byte in 0..3u8 {
             queue
-                .enqueue(vec![Bytes::from(vec![byte])], Acks::All, test_deadline(), None)
+                .enqueue(vec![Bytes::from(vec![byte])], vec![None], Acks::All, test_deadline(), None)
                 .await
                 .expect("queue should have capacity");
         }
@@ -342,18 +344,18 @@ mod tests {
         let (queue, mut receiver) = queue();
         let full = Bytes::from(vec![0; REPLICA_BYTES_MAX]);
         queue
-            .enqueue(vec![full], Acks::All, test_deadline(), None)
+            .enqueue(vec![full], vec![None], Acks::All, test_deadline(), None)
             .await
             .expect("queue should have capacity");
         let error = queue
-            .enqueue(vec![Bytes::from_static(b"x")], Acks::All, test_deadline(), None)
+            .enqueue(vec![Bytes::from_static(b"x")], vec![None], Acks::All, test_deadline(), None)
             .await
             .expect_err("queue should be full");
         assert_eq!(error.code, ErrorCode::Overloaded);
         assert!(error.definite() && error.retry_after_ms > 0);
         drop(receiver.recv().await);
         queue
-            .enqueue(vec![Bytes::from_static(b"x")], Acks::All, test_deadline(), None)
+            .enqueue(vec![Bytes::from_static(b"x")], vec![None], Acks::All, test_deadline(), None)
             .await
             .expect("drained queue should have capacity");
     }
@@ -371,7 +373,7 @@ mod tests {
         });
         let (queue, _receiver) = queue_on(disk);
         let error = queue
-            .enqueue(vec![Bytes::from_static(b"x")], Acks::All, test_deadline(), None)
+            .enqueue(vec![Bytes::from_static(b"x")], vec![None], Acks::All, test_deadline(), None)
             .await
             .expect_err("disk should be full");
         assert!(error.code == ErrorCode::StorageFull && error.definite(), "{error}");
@@ -383,8 +385,8 @@ mod tests {
         let large: Vec<Bytes> = (0..9).map(|_| Bytes::from(vec![1; ENTRY_BYTES_MAX])).collect();
         let small = vec![Bytes::from_static(b"x")];
         let (first, next) = tokio::join!(
-            queue.enqueue(large, Acks::All, test_deadline(), None),
-            queue.enqueue(small.clone(), Acks::All, test_deadline(), None)
+            queue.enqueue(large, vec![None; 9], Acks::All, test_deadline(), None),
+            queue.enqueue(small.clone(), vec![None], Acks::All, test_deadline(), None)
         );
         assert_eq!(
             (first.expect("queue has capacity").len(), next.expect("queue has capacity").len()),

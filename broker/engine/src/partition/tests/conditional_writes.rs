@@ -20,6 +20,7 @@ pub(super) fn key_write(key: &'static str, condition: Option<KeyCondition>) -> P
     builder.push(1, Some(key.as_bytes()), Some(b"v"), &[]);
     let batch = builder.build().unwrap();
     PartitionProduceRequest {
+        checksums: None,
         batches: vec![(BatchHeader::parse(&batch).unwrap(), batch)],
         acks: Acks::All,
         deadline: test_deadline(),

@@ -310,6 +310,7 @@ pub(super) async fn produce(
 ) -> Result<ProduceReceipt, ApiError> {
     replica
         .produce(PartitionProduceRequest {
+            checksums: None,
             batches: vec![batch],
             key_write: None,
             acks,
@@ -328,6 +329,7 @@ pub(super) async fn produce_to_leader(
     loop {
         for replica in brokers.iter().filter_map(|broker| broker.replica()) {
             let batches = PartitionProduceRequest {
+                checksums: None,
                 key_write: None,
                 batches: vec![batch.clone()],
                 acks: Acks::All,

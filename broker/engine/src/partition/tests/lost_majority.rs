@@ -23,6 +23,7 @@ async fn lost_majority_rejects_all_acks_levels_and_frees_queue() {
     }
     // Until the leader detects the loss, it accepts entries that cannot be committed.
     let early_request = PartitionProduceRequest {
+        checksums: None,
         key_write: None,
         batches: vec![large_batch(1)],
         acks: Acks::All,

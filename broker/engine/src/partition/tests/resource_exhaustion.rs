@@ -161,6 +161,7 @@ async fn interrupted_entry_is_applied_exactly_once() {
         });
         let batches = vec![batch(0, 3, None), batch(3, 2, None)];
         let produce_both = replica.produce(PartitionProduceRequest {
+            checksums: None,
             batches,
             key_write: None,
             acks: Acks::All,

@@ -75,7 +75,7 @@ impl PartitionReadState {
         let topic: Arc<str> = Arc::from(tp.topic.as_str());
         let mut records: Vec<RecordWithTopicPartition> = Vec::new();
         for batch in &fetched.batches {
-            if *budget == 0 {
+            if *budget == 0 || self.is_done() {
                 break;
             }
             let decoded = match decode_records(batch, INFLATED_BYTES_MAX) {

@@ -400,6 +400,16 @@ pub(crate) async fn read_chunk(
     from: u64,
     remote_wait: Duration,
 ) -> Result<RecordsReadFromLog, ApiError> {
+    read_selected_batches(replica, from, remote_wait, None).await
+}
+
+/// Like [`read_chunk`]. With ascending `wanted` offsets, it decodes only the batches that contain one of them.
+async fn read_selected_batches(
+    replica: &Replica,
+    from: u64,
+    remote_wait: Duration,
+    wanted: Option<&[u64]>,
+) -> Result<RecordsReadFromLog, ApiError> {
     let from = from.max(replica.log_start().0);
     let fetched =
         replica.fetch_within(Offset(from), MAX_READ_BYTES, Isolation::Committed, remote_wait).await?;
@@ -408,13 +418,20 @@ pub(crate) async fn read_chunk(
         if decompressed >= MAX_DECOMPRESSED_READ_BYTES {
             break;
         }
+        let header = BatchHeader::parse(batch)?;
+        next_offset = next_offset.max(header.next_offset().0);
+        let count_below = |wanted: &[u64], end| wanted.partition_point(|offset| *offset < end);
+        if wanted
+            .is_some_and(|wanted| count_below(wanted, header.base_offset) == count_below(wanted, next_offset))
+        {
+            continue;
+        }
         let decoded = decode_records(batch, MAX_DECOMPRESSED_BATCH_BYTES).map_err(|error| {
             ApiError::new(ErrorCode::StorageFault, "failed to decode the records of a queue")
                 .reason(error.to_string())
         })?;
         decompressed += decoded.iter().map(DispatcherInputRecord::size).sum::<usize>();
         records.extend(decoded.into_iter().filter(|record| record.offset.0 >= from));
-        next_offset = next_offset.max(BatchHeader::parse(batch)?.next_offset().0);
     }
     Ok(RecordsReadFromLog { records, next_offset })
 }
@@ -430,7 +447,7 @@ pub(crate) async fn read_offsets(
 ) -> Result<(Vec<Arc<OwnedRecord>>, usize), ApiError> {
     let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
     while let Some(first) = offsets.get(scanned).filter(|_| found.is_empty() || bytes < max_bytes) {
-        let chunk = match read_chunk(replica, *first, remote_wait).await {
+        let chunk = match read_selected_batches(replica, *first, remote_wait, Some(offsets)).await {
             Err(error) if scanned > 0 && error.code == ErrorCode::RemoteStorageUnavailable => break,
             chunk => chunk?,
         };
