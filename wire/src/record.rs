@@ -59,6 +59,7 @@ mod stray_producer_fields;
 mod validate_without_decompress;
 mod varint;
 mod zstd_contexts;
+mod zstd_window;
 
 pub use batch_header::{
     BatchHeader, BatchIter, ProducerStamp, is_outside_transactions, records_in, seal, set_append_time,
@@ -82,6 +83,7 @@ pub use null::{is_null, null};
 pub use record_iter::RecordView;
 pub use stray_producer_fields::clear_stray_producer_fields;
 pub use validate_without_decompress::validate_batch;
+pub use zstd_window::widen_zstd_window;
 #[expect(deprecated, reason = "existing applications import these names")]
 pub use {
     filter_records::{KeyOf, passed_over, thinned},

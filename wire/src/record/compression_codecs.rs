@@ -10,7 +10,7 @@ use crate::limits::{INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX};
 
 /// Maximum zstd window size, as a power of two. Larger windows are rejected, because the sender would
 /// otherwise control the decoder's memory use.
-const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+pub(super) const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 /// The window of a streaming encoder at level 22. The decoder touches only as much of it as it outputs.
 pub(super) const PRODUCER_ZSTD_WINDOW_LOG_MAX: u32 = 27;
 /// The magic bytes of the xerial snappy framing. They are followed by the version and the minimum compatible

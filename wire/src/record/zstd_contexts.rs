@@ -24,7 +24,8 @@ const MAX_HEADER_BYTES: usize = 18;
 /// A window descriptor has an exponent above this one in its five high bits (RFC 8878, section 3.1.1.1.2).
 const MIN_WINDOW_LOG: u32 = 10;
 const MAX_WINDOW_LOG: u32 = 30;
-/// Released brokers have stored frames of up to this content size without checking their window.
+/// Released brokers did not check the window of a first frame of up to this declared size, and did not always check
+/// that of later frames.
 const UNCHECKED_CONTENT_BYTES: u64 = 32;
 /// The tables and block buffers of a decoder.
 const DECODER_OVERHEAD_BYTES: usize = 384 << 10;
@@ -85,7 +86,8 @@ fn decompress_frame(
         }
         _ => content_size > Some(1 << window_log_max),
     };
-    if exceeds_max_window && content_size.is_none_or(|size| size > UNCHECKED_CONTENT_BYTES) {
+    if exceeds_max_window && content_size.is_none_or(|size| size > UNCHECKED_CONTENT_BYTES && out.is_empty())
+    {
         return Err(DecompressionError::invalid("the frame's window is too large"));
     }
     let (start, mut decoder) = (out.len(), Decoder::with_context(head.chain(rest), context));
@@ -100,6 +102,6 @@ fn decompress_frame(
     Ok(())
 }
 
-fn window_descriptor(window_log: u32) -> u8 {
-    ((window_log.min(MAX_WINDOW_LOG) - MIN_WINDOW_LOG) << 3).to_le_bytes()[0]
+pub(super) fn window_descriptor(window_log: u32) -> u8 {
+    ((window_log.clamp(MIN_WINDOW_LOG, MAX_WINDOW_LOG) - MIN_WINDOW_LOG) << 3).to_le_bytes()[0]
 }

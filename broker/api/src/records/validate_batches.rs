@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
 use wire::record::{
     BatchHeader, Compression, DecompressedBatch, RecordError, RecordView, admit_and_inspect,
-    recompress_batch, split_batches,
+    recompress_batch, split_batches, widen_zstd_window,
 };
 
 use crate::invalid;
@@ -90,6 +90,7 @@ fn admit(
             },
         )
     };
+    let initial_budget = *decompress_budget;
     let admitted = match (check(batch, decompress_budget), compressed) {
         // A high compression ratio fails as `InflatedTooLarge` or `Count`, and a large zstd window as `Inflate`.
         (
@@ -102,6 +103,12 @@ fn admit(
         ) => run_blocking_in_place(|| -> Result<_, ApiError> {
             Ok(check(recompress(checks.topic, &batch, decompress_budget)?, decompress_budget)?)
         })?,
+        (Ok((header, batch)), Some(_)) => {
+            match widen_zstd_window(header, &batch, initial_budget - *decompress_budget) {
+                Some(widened) => widened,
+                None => run_blocking_in_place(|| recompress(checks.topic, &batch, &mut { initial_budget }))?,
+            }
+        }
         (admitted, _) => admitted?,
     };
     checks.finish_batch(&admitted.0, found)?;
@@ -181,7 +188,7 @@ mod tests {
         DECOMPRESSED_RECORD_BYTES_MAX, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX,
     };
     use wire::ids::{PartitionIndex, ProducerId};
-    use wire::record::RecordBatchBuilder;
+    use wire::record::{BATCH_HEADER_LEN, RecordBatchBuilder, seal, validate_batch};
 
     use super::*;
 
@@ -234,6 +241,35 @@ mod tests {
                 expected,
                 "{timestamp_ms}, {size}"
             );
+        }
+    }
+
+    #[test]
+    fn zstd_batch_that_understates_its_window_is_stored_in_a_form_that_consumers_can_decode() {
+        let topic = topic_with_limit(TIMESTAMP_AFTER_MAX, 10);
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.push(NOW_MS, None, Some(&[7; 5000]), &[]);
+        let plain = builder.build().unwrap();
+        let (header, records) = plain.split_at(BATCH_HEADER_LEN);
+        for frame_bytes in [records.len(), 3000] {
+            let mut batch = header.to_vec();
+            for part in records.chunks(frame_bytes) {
+                let mut frame = zstd::encode_all(part, 1).unwrap();
+                // The window descriptor for 1 KiB.
+                frame[5] = 0;
+                batch.extend(frame);
+            }
+            assert!(zstd::decode_all(&batch[BATCH_HEADER_LEN..]).is_err());
+            let length = u32::try_from(batch.len() - 12).unwrap();
+            batch[8..12].copy_from_slice(&length.to_be_bytes());
+            batch[22] = Compression::Zstd.id();
+            seal(&mut batch);
+            let checks = RecordChecks::with_key_check_only(&topic);
+            let (batches, _) =
+                validate_batches(batch.into(), &mut { INFLATED_BYTES_MAX }, &checks, None).unwrap();
+            let (header, stored) = &batches[0];
+            assert_eq!(validate_batch(stored).unwrap(), *header);
+            assert_eq!(zstd::decode_all(&stored[BATCH_HEADER_LEN..]).unwrap(), records);
         }
     }
 
