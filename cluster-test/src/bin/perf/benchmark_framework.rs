@@ -154,8 +154,9 @@ impl Benchmark {
         let mut runs: BTreeMap<&'static str, Vec<Measurements>> = BTreeMap::new();
         let mut errors: BTreeMap<&'static str, String> = BTreeMap::new();
         let run_count = self.runs.unwrap_or(options.runs);
-        for run in 1..=run_count {
-            for system in &self.systems {
+        for (first, run) in (1..=run_count).enumerate() {
+            // The order rotates, because a system also pays for the background work of the one before it.
+            for system in self.systems.iter().cycle().skip(first).take(self.systems.len()) {
                 if errors.contains_key(system.name) {
                     continue;
                 }

@@ -29,6 +29,7 @@ pub(crate) fn draw(results: &[BenchmarkResult], path: &Path) -> Result<()> {
         for (row, (label, _)) in (1..).zip(&rows) {
             draw_label(canvas, label, 12, row)?;
         }
+        draw_label(canvas, "Altair with fsync, Kafka without", 12, 0)?;
         let (_, panels) = canvas.split_horizontally(LABEL_WIDTH);
         for (index, panel) in panels.split_evenly((1, PANELS.len())).iter().enumerate() {
             let (_, title, is_higher_better) = PANELS[index];

@@ -21,7 +21,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// What the client and the brokers did in the measured period of one load.
 pub(crate) struct LoadResult {
     pub(crate) client: ClientReport,
-    pub(super) brokers: BrokerCounters,
+    pub(super) brokers: ResourceCounters,
 }
 
 /// The `report` type of the client.
@@ -37,7 +37,7 @@ pub(crate) struct ClientReport {
 
 /// Totals over all brokers, and the idle time of their machine.
 #[derive(Default)]
-pub(super) struct BrokerCounters {
+pub(super) struct ResourceCounters {
     cpu_seconds: f64,
     wal_cpu_seconds: f64,
     jit_cpu_seconds: f64,
@@ -55,7 +55,7 @@ pub(crate) fn run_load(cluster: &BenchmarkCluster, flags: &str, duration: Durati
     let mut child = command.args(flags.split(' ')).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let output = BufReader::new(child.stdout.take().context("the load client has no output")?);
     let samples: Result<Vec<_>> =
-        output.lines().map(|line| Ok((line?, BrokerCounters::read(cluster)?))).collect();
+        output.lines().map(|line| Ok((line?, ResourceCounters::read(cluster)?))).collect();
     ensure!(child.wait()?.success(), "the load `{flags}` failed");
     let samples = samples?;
     let [(_, before), (report, after)] =
@@ -112,7 +112,7 @@ impl LoadResult {
     }
 }
 
-impl BrokerCounters {
+impl ResourceCounters {
     fn read(cluster: &BenchmarkCluster) -> Result<Self> {
         let idle_seconds = read_idle_seconds()?;
         let mut counters = Self { idle_seconds, cpu_seconds: cluster.cpu_seconds()?, ..Self::default() };

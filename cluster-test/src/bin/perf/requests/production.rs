@@ -20,7 +20,7 @@ const WAITING_FLAGS: &str = "-producers 16 -in-flight 4 -size 1500";
 const WAITING_LZ4_FLAGS: &str = "-producers 16 -in-flight 4 -size 1500 -compression lz4";
 /// With values of 1 KiB, the CPU time per record is also that per KiB.
 const REPLAY_FLAGS: &str = "-topic replay -linger 5ms -size 1024 -replay 300000";
-const TRANSACTION_FLAGS: &str = "-topic transactions -size 100 -transaction 10";
+const TRANSACTION_FLAGS: &str = "-topic transactions -size 100 -linger 10ms -transaction 10";
 const SDK_ARGS: &str = "produce --record-size 100 --batch-size 256KiB --partitions 6";
 /// A JVM warms up with the number of requests, so several producers commit transactions here.
 const KAFKA_WARMUP: WarmupLoads = &[
@@ -28,13 +28,15 @@ const KAFKA_WARMUP: WarmupLoads = &[
     (LZ4_FLAGS, 1),
     (ZSTD_FLAGS, 1),
     (REPLAY_FLAGS, 1),
-    ("-topic transactions -size 100 -transaction 10 -producers 8", 3),
+    ("-topic transactions -size 100 -linger 10ms -transaction 10 -producers 8", 3),
 ];
 
 impl RequestSuite {
     pub(crate) fn production_benchmarks(&self) -> Vec<Benchmark> {
         let mut clusters = vec![WarmCluster::altair(ALTAIR, altair())];
-        clusters.extend(self.with_kafka.then(|| WarmCluster::kafka_for(KAFKA_WARMUP, self.max_kafka_warmup)));
+        clusters.extend(
+            self.with_kafka.then(|| WarmCluster::kafka_with_warmup(KAFKA_WARMUP, self.max_kafka_warmup)),
+        );
         clusters.extend(self.baseline.clone().map(|binary| WarmCluster::altair(BASELINE, binary)));
         let duration = self.options.duration;
         let system = |cluster: &Rc<WarmCluster>, flags: &'static str| {

@@ -42,10 +42,10 @@ impl WarmCluster {
     }
 
     pub(super) fn kafka(max_warmup: Duration) -> Rc<Self> {
-        Self::kafka_for(UNCOMPRESSED_WARMUP, max_warmup)
+        Self::kafka_with_warmup(UNCOMPRESSED_WARMUP, max_warmup)
     }
 
-    pub(super) fn kafka_for(loads: WarmupLoads, max_warmup: Duration) -> Rc<Self> {
+    pub(super) fn kafka_with_warmup(loads: WarmupLoads, max_warmup: Duration) -> Rc<Self> {
         Rc::new(Self { name: KAFKA, kind: BrokerKind::Kafka { loads, max_warmup }, cluster: OnceCell::new() })
     }
 

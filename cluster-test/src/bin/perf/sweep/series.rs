@@ -2,8 +2,9 @@
 
 use super::axis::Axis;
 
-/// A step is saturated below either limit. Queueing then explains a rise in latency.
 const MIN_ACHIEVED_PERCENT: f64 = 90.0;
+/// Below this limit, a step is saturated, and queueing explains a rise in latency. A missed rate alone does not
+/// count, because a lock or a timer can cause it.
 const MIN_IDLE_PERCENT: f64 = 20.0;
 const MAX_GROWTH: f64 = 2.0;
 /// Applies if the step itself doubles the work, so that a factor of two is expected.
@@ -61,7 +62,7 @@ impl Step {
     }
 
     pub(super) fn is_saturated(&self) -> bool {
-        self.misses_rate() || self.idle_percent < MIN_IDLE_PERCENT
+        self.idle_percent < MIN_IDLE_PERCENT
     }
 
     pub(super) fn merge(&mut self, run: Self) {
@@ -88,7 +89,7 @@ impl Series {
             }
             _ => MAX_GROWTH,
         };
-        Some(step.get(metric) / previous.get(metric)).filter(|growth| *growth > limit)
+        Some(step.get(metric) / previous.get(metric)).filter(|growth| growth.is_finite() && *growth > limit)
     }
 
     pub(super) fn has_cliff(&self, index: usize) -> bool {
@@ -129,7 +130,7 @@ mod tests {
             (Axis::BatchSize, [BASE, slower(2.2)], [false, true]),
             (Axis::Consumers, [BASE, slower(2.6)], [true, true]),
             (Axis::Rate, [BASE, Step { idle_percent: 5.0, ..slower(8.0) }], [false, true]),
-            (Axis::Rate, [BASE, Step { achieved_percent: 70.0, ..slower(8.0) }], [false, true]),
+            (Axis::Rate, [BASE, Step { achieved_percent: 70.0, ..slower(8.0) }], [true, true]),
             (Axis::Rate, [Step { idle_percent: 5.0, ..BASE }, slower(8.0)], [false, false]),
         ] {
             let series = Series { axis, codec: String::new(), steps: steps.into() };
