@@ -1,7 +1,7 @@
-//! Measures the share of its time that the WAL writer's thread waits for a CPU.
+//! Reads the kernel's CPU pressure: the share of time in which runnable threads wait for a CPU.
 //!
-//! Unlike the broker's own CPU usage, that share reflects other processes, and means the same on any number of cores.
-//! It falls when writes are delayed, so a delay cannot sustain itself.
+//! Unlike the broker's own CPU usage, that share reflects other processes and a container's CPU limit. See
+//! <https://docs.kernel.org/accounting/psi.html>.
 
 #![expect(clippy::disallowed_types, reason = "simulations have no writer thread, and never read this file")]
 
@@ -9,38 +9,43 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-/// The weight of a new sample in the moving average.
+/// The first file describes the container, if there is one.
+const PRESSURE_FILES: [&str; 2] = ["/sys/fs/cgroup/cpu.pressure", "/proc/pressure/cpu"];
+/// The weight of a new sample in the moving average. The kernel's own averages span ten seconds or more.
 const SAMPLE_WEIGHT: f64 = 0.25;
 
-/// The recent scheduling statistics of one thread.
+/// A moving average of the CPU pressure.
 pub(super) struct CpuPressureGauge {
-    /// See <https://docs.kernel.org/scheduler/sched-stats.html>.
-    schedstat: File,
-    /// The time that the thread had spent in a run queue at the last sample.
+    file: File,
+    /// The total waiting time at the last sample.
     total_wait: Duration,
     average: f64,
 }
 
 impl CpuPressureGauge {
-    /// Returns `None` if the operating system does not provide the statistics.
-    pub(super) fn for_current_thread() -> Option<Self> {
-        File::open("/proc/thread-self/schedstat").ok().map(Self::new)
+    /// Returns `None` if the operating system does not report CPU pressure.
+    pub(super) fn open() -> Option<Self> {
+        PRESSURE_FILES.iter().find_map(|path| Self::new(File::open(path).ok()?))
     }
 
-    fn new(schedstat: File) -> Self {
-        Self { schedstat, total_wait: Duration::ZERO, average: 0.0 }
+    fn new(file: File) -> Option<Self> {
+        Some(Self { total_wait: read_total_wait(&file)?, file, average: 0.0 })
     }
 
-    /// Returns the recent share, between 0 and 1. `elapsed` is the time since the previous call.
+    /// Returns the recent pressure, between 0 and 1. `elapsed` is the time since the previous call.
     pub(super) fn sample(&mut self, elapsed: Duration) -> Option<f64> {
-        let mut text = [0; 64];
-        let len = self.schedstat.read_at(&mut text, 0).ok()?;
-        let total_wait =
-            Duration::from_nanos(std::str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse().ok()?);
+        let total_wait = read_total_wait(&self.file)?;
         let wait = total_wait.saturating_sub(std::mem::replace(&mut self.total_wait, total_wait));
         self.average += SAMPLE_WEIGHT * (wait.div_duration_f64(elapsed).min(1.0) - self.average);
         Some(self.average)
     }
+}
+
+fn read_total_wait(file: &File) -> Option<Duration> {
+    let mut text = [0; 256];
+    let len = file.read_at(&mut text, 0).ok()?;
+    let (_, micros) = std::str::from_utf8(&text[..len]).ok()?.lines().next()?.split_once("total=")?;
+    micros.parse().ok().map(Duration::from_micros)
 }
 
 #[cfg(test)]
@@ -48,12 +53,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pressure_fades_once_the_thread_stops_waiting() {
-        let mut gauge = CpuPressureGauge::new(tempfile::tempfile().unwrap());
-        let samples = ["", "400 500 7\n", "700 500 9\n"].map(|text| {
-            gauge.schedstat.write_all_at(text.as_bytes(), 0).unwrap();
-            gauge.sample(Duration::from_micros(1))
-        });
-        assert_eq!(samples, [None, Some(0.125), Some(0.093_75)]);
+    fn pressure_fades_once_threads_stop_waiting() {
+        let file = tempfile::tempfile().unwrap();
+        let open = || CpuPressureGauge::new(file.try_clone().unwrap());
+        let write = |micros: u32| {
+            let text = format!("some avg10=0.00 avg60=2.37 avg300=26.38 total={micros}\nfull total=0\n");
+            file.write_all_at(text.as_bytes(), 0).unwrap();
+        };
+        assert!(open().is_none());
+        write(7000);
+        let mut gauge = open().unwrap();
+        write(7500);
+        assert_eq!([1, 1].map(|ms| gauge.sample(Duration::from_millis(ms))), [Some(0.125), Some(0.093_75)]);
     }
 }

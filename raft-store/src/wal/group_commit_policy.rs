@@ -13,9 +13,9 @@ const SAMPLE_WINDOW: Duration = Duration::from_millis(100);
 /// their requests themselves, and fewer requests leave little to wait for.
 const ACTIVE_GROUPS_THRESHOLD: usize = 64;
 const REQUESTS_THRESHOLD: usize = 150;
-/// The delay grows from zero to `CPU_DELAY_MAX` between these shares of time that the writer waits for a CPU.
-const CPU_PRESSURE_MIN: f64 = 0.1;
-const CPU_PRESSURE_MAX: f64 = 0.2;
+/// The delay grows from zero to `CPU_DELAY_MAX` between these shares of time in which threads wait for a CPU.
+const CPU_PRESSURE_MIN: f64 = 0.5;
+const CPU_PRESSURE_MAX: f64 = 0.75;
 const CPU_DELAY_MAX: Duration = Duration::from_millis(8);
 /// A bulk load is at least this many groups and bytes within `SAMPLE_WINDOW`. Its entries arrive in bursts,
 /// and without a delay the first entry of each burst would get an fsync of its own.
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn many_groups_are_delayed_in_proportion_to_cpu_pressure() {
-        let pressures = [None, Some(0.09), Some(0.125), Some(0.2), Some(1.0)];
+        let pressures = [None, Some(0.5), Some(0.5625), Some(0.75), Some(1.0)];
         let delays =
             |groups| pressures.map(|pressure| delay_us(&policy_after(groups, SMALL_WRITE, pressure), true));
         assert_eq!(delays(200), [0, 0, 2000, 8000, 8000]);
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn delay_ends_with_the_load() {
-        let mut policy = policy_after(200, SMALL_WRITE, Some(0.5));
+        let mut policy = policy_after(200, SMALL_WRITE, Some(0.8));
         assert_eq!(policy.delay(true, policy.window_start + 2 * SAMPLE_WINDOW), None);
         policy
-            .record_write(&BTreeSet::new(), SMALL_WRITE, policy.window_start + SAMPLE_WINDOW, |_| Some(0.5));
+            .record_write(&BTreeSet::new(), SMALL_WRITE, policy.window_start + SAMPLE_WINDOW, |_| Some(0.8));
         assert_eq!(delay_us(&policy, true), 0);
     }
 
@@ -161,11 +161,11 @@ mod tests {
             policy_after(groups, write, Some(cpu_pressure))
         };
         assert_eq!(delay_us(&policy(12, 220, 0.0), true), 0, "the disk and the CPUs are mostly idle");
-        assert_eq!(delay_us(&policy(12, 220, 0.5), true), 110);
+        assert_eq!(delay_us(&policy(12, 220, 0.8), true), 110);
         assert_eq!(delay_us(&policy(12, 400, 0.0), true), 200);
         assert_eq!(delay_us(&policy(12, 5000, 0.0), true), 300);
         assert_eq!(delay_us(&policy(12, 5000, 0.0), false), 0, "queued requests have already waited");
-        assert_eq!(delay_us(&policy(12, 50, 0.5), true), 0, "a fast disk needs no delay");
-        assert_eq!(delay_us(&policy(1, 5000, 0.5), true), 0, "one group combines its requests itself");
+        assert_eq!(delay_us(&policy(12, 50, 0.8), true), 0, "a fast disk needs no delay");
+        assert_eq!(delay_us(&policy(1, 5000, 0.8), true), 0, "one group combines its requests itself");
     }
 }

@@ -21,7 +21,7 @@ pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
     let shared = Arc::clone(&writer.shared);
     let thread = std::thread::Builder::new().name("wal".into()).spawn(move || {
         let _guard = WriterPanicGuard(Arc::clone(&writer.shared));
-        writer.cpu_pressure = CpuPressureGauge::for_current_thread();
+        writer.cpu_pressure = CpuPressureGauge::open();
         loop {
             match writer.step(WriterStepWaitMode::Block) {
                 WriterStepOutcome::Closed | WriterStepOutcome::Failed => return,
