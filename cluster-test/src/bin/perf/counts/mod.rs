@@ -47,8 +47,8 @@ const LZ4_BATCHES: CountedLoad = CountedLoad {
     partitions: 12,
     records_per_second: 20_000,
     flags: "-compression lz4 -size 500 -batch 100 -linger 20ms",
-    instructions: 100_000.0,
-    allocations: 3.2,
+    instructions: 9_400.0,
+    allocations: 3.0,
 };
 const MAX_INCREASE: f64 = 1.1;
 /// A much lower count is either a gain that must be recorded above, or a measurement that misses something.
