@@ -1,7 +1,7 @@
 //! The group commit policy: decides how long a write waits for more requests.
 //!
 //! Requests that arrive during a write always share the next one. Waiting for more saves CPU time and fsyncs at the
-//! expense of latency, so the writer waits only while it measures a shortage of one of them.
+//! expense of latency, so the writer waits only while it measures CPU or disk pressure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
