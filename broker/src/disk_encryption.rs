@@ -56,7 +56,7 @@ impl EncryptedDataDir {
     /// Switches to the newest file format as soon as the feature level rules out a rollback.
     pub(crate) fn follow_feature_level(&self, metadata: &Metadata) {
         let (disk, mut images, stop) = (self.disk.clone(), metadata.watch_topology(), self.env.tasks.token());
-        self.env.tasks.spawn("encryption-format", 0, async move {
+        self.env.tasks.spawn("encryption-format", async move {
             while images.borrow_and_update().feature_level < feature_level::SECOND_HEADER_BLOCK {
                 tokio::select! {
                     biased;

@@ -194,7 +194,7 @@ mod tests {
                 drop(stream.write_all(response.as_bytes()).await);
             }
         };
-        TaskScope::root(FatalShutdown::new()).spawn("proxy", 0, serve);
+        TaskScope::root(FatalShutdown::new()).spawn("proxy", serve);
         let proxy = HttpProxy::from_env(|name| (name == "HTTPS_PROXY").then(|| address.clone())).unwrap();
         let Ok(client) = HttpClient::with_proxy(proxy, true) else {
             return test_support::skip("this machine has no root certificates");

@@ -44,7 +44,7 @@ pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &TaskScope)
         return;
     }
     let (config, api, stop) = (config.clone(), api.clone(), tasks.token());
-    tasks.spawn("issuer", 0, async move {
+    tasks.spawn("issuer", async move {
         let refresh_loop = async {
             let mut last_error = String::new();
             loop {

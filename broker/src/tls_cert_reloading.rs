@@ -52,7 +52,7 @@ pub fn load(config: &TlsConfig) -> Result<Option<Arc<BrokerTlsContext>>> {
 /// Existing connections are not affected by a reload.
 pub(crate) fn spawn_reloader(config: &TlsConfig, tls: &Arc<BrokerTlsContext>, api: &Api, tasks: &TaskScope) {
     let (config, tls, api, stop) = (config.clone(), tls.clone(), api.clone(), tasks.token());
-    tasks.spawn("certificates", 0, async move {
+    tasks.spawn("certificates", async move {
         let (mut loaded_files, mut last_error, mut last_warned) =
             (read_files(&config).ok(), String::new(), None);
         loop {

@@ -103,7 +103,7 @@ pub(crate) fn start(
         SpanExporter { collector, broker, clock, client, metrics, receiver, batch, last_error };
     let tasks = env.tasks.child("traces");
     let stop = tasks.token();
-    tasks.spawn("traces", 0, async move {
+    tasks.spawn("traces", async move {
         tokio::select! {
             () = stop.cancelled() => {}
             () = exporter.run() => {}

@@ -261,7 +261,7 @@ impl RunningFrontend {
             Arc::new(Semaphore::new(FileDescriptorBudget::current().rejected_connections()));
         let acceptor =
             ClientAcceptor { name, handler, tls, connections, tasks: tasks.clone(), rejection_permits };
-        tasks.spawn("accept", 0, Arc::new(acceptor).run(accept_loop));
+        tasks.spawn("accept", Arc::new(acceptor).run(accept_loop));
         Ok(Self { name, address, tasks })
     }
 
@@ -308,7 +308,7 @@ impl ClientAcceptor {
     fn spawn_connection(&self, stream: BoxStream, peer_addr: SocketAddr, admission: ConnectionPermit) {
         let (handler, tasks, listener) = (self.handler.clone(), self.tasks.clone(), self.name);
         let (tls, stop) = (self.tls.clone(), self.tasks.token());
-        self.tasks.spawn("connection", 0, async move {
+        self.tasks.spawn("connection", async move {
             // The handshake runs in the connection's own task and under its permit, before the handler reads
             // the first byte.
             let (stream, tls_info) = match tls {
@@ -346,7 +346,7 @@ impl ClientAcceptor {
         let Ok(permit) = self.rejection_permits.clone().try_acquire_owned() else { return };
         let acceptor = self.clone();
         // Best effort: it does not matter whether the client receives the response.
-        self.tasks.spawn("refusal", 0, async move {
+        self.tasks.spawn("refusal", async move {
             drop(acceptor.respond_to_rejected(stream, peer_addr, permit, error).await)
         });
     }

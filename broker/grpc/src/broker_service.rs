@@ -100,7 +100,7 @@ calls! {
     ) -> Result<Response<Self::ProduceStreamStream>, Status> {
         let context = request_context(&request, Duration::ZERO);
         let (pump, responses) = produce_stream::open(self.api.clone(), context, request.into_inner());
-        self.tasks.spawn("produce-stream", 0, pump);
+        self.tasks.spawn("produce-stream", pump);
         Ok(Response::new(responses))
     }
 

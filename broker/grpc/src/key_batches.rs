@@ -44,11 +44,7 @@ impl KeyBatches for GrpcService {
         // The operations hold locks of their partitions, so they must not wait for a client that stops reading. They
         // run in a task of their own, and the channel has space for all results.
         let (sender, mut receiver) = mpsc::channel(operations.len());
-        self.tasks.spawn(
-            "key-batch",
-            0,
-            run_operations(self.api.clone(), context, limiter, operations, sender),
-        );
+        self.tasks.spawn("key-batch", run_operations(self.api.clone(), context, limiter, operations, sender));
         // The response headers share a socket write with the first results.
         let first = receiver.recv().await;
         let results = futures::stream::iter(first).chain(ReceiverStream::new(receiver));

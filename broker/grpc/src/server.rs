@@ -93,7 +93,7 @@ fn build_services(
         };
     }
     let (reporter, health) = tonic_health::server::health_reporter();
-    tasks.spawn("grpc-health", 0, report_health(reporter, api.clone(), tasks.clone()));
+    tasks.spawn("grpc-health", report_health(reporter, api.clone(), tasks.clone()));
     let reflection = || {
         Reflection::configure()
             .register_encoded_file_descriptor_set(pb::FILE_DESCRIPTOR_SET)

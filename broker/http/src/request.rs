@@ -160,7 +160,7 @@ impl HttpRequest {
         let upgrading = hyper::upgrade::on(&mut request);
         connection.timeouts.mark_upgraded();
         let tasks = connection.tasks.clone();
-        tasks.spawn("http-upgraded", 0, async move {
+        tasks.spawn("http-upgraded", async move {
             // An error means that the client disconnected before it received the response.
             let Ok(upgraded) = upgrading.await else { return };
             let stream: BoxStream = Box::new(TokioIo::new(upgraded));

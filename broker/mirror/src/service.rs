@@ -37,7 +37,7 @@ impl MirrorService {
         metrics.set_sampler(move || {
             weak.upgrade().map(|supervisor| supervisor.sample_topics()).unwrap_or_default()
         });
-        tasks.spawn("mirrors", 0, supervisor.run());
+        tasks.spawn("mirrors", supervisor.run());
         Self(tasks)
     }
 
@@ -138,7 +138,7 @@ impl Supervisor {
             )
             .await;
         });
-        self.tasks.spawn("mirror", 0, task.map(drop));
+        self.tasks.spawn("mirror", task.map(drop));
         RunningMirror { mirror: mirror.clone(), progress, task: handle }
     }
 

@@ -201,7 +201,7 @@ impl ConnectionPool {
         let stream = TokioIo::new(EarlyResponseStream::new(stream, has_unsent_data.clone()));
         let (sender, connection) = http.handshake(stream).await.map_err(RequestError::ConnectionLost)?;
         let (close_guard, closed) = oneshot::channel::<()>();
-        self.tasks.spawn("push connection", 0, async move {
+        self.tasks.spawn("push connection", async move {
             tokio::select! {
                 // Connection errors are reported to the caller that is waiting for the response.
                 _ = connection => {}

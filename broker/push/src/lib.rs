@@ -120,7 +120,7 @@ impl PushService {
                 Duration::from_secs(1) / MAX_PROBES_PER_SECOND,
             )),
         };
-        tasks.spawn("push queues", 0, supervise(endpoints, Arc::new(context)));
+        tasks.spawn("push queues", supervise(endpoints, Arc::new(context)));
         Self(tasks)
     }
 

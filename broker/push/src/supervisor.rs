@@ -111,7 +111,7 @@ pub(crate) async fn supervise(registry: Arc<EndpointRegistry>, context: Arc<Shar
             let (changes, worker_changes) = watch::channel(queue);
             let endpoint = Arc::new(EndpointHealthAndLimits::default());
             registry.endpoints().insert(id, endpoint.clone());
-            context.tasks.spawn("push", 0, PushWorker::new(context.clone(), endpoint, worker_changes).run());
+            context.tasks.spawn("push", PushWorker::new(context.clone(), endpoint, worker_changes).run());
             workers.insert(id, changes);
         }
         tokio::select! {

@@ -192,7 +192,7 @@ fn start_wal_writer(
             raft_store::drive_in_thread(writer).map(Some).map_err(BrokerStartError::wrap(None, message))
         }
         WalDriver::Task => {
-            tasks.spawn("wal", 0, raft_store::drive_in_task(writer));
+            tasks.spawn("wal", raft_store::drive_in_task(writer));
             Ok(None)
         }
     }

@@ -72,7 +72,7 @@ impl MockWebhookEndpoint {
 }
 
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, task);
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", task);
 }
 
 async fn serve(

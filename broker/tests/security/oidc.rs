@@ -64,7 +64,7 @@ impl MockIssuer {
                 drop(stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await);
             }
         };
-        TaskScope::root(FatalShutdown::new()).spawn("issuer", 0, serve);
+        TaskScope::root(FatalShutdown::new()).spawn("issuer", serve);
         Self { address, keys, publishes_both_keys, responding }
     }
 

@@ -79,7 +79,7 @@ pub async fn send(address: SocketAddr, request_line: &str, body: Value) -> (u16,
 pub async fn start_endpoint() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", async move {
         while let Ok((stream, _)) = listener.accept().await {
             // Ignore clients that disconnect in the middle of a request.
             let _ = handle_request(stream).await;

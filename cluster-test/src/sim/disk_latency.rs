@@ -27,7 +27,7 @@ impl BlockingExecutor for DelayedDiskJobRunner {
             job();
             return;
         }
-        self.tasks.spawn("device", 0, async move {
+        self.tasks.spawn("device", async move {
             tokio::time::sleep(delay).await;
             job();
         });

@@ -31,7 +31,7 @@ impl Api {
     /// Spawns the task that compacts the partitions of compacted topics while this broker leads them.
     pub fn spawn_compaction_driver(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("compaction", 0, async move {
+        tasks.spawn("compaction", async move {
             let mut announced = AnnouncedCompactionRounds::new();
             loop {
                 tokio::select! {

@@ -80,7 +80,7 @@ impl QueueLayer {
             && let Some(tasks) = self.registry.tasks()
         {
             let (api, (sender, response)) = (self.clone(), oneshot::channel());
-            tasks.spawn("gone", 0, async move {
+            tasks.spawn("gone", async move {
                 drop(sender.send(api.poll_leaders(admitted, context, request, worker).await))
             });
             return Box::pin(async move { response.await.unwrap_or_else(|_| Err(not_leader_error())) });
@@ -226,7 +226,7 @@ impl QueueLayer {
         // immediately.
         let (api, queue) = (self.clone(), queue.clone());
         let (sender, response) = oneshot::channel();
-        tasks.spawn("receive", 0, async move {
+        tasks.spawn("receive", async move {
             let received =
                 api.receive_remote(leader, &request, worker, Instant::now() + NO_WAIT_TIMEOUT).await;
             if let Err(Ok(ReceiveResponse { records, .. })) = sender.send(received) {

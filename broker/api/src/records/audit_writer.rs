@@ -42,7 +42,7 @@ impl RecordsLayer {
     /// security is disabled.
     pub fn start_security_tasks(&self, tasks: &TaskScope) {
         if self.access.is_security_enabled() {
-            tasks.spawn("audit-trail", 0, self.clone().run_audit_writer(tasks.clone()));
+            tasks.spawn("audit-trail", self.clone().run_audit_writer(tasks.clone()));
             self.access.spawn_user_tasks(tasks);
         }
     }

@@ -49,7 +49,7 @@ impl Drop for CoalesceFlushGuard {
             && let Some(tasks) = records.coalescer.tasks.get()
         {
             let (records, queue_key, stop) = (records.clone(), *queue_key, tasks.token());
-            tasks.spawn("together", 0, async move {
+            tasks.spawn("together", async move {
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = records.drain_coalesce_queue(queue_key) => {}

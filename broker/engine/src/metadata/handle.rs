@@ -503,31 +503,29 @@ fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers)
     let TaskQueueReceivers { commands, commits, forwarded, heartbeats } = receivers;
     tasks.spawn(
         "metadata-proposer",
-        0,
         proposer::run(core.clone(), ProposalLimits::CHANGES, commands, token.clone()),
     );
     tasks.spawn(
         "metadata-commits",
-        0,
         proposer::run(core.clone(), ProposalLimits::OFFSET_COMMITS, commits, token.clone()),
     );
-    tasks.spawn("metadata-forwarded", 0, forwarded_batches::run(core.clone(), forwarded, token.clone()));
-    tasks.spawn("metadata-heartbeats", 0, heartbeat_forwarding::run(core.clone(), heartbeats, token.clone()));
-    tasks.spawn("metadata-coordinator", 0, coordinator::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-forwarded", forwarded_batches::run(core.clone(), forwarded, token.clone()));
+    tasks.spawn("metadata-heartbeats", heartbeat_forwarding::run(core.clone(), heartbeats, token.clone()));
+    tasks.spawn("metadata-coordinator", coordinator::run(core.clone(), token.clone()));
     tasks.spawn_until_stopped(
         "metadata-transactional-ids",
         coordinator::transactional_id_evictor::run(core.clone()),
     );
-    tasks.spawn("metadata-classic-groups", 0, classic::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-classic-groups", classic::run(core.clone(), token.clone()));
     let (watched, images) = (core.watched_groups.clone(), core.shared.groups.subscribe());
-    tasks.spawn("metadata-group-changes", 0, group_change_watchers::run(watched, images, token.clone()));
-    tasks.spawn("metadata-bootstrap", 0, bootstrap::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-controller", 0, controller::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-flush", 0, log_compaction::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-starts", 0, stale_data_dir_check::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-later-era", 0, recovery_epoch::follow_later_epoch(core.clone(), token.clone()));
+    tasks.spawn("metadata-group-changes", group_change_watchers::run(watched, images, token.clone()));
+    tasks.spawn("metadata-bootstrap", bootstrap::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-controller", controller::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-flush", log_compaction::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-starts", stale_data_dir_check::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-later-era", recovery_epoch::follow_later_epoch(core.clone(), token.clone()));
     let core = core.clone();
-    tasks.spawn("metadata-directory", 0, async move {
+    tasks.spawn("metadata-directory", async move {
         let mut image = core.shared.topology.subscribe();
         loop {
             tokio::select! {

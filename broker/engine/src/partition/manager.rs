@@ -45,20 +45,20 @@ impl PartitionManager {
         let shared = Arc::new(PartitionManagerContext::new(args, tasks.clone()));
         shared.watch_disk();
         let stop = tasks.token();
-        tasks.spawn("partition-registry", 0, reconcile::run(shared.clone(), stop.clone()));
-        tasks.spawn("partition-flush", 0, flush::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-registry", reconcile::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-flush", flush::run(shared.clone(), stop.clone()));
         tasks.spawn_until_stopped("disk-watchdog", disk_watchdog::run(shared.clone()));
-        tasks.spawn("leader-report", 0, leader_report::run(shared.clone(), stop.clone()));
-        tasks.spawn("isr-report", 0, isr_report::run(shared.clone(), stop.clone()));
-        tasks.spawn("partition-moves", 0, group_reconfiguration::run(shared.clone(), stop.clone()));
-        tasks.spawn("partition-compaction", 0, compaction_scheduler::run(shared.clone(), stop.clone()));
-        tasks.spawn("key-indexer", 0, indexer::run(shared.clone(), stop.clone()));
-        tasks.spawn("transaction-ends", 0, marker_writer::run(shared.clone(), stop.clone()));
-        tasks.spawn("write-mode-sync", 0, write_mode_sync::run(shared.clone(), stop.clone()));
-        tasks.spawn("partition-retention", 0, retention::run(shared.clone(), stop.clone()));
+        tasks.spawn("leader-report", leader_report::run(shared.clone(), stop.clone()));
+        tasks.spawn("isr-report", isr_report::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-moves", group_reconfiguration::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-compaction", compaction_scheduler::run(shared.clone(), stop.clone()));
+        tasks.spawn("key-indexer", indexer::run(shared.clone(), stop.clone()));
+        tasks.spawn("transaction-ends", marker_writer::run(shared.clone(), stop.clone()));
+        tasks.spawn("write-mode-sync", write_mode_sync::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-retention", retention::run(shared.clone(), stop.clone()));
         scrub::peer_service::register(&shared);
-        tasks.spawn("scrub", 0, scrub::background::run(shared.clone(), stop.clone()));
-        tasks.spawn("producer-expiry", 0, producer_expiry::run(shared.clone(), stop));
+        tasks.spawn("scrub", scrub::background::run(shared.clone(), stop.clone()));
+        tasks.spawn("producer-expiry", producer_expiry::run(shared.clone(), stop));
         if !shared.wal.syncs_every_write() {
             let started_ms = shared.groups.peers().time().now_ms();
             tasks.spawn_until_stopped(

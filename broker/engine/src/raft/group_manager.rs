@@ -105,16 +105,16 @@ impl RaftGroups {
         let links = PeerTransportState::new(env.clone(), identity, config, Arc::new(reserve), trigger_tx);
         links.wal_witness.set_local_wal(wal.clone());
         let tasks = &links.tasks;
-        tasks.spawn("peer-listener", 0, acceptor::listen(links.clone(), listener));
-        tasks.spawn("peer-silence", 0, links.run_failure_detector());
-        tasks.spawn("elections", 0, ElectionScheduler::new(links.clone(), trigger_rx).run());
+        tasks.spawn("peer-listener", acceptor::listen(links.clone(), listener));
+        tasks.spawn("peer-silence", links.run_failure_detector());
+        tasks.spawn("elections", ElectionScheduler::new(links.clone(), trigger_rx).run());
         tasks.spawn_until_stopped(
             "performance-monitor",
             PerformanceMonitor::new(links.state.clone(), wal.clone()).run(),
         );
-        tasks.spawn("wal-watch", 0, watch_wal(links.clone(), wal.clone()));
+        tasks.spawn("wal-watch", watch_wal(links.clone(), wal.clone()));
         let (guard, stop) = (UnregisterGuard(links.clone()), tasks.token());
-        tasks.spawn("peer-unregister", 0, async move {
+        tasks.spawn("peer-unregister", async move {
             stop.cancelled().await;
             drop(guard);
         });
@@ -189,7 +189,7 @@ impl RaftGroups {
         let metrics = raft.metrics();
         let probe = self.0.links.env.probe.for_replica(group.0, replica.0);
         if probe.is_enabled() {
-            tasks.spawn("leads", group.0, report_leadership(raft.server_metrics(), probe.clone()));
+            tasks.spawn("leads", report_leadership(raft.server_metrics(), probe.clone()));
         }
         let running = Arc::new(RunningGroup {
             group: group.0,
@@ -207,7 +207,7 @@ impl RaftGroups {
             running.stop().await;
             return Err(RaftGroupError::AlreadyOpen(group));
         }
-        tasks.spawn("new-group-monitor", group.0, monitor_new_group(group.0, running, self.0.links.clone()));
+        tasks.spawn("new-group-monitor", monitor_new_group(group.0, running, self.0.links.clone()));
         Ok(raft)
     }
 

@@ -21,6 +21,6 @@ impl HttpExecutor {
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for HttpExecutor {
     fn execute(&self, task: F) {
-        self.tasks.spawn(self.name, 0, task);
+        self.tasks.spawn(self.name, task);
     }
 }

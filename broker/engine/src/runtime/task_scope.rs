@@ -160,20 +160,16 @@ impl TaskScope {
         self.len() == 0
     }
 
-    /// Spawns a task in this scope. `shard` identifies related tasks, for a runtime that keeps them on one
-    /// thread. The current runtime ignores it: on two cores, one runtime per core used 2 to 10% more CPU
-    /// time, probably because a connection serves many Raft groups, so each record changed threads twice.
-    /// With many cores and connections pinned as well, it may be worth another try. Polling all tasks of a group
-    /// from one task halves their wake-ups, but saves only 1% of the instructions and no context switch.
-    pub fn spawn(&self, name: &'static str, shard: u64, task: impl Future<Output = ()> + Send + 'static) {
-        let _ = shard;
+    /// Spawns a task in this scope. The task must end when [`TaskScope::token`] is cancelled, or the shutdown
+    /// aborts it at its deadline.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         drop(self.spawn_owned(name, task));
     }
 
     /// Spawns a cancel-safe task, which is dropped when the scope is asked to stop.
     pub fn spawn_until_stopped(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.token();
-        self.spawn(name, 0, async move { _ = stop.run_until_cancelled(task).await });
+        self.spawn(name, async move { _ = stop.run_until_cancelled(task).await });
     }
 
     /// Like [`TaskScope::spawn`], for a task with a result; `Err` holds the panic's message.
@@ -316,7 +312,7 @@ mod tests {
         let tasks = TaskScope::root(FatalShutdown::new());
         let child = tasks.child("child");
         let token = child.token();
-        child.spawn("loop", 0, async move { token.cancelled().await });
+        child.spawn("loop", async move { token.cancelled().await });
         assert_eq!(child.len(), 1);
         assert!(tasks.shutdown(Duration::from_secs(5)).await);
         assert!(child.is_empty());
@@ -325,7 +321,7 @@ mod tests {
     #[tokio::test]
     async fn shutdown_aborts_a_task_that_ignores_the_token() {
         let tasks = TaskScope::root(FatalShutdown::new());
-        tasks.spawn("deaf", 0, std::future::pending());
+        tasks.spawn("deaf", std::future::pending());
         assert!(!tasks.shutdown(Duration::from_millis(10)).await);
         super::wait_idle(&tasks.0).await;
         assert!(tasks.is_empty());
@@ -335,7 +331,7 @@ mod tests {
     async fn panic_stops_broker_and_reports_task_name() {
         let fatal = FatalShutdown::new();
         let tasks = TaskScope::root(fatal.clone());
-        tasks.spawn("bad", 0, async { panic!("boom") });
+        tasks.spawn("bad", async { panic!("boom") });
         assert_eq!(fatal.stopped().await, "task bad panicked: boom");
     }
 
@@ -345,14 +341,14 @@ mod tests {
         struct SpawnsInDrop(TaskScope);
         impl Drop for SpawnsInDrop {
             fn drop(&mut self) {
-                self.0.spawn("late", 0, std::future::pending());
+                self.0.spawn("late", std::future::pending());
             }
         }
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let tasks = TaskScope::root(FatalShutdown::new());
         let guard = SpawnsInDrop(tasks.clone());
         let enter_guard = runtime.enter();
-        tasks.spawn("early", 0, async move {
+        tasks.spawn("early", async move {
             let _guard = guard;
             std::future::pending::<()>().await;
         });
@@ -366,7 +362,7 @@ mod tests {
         let tasks = TaskScope::root(FatalShutdown::new());
         tasks.kill();
         let (sender, mut receiver) = tokio::sync::oneshot::channel::<()>();
-        tasks.spawn("late", 0, async move {
+        tasks.spawn("late", async move {
             let _ = sender.send(());
         });
         super::wait_idle(&tasks.0).await;

@@ -116,7 +116,7 @@ fn serve(
     requests_per_connection: usize,
 ) -> mpsc::Receiver<usize> {
     let (sender, receiver) = mpsc::channel(100);
-    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", async move {
         for index in 0.. {
             let (mut stream, _) = listener.accept().await.unwrap();
             for _ in 0..requests_per_connection {
@@ -137,7 +137,7 @@ async fn send_to_endpoint<F: Future<Output = ()> + Send + 'static>(
     endpoint: impl FnOnce(TcpStream) -> F + Send + 'static,
 ) -> Result<EndpointResponse, RequestError> {
     let (listener, url) = listen().await;
-    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         read_request(&mut stream).await;
         endpoint(stream).await;
@@ -221,7 +221,7 @@ async fn early_response_is_received() {
     let large = || Request::post("/in").body(Full::from(vec![b'x'; 8 << 20])).unwrap();
     for closes in [true, false] {
         let (listener, url) = listen().await;
-        TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
+        TaskScope::root(FatalShutdown::new()).spawn("endpoint", async move {
             let mut open = Vec::new();
             while let Ok((mut stream, _)) = listener.accept().await {
                 stream.read_exact(&mut [0; 100]).await.unwrap();
@@ -318,7 +318,7 @@ async fn serve_tls() -> (u16, TlsClient) {
         .unwrap();
     let (listener, _) = listen().await;
     let port = listener.local_addr().unwrap().port();
-    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", async move {
         let (stream, _) = listener.accept().await.unwrap();
         // The client may reject the certificate.
         if let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await {
@@ -336,7 +336,7 @@ async fn public_endpoint_is_reached_through_proxy() {
     let (listener, _) = listen().await;
     let proxy_url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, mut receiver) = mpsc::channel(9);
-    TaskScope::root(FatalShutdown::new()).spawn("proxy", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("proxy", async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut connect_request = Vec::new();
             while !connect_request.ends_with(b"\r\n\r\n") {
@@ -410,7 +410,7 @@ async fn https_endpoint_certificate_is_verified() {
     let without_roots = new_pool(&format!("https://hooks.example:{port}/"), names(), tls_without_roots());
     let (listener, _) = listen().await;
     let port = listener.local_addr().unwrap().port();
-    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
         read_request(&mut stream).await;

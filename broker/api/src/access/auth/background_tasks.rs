@@ -32,9 +32,9 @@ impl AccessLayer {
     /// Spawns the tasks that create the initial administrator and that close connections with invalid
     /// credentials. If no administrator password is configured, a bootstrap API key is logged instead.
     pub(crate) fn spawn_user_tasks(&self, tasks: &TaskScope) {
-        tasks.spawn("ended-logins", 0, self.clone().close_expired_connections(tasks.clone()));
+        tasks.spawn("ended-logins", self.clone().close_expired_connections(tasks.clone()));
         let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("first-user", 0, async move {
+        tasks.spawn("first-user", async move {
             loop {
                 let result = tokio::select! {
                     biased;

@@ -27,11 +27,11 @@ impl Api {
     /// until `tasks` shuts down.
     pub fn spawn_traffic_sampler(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("partition-growth", 0, async move {
+        tasks.spawn("partition-growth", async move {
             stop.run_until_cancelled(Box::pin(api.grow_partitions())).await;
         });
         let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("traffic", 0, async move {
+        tasks.spawn("traffic", async move {
             loop {
                 // All brokers sample at the same instants, so that their samples can be summed.
                 let remaining_ms = SAMPLE_INTERVAL_MS - api.access.now_ms().rem_euclid(SAMPLE_INTERVAL_MS);

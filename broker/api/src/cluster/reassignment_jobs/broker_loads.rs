@@ -23,7 +23,7 @@ impl Api {
     /// metadata group.
     pub fn spawn_load_collector(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("loads", 0, async move {
+        tasks.spawn("loads", async move {
             let (metadata, mut collected_at) = (&api.access.deps().metadata, None::<Instant>);
             loop {
                 if !metadata.is_leader() {

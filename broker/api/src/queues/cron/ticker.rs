@@ -73,7 +73,7 @@ impl QueueLayer {
     /// Spawns the task that writes the ticks of cron schedules while this broker is the metadata leader.
     pub fn spawn_cron_ticker(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("cron", 0, async move {
+        tasks.spawn("cron", async move {
             stop.run_until_cancelled(Box::pin(api.run_ticker())).await;
         });
     }

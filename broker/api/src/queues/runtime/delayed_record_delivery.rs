@@ -464,7 +464,7 @@ impl QueueLayer {
 /// leads. It runs until the scope is cancelled.
 pub(crate) fn spawn_scheduler(api: &QueueLayer, tasks: &TaskScope) {
     let (api, stop) = (api.clone(), tasks.token());
-    tasks.spawn("schedule", 0, async move {
+    tasks.spawn("schedule", async move {
         let mut writes = FuturesUnordered::new();
         let (mut parked_topics, mut images) = (BTreeSet::new(), api.access.deps().metadata.watch_topology());
         let mut receiving: Option<BoxFuture<'static, Option<Vec<LeasedRecord>>>> = None;

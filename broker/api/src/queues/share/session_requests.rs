@@ -424,7 +424,7 @@ impl Drop for ShareSessionLeases {
         let leases = partitions.values_mut().flat_map(|held| held.take(0, u64::MAX));
         let (api, settlements) = (self.api.clone(), leases.map(|lease| (lease, failed.clone())).collect());
         // If a settlement fails, its records are redelivered when their lease expires.
-        tasks.spawn("share-session", 0, async move { drop(api.settle_leases(queue.id, settlements).await) });
+        tasks.spawn("share-session", async move { drop(api.settle_leases(queue.id, settlements).await) });
     }
 }
 

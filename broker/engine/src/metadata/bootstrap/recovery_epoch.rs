@@ -55,7 +55,7 @@ pub(crate) async fn start_recovery_epoch(core: &SharedMetadataContext) -> Result
     });
     update.await.map_err(|error| ApiError::new(ErrorCode::Unavailable, identity_write_error(&error)))?;
     let fatal = core.env.fatal.clone();
-    core.env.tasks.spawn("metadata-era", 0, async move {
+    core.env.tasks.spawn("metadata-era", async move {
         tokio::time::sleep(RESTART_DELAY).await;
         fatal.drain_and_restart(
             "unclean recovery: a majority of the metadata voters was declared lost, so the cluster \

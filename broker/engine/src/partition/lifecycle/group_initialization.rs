@@ -73,8 +73,7 @@ pub(crate) async fn initialize_group(
     }
     let (core, stop) = (core.clone(), core.stop.clone());
     let groups = shared.groups.clone();
-    let shard = core.group_id().0;
-    shared.tasks.spawn("first-election", shard, async move {
+    shared.tasks.spawn("first-election", async move {
         tokio::select! {
             () = stop.cancelled() => {}
             () = run_first_election(&core, &groups) => {}

@@ -182,10 +182,9 @@ pub(super) async fn save_partition_name(shared: &PartitionManagerContext, local:
 
 fn start_tasks(shared: &Arc<PartitionManagerContext>, core: Arc<SharedReplicaState>) -> Arc<Replica> {
     let (queue, receiver) = ProduceQueue::new(shared.produce_budget.clone(), shared.wal.budget().clone());
-    let shard = core.group_id().0;
     let stop = core.stop.clone();
-    shared.tasks.spawn("proposer", shard, Proposer::new(core.clone(), receiver).run(stop.clone()));
-    shared.tasks.spawn("leadership", shard, watch_leadership(shared.clone(), core.clone(), stop));
+    shared.tasks.spawn("proposer", Proposer::new(core.clone(), receiver).run(stop.clone()));
+    shared.tasks.spawn("leadership", watch_leadership(shared.clone(), core.clone(), stop));
     Arc::new(Replica::new(core, queue))
 }
 

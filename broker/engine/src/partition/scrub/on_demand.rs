@@ -75,7 +75,7 @@ impl PartitionManager {
             earlier_repairs: self.scrub_totals().repairs,
         });
         shared.tasks.spawn_until_stopped("scrub-watchdog", end_if_stalled(shared.clone(), pass.clone()));
-        shared.tasks.spawn("requested-scrub", 0, run(shared.clone(), pass, groups));
+        shared.tasks.spawn("requested-scrub", run(shared.clone(), pass, groups));
         Ok(())
     }
 

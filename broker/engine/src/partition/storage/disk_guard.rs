@@ -365,7 +365,7 @@ impl DiskGuard {
     pub fn spawn_monitor(&self, tasks: &TaskScope) {
         let guard = self.clone();
         let stop = tasks.token();
-        tasks.spawn("disk-space", 0, async move {
+        tasks.spawn("disk-space", async move {
             let mut ticks = tokio::time::interval(POLL_INTERVAL);
             loop {
                 tokio::select! {

@@ -38,7 +38,7 @@ fn spawn_connection(
         return;
     };
     let (acceptor, tasks) = (Arc::new(InboundAcceptor(links.clone())), links.tasks.clone());
-    links.tasks.spawn("peer-serve", 0, async move {
+    links.tasks.spawn("peer-serve", async move {
         connection::serve(stream, acceptor, tasks).await;
         drop(permit);
     });
@@ -73,12 +73,7 @@ impl PeerAcceptor for InboundAcceptor {
         responses: Arc<OutboundFrameQueue>,
     ) {
         let (peer_hello, links) = (Arc::new(peer_hello), self.0.clone());
-        let shard = u64::from(peer_hello.broker_id.0);
         let tasks = links.tasks.clone();
-        tasks.spawn(
-            "peer-session",
-            shard,
-            inbound_session::serve(links, class, peer_hello, incoming, responses),
-        );
+        tasks.spawn("peer-session", inbound_session::serve(links, class, peer_hello, incoming, responses));
     }
 }

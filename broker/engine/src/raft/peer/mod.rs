@@ -191,7 +191,6 @@ impl Peers {
         let (tasks, time) = (&self.0.tasks, self.0.time.clone());
         tasks.spawn(
             "last-time",
-            0,
             persisted_time::persist_periodically(time, self.0.env.clone(), root, tasks.token()),
         );
     }

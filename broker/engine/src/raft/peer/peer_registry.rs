@@ -139,7 +139,7 @@ impl PeerTransportState {
         links.brokers.insert(broker, link.clone());
         drop(links);
         self.failure_detector.monitor(broker);
-        self.tasks.spawn("peer-link", u64::from(broker.0), self.clone().run_link(link.clone()));
+        self.tasks.spawn("peer-link", self.clone().run_link(link.clone()));
         link
     }
 
@@ -161,7 +161,7 @@ impl PeerTransportState {
         links.seeds.insert(addr.to_owned(), link.clone());
         drop(links);
         let (links, addr, task_link) = (self.clone(), addr.to_owned(), link.clone());
-        self.tasks.spawn("peer-seed", 0, async move {
+        self.tasks.spawn("peer-seed", async move {
             links.clone().run_link(task_link).await;
             locked(&links.links).seeds.remove(&addr);
         });

@@ -173,7 +173,6 @@ async fn identity_change_during_the_handshake_is_sent_to_the_peer() {
     };
     env.tasks.spawn(
         "link",
-        1,
         Arc::new(OutboundPeerLink::new(LinkTarget::Broker(BrokerId(1)))).run(broker2, join_other_cluster),
     );
     let liveness = || broker1.groups.peers().liveness(BrokerId(2));

@@ -152,7 +152,7 @@ pub(crate) async fn dial(
         (other, _) => return Err(DialError::InvalidHello(format!("unknown message type {other}"))),
     };
     let (incoming, writer) = split_stream(stream);
-    tasks.spawn("peer-outlet", 0, writer.run(outgoing, tasks.token()));
+    tasks.spawn("peer-outlet", writer.run(outgoing, tasks.token()));
     Ok((peer_hello, incoming))
 }
 

@@ -110,7 +110,7 @@ pub(crate) async fn serve(
     let (appends, queue) = mpsc::channel(MAX_QUEUED_APPENDS);
     if class == TrafficClass::Control {
         let dispatcher = AppendDispatcher::new(session.clone());
-        session.links.tasks.spawn("peer-appends", u64::from(session.peer.broker_id.0), dispatcher.run(queue));
+        session.links.tasks.spawn("peer-appends", dispatcher.run(queue));
     }
     let stop = session.links.tasks.token();
     let end = tokio::select! {
@@ -236,7 +236,7 @@ impl InboundSession {
             return self.send_response(rejection_frame(kind, group, call_id, "too many concurrent requests"));
         };
         let session = self.clone();
-        self.links.tasks.spawn("peer-request", group, async move {
+        self.links.tasks.spawn("peer-request", async move {
             let _permit = permit;
             let response = match session.handle_request(frame).await {
                 Ok(body) => Frame::reply(kind, group, call_id, vec![body]),

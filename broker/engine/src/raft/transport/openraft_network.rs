@@ -155,11 +155,7 @@ impl RaftMemberRpcClient {
                 return Ok(prev_log_id);
             };
             // Only a heartbeat proves the loss to the follower.
-            self.links.tasks.spawn(
-                "reverted-follower",
-                self.group,
-                async move { running.send_heartbeat().await },
-            );
+            self.links.tasks.spawn("reverted-follower", async move { running.send_heartbeat().await });
         } else if !is_metadata(self.group) {
             return Ok(prev_log_id);
         }

@@ -40,7 +40,7 @@ impl Api {
     pub fn spawn_health_monitor(&self, tasks: &TaskScope) {
         tasks.spawn_until_stopped("withdrawal", self.clone().disconnect_clients_on_withdrawal());
         let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("health", 0, async move {
+        tasks.spawn("health", async move {
             loop {
                 tokio::select! {
                     () = stop.cancelled() => return,

@@ -59,7 +59,7 @@ impl QueueLayer {
         let _ = self.registry.tasks.set(tasks.clone());
         let (api, scope, stop) = (self.clone(), tasks.clone(), tasks.token());
         let mut images = self.access.deps().metadata.watch();
-        tasks.spawn("queues", 0, async move {
+        tasks.spawn("queues", async move {
             let mut previous: Option<Arc<MetadataImage>> = None;
             loop {
                 let image = images.borrow_and_update().clone();
@@ -164,7 +164,7 @@ impl QueueLayer {
     fn spawn_task(&self, queue: &Arc<QueueDefinition>, tasks: &TaskScope) -> QueueTaskEntry {
         let (task, handle) = QueueTask::new(self.clone(), queue.clone(), self.registry.read_ahead.clone());
         let stop = tasks.token().child_token();
-        tasks.spawn("queue", 0, task.run(stop.clone()));
+        tasks.spawn("queue", task.run(stop.clone()));
         QueueTaskEntry { handle, queue: queue.clone(), led: Vec::new(), stop }
     }
 
@@ -265,7 +265,7 @@ fn close_stale_ack_states(
             continue;
         }
         let replica = replica.clone();
-        tasks.spawn("ledgers", 0, async move {
+        tasks.spawn("ledgers", async move {
             if let Err(error) = replica.propose_ack_changes(&changes, Instant::now() + CLOSE_TIMEOUT).await {
                 tracing::debug!(partition = %replica.name(), %error, "failed to remove the acknowledgement state of deleted queues, will retry");
             }
