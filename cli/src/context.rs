@@ -8,10 +8,10 @@ use client::{Client, ClientConfig, RetryConfig};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::args::GlobalArgs;
 use crate::error_hints::ErrorHintContext;
 use crate::existence_flags::ExistenceFlag;
 use crate::exit_codes::{CommandFailure, DENIED, TIMEOUT, UNAVAILABLE, exit_code};
+use crate::global_args::GlobalArgs;
 use crate::output::{CommandOutput, OutputFormat, OutputPrinter, OutputSchema, Row, kind};
 use crate::stderr_messages;
 use crate::termination_signals::TerminationSignals;

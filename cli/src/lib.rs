@@ -16,6 +16,7 @@ pub mod dev_cluster_discovery;
 mod error_hints;
 mod existence_flags;
 pub mod exit_codes;
+mod global_args;
 mod input;
 mod other_broker_cli_hints;
 mod output;
