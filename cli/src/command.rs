@@ -11,6 +11,7 @@ pub(crate) mod consume;
 pub(crate) mod cron;
 pub(crate) mod data_dir_dump;
 pub(crate) mod debug;
+pub(crate) mod delayed;
 pub(crate) mod delete;
 pub(crate) mod dlq;
 pub(crate) mod encryption_keys;
@@ -31,7 +32,6 @@ pub(crate) mod produce;
 pub(crate) mod queue;
 pub(crate) mod quota;
 mod record_format;
-pub(crate) mod schedule;
 pub(crate) mod schema;
 pub(crate) mod schema_conversion;
 pub(crate) mod scrub;
@@ -64,7 +64,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Queue(command) => queue::run(&context, command).await,
         Command::Sub(command) => sub::run(&context, command).await,
         Command::Dlq(command) => dlq::run(&context, command).await,
-        Command::Schedule(command) => schedule::run(&context, command).await,
+        Command::Schedule(command) => delayed::run(&context, command).await,
         Command::Cron(command) => Box::pin(cron::run(&context, command)).await,
         Command::Schema(command) => schema::run(&context, command).await,
         Command::Transaction(command) => transaction::run(&context, command).await,
