@@ -96,9 +96,9 @@ pub(crate) enum Command {
     /// Inspect, redrive or drop the records in a dead-letter queue (DLQ)
     #[command(subcommand)]
     Dlq(DlqCommand),
-    /// List and cancel scheduled (delayed) records
-    #[command(subcommand)]
-    Schedule(DelayedRecordsCommand),
+    /// List and cancel delayed records
+    #[command(subcommand, alias = "schedule")]
+    Delayed(DelayedRecordsCommand),
     /// Manage cron schedules, which write a record to a topic at every tick
     #[command(subcommand)]
     Cron(crate::command::cron::args::CronCommand),

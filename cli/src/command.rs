@@ -64,7 +64,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Queue(command) => queue::run(&context, command).await,
         Command::Sub(command) => sub::run(&context, command).await,
         Command::Dlq(command) => dlq::run(&context, command).await,
-        Command::Schedule(command) => delayed::run(&context, command).await,
+        Command::Delayed(command) => delayed::run(&context, command).await,
         Command::Cron(command) => Box::pin(cron::run(&context, command)).await,
         Command::Schema(command) => schema::run(&context, command).await,
         Command::Transaction(command) => transaction::run(&context, command).await,

@@ -46,7 +46,7 @@ export function delayedRecordsPage(page) {
                 response.next &&
                   h("a", { class: "button", href: pageUrl(["scheduled"], { after: response.next }) }, "Next page"),
               ),
-            commandBlock(cliCommand("schedule list")),
+            commandBlock(cliCommand("delayed list")),
           ],
   });
 }
@@ -103,7 +103,7 @@ function openCancelDialog({ id, topic }, refresh) {
     closeLabel: "Keep record",
     isDestructive: true,
     content: h("p", null, `The record will be permanently deleted instead of being written to ${topic}.`),
-    commands: () => [cliCommand("schedule cancel", id), curlCommand("DELETE", url)],
+    commands: () => [cliCommand("delayed cancel", id), curlCommand("DELETE", url)],
     onSubmit: async () => {
       await apiRequest("DELETE", url);
       refresh();

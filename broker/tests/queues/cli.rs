@@ -186,11 +186,12 @@ async fn delayed_record_can_be_cancelled_delivered_and_traced() {
     let cancelled = run_ok(&broker, "produce orders --delay 1h later -q").await;
     let sent = run_json(&broker, "produce orders --at 2030-12-24T18:00Z --key 7 much-later").await;
     assert_eq!((&sent["offset"], &sent["partition"]), (&Value::Null, &Value::Null));
-    let scheduled = run_json(&broker, "schedule list --topic orders").await;
+    let scheduled = run_json(&broker, "delayed list --topic orders").await;
     assert_eq!(scheduled["scheduled"][0]["id"], cancelled.trim());
-    run_ok(&broker, &format!("schedule cancel {}", cancelled.trim())).await;
-    assert_eq!(run_json(&broker, "schedule list").await["scheduled"].as_array().unwrap().len(), 1);
-    let (code, stderr) = run_err(&broker, &format!("schedule cancel {}", cancelled.trim())).await;
+    assert_eq!(run_json(&broker, "schedule list --topic orders").await, scheduled);
+    run_ok(&broker, &format!("delayed cancel {}", cancelled.trim())).await;
+    assert_eq!(run_json(&broker, "delayed list").await["scheduled"].as_array().unwrap().len(), 1);
+    let (code, stderr) = run_err(&broker, &format!("delayed cancel {}", cancelled.trim())).await;
     assert!(code == 3 && stderr.contains("ALT-8107"), "{code}: {stderr}");
 
     run_ok(&broker, "group create billing --topic orders --mode queue").await;

@@ -528,7 +528,7 @@ async fn schedule_list_shows_why_topic_rejects_message() {
     let listed = wait_for(address, "schedules", |page| page["messages"][1].is_object()).await;
     assert!(listed["messages"][0]["error"].as_str().unwrap().contains("has no key"), "{listed}");
     assert!(listed["messages"][1]["error"].is_null(), "{listed}");
-    assert!(run_ok(&broker, "schedule list").await.contains("has no key"));
+    assert!(run_ok(&broker, "delayed list").await.contains("has no key"));
     broker.stop().await;
 }
 

@@ -76,8 +76,8 @@ const DOCUMENTED_COMMANDS: &[&str] = &[
     "altair-cli dlq inspect orders.dlq --from @-1h --until 2026-11-20T10:00Z",
     "altair-cli dlq redrive orders.dlq --id orders.dlq/0@12,orders.dlq/0@13 --dry-run",
     "altair-cli dlq drop orders.dlq --from -15m --yes",
-    "altair-cli schedule list --topic orders",
-    "altair-cli schedule cancel a b",
+    "altair-cli delayed list --topic orders",
+    "altair-cli delayed cancel a b",
     "altair-cli message trace orders/3@4711",
     "altair-cli produce orders --delay 10m hello",
     "altair-cli produce orders --at 2026-12-24T18:00Z --ttl 1h hello",
@@ -107,6 +107,15 @@ const DOCUMENTED_COMMANDS: &[&str] = &[
 fn documented_commands_parse() {
     for line in DOCUMENTED_COMMANDS {
         Cli::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{line}: {e}"));
+    }
+}
+
+#[test]
+fn schedule_is_an_alias_of_delayed() {
+    for noun in ["delayed", "schedule"] {
+        let cli = Cli::try_parse_from(["altair-cli", noun, "cancel", "3@17", "--if-exists"]).unwrap();
+        assert!(matches!(cli.command, Command::Delayed(DelayedRecordsCommand::Cancel { .. })), "{noun}");
+        assert!(cli.existence_flag.is_set(), "{noun}");
     }
 }
 
@@ -162,7 +171,7 @@ fn invalid_arguments_are_usage_errors() {
         "altair-cli dlq redrive",
         "altair-cli dlq list orders.dlq --reason bored",
         "altair-cli dlq list orders.dlq --from 4711",
-        "altair-cli schedule cancel",
+        "altair-cli delayed cancel",
         "altair-cli mirror create eu --topic orders",
         "altair-cli mirror create eu --from a:1 --topic orders --source-user ann",
         "altair-cli mirror switchover eu --cancel --force",

@@ -162,7 +162,7 @@ async fn produce_single(
     if let Some(id) = schedule_id {
         let text = format!("topic {topic}\nscheduled for delayed delivery with ID {id}");
         let next =
-            format!("next: altair-cli schedule list --topic {topic}   |   altair-cli schedule cancel {id}");
+            format!("next: altair-cli delayed list --topic {topic}   |   altair-cli delayed cancel {id}");
         return context
             .out
             .show(CommandOutput::single(&RECEIPT, delayed_receipt(&written, &id)).detail(text).note(next));

@@ -95,7 +95,7 @@ impl Delivery {
 
     /// Waits for the outcome and returns the schedule ID of a delayed record, or `None` if the record is not
     /// delayed. Until the record is due, the ID can be used to find or cancel it with
-    /// [`Client::queues`](crate::Client::queues) or `altair-cli schedule cancel`. The acknowledgement of a
+    /// [`Client::queues`](crate::Client::queues) or `altair-cli delayed cancel`. The acknowledgement of a
     /// delayed record has no offset.
     ///
     /// # Errors

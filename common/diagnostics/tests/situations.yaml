@@ -599,7 +599,7 @@
 - explain: topic table
   expect: delayed-record-rejected
   says: ["table rejects at least 2 overdue delayed records: a key is required"]
-  next: altair-cli schedule list --topic table
+  next: altair-cli delayed list --topic table
   facts: &overdue
     rejected_delayed: { table: { count: 2, due_ms: 990000, error: a key is required } }
 

@@ -691,7 +691,7 @@ errors! {
     UnknownSchedule: "ALT-8107", "unknown_schedule", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
         "delayed record not found",
         "The delayed record has already been delivered to its topic or cancelled, or the ID is wrong.",
-        "list the pending delayed records and use one of the listed IDs", run "altair-cli schedule list";
+        "list the pending delayed records and use one of the listed IDs", run "altair-cli delayed list";
     UnknownCron: "ALT-8108", "unknown_cron", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
         "cron schedule not found",
         "No cron schedule has this name, or you have no permission on its topic.",

@@ -1,4 +1,4 @@
-//! Command-line arguments of `schedule`.
+//! Command-line arguments of `delayed`.
 
 use clap::Subcommand;
 use clap_complete::ArgValueCompleter;
@@ -6,11 +6,11 @@ use clap_complete::ArgValueCompleter;
 use crate::completion_candidates;
 use crate::watch_flag::WatchArgs;
 
-/// Subcommands of `schedule`.
+/// Subcommands of `delayed`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DelayedRecordsCommand {
     /// List delayed records, earliest delivery time first
-    #[command(after_help = "Example: altair-cli schedule list --topic reminders")]
+    #[command(after_help = "Example: altair-cli delayed list --topic reminders")]
     List {
         /// Only records for this topic
         #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
@@ -22,9 +22,9 @@ pub(crate) enum DelayedRecordsCommand {
         watch: WatchArgs,
     },
     /// Cancel delayed records so that they are never delivered
-    #[command(after_help = "Example: altair-cli schedule cancel 3@17")]
+    #[command(after_help = "Example: altair-cli delayed cancel 3@17")]
     Cancel {
-        /// Schedule IDs, as printed by `produce --delay` and `schedule list`
+        /// Schedule IDs, as printed by `produce --delay` and `delayed list`
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },

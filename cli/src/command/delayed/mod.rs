@@ -1,4 +1,4 @@
-//! The `schedule` command: lists and cancels delayed records.
+//! The `delayed` command: lists and cancels delayed records.
 
 pub(crate) mod args;
 
@@ -20,7 +20,7 @@ kind! {
         id "ID", topic "TOPIC", deliver_at_ms "DUE" Time, "KEY" = format_preview(record_contents(scheduled).key.as_ref()),
         "VALUE" = format_preview(record_contents(scheduled).value.as_ref()), error "ERROR"
     ] row(scheduled: &pb::ScheduledRecord)
-    id: "string", "schedule ID, as accepted by schedule cancel" = scheduled.id;
+    id: "string", "schedule ID, as accepted by `delayed cancel`" = scheduled.id;
     topic: "string", "destination topic" = scheduled.topic;
     deliver_at_ms: "number", "delivery time in milliseconds since the Unix epoch" = scheduled.deliver_at_ms;
     record: "object", "key, value, headers, timestamp_ms; accepted by produce --format json"

@@ -53,7 +53,7 @@ kind! {
     on_disk_brokers: "array of number", "brokers that had persisted the record when it was committed" = &*written.on_disk_brokers;
     timestamp_ms: "number", "timestamp of the record" = written.timestamp_ms;
     schedule_id: "string",
-        "delayed records only: the ID for schedule cancel. A delayed record has no partition or offset \
+        "delayed records only: the ID for `delayed cancel`. A delayed record has no partition or offset \
              yet";
 }
 

@@ -92,7 +92,7 @@ pub(super) async fn run(
     let view = CommandOutput::single(&SUMMARY, report.row());
     let is_delayed = args.time.delay.is_some() || args.time.at.is_some();
     let next = match is_delayed {
-        true => format!("next: altair-cli schedule list --topic {}", args.topic),
+        true => format!("next: altair-cli delayed list --topic {}", args.topic),
         false => format!("next: altair-cli consume {} --from earliest -n 5", args.topic),
     };
     context.out.show(view.note_if(report.is_complete(), next))?;
