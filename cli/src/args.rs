@@ -87,7 +87,7 @@ pub(crate) enum Command {
     /// Manage consumer groups and queues: create, show lag, reset offsets, pause and delete
     #[command(subcommand)]
     Group(GroupSubcommand),
-    /// Receive records from a queue, then ack, nack or extend their lease (visibility timeout)
+    /// Manage queues; receive their records, then ack, nack or extend the lease (visibility timeout)
     #[command(subcommand)]
     Queue(QueueSubcommand),
     /// Manage subscriptions, which push records to a webhook or copy them to another topic (a route)

@@ -60,7 +60,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Get(command) => get::run(&context, &command).await,
         Command::Keys(command) => keys::run(&context, &command).await,
         Command::Delete(command) => delete::run(&context, &command).await,
-        Command::Group(command) => group::run(&context, command).await,
+        Command::Group(command) => group::run(&context, command, group::GroupScope::All).await,
         Command::Queue(command) => queue::run(&context, command).await,
         Command::Sub(command) => sub::run(&context, command).await,
         Command::Dlq(command) => dlq::run(&context, command).await,

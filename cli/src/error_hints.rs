@@ -36,36 +36,39 @@ impl ErrorHintContext {
     /// Extracts the context from a parsed command line.
     pub(crate) fn from_cli(cli: &Cli) -> Self {
         let command = &cli.command;
-        let topics = match command {
-            Command::Topic(TopicCommand::Create(args)) => args.names.clone(),
-            Command::Topic(TopicCommand::Describe { names, .. } | TopicCommand::Delete { names, .. }) => {
-                names.clone()
-            }
-            Command::Topic(TopicCommand::Update(args)) => vec![args.name.clone()],
-            Command::Topic(TopicCommand::Undelete(args)) => {
-                args.names.iter().chain(&args.new_name).cloned().collect()
-            }
-            Command::Partition(PartitionCommand::List { topic, .. }) => topic.iter().cloned().collect(),
-            Command::Partition(PartitionCommand::TransferLeader { partition, .. }) => {
-                parse_partition_name(partition).into_iter().map(|(topic, _)| topic).collect()
-            }
-            Command::Partition(PartitionCommand::Recover { names, .. }) => {
-                names.iter().filter_map(|name| name.split('/').next()).map(str::to_owned).collect()
-            }
-            Command::Produce(args) => vec![args.topic.clone()],
-            Command::Consume(args) => vec![args.topic.clone()],
-            // The topic in these commands' errors is the dead-letter topic, which may need to be created.
-            Command::Group(GroupSubcommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
-            Command::Group(GroupSubcommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
-            Command::Sub(SubscriptionCommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
-            Command::Sub(SubscriptionCommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
-            _ => Vec::new(),
-        };
+        let topics =
+            match command {
+                Command::Topic(TopicCommand::Create(args)) => args.names.clone(),
+                Command::Topic(TopicCommand::Describe { names, .. } | TopicCommand::Delete { names, .. }) => {
+                    names.clone()
+                }
+                Command::Topic(TopicCommand::Update(args)) => vec![args.name.clone()],
+                Command::Topic(TopicCommand::Undelete(args)) => {
+                    args.names.iter().chain(&args.new_name).cloned().collect()
+                }
+                Command::Partition(PartitionCommand::List { topic, .. }) => topic.iter().cloned().collect(),
+                Command::Partition(PartitionCommand::TransferLeader { partition, .. }) => {
+                    parse_partition_name(partition).into_iter().map(|(topic, _)| topic).collect()
+                }
+                Command::Partition(PartitionCommand::Recover { names, .. }) => {
+                    names.iter().filter_map(|name| name.split('/').next()).map(str::to_owned).collect()
+                }
+                Command::Produce(args) => vec![args.topic.clone()],
+                Command::Consume(args) => vec![args.topic.clone()],
+                // The topic in these commands' errors is the dead-letter topic, which may need to be created.
+                Command::Group(GroupSubcommand::Create(args))
+                | Command::Queue(QueueSubcommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
+                Command::Group(GroupSubcommand::Update(args))
+                | Command::Queue(QueueSubcommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
+                Command::Sub(SubscriptionCommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
+                Command::Sub(SubscriptionCommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
+                _ => Vec::new(),
+            };
         let groups = match command {
             Command::Consume(args) => args.group.iter().cloned().collect(),
             Command::Group(GroupSubcommand::Create(args)) => vec![args.name.clone()],
             Command::Group(GroupSubcommand::Update(args)) => vec![args.name.clone()],
-            Command::Queue(command) => vec![queue_name(command).to_owned()],
+            Command::Queue(command) => queue_names(command),
             Command::Sub(command) => subscription_names(command),
             Command::Group(
                 GroupSubcommand::Describe { names, .. }
@@ -76,20 +79,6 @@ impl ErrorHintContext {
             ) => names.clone(),
             Command::Group(GroupSubcommand::Seek(args)) => vec![args.name.clone()],
             _ => Vec::new(),
-        };
-        let unknown_outcome_command = match command {
-            Command::Topic(
-                TopicCommand::Create(_)
-                | TopicCommand::Update(_)
-                | TopicCommand::Delete { .. }
-                | TopicCommand::Undelete(_),
-            ) => Some("altair-cli topic list"),
-            Command::Sub(SubscriptionCommand::Create(_) | SubscriptionCommand::RotateSecret { .. }) => {
-                Some("altair-cli sub rotate-secret <group>")
-            }
-            Command::Sub(_) => Some("altair-cli sub list"),
-            Command::Group(_) => Some("altair-cli group list"),
-            _ => None,
         };
         let undelete = match command {
             Command::Topic(TopicCommand::Undelete(args)) => Some(args.clone()),
@@ -104,7 +93,7 @@ impl ErrorHintContext {
             topics,
             groups,
             has_address: !cli.global.addr.is_empty(),
-            unknown_outcome_command,
+            unknown_outcome_command: unknown_outcome_command(command),
             topic_permission,
             undelete,
             is_tiered_restore: matches!(command, Command::Backup(BackupCommand::RestoreTiered(_))),
@@ -164,8 +153,39 @@ impl ErrorHintContext {
     }
 }
 
-fn queue_name(command: &QueueSubcommand) -> &str {
+fn unknown_outcome_command(command: &Command) -> Option<&'static str> {
     match command {
+        Command::Topic(
+            TopicCommand::Create(_)
+            | TopicCommand::Update(_)
+            | TopicCommand::Delete { .. }
+            | TopicCommand::Undelete(_),
+        ) => Some("altair-cli topic list"),
+        Command::Sub(SubscriptionCommand::Create(_) | SubscriptionCommand::RotateSecret { .. }) => {
+            Some("altair-cli sub rotate-secret <group>")
+        }
+        Command::Sub(_) => Some("altair-cli sub list"),
+        Command::Group(_) => Some("altair-cli group list"),
+        Command::Queue(
+            QueueSubcommand::Create(_)
+            | QueueSubcommand::Update(_)
+            | QueueSubcommand::Delete { .. }
+            | QueueSubcommand::Pause { .. }
+            | QueueSubcommand::Resume { .. },
+        ) => Some("altair-cli queue list"),
+        _ => None,
+    }
+}
+
+fn queue_names(command: &QueueSubcommand) -> Vec<String> {
+    let name = match command {
+        QueueSubcommand::List { .. } => return Vec::new(),
+        QueueSubcommand::Describe { names, .. }
+        | QueueSubcommand::Delete { names, .. }
+        | QueueSubcommand::Pause { names }
+        | QueueSubcommand::Resume { names } => return names.clone(),
+        QueueSubcommand::Create(args) => &args.name,
+        QueueSubcommand::Update(args) => &args.name,
         QueueSubcommand::Receive(args) => &args.name,
         QueueSubcommand::Jobs(args) => &args.name,
         QueueSubcommand::Ack { leases }
@@ -173,7 +193,8 @@ fn queue_name(command: &QueueSubcommand) -> &str {
         | QueueSubcommand::Fail { leases, .. }
         | QueueSubcommand::Reject { leases, .. }
         | QueueSubcommand::Extend { leases, .. } => &leases.name,
-    }
+    };
+    vec![name.clone()]
 }
 
 fn subscription_names(command: &SubscriptionCommand) -> Vec<String> {

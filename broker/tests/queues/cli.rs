@@ -180,6 +180,37 @@ async fn group_commands_work_for_all_modes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn queue_commands_manage_queues_and_reject_consumer_groups() {
+    let broker = start().await;
+    broker.topic("orders", 1).await;
+    run_ok(&broker, "group create stream --topic orders --mode stream").await;
+    assert_eq!(run_json(&broker, "queue create a --topic orders").await["mode"], "queue");
+    let keyed = run_json(&broker, "queue create b --topic orders --mode keyed-queue").await;
+    assert_eq!(keyed["mode"], "keyed-queue");
+    assert_eq!(run_json(&broker, "queue create a --topic orders --if-not-exists").await["skipped"], true);
+    assert_eq!(run_ok(&broker, "queue list -q").await, "a\nb\n");
+    assert_eq!(run_ok(&broker, "queue list b -q").await, "b\n");
+    run_ok(&broker, "queue update a --lease 5m").await;
+    assert_eq!(run_json(&broker, "queue describe a").await["settings"]["lease_ms"], 300_000);
+    assert_eq!(run_json(&broker, "queue pause a").await["groups"][0]["paused"], true);
+    assert_eq!(run_json(&broker, "queue resume a").await["groups"][0]["paused"], false);
+
+    for (args, code) in [
+        ("queue create c --topic orders --mode stream", 2),
+        ("queue describe missing", 3),
+        ("queue describe stream", 4),
+        ("queue pause stream", 4),
+        ("queue delete stream --yes --if-exists", 4),
+    ] {
+        let (exit_code, stderr) = run_err(&broker, args).await;
+        assert_eq!(exit_code, code, "{args}: {stderr}");
+    }
+    run_ok(&broker, "queue delete a missing b --yes --if-exists").await;
+    assert_eq!(run_ok(&broker, "group list -q").await, "stream\n");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn delayed_record_can_be_cancelled_delivered_and_traced() {
     let broker = start().await;
     broker.topic("orders", 1).await;

@@ -9,7 +9,7 @@ use super::super::format_helpers::{
     check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time,
 };
 use super::super::queue::{describe_queues, output_format as queue};
-use super::group_kind_lookup::GroupNamesByMode;
+use super::group_kind_lookup::GroupScope;
 use super::output_format::{GROUPS, format_state, group_row, partition_row};
 use super::queue_members::list_queue_members;
 use crate::context::CommandContext;
@@ -17,8 +17,12 @@ use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, merge_json, render};
 use crate::value_syntax::{pluralize, time_text};
 
-pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
-    let by_mode = GroupNamesByMode::lookup(context, names).await?;
+pub(super) async fn run(
+    context: &CommandContext,
+    scope: GroupScope,
+    names: &[String],
+) -> Result<(), CommandFailure> {
+    let by_mode = scope.resolve(context, names).await?;
     let streams = describe_groups(context, by_mode.streams).await?;
     let queues = describe_queues(context, &by_mode.queues).await?;
     let mut sections: Vec<String> = streams.iter().map(format_group).collect();

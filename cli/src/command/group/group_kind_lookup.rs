@@ -10,6 +10,29 @@ use wire::pb;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 
+/// The groups that a command applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GroupScope {
+    /// Consumer groups and queues.
+    All,
+    /// Only queues. Every name is sent to the queue service, which rejects the name of a consumer group.
+    Queues,
+}
+
+impl GroupScope {
+    /// Splits `names` by the service that handles them.
+    pub(super) async fn resolve(
+        self,
+        context: &CommandContext,
+        names: &[String],
+    ) -> Result<GroupNamesByMode, CommandFailure> {
+        match self {
+            Self::All => GroupNamesByMode::lookup(context, names).await,
+            Self::Queues => Ok(GroupNamesByMode { streams: Vec::new(), queues: names.to_vec() }),
+        }
+    }
+}
+
 /// Lists the queues whose name contains `filter`. Returns an empty list if the broker is too old to support
 /// queues.
 pub(super) async fn list_queues(

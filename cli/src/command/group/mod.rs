@@ -14,6 +14,7 @@ mod update_delete_pause;
 use wire::pb;
 
 use self::args::GroupSubcommand;
+pub(crate) use self::group_kind_lookup::GroupScope;
 use self::output_format::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
 use self::queue_members::{list_queue_members, with_member_count};
 use super::format_helpers::warn_if_stale;
@@ -22,7 +23,11 @@ use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 
-pub(crate) async fn run(context: &CommandContext, command: GroupSubcommand) -> Result<(), CommandFailure> {
+pub(crate) async fn run(
+    context: &CommandContext,
+    command: GroupSubcommand,
+    scope: GroupScope,
+) -> Result<(), CommandFailure> {
     let kind = match &command {
         GroupSubcommand::Seek(_) => &SEEKS,
         GroupSubcommand::Lag { partitions: true, .. } => &PARTITION_LAGS,
@@ -33,21 +38,24 @@ pub(crate) async fn run(context: &CommandContext, command: GroupSubcommand) -> R
     match command {
         GroupSubcommand::Create(args) => create::run(context, &args).await,
         GroupSubcommand::Update(args) => update_delete_pause::update(context, &args).await,
+        GroupSubcommand::List { filter, watch } if scope == GroupScope::Queues => {
+            context.watch(&watch, || list_only_queues(context, filter.as_deref())).await
+        }
         GroupSubcommand::List { filter, watch } => {
             context.watch(&watch, || list(context, filter.as_deref())).await
         }
         GroupSubcommand::Describe { names, watch } => {
-            context.watch(&watch, || describe::run(context, &names)).await
+            context.watch(&watch, || describe::run(context, scope, &names)).await
         }
         GroupSubcommand::Lag { names, partitions, watch } => {
             context.watch(&watch, || lag::run(context, &names, partitions)).await
         }
         GroupSubcommand::Seek(args) => seek::run(context, &args).await,
         GroupSubcommand::Delete { names, yes, dry_run } => {
-            update_delete_pause::delete(context, &names, yes, dry_run).await
+            update_delete_pause::delete(context, scope, &names, yes, dry_run).await
         }
-        GroupSubcommand::Pause { names } => update_delete_pause::pause(context, &names, true).await,
-        GroupSubcommand::Resume { names } => update_delete_pause::pause(context, &names, false).await,
+        GroupSubcommand::Pause { names } => update_delete_pause::pause(context, scope, &names, true).await,
+        GroupSubcommand::Resume { names } => update_delete_pause::pause(context, scope, &names, false).await,
     }
 }
 
@@ -78,6 +86,14 @@ async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), Comm
     let mut rows: Vec<Row> = streams.chain(queues).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     let empty_message = "no groups; next: altair-cli consume orders --group billing";
+    context.out.show(CommandOutput::list(&GROUPS, rows).note_if_empty(empty_message))
+}
+
+async fn list_only_queues(context: &CommandContext, filter: Option<&str>) -> Result<(), CommandFailure> {
+    let queues = group_kind_lookup::list_queues(context, filter.unwrap_or_default()).await?;
+    let mut rows = queue_rows(context, &queues).await?;
+    rows.sort_by(|a, b| a.name.cmp(&b.name));
+    let empty_message = "no queues; next: altair-cli queue create billing --topic orders";
     context.out.show(CommandOutput::list(&GROUPS, rows).note_if_empty(empty_message))
 }
 

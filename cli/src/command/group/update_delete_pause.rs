@@ -5,7 +5,7 @@ use wire::pb;
 
 use super::super::queue::output_format as queue;
 use super::args::QueueUpdateArgs;
-use super::group_kind_lookup::GroupNamesByMode;
+use super::group_kind_lookup::GroupScope;
 use super::output_format::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
@@ -32,12 +32,13 @@ pub(super) async fn update(context: &CommandContext, args: &QueueUpdateArgs) -> 
     stderr_messages::warn(&described.warnings);
     let mut row = Row::from_json(&GROUPS, queue::summary_json(&described));
     row.add("dry_run", json!(args.dry_run));
-    let next = format!("altair-cli group describe {}", shell_quote(&args.name).unwrap_or_default());
+    let next = format!("altair-cli queue describe {}", shell_quote(&args.name).unwrap_or_default());
     context.out.show(CommandOutput::single(&GROUPS, row).suggest_next("changed", args.dry_run, next))
 }
 
 pub(super) async fn delete(
     context: &CommandContext,
+    scope: GroupScope,
     names: &[String],
     yes: bool,
     dry_run: bool,
@@ -52,7 +53,7 @@ pub(super) async fn delete(
     }
     let client = context.client()?;
     let (groups, queues) = (client.groups(), client.queues());
-    let by_mode = GroupNamesByMode::lookup(context, names).await?;
+    let by_mode = scope.resolve(context, names).await?;
     let delete = async |name: &str| {
         if by_mode.is_queue(name) {
             let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
@@ -70,12 +71,13 @@ pub(super) async fn delete(
 
 pub(super) async fn pause(
     context: &CommandContext,
+    scope: GroupScope,
     names: &[String],
     paused: bool,
 ) -> Result<(), CommandFailure> {
     let client = context.client()?;
     let (groups, queues) = (client.groups(), client.queues());
-    let by_mode = GroupNamesByMode::lookup(context, names).await?;
+    let by_mode = scope.resolve(context, names).await?;
     for name in &by_mode.streams {
         let request = pb::PauseGroupRequest { group_id: name.clone(), paused };
         groups.pause_group(context.log_request("Groups/PauseGroup", request)).await?;
@@ -93,6 +95,7 @@ pub(super) async fn pause(
         let described = queues.pause_queue(context.log_request("Queues/PauseQueue", request)).await?;
         rows.push(Row::from_json(&GROUPS, queue::summary_json(&described)));
     }
-    let next = format!("next: altair-cli group resume {}", names.join(" "));
+    let noun = if scope == GroupScope::Queues { "queue" } else { "group" };
+    let next = format!("next: altair-cli {noun} resume {}", names.join(" "));
     context.out.show(CommandOutput::list(&GROUPS, rows).note_if(paused, next))
 }

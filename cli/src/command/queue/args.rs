@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{Arg, Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 
+use crate::command::group::args::{GroupCreateArgs, GroupMode, QueueUpdateArgs};
 use crate::command::schema_conversion::DecodeArgs;
 use crate::completion_candidates;
 use crate::value_syntax;
@@ -19,9 +21,65 @@ pub(crate) enum NewGroupStartPosition {
     Latest,
 }
 
-/// Subcommands of `queue`: the operations of a worker.
+/// Subcommands of `queue`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueSubcommand {
+    /// Create a work queue
+    #[command(
+        mut_arg("name", |arg| arg.help("ID of the new queue")),
+        mut_arg("mode", restrict_to_queue_modes),
+        after_help = "Examples:\n  \
+            altair-cli queue create billing --topic orders --max-attempts 5 --dlq orders.dlq\n  \
+            altair-cli queue create shipping --topic orders --mode keyed-queue"
+    )]
+    Create(Box<GroupCreateArgs>),
+    /// List queues, including those of subscriptions
+    #[command(after_help = "Example: altair-cli queue list --watch")]
+    List {
+        /// Only queues whose ID contains this text
+        filter: Option<String>,
+        #[command(flatten)]
+        watch: WatchArgs,
+    },
+    /// Show the settings and the backlog of queues
+    #[command(after_help = "Example: altair-cli queue describe billing")]
+    Describe {
+        /// Queue IDs
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
+        names: Vec<String>,
+        #[command(flatten)]
+        watch: WatchArgs,
+    },
+    /// Change the settings of a queue
+    #[command(after_help = "Example: altair-cli queue update billing --lease 5m --backoff 10s..1h")]
+    Update(Box<QueueUpdateArgs>),
+    /// Delete queues. Their records remain in the topics
+    #[command(after_help = "Example: altair-cli queue delete billing --dry-run")]
+    Delete {
+        /// Queue IDs
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
+        names: Vec<String>,
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+        /// Validate the request without changing anything
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Pause delivery. Workers keep the records that they have already received
+    #[command(after_help = "Example: altair-cli queue pause billing")]
+    Pause {
+        /// Queue IDs
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
+        names: Vec<String>,
+    },
+    /// Resume paused queues
+    #[command(after_help = "Example: altair-cli queue resume billing")]
+    Resume {
+        /// Queue IDs
+        #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::groups))]
+        names: Vec<String>,
+    },
     /// Receive records from a queue. Each record has a lease (visibility timeout), and is redelivered unless
     /// you acknowledge the record before the lease expires
     #[command(
@@ -98,6 +156,16 @@ pub(crate) enum QueueSubcommand {
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = value_syntax::parse_duration)]
         lease: Duration,
     },
+}
+
+/// Adapts the `--mode` flag of `group create` to `queue create`.
+fn restrict_to_queue_modes(mode: Arg) -> Arg {
+    let names = [GroupMode::Queue, GroupMode::KeyedQueue].iter().filter_map(GroupMode::to_possible_value);
+    let parser = PossibleValuesParser::new(names).try_map(|name: String| GroupMode::from_str(&name, false));
+    mode.help("How the queue orders records. The mode cannot be changed later")
+        .required(false)
+        .default_value("queue")
+        .value_parser(parser)
 }
 
 #[derive(Debug, Args)]

@@ -1,5 +1,5 @@
-//! The `queue` command: worker operations (receive and settle) from a shell. Queues are created and inspected
-//! with `group`.
+//! The `queue` command: worker operations (receive and settle) from a shell. The subcommands that manage
+//! queues are those of `group`, restricted to queues.
 
 pub(crate) mod args;
 pub(crate) mod delivery_policy_args;
@@ -13,7 +13,9 @@ use wire::pb;
 use wire::pb::settlement::Outcome;
 use wire::topic_pattern::TopicPattern;
 
-use self::args::QueueSubcommand;
+use self::args::{QueueSubcommand, SettleLeasesArgs};
+use super::group::args::GroupSubcommand;
+use super::group::{self, GroupScope};
 use crate::context::{CommandContext, millis};
 use crate::exit_codes::CommandFailure;
 
@@ -22,18 +24,29 @@ use crate::exit_codes::CommandFailure;
 const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
 pub(crate) async fn run(context: &CommandContext, command: QueueSubcommand) -> Result<(), CommandFailure> {
-    let (leases, outcome) = match command {
+    let settle =
+        async |leases: SettleLeasesArgs, outcome: Outcome| settle::run(context, &leases, &outcome).await;
+    let command = match command {
+        QueueSubcommand::Create(args) => GroupSubcommand::Create(args),
+        QueueSubcommand::List { filter, watch } => GroupSubcommand::List { filter, watch },
+        QueueSubcommand::Describe { names, watch } => GroupSubcommand::Describe { names, watch },
+        QueueSubcommand::Update(args) => GroupSubcommand::Update(args),
+        QueueSubcommand::Delete { names, yes, dry_run } => GroupSubcommand::Delete { names, yes, dry_run },
+        QueueSubcommand::Pause { names } => GroupSubcommand::Pause { names },
+        QueueSubcommand::Resume { names } => GroupSubcommand::Resume { names },
         QueueSubcommand::Receive(args) => return receive::run(context, &args).await,
         QueueSubcommand::Jobs(args) => return jobs::run(context, &args).await,
-        QueueSubcommand::Ack { leases } => (leases, Outcome::Done(true)),
+        QueueSubcommand::Ack { leases } => return settle(leases, Outcome::Done(true)).await,
         QueueSubcommand::Release { leases, after } => {
-            (leases, Outcome::ReleaseAfterMs(u64::from(millis(after))))
+            return settle(leases, Outcome::ReleaseAfterMs(u64::from(millis(after)))).await;
         }
-        QueueSubcommand::Fail { leases, reason } => (leases, Outcome::Failed(reason)),
-        QueueSubcommand::Reject { leases, reason } => (leases, Outcome::Rejected(reason)),
-        QueueSubcommand::Extend { leases, lease } => (leases, Outcome::ExtendMs(millis(lease))),
+        QueueSubcommand::Fail { leases, reason } => return settle(leases, Outcome::Failed(reason)).await,
+        QueueSubcommand::Reject { leases, reason } => return settle(leases, Outcome::Rejected(reason)).await,
+        QueueSubcommand::Extend { leases, lease } => {
+            return settle(leases, Outcome::ExtendMs(millis(lease))).await;
+        }
     };
-    settle::run(context, &leases, &outcome).await
+    Box::pin(group::run(context, command, GroupScope::Queues)).await
 }
 
 /// Returns a note that lists the topics that do not exist yet. A queue may be created before its topics, but
