@@ -3,13 +3,14 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::future::ready;
 use std::io::{self, IsTerminal, Stderr, StderrLock, Write};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use disk::locked;
-use engine::runtime::{TaskScope, TaskSubject};
+use engine::runtime::{TaskInterval, TaskScope};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -203,13 +204,8 @@ pub fn recent_events() -> String {
 /// Spawns a task that reports failing writes to standard error to the health checks, until `tasks` is cancelled.
 pub fn spawn_write_monitor(tasks: &TaskScope) {
     // The log writer cannot record its own results, because `TaskFailures` logs while it holds its lock.
-    let scope = tasks.clone();
-    tasks.spawn_until_stopped("log", async move {
-        loop {
-            let result = retry_unwritten_event();
-            scope.failures().record_until_success("writing the log", TaskSubject::Broker, &result);
-            tokio::time::sleep(WRITE_RETRY_INTERVAL).await;
-        }
+    tasks.every("writing the log", TaskInterval::new(WRITE_RETRY_INTERVAL).start_now(), (), |()| {
+        Box::pin(ready(retry_unwritten_event().map_err(|error| error.to_string())))
     });
 }
 

@@ -1,5 +1,6 @@
 //! Loads the broker's TLS certificates from the configured files, and reloads them when the files change.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use anyhow::{Context as _, Result};
 use api::{Api, check_certificate_expiry};
 use engine::config::TlsConfig;
 use engine::runtime::{
-    BrokerTlsContext, TaskScope, TaskSubject, TlsMode, TlsPemContents, pem_allows_client_auth,
+    BrokerTlsContext, TaskInterval, TaskScope, TlsMode, TlsPemContents, pem_allows_client_auth,
 };
 
 /// Interval between checks for changed certificate files.
@@ -51,47 +52,41 @@ pub fn load(config: &TlsConfig) -> Result<Option<Arc<BrokerTlsContext>>> {
 /// Spawns a task that reloads changed certificate files and warns about expiry, until `tasks` is cancelled.
 /// Existing connections are not affected by a reload.
 pub(crate) fn spawn_reloader(config: &TlsConfig, tls: &Arc<BrokerTlsContext>, api: &Api, tasks: &TaskScope) {
-    let (config, tls, api, stop) = (config.clone(), tls.clone(), api.clone(), tasks.token());
-    tasks.spawn("certificates", async move {
-        let (mut loaded_files, mut last_error, mut last_warned) =
-            (read_files(&config).ok(), String::new(), None);
-        loop {
-            let expiry_problem = check_certificate_expiry(tls.expires_ms(), api.access.now_ms());
-            // Warn once when the certificate is about to expire, and once when it has expired.
-            if last_warned != expiry_problem.as_ref().map(|(health, _)| *health) {
-                if let Some((_, message)) = &expiry_problem {
-                    tracing::warn!(
-                        "{message}; replace the file and the new certificate is loaded without a restart"
-                    );
-                }
-                last_warned = expiry_problem.map(|(health, _)| health);
+    let (config, api) = (config.clone(), api.clone());
+    let (mut loaded_files, mut last_error, mut last_warned) = (read_files(&config).ok(), String::new(), None);
+    let mut warn_about_expiry = move |tls: &BrokerTlsContext| {
+        let expiry_problem = check_certificate_expiry(tls.expires_ms(), api.access.now_ms());
+        // Warn once when the certificate is about to expire, and once when it has expired.
+        if last_warned != expiry_problem.as_ref().map(|(health, _)| *health) {
+            if let Some((_, message)) = &expiry_problem {
+                tracing::warn!(
+                    "{message}; replace the file and the new certificate is loaded without a restart"
+                );
             }
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
-            }
-            // Blocking reads are acceptable here: the files are small and stay in the page cache.
-            let reloaded = read_files(&config).and_then(|files| {
-                if loaded_files.as_ref() != Some(&files) {
-                    tls.reload(&files)?;
-                    tracing::info!("reloaded TLS certificates; new connections will use them");
-                    loaded_files = Some(files);
-                }
-                Ok(())
-            });
-            api.access.task_failures().record_until_success(
-                "reloading the TLS certificates",
-                TaskSubject::Broker,
-                &reloaded,
-            );
-            // While the files are being replaced, they may not match each other. Log a repeated error only
-            // once.
-            let error = reloaded.err().map(|error| error.to_string()).unwrap_or_default();
-            if !error.is_empty() && error != last_error {
-                tracing::warn!(%error, "failed to reload TLS certificates; keeping the previous ones");
-            }
-            last_error = error;
+            last_warned = expiry_problem.map(|(health, _)| health);
         }
+    };
+    warn_about_expiry(tls);
+    let interval = TaskInterval::new(RELOAD_INTERVAL);
+    tasks.every("reloading the TLS certificates", interval, tls.clone(), move |tls| {
+        // Blocking reads are acceptable here: the files are small and stay in the page cache.
+        let reloaded = read_files(&config).and_then(|files| {
+            if loaded_files.as_ref() != Some(&files) {
+                tls.reload(&files)?;
+                tracing::info!("reloaded TLS certificates; new connections will use them");
+                loaded_files = Some(files);
+            }
+            Ok(())
+        });
+        let result = reloaded.map_err(|error| error.to_string());
+        // While the files are being replaced, they may not match each other. Log a repeated error only
+        // once.
+        let error = result.clone().err().unwrap_or_default();
+        if !error.is_empty() && error != last_error {
+            tracing::warn!(%error, "failed to reload TLS certificates; keeping the previous ones");
+        }
+        last_error = error;
+        warn_about_expiry(tls);
+        Box::pin(ready(result))
     });
 }

@@ -40,7 +40,7 @@ use super::receive_flow_control::UnsettledLeaseRegistry;
 use super::shared_service_impl::GrpcService;
 use api::{AdmittedClientConnection, Api, ConnectionHandler, FrontendStartError, UnboundFrontend};
 use engine::config::LimitsConfig;
-use engine::runtime::{HttpExecutor, TaskScope};
+use engine::runtime::{HttpExecutor, TaskInterval, TaskScope};
 
 /// Maximum number of concurrent streams per connection. Requests beyond `limits.in_flight_requests` are
 /// rejected with a hint; streams beyond this limit wait in the client.
@@ -93,7 +93,7 @@ fn build_services(
         };
     }
     let (reporter, health) = tonic_health::server::health_reporter();
-    tasks.spawn("grpc-health", report_health(reporter, api.clone(), tasks.clone()));
+    spawn_health_reporter(reporter, api.clone(), tasks);
     let reflection = || {
         Reflection::configure()
             .register_encoded_file_descriptor_set(pb::FILE_DESCRIPTOR_SET)
@@ -206,8 +206,7 @@ async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConn
 }
 
 /// Keeps the `grpc.health.v1` status in sync with `/health/ready?catch_up=false`.
-async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
-    let stop = tasks.token();
+fn spawn_health_reporter(reporter: HealthReporter, api: Api, tasks: &TaskScope) {
     let services = [
         "",
         "altair.v1.Broker",
@@ -224,20 +223,19 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
         "altair.v1.Backup",
         "altair.v1.Provisioning",
     ];
+    let interval = TaskInterval::new(HEALTH_CHECK_INTERVAL).start_now();
     let mut last_reported = None;
-    loop {
+    tasks.every("reporting gRPC health", interval, reporter, move |reporter| {
         let ready = api.readiness().is_ok();
-        if last_reported != Some(ready) {
-            let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-            for service in services {
-                reporter.set_service_status(service, status).await;
+        let has_changed = last_reported.replace(ready) != Some(ready);
+        Box::pin(async move {
+            if has_changed {
+                let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+                for service in services {
+                    reporter.set_service_status(service, status).await;
+                }
             }
-            last_reported = Some(ready);
-        }
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(HEALTH_CHECK_INTERVAL) => {}
-        }
-    }
+            Ok(())
+        })
+    });
 }

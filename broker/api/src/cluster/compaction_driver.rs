@@ -8,7 +8,7 @@ use std::time::Duration;
 use engine::metadata::image::{MetadataImage, Partition, Topic};
 use engine::metadata::topic::cleanup_policy::AutomaticCompactionTiming;
 use engine::partition::{CompactionBounds, Replica};
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskInterval, TaskScope};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -30,20 +30,16 @@ type AnnouncedCompactionRounds = BTreeMap<RaftGroupId, CompactionBounds>;
 impl Api {
     /// Spawns the task that compacts the partitions of compacted topics while this broker leads them.
     pub fn spawn_compaction_driver(&self, tasks: &TaskScope) {
-        let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("compaction", async move {
-            let mut announced = AnnouncedCompactionRounds::new();
-            loop {
-                tokio::select! {
-                    biased;
-                    () = stop.cancelled() => return,
-                    () = tokio::time::sleep(CHECK_INTERVAL) => {}
-                }
+        let state = (self.clone(), AnnouncedCompactionRounds::new());
+        tasks.every("driving compaction", TaskInterval::new(CHECK_INTERVAL), state, |(api, announced)| {
+            Box::pin(async move {
                 let image = api.access.deps().metadata.image();
                 for topic in image.live_topics().filter(|topic| topic.is_compacted()) {
-                    api.drive_compaction(topic, &mut announced).await;
+                    api.drive_compaction(topic, announced).await;
                 }
-            }
+                // Failures are recorded for each partition.
+                Ok(())
+            })
         });
     }
 

@@ -9,7 +9,7 @@ use engine::metadata::image::MetadataImage;
 use engine::metadata::job::{JobSpec, StartJob};
 use engine::metadata::placement::eligible_brokers;
 use engine::metadata::topic::config::TopicConfig;
-use engine::runtime::{TaskScope, TaskSubject};
+use engine::runtime::{TaskInterval, TaskScope};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -30,18 +30,14 @@ const FAULT_TOLERANT_FACTOR: u32 = 3;
 impl TopicLayer {
     /// Spawns the task with which the controller raises the replication factor of the internal topics.
     pub fn spawn_internal_topic_growth(self: &Arc<Self>, tasks: &TaskScope) {
-        let topics = self.clone();
-        tasks.spawn_until_stopped("internal-topic-growth", async move {
-            while topics.access.deps().config.topics.grow_internal_topics {
-                tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
-                let result = topics.grow_internal_topics().await;
-                topics.access.task_failures().record(
-                    "adding replicas to an internal topic",
-                    TaskSubject::Broker,
-                    &result,
-                );
-            }
-        });
+        if self.access.deps().config.topics.grow_internal_topics {
+            let interval = TaskInterval::new(GROWTH_CHECK_INTERVAL).cancel_safe();
+            tasks.every("adding replicas to an internal topic", interval, self.clone(), |topics| {
+                Box::pin(
+                    async move { topics.grow_internal_topics().await.map_err(|error| error.to_string()) },
+                )
+            });
+        }
     }
 
     async fn grow_internal_topics(&self) -> Result<(), ApiError> {

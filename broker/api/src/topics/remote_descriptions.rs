@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use engine::metadata::image::Topic;
 use engine::partition::RemoteTopicDescription;
-use engine::runtime::{TaskScope, TaskSubject};
-use tokio::time::{Instant, sleep};
+use engine::runtime::{TaskInterval, TaskScope};
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
@@ -18,26 +18,21 @@ type DescribedTopics = BTreeMap<TopicId, Option<Arc<Topic>>>;
 impl TopicLayer {
     /// Starts the task that describes each changed topic, and all topics daily and after a key rotation.
     pub fn spawn_remote_description_writer(self: &Arc<Self>, tasks: &TaskScope) {
-        let (layer, remote) = (self.clone(), self.access.deps().partitions.remote_storage().clone());
+        let remote = self.access.deps().partitions.remote_storage().clone();
         if !remote.is_configured() {
             return;
         }
         let tuning = self.access.deps().env.remote_tuning;
-        tasks.spawn_until_stopped("remote-descriptions", async move {
-            let (mut described, mut key, mut since) = (DescribedTopics::new(), None, Instant::now());
-            loop {
-                sleep(tuning.upload_check_interval).await;
-                if key != remote.key_id() || since.elapsed() >= tuning.cleanup_interval {
-                    (described, key, since) = (DescribedTopics::new(), remote.key_id(), Instant::now());
-                }
-                let result = layer.describe_changed_topics(&mut described).await;
-                let failures = layer.access.deps().env.tasks.failures();
-                failures.record_until_success(
-                    "describing topics in remote storage",
-                    TaskSubject::Broker,
-                    &result,
-                );
+        let interval = TaskInterval::new(tuning.upload_check_interval).cancel_safe();
+        let (mut key, mut since) = (None, Instant::now());
+        let state = (self.clone(), DescribedTopics::new());
+        tasks.every("describing topics in remote storage", interval, state, move |(layer, described)| {
+            if key != remote.key_id() || since.elapsed() >= tuning.cleanup_interval {
+                (*described, key, since) = (DescribedTopics::new(), remote.key_id(), Instant::now());
             }
+            Box::pin(async move {
+                layer.describe_changed_topics(described).await.map_err(|error| error.to_string())
+            })
         });
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use engine::metadata::image::Partition;
 use engine::metadata::remote_storage::RemoteLocation;
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskInterval, TaskScope};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
@@ -135,18 +135,19 @@ impl TopicLayer {
         if !self.access.deps().partitions.remote_storage().is_configured() {
             return;
         }
-        let (layer, interval) = (self.clone(), self.access.deps().env.remote_tuning.probe_interval);
-        tasks.spawn_until_stopped("remote-url", async move {
-            let mut complete = BTreeSet::new();
-            loop {
-                tokio::time::sleep(interval).await;
-                let result = layer.update_remote_url(Instant::now() + interval, &mut complete).await;
+        let delay = self.access.deps().env.remote_tuning.probe_interval;
+        let (interval, state) = (TaskInterval::new(delay).cancel_safe(), (self.clone(), BTreeSet::new()));
+        tasks.every("switching the remote storage URL", interval, state, move |(layer, complete)| {
+            Box::pin(async move {
+                let result = layer.update_remote_url(Instant::now() + delay, complete).await;
                 let result = result.inspect_err(
                     |error| tracing::warn!(%error, "cannot switch to the new remote_storage.url"),
                 );
                 let remote = layer.access.deps().partitions.remote_storage();
                 remote.set_switch_blocker(result.err().map(|error| error.message));
-            }
+                // The status of remote storage reports the blocker.
+                Ok(())
+            })
         });
     }
 

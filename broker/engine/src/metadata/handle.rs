@@ -512,16 +512,13 @@ fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers)
     tasks.spawn("metadata-forwarded", forwarded_batches::run(core.clone(), forwarded, token.clone()));
     tasks.spawn("metadata-heartbeats", heartbeat_forwarding::run(core.clone(), heartbeats, token.clone()));
     tasks.spawn("metadata-coordinator", coordinator::run(core.clone(), token.clone()));
-    tasks.spawn_until_stopped(
-        "metadata-transactional-ids",
-        coordinator::transactional_id_evictor::run(core.clone()),
-    );
+    coordinator::transactional_id_evictor::spawn(core.clone(), &tasks);
     tasks.spawn("metadata-classic-groups", classic::run(core.clone(), token.clone()));
     let (watched, images) = (core.watched_groups.clone(), core.shared.groups.subscribe());
     tasks.spawn("metadata-group-changes", group_change_watchers::run(watched, images, token.clone()));
     tasks.spawn("metadata-bootstrap", bootstrap::run(core.clone(), token.clone()));
     tasks.spawn("metadata-controller", controller::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-flush", log_compaction::run(core.clone(), token.clone()));
+    log_compaction::spawn(core.clone(), &tasks);
     tasks.spawn("metadata-starts", stale_data_dir_check::run(core.clone(), token.clone()));
     tasks.spawn("metadata-later-era", recovery_epoch::follow_later_epoch(core.clone(), token.clone()));
     let core = core.clone();

@@ -47,7 +47,7 @@ impl PartitionManager {
         let stop = tasks.token();
         tasks.spawn("partition-registry", reconcile::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-flush", flush::run(shared.clone(), stop.clone()));
-        tasks.spawn_until_stopped("disk-watchdog", disk_watchdog::run(shared.clone()));
+        disk_watchdog::spawn(&shared);
         tasks.spawn("leader-report", leader_report::run(shared.clone(), stop.clone()));
         tasks.spawn("isr-report", isr_report::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-moves", group_reconfiguration::run(shared.clone(), stop.clone()));
@@ -57,8 +57,8 @@ impl PartitionManager {
         tasks.spawn("write-mode-sync", write_mode_sync::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-retention", retention::run(shared.clone(), stop.clone()));
         scrub::peer_service::register(&shared);
-        tasks.spawn("scrub", scrub::background::run(shared.clone(), stop.clone()));
-        tasks.spawn("producer-expiry", producer_expiry::run(shared.clone(), stop));
+        tasks.spawn("scrub", scrub::background::run(shared.clone(), stop));
+        producer_expiry::spawn(&shared);
         if !shared.wal.syncs_every_write() {
             let started_ms = shared.groups.peers().time().now_ms();
             tasks.spawn_until_stopped(
@@ -67,10 +67,10 @@ impl PartitionManager {
             );
         }
         if shared.remote.is_configured() {
-            tasks.spawn_until_stopped("remote-probe", shared.remote.clone().run_probes());
-            tasks.spawn_until_stopped("remote-leaders", leader_tasks::run(shared.clone()));
-            tasks.spawn_until_stopped("remote-read-retry", read_retry::run(shared.clone()));
-            tasks.spawn_until_stopped("remote-purge", purged_topics::run(shared.remote.clone()));
+            shared.remote.spawn_probes(&tasks);
+            tasks.spawn_until_stopped("remote-leaders", leader_tasks::start(shared.clone()));
+            read_retry::spawn(&shared);
+            purged_topics::spawn(shared.remote.clone(), &tasks);
         }
         Self(shared)
     }

@@ -20,6 +20,7 @@ mod net;
 mod openraft_async_runtime;
 mod openraft_queue_channel;
 mod openraft_watch_channel;
+mod periodic_task;
 mod process_memory_limit;
 mod random;
 mod remote_storage_tuning;
@@ -40,6 +41,7 @@ pub use fd_limit::{FileDescriptorBudget, check_open_files, open_files_max, requi
 pub use http_executor::HttpExecutor;
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
 pub use openraft_async_runtime::{RaftRuntime, RaftTaskError, RaftTaskHandle, set_raft_seed};
+pub use periodic_task::TaskInterval;
 pub use process_memory_limit::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
 pub use random::Random;
 pub use remote_storage_tuning::RemoteStorageTuning;

@@ -1,10 +1,11 @@
 //! Creates the initial administrator and the `admin` role when security is enabled, and closes connections
 //! with expired credentials.
 
+use std::future::ready;
 use std::time::Duration;
 
 use engine::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskInterval, TaskScope};
 use engine::security::{ADMIN_ROLE, AclRule, ApiKey, SecurityEntry, User, acl_path, api_key_path, user_path};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -32,7 +33,11 @@ impl AccessLayer {
     /// Spawns the tasks that create the initial administrator and that close connections with invalid
     /// credentials. If no administrator password is configured, a bootstrap API key is logged instead.
     pub(crate) fn spawn_user_tasks(&self, tasks: &TaskScope) {
-        tasks.spawn("ended-logins", self.clone().close_expired_connections(tasks.clone()));
+        let interval = TaskInterval::new(CREDENTIAL_CHECK_INTERVAL);
+        tasks.every("closing expired connections", interval, self.clone(), |access| {
+            access.close_expired_connections();
+            Box::pin(ready(Ok(())))
+        });
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("first-user", async move {
             loop {
@@ -66,20 +71,12 @@ impl AccessLayer {
         }
     }
 
-    /// Periodically closes connections whose credentials have expired or were revoked.
-    async fn close_expired_connections(self, tasks: TaskScope) {
-        let stop = tasks.token();
-        loop {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(CREDENTIAL_CHECK_INTERVAL) => {}
-            }
-            let (security, now_ms) = (self.security(), self.now_ms());
-            self.connections
-                .registry()
-                .close_invalid(|login| check_not_revoked(&security, login, now_ms).is_ok());
-        }
+    /// Closes connections whose credentials have expired or were revoked.
+    fn close_expired_connections(&self) {
+        let (security, now_ms) = (self.security(), self.now_ms());
+        self.connections
+            .registry()
+            .close_invalid(|login| check_not_revoked(&security, login, now_ms).is_ok());
     }
 
     async fn create_initial_admin(&self) -> Result<(), ApiError> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use engine::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskInterval, TaskScope};
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
@@ -22,10 +22,10 @@ impl Api {
     /// Spawns the task that supplies the controller with the brokers' load while this broker leads the
     /// metadata group.
     pub fn spawn_load_collector(&self, tasks: &TaskScope) {
-        let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("loads", async move {
-            let (metadata, mut collected_at) = (&api.access.deps().metadata, None::<Instant>);
-            loop {
+        let interval = TaskInterval::new(LEADERSHIP_CHECK_INTERVAL).start_now();
+        tasks.every("collecting loads", interval, (self.clone(), None::<Instant>), |(api, collected_at)| {
+            Box::pin(async move {
+                let metadata = &api.access.deps().metadata;
                 if !metadata.is_leader() {
                     // Discard the load data, which would be stale by the time this broker leads again.
                     if collected_at.take().is_some() {
@@ -33,14 +33,10 @@ impl Api {
                     }
                 } else if collected_at.is_none_or(|collected_at| collected_at.elapsed() >= COLLECT_INTERVAL) {
                     metadata.set_loads(api.collect_loads(Instant::now() + COLLECT_TIMEOUT).await);
-                    collected_at = Some(Instant::now());
+                    *collected_at = Some(Instant::now());
                 }
-                tokio::select! {
-                    biased;
-                    () = stop.cancelled() => return,
-                    () = tokio::time::sleep(LEADERSHIP_CHECK_INTERVAL) => {}
-                }
-            }
+                Ok(())
+            })
         });
     }
 

@@ -10,24 +10,22 @@ use crate::metadata::command::Command;
 use crate::metadata::replication::pending_leader_requests::ProposeOutcome;
 use crate::metadata::replication::proposer::propose_local;
 use crate::metadata::shared_context::SharedMetadataContext;
-use crate::runtime::TaskSubject;
+use crate::runtime::{TaskInterval, TaskScope};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of IDs in one command. Other commands are applied in between.
 const MAX_IDS_PER_COMMAND: usize = 1_000;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the future is dropped.
-pub(crate) async fn run(core: Arc<SharedMetadataContext>) {
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        if core.image().transactions.needs_eviction() && core.is_leader() {
-            evict(&core).await;
-        }
-    }
+pub(crate) fn spawn(core: Arc<SharedMetadataContext>, tasks: &TaskScope) {
+    let interval = TaskInterval::new(CHECK_INTERVAL).cancel_safe();
+    tasks.every("evicting transactional IDs", interval, core, |core| Box::pin(evict(core)));
 }
 
-async fn evict(core: &SharedMetadataContext) {
+async fn evict(core: &SharedMetadataContext) -> Result<(), String> {
+    if !core.image().transactions.needs_eviction() || !core.is_leader() {
+        return Ok(());
+    }
     let (registry, now_ms, started) = (core.image().transactions.clone(), core.now_ms(), Instant::now());
     let victims = core.env.io.run(move || registry.select_excess_ids(now_ms)).await;
     let selection_time = started.elapsed();
@@ -38,20 +36,20 @@ async fn evict(core: &SharedMetadataContext) {
             "evicting transactional IDs that were used in the last seven days; raise limits.transactional_ids"
         );
     }
+    let mut result = Ok(());
     for victims in victims.chunks(MAX_IDS_PER_COMMAND) {
         let command = Command::EvictTransactionalIds(victims.to_vec());
-        let result = match propose_local(core, vec![command], PROPOSE_TIMEOUT).await {
-            ProposeOutcome::Applied(_) => Ok(()),
-            ProposeOutcome::NotLeader => Err("this broker is not the metadata leader".to_owned()),
-            ProposeOutcome::Rejected(error) => Err(error.to_string()),
-            ProposeOutcome::Unknown(reason) => Err(reason),
+        let error = match propose_local(core, vec![command], PROPOSE_TIMEOUT).await {
+            ProposeOutcome::Applied(_) => continue,
+            ProposeOutcome::NotLeader => break,
+            ProposeOutcome::Rejected(error) => error.to_string(),
+            ProposeOutcome::Unknown(reason) => reason,
         };
-        core.env.tasks.failures().record("evicting transactional IDs", TaskSubject::Broker, &result);
-        if let Err(error) = result {
-            tracing::debug!(error, "failed to evict transactional IDs, will retry");
-            break;
-        }
+        tracing::debug!(error, "failed to evict transactional IDs, will retry");
+        result = Err(error);
+        break;
     }
     // Open transactions can keep the table above its limit, and the selection must not occupy a core meanwhile.
     sleep(selection_time * 4).await;
+    result
 }

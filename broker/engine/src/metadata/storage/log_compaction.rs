@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use raft_store::{LogPosition, ReplicaFlushPosition, Wal};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
 use crate::metadata::shared_context::SharedMetadataContext;
-use crate::runtime::TaskSubject;
+use crate::runtime::{TaskInterval, TaskScope, TaskSubject};
 
 /// Minimum number of entries for a snapshot that is triggered by the size of the log.
 const MIN_LOG_ENTRIES: u64 = 1_000;
@@ -51,45 +50,44 @@ impl LogSinceSnapshot {
     }
 }
 
-/// Takes snapshots when they are due, until `token` is cancelled.
-pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
-    let mut first_change: Option<Instant> = None;
-    let (mut covered_bytes, mut corrupt_reads) = (0, None);
-    loop {
-        tokio::select! {
-            biased;
-            () = token.cancelled() => return,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
-        }
-        let snapshot_index = core.shared.snapshot_position().map_or(0, |position| position.index);
-        let (version, applied_bytes) = (core.image.borrow().version, core.shared.applied_bytes());
-        let earlier_reads =
-            std::mem::replace(&mut corrupt_reads, core.wal.corrupt_reads().remove(&RaftGroupId::METADATA.0));
-        let is_corrupt = corrupt_reads != earlier_reads;
-        if version <= snapshot_index && !is_corrupt {
-            (first_change, covered_bytes) = (None, applied_bytes);
-            continue;
-        }
-        let log = LogSinceSnapshot {
-            entries: version.saturating_sub(snapshot_index),
-            bytes: applied_bytes - covered_bytes,
-            age: first_change.get_or_insert_with(Instant::now).elapsed(),
-        };
-        if is_corrupt || log.needs_snapshot(core.shared.snapshot_bytes(), || wal_needs_space(&core.wal)) {
-            let started = Instant::now();
-            let result = snapshot_and_purge(&core, is_corrupt).await;
-            core.env.tasks.failures().record_slow(
-                "taking a metadata snapshot",
-                TaskSubject::Broker,
-                started.elapsed(),
-                &result,
-            );
-            match result {
-                Ok(()) => (first_change, covered_bytes) = (None, applied_bytes),
-                Err(reason) => tracing::warn!(reason, "failed to take a metadata snapshot, will retry"),
+/// Spawns the task that takes snapshots when they are due.
+pub(crate) fn spawn(core: Arc<SharedMetadataContext>, tasks: &TaskScope) {
+    let (name, interval) = ("compacting the metadata log", TaskInterval::new(CHECK_INTERVAL));
+    let state = (core, None::<Instant>, 0_u64, None);
+    tasks.every(name, interval, state, |(core, first_change, covered_bytes, corrupt_reads)| {
+        Box::pin(async move {
+            let snapshot_index = core.shared.snapshot_position().map_or(0, |position| position.index);
+            let (version, applied_bytes) = (core.image.borrow().version, core.shared.applied_bytes());
+            let earlier_reads =
+                std::mem::replace(corrupt_reads, core.wal.corrupt_reads().remove(&RaftGroupId::METADATA.0));
+            let is_corrupt = *corrupt_reads != earlier_reads;
+            if version <= snapshot_index && !is_corrupt {
+                (*first_change, *covered_bytes) = (None, applied_bytes);
+                return Ok(());
             }
-        }
-    }
+            let log = LogSinceSnapshot {
+                entries: version.saturating_sub(snapshot_index),
+                bytes: applied_bytes - *covered_bytes,
+                age: first_change.get_or_insert_with(Instant::now).elapsed(),
+            };
+            if is_corrupt || log.needs_snapshot(core.shared.snapshot_bytes(), || wal_needs_space(&core.wal)) {
+                let started = Instant::now();
+                let result = snapshot_and_purge(core, is_corrupt).await;
+                // Recorded separately, because a pass in which no snapshot is due must not clear the failure.
+                core.env.tasks.failures().record_slow(
+                    "taking a metadata snapshot",
+                    TaskSubject::Broker,
+                    started.elapsed(),
+                    &result,
+                );
+                match result {
+                    Ok(()) => (*first_change, *covered_bytes) = (None, applied_bytes),
+                    Err(reason) => tracing::warn!(reason, "failed to take a metadata snapshot, will retry"),
+                }
+            }
+            Ok(())
+        })
+    });
 }
 
 /// Returns true if the WAL is half full or cannot grow. Old files alone are no reason for a snapshot, because

@@ -10,15 +10,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::metadata::feature_level;
 use crate::partition::apply::command::Command;
 use crate::partition::apply::command_effects::PRODUCER_EXPIRY_MS;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::runtime::{MemoryLimit, memory_limit};
+use crate::runtime::{MemoryLimit, TaskInterval, memory_limit};
 
 /// Interval between expiry checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,52 +36,50 @@ pub(crate) const HARD_LIMIT_EXPIRY_MS: i64 = 15 * 60 * 1000;
 /// A small broker reaches the hard limit at one producer for this much of its memory, and the soft limit at half as many.
 const MEMORY_BYTES_PER_PRODUCER: u64 = 512;
 
-/// Runs until the token is cancelled.
-pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
-    let memory = memory_limit();
-    loop {
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
-        }
-        if shared.metadata.image().feature_level < feature_level::SECOND_RELEASE {
-            continue;
-        }
-        let Ok(now_ms) = shared.groups.peers().time().for_removal() else { continue };
-        let replicas = shared.replicas.all_by_group();
-        let (mut total, mut internal) = (0, 0);
-        for replica in &replicas {
-            let inner = replica.core().log.lock();
-            total += inner.log.producers().len();
-            internal += inner.log.producers().internal_len();
-        }
-        // Under memory pressure the broker's internal keys expire first. They never shorten the deduplication
-        // window of clients.
-        let known = total - internal;
-        let [internal_expiry_ms, expiry_ms] = [total, known].map(|count| expiry_for_count(count, &memory));
-        if expiry_ms == HARD_LIMIT_EXPIRY_MS {
-            tracing::warn!(
-                known,
-                "the broker has too many producers, so idle producers now expire after 15 minutes; a \
-                 batch that is retried after that time may be duplicated"
-            );
-        }
-        let check_replica = |replica: Arc<Replica>| async move {
-            let oldest_ms = replica.core().log.lock().log.producers().oldest_ms();
-            let time_ms = replica.core().now_ms();
-            if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, expiry_ms) {
-                propose_expiry(&replica, &Command::ExpireProducers { time_ms, before_ms }, before_ms).await;
-            } else if internal_expiry_ms < expiry_ms {
-                let oldest_ms = replica.core().log.lock().log.producers().oldest_internal_ms();
-                if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, internal_expiry_ms) {
-                    propose_expiry(&replica, &Command::ExpireInternalKeys { time_ms, before_ms }, before_ms)
-                        .await;
-                }
-            }
-        };
-        shared.for_each_leader(check_replica).await;
+pub(crate) fn spawn(shared: &Arc<PartitionManagerContext>) {
+    let (interval, state) = (TaskInterval::new(CHECK_INTERVAL), (shared.clone(), memory_limit()));
+    shared.tasks.every("expiring idle producers", interval, state, |(shared, memory)| {
+        Box::pin(expire_producers(shared, memory).map(Ok))
+    });
+}
+
+async fn expire_producers(shared: &PartitionManagerContext, memory: &MemoryLimit) {
+    if shared.metadata.image().feature_level < feature_level::SECOND_RELEASE {
+        return;
     }
+    let Ok(now_ms) = shared.groups.peers().time().for_removal() else { return };
+    let replicas = shared.replicas.all_by_group();
+    let (mut total, mut internal) = (0, 0);
+    for replica in &replicas {
+        let inner = replica.core().log.lock();
+        total += inner.log.producers().len();
+        internal += inner.log.producers().internal_len();
+    }
+    // Under memory pressure the broker's internal keys expire first. They never shorten the deduplication
+    // window of clients.
+    let known = total - internal;
+    let [internal_expiry_ms, expiry_ms] = [total, known].map(|count| expiry_for_count(count, memory));
+    if expiry_ms == HARD_LIMIT_EXPIRY_MS {
+        tracing::warn!(
+            known,
+            "the broker has too many producers, so idle producers now expire after 15 minutes; a \
+             batch that is retried after that time may be duplicated"
+        );
+    }
+    let check_replica = |replica: Arc<Replica>| async move {
+        let oldest_ms = replica.core().log.lock().log.producers().oldest_ms();
+        let time_ms = replica.core().now_ms();
+        if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, expiry_ms) {
+            propose_expiry(&replica, &Command::ExpireProducers { time_ms, before_ms }, before_ms).await;
+        } else if internal_expiry_ms < expiry_ms {
+            let oldest_ms = replica.core().log.lock().log.producers().oldest_internal_ms();
+            if let Some(before_ms) = expiry_cutoff(oldest_ms, now_ms, internal_expiry_ms) {
+                propose_expiry(&replica, &Command::ExpireInternalKeys { time_ms, before_ms }, before_ms)
+                    .await;
+            }
+        }
+    };
+    shared.for_each_leader(check_replica).await;
 }
 
 /// Returns the idle time in milliseconds after which producers expire, given the number of known producers.

@@ -26,7 +26,7 @@ use crate::metadata::Metadata;
 use crate::metadata::command::Command;
 use crate::metadata::remote_storage::{RemoteLocation, RemoteStorageCommand};
 use crate::metadata::secret_text::SecretText;
-use crate::runtime::Env;
+use crate::runtime::{Env, TaskInterval, TaskScope};
 
 const MARKER_CONTENT: &[u8] =
     b"This object identifies the remote storage of an Altair cluster. Do not delete it.\n";
@@ -366,20 +366,24 @@ impl RemoteStorage {
         status
     }
 
-    /// Probes the store periodically. Never returns.
-    pub(crate) async fn run_probes(self: Arc<Self>) {
-        self.metadata.wait_until_joined().await;
-        loop {
-            let problem = self.probe().await.err().map(|error| error.message);
-            problem.iter().for_each(|problem| self.record_error(problem));
-            let previous = std::mem::replace(&mut locked(&self.status).problem, problem.clone());
-            match (previous, problem) {
-                (None, Some(reason)) => tracing::warn!(reason, "remote storage is unavailable"),
-                (Some(_), None) => tracing::info!("remote storage is available again"),
-                _ => {}
-            }
-            tokio::time::sleep(self.env.remote_tuning.probe_interval).await;
-        }
+    /// Spawns the task that probes the store.
+    pub(crate) fn spawn_probes(self: &Arc<Self>, tasks: &TaskScope) {
+        let interval = TaskInterval::new(self.env.remote_tuning.probe_interval).start_now().cancel_safe();
+        tasks.every("probing remote storage", interval, self.clone(), |remote| {
+            Box::pin(async move {
+                remote.metadata.wait_until_joined().await;
+                let problem = remote.probe().await.err().map(|error| error.message);
+                problem.iter().for_each(|problem| remote.record_error(problem));
+                let previous = std::mem::replace(&mut locked(&remote.status).problem, problem.clone());
+                match (previous, problem) {
+                    (None, Some(reason)) => tracing::warn!(reason, "remote storage is unavailable"),
+                    (Some(_), None) => tracing::info!("remote storage is available again"),
+                    _ => {}
+                }
+                // The status of remote storage reports the problem.
+                Ok(())
+            })
+        });
     }
 
     async fn probe(&self) -> Result<(), ApiError> {

@@ -1,6 +1,7 @@
 //! Runs the tiering tasks of every partition that this broker leads and that is or was tiered.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::{Arc, Weak};
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -11,17 +12,18 @@ use super::upload_status::UploadScope;
 use super::{cleanup, descriptions, upload, verification};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
+use crate::runtime::TaskInterval;
 
-/// Starts the tasks of new leaders periodically. Returns only if the broker must not write to remote storage.
-pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
+/// Spawns the task that starts the tasks of new leaders, unless the broker must not write to remote storage.
+pub(crate) async fn start(shared: Arc<PartitionManagerContext>) {
     if shared.remote.config.read_only {
         return;
     }
     shared.metadata.wait_until_joined().await;
     let limits = Arc::new(BrokerWriteLimits::new(shared.remote.config.upload_bytes_per_second));
     let mut running: BTreeMap<RaftGroupId, Weak<TieredLeaderContext>> = BTreeMap::new();
-    loop {
-        tokio::time::sleep(shared.env.remote_tuning.upload_check_interval).await;
+    let interval = TaskInterval::new(shared.env.remote_tuning.upload_check_interval);
+    shared.tasks.every("starting uploads", interval, shared.clone(), move |shared| {
         running.retain(|_, leader| leader.strong_count() > 0);
         let image = shared.metadata.image();
         for replica in shared.replicas.all_by_group() {
@@ -45,7 +47,8 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
             shared.tasks.spawn_until_stopped("remote-leader", run_for_term(leader));
         }
         limits.tick.notify_waiters();
-    }
+        Box::pin(ready(Ok(())))
+    });
 }
 
 async fn run_for_term(leader: Arc<TieredLeaderContext>) {

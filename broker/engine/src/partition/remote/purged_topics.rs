@@ -20,49 +20,45 @@ use wire::ids::TopicId;
 
 use super::connection::{RemoteAccess, RemoteStorage, with_timeout};
 use crate::metadata::remote_storage::RemoteStorageCommand;
-use crate::runtime::TaskSubject;
+use crate::runtime::{TaskInterval, TaskScope, TaskSubject};
 
 /// How long a prefix must stay empty, in request timeouts.
 const GRACE_PERIOD_TIMEOUTS: u32 = 5;
 const MAX_CONCURRENT_DELETES: usize = 16;
 
-/// Empties the prefixes of purged topics periodically. Never returns.
-pub(crate) async fn run(remote: Arc<RemoteStorage>) {
+/// Spawns the task that empties the prefixes of purged topics.
+pub(crate) fn spawn(remote: Arc<RemoteStorage>, tasks: &TaskScope) {
     let tuning = remote.env.remote_tuning;
-    let mut empty_since: BTreeMap<TopicId, Instant> = BTreeMap::new();
-    let mut next_scan = Instant::now();
-    loop {
-        tokio::time::sleep(tuning.probe_interval).await;
-        let started = Instant::now();
-        let result = sweep(&remote, &mut next_scan).boxed().await;
-        if !remote.config.read_only {
-            remote.env.tasks.failures().record_until_success(
-                "scanning remote storage",
-                TaskSubject::Broker,
-                &result,
-            );
-        }
-        let empty = result.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to check remote storage for deleted and unknown topics");
-            Vec::new()
-        });
-        let with_time =
-            |topic: TopicId| (topic, empty_since.get(&topic).copied().unwrap_or_else(Instant::now));
-        empty_since = empty.into_iter().map(with_time).collect();
-        if remote.metadata.image().brokers.values().any(|broker| broker.fenced) {
-            empty_since.clear();
-        }
-        let grace_period = tuning.request_timeout * GRACE_PERIOD_TIMEOUTS;
-        let done: Vec<TopicId> = empty_since
-            .iter()
-            .filter(|(_, since)| **since + grace_period <= started)
-            .map(|(id, _)| *id)
-            .collect();
-        if !done.is_empty() {
-            // If this fails, the next pass proposes it again.
-            drop(remote.propose(RemoteStorageCommand::CompletePurge(done)).await);
-        }
-    }
+    let interval = TaskInterval::new(tuning.probe_interval).cancel_safe();
+    let state = (remote, BTreeMap::<TopicId, Instant>::new(), Instant::now());
+    tasks.every("scanning remote storage", interval, state, move |(remote, empty_since, next_scan)| {
+        Box::pin(async move {
+            let started = Instant::now();
+            let result = sweep(remote, next_scan).boxed().await;
+            let failure = result.as_ref().err().filter(|_| !remote.config.read_only).map(ToString::to_string);
+            let empty = result.unwrap_or_else(|error| {
+                tracing::debug!(%error, "failed to check remote storage for deleted and unknown topics");
+                Vec::new()
+            });
+            let with_time =
+                |topic: TopicId| (topic, empty_since.get(&topic).copied().unwrap_or_else(Instant::now));
+            *empty_since = empty.into_iter().map(with_time).collect();
+            if remote.metadata.image().brokers.values().any(|broker| broker.fenced) {
+                empty_since.clear();
+            }
+            let grace_period = tuning.request_timeout * GRACE_PERIOD_TIMEOUTS;
+            let done: Vec<TopicId> = empty_since
+                .iter()
+                .filter(|(_, since)| **since + grace_period <= started)
+                .map(|(id, _)| *id)
+                .collect();
+            if !done.is_empty() {
+                // If this fails, the next pass proposes it again.
+                drop(remote.propose(RemoteStorageCommand::CompletePurge(done)).await);
+            }
+            failure.map_or(Ok(()), Err)
+        })
+    });
 }
 
 /// Deletes the objects of all purged topics. Returns the topics that had none.

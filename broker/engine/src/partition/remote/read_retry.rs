@@ -12,6 +12,7 @@ use wire::ids::Offset;
 use super::reads::RemoteReadOutcome;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
+use crate::runtime::TaskInterval;
 
 /// A read needs the segment's index and one chunk.
 const DOWNLOADS_PER_READ: usize = 2;
@@ -19,24 +20,27 @@ const DOWNLOADS_PER_READ: usize = 2;
 const MAX_RETRY_PROBES: u64 = 4;
 const MAX_CONCURRENT_READS: usize = 4;
 
-/// Repeats the failed read of each replica with exponential backoff. Never returns.
-pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
-    let mut ages = BTreeMap::new();
-    loop {
-        tokio::time::sleep(shared.env.remote_tuning.probe_interval).await;
-        let (previous_ages, mut reads) = (std::mem::take(&mut ages), Vec::new());
-        for replica in shared.replicas.all_by_group() {
-            let Some(failure) = replica.last_failed_remote_read() else { continue };
-            // The backoff starts again when an outage ends.
-            let key = (replica.group(), shared.remote.status().problem.is_some());
-            let age = previous_ages.get(&key).map_or(1, |age| age + 1);
-            ages.insert(key, age);
-            if is_due(age) {
-                reads.push(async move { repeat_read(&replica, failure.offset).await });
+/// Spawns the task that repeats the failed read of each replica with exponential backoff.
+pub(crate) fn spawn(shared: &Arc<PartitionManagerContext>) {
+    let interval = TaskInterval::new(shared.env.remote_tuning.probe_interval).cancel_safe();
+    let state = (shared.clone(), BTreeMap::<_, u64>::new());
+    shared.tasks.every("repeating remote reads", interval, state, |(shared, ages)| {
+        Box::pin(async move {
+            let (previous_ages, mut reads) = (std::mem::take(ages), Vec::new());
+            for replica in shared.replicas.all_by_group() {
+                let Some(failure) = replica.last_failed_remote_read() else { continue };
+                // The backoff starts again when an outage ends.
+                let key = (replica.group(), shared.remote.status().problem.is_some());
+                let age = previous_ages.get(&key).map_or(1, |age| age + 1);
+                ages.insert(key, age);
+                if is_due(age) {
+                    reads.push(async move { repeat_read(&replica, failure.offset).await });
+                }
             }
-        }
-        futures::stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS).collect::<()>().await;
-    }
+            futures::stream::iter(reads).buffer_unordered(MAX_CONCURRENT_READS).collect::<()>().await;
+            Ok(())
+        })
+    });
 }
 
 /// `age` is the number of probe intervals since the first failure.

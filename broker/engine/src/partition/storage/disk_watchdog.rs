@@ -3,6 +3,7 @@
 //! A broker withdraws only while a majority of the brokers can replace it. Each broker announces a slow disk well
 //! before it would withdraw, so no leadership moves if all disks are slow.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 use crate::metadata::feature_level;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::raft::{DiskStatus, PeerLiveness};
+use crate::runtime::TaskInterval;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The disk is slow, and then hung, once a write to the WAL has been pending for this long.
@@ -37,13 +39,13 @@ impl StallTimer {
     }
 }
 
-/// Watches the disk. Never returns, and takes no lock that is held during I/O.
-pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
-    let health = shared.disk_guard.health();
+/// Spawns the task that watches the disk. The task takes no lock that is held during I/O.
+pub(crate) fn spawn(shared: &Arc<PartitionManagerContext>) {
     let (mut wal_timer, mut flush_timer) = (StallTimer::default(), StallTimer::default());
     let mut slow_until = Instant::now();
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+    let interval = TaskInterval::new(CHECK_INTERVAL);
+    shared.tasks.every("watching the disk", interval, shared.clone(), move |shared| {
+        let health = shared.disk_guard.health();
         let wal = wal_timer.check(shared.wal.pending_write());
         let flush = flush_timer.check(health.pending_flush());
         let stall = wal.max(flush / FLUSH_FACTOR);
@@ -52,9 +54,9 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
         }
         let (is_slow, is_hung) = (Instant::now() < slow_until, stall >= HUNG_AFTER);
         let previous = shared.disk_status();
-        let status = if is_hung && (previous == DiskStatus::Hung || is_replaceable(&shared)) {
+        let status = if is_hung && (previous == DiskStatus::Hung || is_replaceable(shared)) {
             DiskStatus::Hung
-        } else if is_slow && previous.is_withdrawn() && is_replaceable(&shared) {
+        } else if is_slow && previous.is_withdrawn() && is_replaceable(shared) {
             DiskStatus::Recovering
         } else if health.read_error().is_some() {
             DiskStatus::Unreadable
@@ -68,7 +70,8 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>) {
             shared.metadata.report_disk_status(status);
         }
         *locked(&health.hung_for) = is_hung.then(|| wal.max(flush));
-    }
+        Box::pin(ready(Ok(())))
+    });
 }
 
 /// Returns true if a majority of the brokers has working disks, and no broker would ignore a withdrawal.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::runtime::TaskScope;
+use engine::runtime::{TaskInterval, TaskScope};
 
 use crate::Api;
 use crate::cluster::monitoring::health::component_status::ComponentHealth;
@@ -39,19 +39,15 @@ impl Api {
     /// `tasks` shuts down.
     pub fn spawn_health_monitor(&self, tasks: &TaskScope) {
         tasks.spawn_until_stopped("withdrawal", self.clone().disconnect_clients_on_withdrawal());
-        let (api, stop) = (self.clone(), tasks.token());
-        tasks.spawn("health", async move {
-            loop {
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    () = tokio::time::sleep(SNAPSHOT_INTERVAL) => {}
-                }
+        tasks.every("checking health", TaskInterval::new(SNAPSHOT_INTERVAL), self.clone(), |api| {
+            Box::pin(async move {
                 api.access.connections().close_excess();
                 api.0.counter_history.record(api.health_counters());
                 // The wait must start and end even if no client probes the broker.
                 drop(api.readiness_after_catch_up());
                 drop(api.health().await);
-            }
+                Ok(())
+            })
         });
     }
 
