@@ -58,13 +58,13 @@ kind! {
 
 kind! {
     RECOVERIES = "recoveries" [
-        partition "PARTITION" TopicPartition, survivor "SURVIVOR" Number, given_up "FENCED", end_offset "END" Number,
+        partition "PARTITION" TopicPartition, survivor "SURVIVOR" Number, given_up "EXCLUDED", end_offset "END" Number,
         "MISSING" = describe_data_loss(response)
     ] recovery_row(topic: &str, index: u32, response: &pb::RecoverPartitionResponse, dry_run: bool)
     topic: "string", "topic name" = topic;
     partition: "number", "partition number" = index;
     survivor: "number", "ID of the broker that hosts the surviving replica" = response.survivor;
-    given_up: "array of number", "IDs of the brokers whose replicas are permanently fenced" = response.given_up;
+    given_up: "array of number", "IDs of the brokers whose replicas are permanently excluded" = response.given_up;
     end_offset: "number", "offset after the last record that the surviving replica knows to be committed" = response.end_offset;
     entries_behind: "number", "number of entries in the surviving replica's log after end_offset; their \
         records are also kept" = response.entries_behind;
@@ -210,7 +210,7 @@ async fn transfer(context: &CommandContext, partition: &str, to: Option<u32>) ->
 pub(super) fn loss_not_accepted() -> CommandFailure {
     CommandFailure::usage(
         "recovery can lose acknowledged records that only the lost brokers stored, and permanently excludes \
-         (fences) the replicas on those brokers",
+         the replicas on those brokers",
         "run with --dry-run to see what may be lost, then with --unsafe to proceed",
     )
 }
@@ -394,7 +394,7 @@ fn format_recovery(
         text += &format!(", plus the records of {}", pluralize(response.entries_behind, "later write"));
     }
     text += &format!("\n  missing: {}", describe_data_loss(response));
-    let verb = if dry_run { "would be fenced" } else { "fenced" };
+    let verb = if dry_run { "would be excluded" } else { "excluded" };
     text += &format!("\n  {verb}: replicas on {}", format_brokers(&response.given_up));
     (recovery_row(topic, index, response, dry_run), text)
 }

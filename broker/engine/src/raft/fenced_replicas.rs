@@ -32,7 +32,7 @@ impl FencedReplicas {
     /// Returns the rejection reason if the replica is fenced.
     pub(crate) fn check(self, replica: u64) -> Result<(), String> {
         if self.contains(ReplicaId(replica)) {
-            return Err(format!("replica {replica} was fenced by an unclean recovery of its group"));
+            return Err(format!("replica {replica} was excluded by an unclean recovery of its group"));
         }
         Ok(())
     }

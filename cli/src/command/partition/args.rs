@@ -29,8 +29,8 @@ pub(crate) enum PartitionCommand {
     },
     /// Recover a partition that has permanently lost a majority of its replicas (unclean recovery)
     ///
-    /// The most up-to-date surviving replica becomes the leader. The other replicas are permanently excluded
-    /// (fenced), even if their brokers come back. Acknowledged records may be lost; --dry-run shows how many.
+    /// The most up-to-date surviving replica becomes the leader. The other replicas are permanently excluded,
+    /// even if their brokers come back. Acknowledged records may be lost; --dry-run shows how many.
     #[command(after_help = "Examples:\n  \
         altair-cli partition recover orders/0 --dry-run\n  \
         altair-cli partition recover orders/0 --unsafe\n  \

@@ -32,7 +32,7 @@ pub(crate) async fn force_single_voter(
         return false;
     }
     let (group, id) = (replica.group(), replica.id());
-    tracing::warn!(partition = %replica.name(), "unclean recovery: the other replicas are fenced, making this replica the only voter");
+    tracing::warn!(partition = %replica.name(), "unclean recovery: the other replicas are excluded, making this replica the only voter");
     let Some(applied) = close_for_reopen(shared, replica).await else { return false };
     let last_known = LogPosition { term: u64::from(local.partition.leader_epoch.0), index: applied };
     let group_replica = GroupReplicaId { group: group.0, replica: id.0 };
