@@ -27,6 +27,18 @@ fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
+#[test]
+fn unoptimized_demo_warns_about_its_speed_and_prints_valid_json() {
+    let home = tempfile::tempdir().expect("temp dir should be created");
+    let args = ["demo", "--seconds=4", "--rate=100", "--partitions=1", "--output=json"];
+    let output = altair(home.path(), &args).env("TMPDIR", home.path()).output().expect("altair should start");
+    let stderr = stderr_text(&output);
+    assert!(output.status.success(), "{stderr}");
+    assert_eq!(stderr.contains("this build is unoptimized"), cfg!(debug_assertions), "{stderr}");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("stdout should be JSON");
+    assert_eq!(report["lost"], 0);
+}
+
 /// After killing a broker, the user must not need to know the other brokers' addresses or the directory that
 /// `altair dev` runs in. The test uses free ports, so an environment variable gives the first broker's
 /// address (port 7400 by default).

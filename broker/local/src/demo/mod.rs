@@ -107,6 +107,13 @@ async fn run_and_report(args: DemoArgs) -> Result<ExitCode> {
         DemoOutputFormat::Text => print_stdout(&format!("\n{}", report.to_text())),
         DemoOutputFormat::Json => print_stdout(&serde_json::to_string(&report)?),
     }
+    // The unoptimized profiles are the ones with debug assertions.
+    if cfg!(debug_assertions) {
+        print_stderr(
+            "note: this build is unoptimized, so its throughput and latency say nothing about Altair's speed; \
+             to measure them, run: cargo run --release -- demo",
+        );
+    }
     Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
