@@ -1,8 +1,9 @@
 //! Entry point of the `altair` server binary. Parses the command line and runs the subcommand, which is
-//! implemented in `commands`.
+//! implemented in `commands`. Through a link named `altair-cli`, the binary runs the CLI instead.
 
 mod commands;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -11,5 +12,8 @@ use clap::Parser as _;
 static GLOBAL: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with("altair-cli")) {
+        return cli::run(std::env::args_os());
+    }
     commands::run(commands::Args::parse())
 }

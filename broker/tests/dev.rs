@@ -39,6 +39,16 @@ fn unoptimized_demo_warns_about_its_speed_and_prints_valid_json() {
     assert_eq!(report["lost"], 0);
 }
 
+#[test]
+fn link_named_altair_cli_runs_the_command_line_client() {
+    let dir = tempfile::tempdir().expect("temp dir should be created");
+    let link = dir.path().join("altair-cli");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_altair"), &link).expect("link should be created");
+    let output = Command::new(link).args(["topic", "--help"]).output().expect("the link should start");
+    let help = String::from_utf8_lossy(&output.stdout);
+    assert!(help.contains("Usage: altair-cli topic"), "{help}{}", stderr_text(&output));
+}
+
 /// After killing a broker, the user must not need to know the other brokers' addresses or the directory that
 /// `altair dev` runs in. The test uses free ports, so an environment variable gives the first broker's
 /// address (port 7400 by default).
