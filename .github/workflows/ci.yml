@@ -7,7 +7,7 @@ on:
   workflow_call:
     inputs:
       arguments:
-        description: The arguments of .ci/run
+        description: The arguments of .ci/check
         type: string
         required: true
 
@@ -31,9 +31,9 @@ jobs:
           path: target/releases/altair-*
           key: released-brokers-${{ runner.arch }}-${{ hashFiles('cluster-test/releases', 'cluster-test/released-broker') }}
       - name: Run the checks
-        run: xargs .ci/hosted root bash .ci/run <<<"$ARGUMENTS"
+        run: xargs .ci/hosted root .ci/check <<<"$ARGUMENTS"
         env:
-          ARGUMENTS: ${{ inputs.arguments }}
+          ARGUMENTS: ${{ inputs.arguments || 'all' }}
       - uses: actions/upload-artifact@v4
         if: failure() || cancelled()
         with:

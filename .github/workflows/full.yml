@@ -1,5 +1,5 @@
-# A job may take six hours at most, so each part of the full tier has its own runner.
-name: Full tier
+# A job may take six hours at most, so the full size of each check has its own runner.
+name: Full size
 
 on:
   schedule:
@@ -20,7 +20,7 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "parts=$(bash .ci/run full-parts)" >>"$GITHUB_OUTPUT"
+        run: echo "parts=$(.ci/check --full-parts | jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
 
   check:
     needs: plan

@@ -1,31 +1,47 @@
-//! Checks that CI runs every check in the repository, and reports its steps truthfully.
+//! Checks that CI runs every check in the repository, and reports their results truthfully.
 
 use std::process::Command;
 
 use super::tree::{read_file, workspace_files, workspace_root};
 
-/// Recipes in these groups check nothing, or only pass their arguments to a tool.
-const OTHER_GROUPS: [&str; 2] = ["develop", "benchmark"];
+/// Returns the word after each occurrence of `prefix` in `text`.
+fn words_after<'a>(text: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    let is_separator = |c: char| !c.is_ascii_lowercase() && !c.is_ascii_digit() && !"-_,".contains(c);
+    text.split(prefix)
+        .skip(1)
+        .filter_map(move |rest| rest.split(is_separator).next())
+        .filter(|word| !word.is_empty())
+}
 
-/// `.ci/run full` runs the recipes of the group `full` itself. Those of the other tiers must call `.ci/run`.
+fn check_definitions() -> String {
+    let runner = read_file(".ci/runner.sh");
+    words_after(&runner, "source .ci/checks/")
+        .map(|name| read_file(&format!(".ci/checks/{name}.sh")))
+        .collect()
+}
+
+/// `.ci/run` runs the checks that are declared with `define`.
 #[test]
-fn every_checking_recipe_belongs_to_a_tier() {
-    let (justfile, script) = (read_file("justfile"), read_file(".ci/run"));
-    let lines: Vec<&str> = justfile.lines().collect();
-    let is_recipe = |line: &str| line.starts_with(|c: char| c.is_ascii_lowercase()) && !line.contains(":=");
-    let recipes: Vec<_> = lines.array_windows().filter(|[_, line, _]| is_recipe(line)).collect();
-    assert!(recipes.len() > 20, "only {} recipes were found", recipes.len());
-    for [attribute, recipe, command] in recipes {
-        match attribute.strip_prefix("[group('").and_then(|rest| rest.strip_suffix("')]")) {
-            Some("quick" | "submission") => {
-                assert!(command.trim().starts_with("bash .ci/run"), "{recipe} must call .ci/run");
-                for step in command.split_whitespace().skip_while(|word| *word != "only").skip(1) {
-                    let function = format!("\nstep_{}()", step.replace('-', "_"));
-                    assert!(script.contains(&function), "{recipe} names the unknown step {step}");
-                }
-            }
-            Some(group) if group == "full" || OTHER_GROUPS.contains(&group) => {}
-            _ => panic!("{recipe} needs the group of a tier, or one of {OTHER_GROUPS:?}"),
+fn every_check_is_declared() {
+    let definitions = check_definitions();
+    let declared: Vec<_> =
+        words_after(&definitions, "\ndefine ").map(|name| name.replace('-', "_")).collect();
+    assert!(declared.len() > 20, "only {declared:?} were found");
+    assert_eq!(declared, words_after(&definitions, "\ncheck_").collect::<Vec<_>>());
+}
+
+#[test]
+fn docs_name_only_existing_recipes_and_checks() {
+    let (justfile, definitions) = (read_file("justfile"), check_definitions());
+    let recipes: Vec<_> = words_after(&justfile, "\n").collect();
+    let checks: Vec<_> = words_after(&definitions, "\ndefine ").chain(["all"]).collect();
+    for file in workspace_files(".md") {
+        let text = read_file(&file);
+        for recipe in words_after(&text, "`just ").chain(words_after(&text, "\njust ")) {
+            assert!(recipes.contains(&recipe), "{file} names the unknown recipe {recipe}");
+        }
+        for check in words_after(&text, "just check ").flat_map(|names| names.split(',')) {
+            assert!(checks.contains(&check), "{file} names the unknown check {check}");
         }
     }
 }
@@ -46,38 +62,73 @@ fn every_test_file_is_compiled() {
     }
 }
 
-/// Plans the steps `a` and `b`, and runs `script`. Returns whether the run passed, and the table's results.
-fn run_steps(ci: &str, script: &str) -> std::io::Result<(bool, String)> {
-    let logs = tempfile::tempdir()?;
-    let script =
-        format!("set -euo pipefail; source .ci/steps.sh; step_b() {{ true; }}; plan_steps a b; {script}");
+/// Plans the checks `a` and `tests`, and runs `script`. Returns whether the run passed, and its output.
+fn run_checks(ci: &str, script: &str) -> std::io::Result<(bool, String)> {
+    let target = tempfile::tempdir()?;
+    let script = format!(
+        "set -euo pipefail; source .ci/runner.sh; check_tests() {{ true; }}; plan_checks a tests; {script}"
+    );
     let output = Command::new("bash")
         .args(["-c", &script])
-        .env("CI", ci)
-        .env("logs", logs.path().join("ci"))
+        .envs([("CI", ci), ("ALTAIR_SEED", "7"), ("ALTAIR_BINARIES", "")])
+        .env("CARGO_TARGET_DIR", target.path())
         .current_dir(workspace_root())
         .output()?;
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let rows = stdout.lines().skip_while(|line| !line.starts_with("step ")).skip(1).take(3);
-    let results: Vec<_> = rows.filter_map(|row| row.split_whitespace().nth(3)).collect();
-    Ok((output.status.success(), results.join(" ")))
+    Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
 #[test]
-fn run_passes_only_if_every_step_ran_and_passed() {
+fn run_passes_only_if_every_check_ran_and_passed() {
     for (ci, script, passes, results) in [
-        ("true", "step_a() { true; }; in_parallel a b", true, "passed passed passed"),
-        ("", "step_a() { false; true; }; in_parallel 'a b'", false, "FAILED passed FAILED:"),
-        ("", "step_a() { echo 'skipped: no root'; }; in_parallel a b", true, "skipped passed incomplete,"),
-        ("true", "step_a() { echo 'skipped: no root'; }; in_parallel a b", false, "skipped passed FAILED:"),
-        ("", "in_parallel b", false, "unfinished passed interrupted"),
+        ("true", "check_a() { true; }; in_parallel a tests", true, "passed passed passed"),
+        ("", "check_a() { false; true; }; in_parallel 'a tests'", false, "FAILED passed FAILED:"),
         (
             "",
-            "step_a() { kill $$; sleep 600; }; in_parallel 'a b'",
+            "check_a() { echo 'skipped: no root'; }; in_parallel a tests",
+            true,
+            "skipped passed incomplete,",
+        ),
+        (
+            "true",
+            "check_a() { echo 'skipped: no root'; }; in_parallel a tests",
+            false,
+            "skipped passed FAILED:",
+        ),
+        // A second run of `a` would fail.
+        (
+            "",
+            "check_a() { mkdir $logs/ran; }; in_parallel a a tests; in_parallel a",
+            true,
+            "passed passed passed",
+        ),
+        ("", "in_parallel tests", false, "unfinished passed interrupted"),
+        (
+            "",
+            "check_a() { kill $$; sleep 600; }; in_parallel 'a tests'",
             false,
             "unfinished unfinished interrupted",
         ),
     ] {
-        assert_eq!(run_steps(ci, script).unwrap(), (passes, results.to_owned()), "CI={ci} {script}");
+        let (passed, output) = run_checks(ci, script).unwrap();
+        let rows = output.lines().skip_while(|line| !line.starts_with("check ")).skip(1).take(3);
+        let found: Vec<_> = rows.filter_map(|row| row.split_whitespace().nth(3)).collect();
+        assert_eq!((passed, found.join(" ")), (passes, results.to_owned()), "CI={ci} {script}");
+    }
+}
+
+#[test]
+fn failure_ends_with_its_cause_and_the_command_that_repeats_it() {
+    let script = "check_a() { echo FAIL outage $(seq 500) timed out; seq 50; false; }
+        check_tests() { echo '---- queues::retry stdout ----'; false; }
+        in_parallel a tests";
+    let (_, output) = run_checks("", script).unwrap();
+    let (_, summary) = output.split_once("\ntotal ").unwrap();
+    for expected in [
+        "a: FAIL outage 1 2 ",
+        " 500 timed out\n",
+        "ALTAIR_SEED=7 just check a\n",
+        "ALTAIR_SEED=7 just check tests queues::retry\n",
+    ] {
+        assert!(summary.contains(expected), "{expected:?} is missing from {summary}");
     }
 }

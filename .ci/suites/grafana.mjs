@@ -1,7 +1,7 @@
 // Prints the dashboards as a TypeScript program that only compiles if they match Grafana's own types.
 import { readdirSync, readFileSync } from "node:fs";
 
-const directory = new URL("../deploy/monitoring/grafana/", import.meta.url);
+const directory = new URL("../../deploy/monitoring/grafana/", import.meta.url);
 const lines = [
   'import type { Dashboard, GraphFieldConfig } from "@grafana/schema";',
   'import type { Options as Stat } from "@grafana/schema/dist/esm/raw/composable/stat/panelcfg/x/StatPanelCfg_types.gen";',

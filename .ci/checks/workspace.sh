@@ -1,0 +1,99 @@
+# shellcheck shell=bash disable=SC2154 # common.sh sets `target` and `bin`.
+# The checks of the sources, and the Rust tests.
+
+define tools quick,full 'Installs the missing tools of the other checks'
+check_tools() { bash .ci/tools "$target/tools" "$size"; }
+
+define build quick 'All Rust code compiles without a warning from Clippy'
+check_build() {
+  cargo_test --no-run --lib --examples --test '*' --bench '*'
+  # `--bins` would also build the binaries that have no tests as tests.
+  cargo_test --no-run --quiet
+}
+
+define lint quick 'Rust formatting, Python, shell scripts, workflows, licenses and packaging'
+check_lint() {
+  cargo fmt --all -- --check
+  # The published SDK crate must contain every file, and its dependencies must have versions.
+  cargo package -p altair-client --locked --no-verify --allow-dirty --target-dir "$target/sdk-package"
+  # The workspace build always enables the optional features of these crates, but `cargo build -p altair-cli` does not.
+  cargo check --locked --quiet -p diagnostics -p disk -p mutant --target-dir "$target/default-features"
+  python -m harness.lint
+  require shellcheck actionlint cargo-deny
+  git grep -lE '^#!/(usr/bin/env bash|bin/sh)$' -- ':!*.md' ':!*.rs' | xargs shellcheck --external-sources --check-sourced --severity warning
+  actionlint .github/workflows/*.yml
+  cargo deny --log-level error --all-features check bans licenses sources
+}
+
+define docs quick "The manual's site and links; \`tests manual\` runs its commands"
+check_docs() {
+  require mdbook
+  source deploy/release/repository.sh
+  python3 -B docs/site/build.py "$target/docs" "$repository"
+}
+
+# run_rust_tests TARGETS [NAME...]: runs the tests whose paths contain one of the names, and fails if there are none.
+run_rust_tests() {
+  cargo_test "$1" -- "${@:2}" | awk '/^test result: .* [1-9][0-9]* (passed|failed)/ { found = 1 }
+    NF && !/^running 0 tests|^test result: ok. 0 passed/ { print; fflush() }
+    END { if (!found) { print "error: no test has run"; exit 1 } }'
+}
+
+define tests quick,full '`cargo test`: every crate, protocol and setting [TEST... | --lib | --test tidy]'
+check_tests() {
+  local seeds
+  seeds=$(one_seed $((ALTAIR_SEED % 31)))
+  if is_full; then
+    use_binaries --bins
+    # `apply` gets more topics, and the mirror more sequences of random commands.
+    export ALTAIR_BIN=$bin/altair ALTAIR_CLI_BIN=$bin/altair-cli ALTAIR_APPLY_TOPICS=${ALTAIR_APPLY_TOPICS:-250,500,1000}
+    seeds=1..31
+    if [ $# = 0 ]; then set -- mirror_operator::random resource_files::interrupted state_limits; fi
+    set -- "$@" --include-ignored --nocapture
+  fi
+  export ALTAIR_OPERATOR_SEEDS=${ALTAIR_OPERATOR_SEEDS:-$seeds}
+  case ${1:--} in
+    -*) cargo_test "$@" ;;
+    *) run_rust_tests --tests "$@" ;;
+  esac
+}
+
+define cluster-tests quick,full 'Broker processes: upgrades, encryption, security, full and slow disks [TEST...]'
+check_cluster_tests() {
+  use_binaries
+  if is_full; then
+    # Writes 3 GiB past a hung and past a slow disk with default settings.
+    export ALTAIR_FULL_SIZE=1 ALTAIR_BIN=$bin/altair
+    set -- "${@:-lagging_disk}" --nocapture --test-threads 1
+  elif [ $# = 0 ]; then
+    # The upgrade tests would build these themselves, but would then take the CPU from the tests beside them.
+    grep -v '^#' cluster-test/releases | xargs -n 1 cluster-test/released-broker
+  fi
+  run_rust_tests --test=cluster "$@"
+}
+
+define fuzz quick,full 'Parsers of requests, files and schemas [SECONDS [TARGET...]]'
+check_fuzz() {
+  if is_full || [ $# != 0 ]; then
+    bash cluster-test/fuzz/run "${@:-300}"
+    return
+  fi
+  # The test build has no coverage instrumentation, so its inputs are random.
+  use_test_build
+  local fuzzer
+  for fuzzer in $(basename -s .rs cluster-test/fuzz/src/bin/*.rs); do
+    "$bin/$fuzzer" -runs=200 -seed=1 -len_control=0 -verbosity=0 -artifact_prefix="$logs/$fuzzer-"
+  done
+}
+
+define performance quick,full 'The benchmark runs; full: the instructions per record have not risen by 10%'
+check_performance() {
+  require go
+  use_binaries --bins
+  if is_full; then
+    cargo run --release --locked --bin perf -- --suite counts --only instructions,instructions-lz4
+  else
+    # Exit code 1 reports a cliff, which means nothing for the test build beside other checks.
+    "$bin/perf" --suite sweep --axes partitions --codecs snappy --steps 2 --rate 100 --plot "$logs/sweep.svg" || [ $? = 1 ]
+  fi
+}
