@@ -192,7 +192,12 @@ fn pending_partitions<'a>(
     let all = image.live_topics().flat_map(|topic| topic.partitions.iter().map(|entry| (&**topic, &**entry)));
     all.filter(move |(topic, partition)| match spec {
         JobSpec::Drain { broker } | JobSpec::Remove { broker } => partition.replica_on(*broker).is_some(),
-        JobSpec::Reassign { group, .. } => partition.group == *group,
+        JobSpec::Reassign { group, to } => {
+            partition.group == *group
+                && (partition.is_moving()
+                    || partition.replicas.len() != to.len()
+                    || to.iter().any(|broker| partition.replica_on(*broker).is_none()))
+        }
         JobSpec::SetReplication { topic: id, factor } => {
             topic.id == *id && u32::try_from(partition.replicas.len()) != Ok(*factor)
         }
@@ -485,6 +490,18 @@ mod tests {
         for spec in &specs {
             assert_eq!(blocked_on(&cluster, spec, 99, &[]), "", "space for the copy is already reserved");
             assert_eq!(blocked_on(&cluster, spec, 99, &[to]), disk, "the disk filled during the copy");
+        }
+    }
+
+    #[test]
+    fn move_to_the_current_brokers_has_no_partition_left() {
+        let (mut cluster, group) = (MetadataFixture::with_brokers(2), RaftGroupId(1));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        let image = cluster.state.image();
+        let current = image.group(group).unwrap().1.replicas[0].broker;
+        for (to, left) in [(current, 0), (BrokerId(3 - current.0), 1)] {
+            let spec = JobSpec::Reassign { group, to: vec![to] };
+            assert_eq!(pending_partitions(image, &spec).count(), left, "to broker {to}");
         }
     }
 
