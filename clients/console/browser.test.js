@@ -325,7 +325,7 @@ test("a rejected record can be inspected and redriven", testOptions, async () =>
   await page.getByLabel("Topics", { exact: true }).fill("tasks");
   await page.getByText("Advanced settings").click();
   await page.getByLabel("Dead-letter topic").fill("tasks.dlq");
-  await page.getByText("altair-cli group create baking --topic tasks --mode queue --dlq tasks.dlq").waitFor();
+  await page.getByText("altair-cli queue create baking --topic tasks --mode queue --dlq tasks.dlq").waitFor();
   await page.getByRole("button", { name: "Create", exact: true }).click();
   await page.getByText(/Backlog: 1 record/).waitFor();
 

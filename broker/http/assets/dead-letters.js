@@ -62,7 +62,7 @@ export function deadLetterTopicListPage(page) {
               null,
               "A queue's dead-letter topic receives the records that run out of attempts, expire or are rejected by a worker.",
             ),
-            commandBlock(cliCommand("group update", "billing", ["--max-attempts", 5], ["--dlq", "orders.dlq"])),
+            commandBlock(cliCommand("queue update", "billing", ["--max-attempts", 5], ["--dlq", "orders.dlq"])),
           )
         : dataTable(
             "Dead-letter topics",

@@ -147,10 +147,19 @@ export const SEVERITY_BY_STATE = { ok: "good", threatened: "warn", slowed: "warn
  * @param {DiagnosisSummary | undefined} diagnosis
  */
 export function statusWithCause([ownSeverity, label], diagnosis) {
-  const severity = diagnosis && diagnosis.state !== "ok" ? SEVERITY_BY_STATE[diagnosis.state] : ownSeverity;
+  const severity = diagnosedSeverity(ownSeverity, diagnosis?.state);
   // A label that means "healthy" would contradict the color of a diagnosed problem.
   const shownLabel = ownSeverity === "good" && severity !== "good" ? "Needs attention" : label;
   return [statusBadge(severity, shownLabel), diagnosis?.cause && h("small", { class: "cause" }, diagnosis.cause.text)];
+}
+
+/**
+ * Returns the color of a resource, both in its list and on its own page.
+ * @param {import("./status.js").Severity} ownSeverity the severity that the console computed
+ * @param {DiagnosisState} state
+ */
+export function diagnosedSeverity(ownSeverity, state = "ok") {
+  return state === "ok" ? ownSeverity : SEVERITY_BY_STATE[state];
 }
 
 /**
@@ -159,17 +168,26 @@ export function statusWithCause([ownSeverity, label], diagnosis) {
  * @param {ResourceKind} kind
  * @param {string} name
  * @param {HTMLElement} container
+ * @param {() => void} [onStateChange]
+ * @returns {() => DiagnosisState} a function that returns the latest state
  */
-export function pollDiagnosis(page, kind, name, container) {
+export function pollDiagnosis(page, kind, name, container, onStateChange) {
+  /** @type {DiagnosisState} */
+  let state = "ok";
   page.poll({
     intervalMs: POLL_INTERVAL_MS,
     container,
     hideLoading: true,
     load: (signal) => /** @type {Promise<Diagnosis | null>} */ (getOrNull(["explain", kind, name], {}, signal)),
-    render: (diagnosis) =>
-      diagnosis && diagnosis.state !== "ok" && [h("h2", null, "Diagnosis"), diagnosisView(diagnosis)],
+    render: (diagnosis) => {
+      const previous = state;
+      state = diagnosis?.state ?? "ok";
+      if (state !== previous) onStateChange?.();
+      return diagnosis && state !== "ok" && [h("h2", null, "Diagnosis"), diagnosisView(diagnosis)];
+    },
     renderNotFound: () => null,
   });
+  return () => state;
 }
 
 /** @param {Diagnosis} diagnosis */

@@ -11,7 +11,7 @@ import { cliCommand, curlCommand } from "./shell-commands.js";
 /**
  * @typedef {object} DialogTarget the consumer group, queue or subscription that a dialog acts on
  * @property {string} name
- * @property {"group" | "sub"} subcommand the `altair-cli` subcommand that manages it
+ * @property {"group" | "queue" | "sub"} subcommand the `altair-cli` subcommand that manages it
  * @property {string} url its API URL
  * @property {() => void} onDone called after the action has succeeded
  */

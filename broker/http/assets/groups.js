@@ -3,7 +3,7 @@
 import { apiGet, apiUrl } from "./api.js";
 import { commandBlock, dataTable, emptyState, statusBadge } from "./components.js";
 import { h, setChildren } from "./dom.js";
-import { fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
+import { diagnosedSeverity, fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
 import {
   formatAgo,
   formatCompact,
@@ -112,7 +112,7 @@ export function groupPage(page) {
   const charts = h("div", { class: "charts" });
   const header = h("div");
   setChildren(page.container, page.title(name), header, diagnosis, charts, body);
-  pollDiagnosis(page, "group", name, diagnosis);
+  const diagnosedState = pollDiagnosis(page, "group", name, diagnosis, () => refresh());
   const chartSpecs = [
     { title: "Records per second", seriesNames: ["written", "committed"], formatValue: formatCompact },
     { title: "Lag (records)", seriesNames: ["lag"], formatValue: formatCompact },
@@ -123,7 +123,8 @@ export function groupPage(page) {
     container: body,
     load: (signal) => apiGet(["groups", name], {}, signal),
     render: (/** @type {Group} */ group) => {
-      const [summary, ...otherSections] = groupSections(group, () => refresh());
+      const severity = diagnosedSeverity(groupStatus(group)[0], diagnosedState());
+      const [summary, ...otherSections] = groupSections(group, () => refresh(), severity);
       setChildren(header, summary);
       return otherSections;
     },
@@ -169,8 +170,9 @@ function describeGroup({
  * Builds the sections of the group page. The first section is the summary with the action buttons.
  * @param {Group} group
  * @param {() => void} refresh
+ * @param {import("./status.js").Severity} severity
  */
-function groupSections(group, refresh) {
+function groupSections(group, refresh, severity) {
   const members = group.members ?? [];
   const pausable = group.pausable ?? true;
   const partitions = group.partitions ?? [];
@@ -180,7 +182,7 @@ function groupSections(group, refresh) {
     h(
       "section",
       null,
-      h("p", { class: "status-summary" }, statusBadge(groupStatus(group)[0], describeGroup(group))),
+      h("p", { class: "status-summary" }, statusBadge(severity, describeGroup(group))),
       h(
         "p",
         { class: "actions" },

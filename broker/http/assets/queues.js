@@ -15,7 +15,7 @@ import {
 } from "./components.js";
 import { deadLetterTable } from "./dead-letters.js";
 import { h, setChildren } from "./dom.js";
-import { fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
+import { diagnosedSeverity, fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
 import { formatDuration, formatNumber, formatTimeLag, pluralize } from "./format.js";
 import { openDeleteGroupDialog, openPauseDialog, openResetOffsetsDialog } from "./group-dialogs.js";
 import { pageUrl } from "./hash-routes.js";
@@ -30,6 +30,7 @@ import { queueStatus } from "./status.js";
 /** @typedef {import("./api.js").Queue} Queue */
 /** @typedef {import("./api.js").DeadLetter} DeadLetter */
 /** @typedef {import("./explain.js").DiagnosesByName} DiagnosesByName */
+/** @typedef {import("./status.js").Severity} Severity */
 
 const DETAIL_POLL_INTERVAL_MS = 5000;
 const LIST_POLL_INTERVAL_MS = 10_000;
@@ -61,7 +62,7 @@ export function queueListPage(page) {
         "No queues yet",
         h("p", null, "A queue delivers each record to one worker, and redelivers it until a worker acknowledges it."),
         permissionButtons("group", "")("create", "Create queue", openCreateQueueDialog, { class: "primary" }),
-        commandBlock(cliCommand("group create", "billing", ["--topic", "orders"], ["--mode", "queue"])),
+        commandBlock(cliCommand("queue create", "billing", ["--topic", "orders"])),
       ),
   });
 }
@@ -123,7 +124,7 @@ export function queuePage(page) {
  * @param {string} options.collection the first segment of the API path
  * @param {string} options.listRoute the route of the corresponding list page
  * @param {"queue" | "subscription"} options.kind
- * @param {(queue: Queue, refresh: () => void) => import("./dom.js").Child[]} options.renderSections
+ * @param {(queue: Queue, refresh: () => void, severity: Severity) => import("./dom.js").Child[]} options.renderSections
  */
 export function queueOrSubscriptionPage(page, { collection, listRoute, kind, renderSections }) {
   const name = page.path[0] ?? "";
@@ -134,7 +135,7 @@ export function queueOrSubscriptionPage(page, { collection, listRoute, kind, ren
   const jobContainer = h("div", { class: "stack" });
   setChildren(page.container, page.title(name), header, diagnosis, body, jobContainer, deadLetterContainer);
   if (kind === "queue") pollQueueJobs(page, name, jobContainer);
-  pollDiagnosis(page, kind, name, diagnosis);
+  const diagnosedState = pollDiagnosis(page, kind, name, diagnosis, () => refresh());
   let polledDeadLetterTopic = "";
   const refresh = page.poll({
     intervalMs: DETAIL_POLL_INTERVAL_MS,
@@ -146,7 +147,8 @@ export function queueOrSubscriptionPage(page, { collection, listRoute, kind, ren
         polledDeadLetterTopic = deadLetterTopic;
         pollRecentDeadLetters(page, queue, deadLetterTopic, deadLetterContainer);
       }
-      const [summary, ...otherSections] = renderSections(queue, () => refresh());
+      const severity = diagnosedSeverity(queueStatus(queue)[0], diagnosedState());
+      const [summary, ...otherSections] = renderSections(queue, () => refresh(), severity);
       setChildren(header, summary);
       return otherSections;
     },
@@ -184,8 +186,9 @@ export function describeBacklog({
  * Builds the sections of the queue page. The first section is the summary with the action buttons.
  * @param {Queue} queue
  * @param {() => void} refresh
+ * @param {Severity} severity
  */
-function queueSections(queue, refresh) {
+function queueSections(queue, refresh, severity) {
   const { name, paused } = queue;
   const actionButton = permissionButtons("group", queue.name);
   const pauseNote = paused ? `${toSentence(`paused: ${queue.paused_reason ?? "no reason given"}`)} ` : "";
@@ -193,7 +196,7 @@ function queueSections(queue, refresh) {
     h(
       "section",
       null,
-      h("p", { class: "status-summary" }, statusBadge(queueStatus(queue)[0], `${pauseNote}${describeBacklog(queue)}`)),
+      h("p", { class: "status-summary" }, statusBadge(severity, `${pauseNote}${describeBacklog(queue)}`)),
       h(
         "p",
         { class: "actions" },
@@ -218,7 +221,7 @@ function queueSections(queue, refresh) {
       commandBlock(
         cliCommand("queue receive", name, ["-n", 10], ["-o", "json"]),
         cliCommand("queue ack", name, "LEASE"),
-        cliCommand("group describe", name),
+        cliCommand("queue describe", name),
       ),
     ),
   ];
@@ -365,7 +368,7 @@ function pollRecentDeadLetters(page, { name }, deadLetterTopic, container) {
  * @param {() => void} onDone
  */
 function dialogTarget({ name }, onDone) {
-  return { name, subcommand: /** @type {const} */ ("group"), url: apiUrl(["queues", name]), onDone };
+  return { name, subcommand: /** @type {const} */ ("queue"), url: apiUrl(["queues", name]), onDone };
 }
 
 /**
@@ -448,7 +451,7 @@ export function openCreateQueueDialog() {
       const body = buildBody(values);
       return [
         cliCommand(
-          "group create",
+          "queue create",
           body.name || "NAME",
           ["--topic", body.topics.join(",") || "TOPIC"],
           ["--mode", body.mode],
@@ -488,7 +491,7 @@ function openEditDialog(queue, refresh) {
     commands: (values) => {
       const options = cliOptions(values);
       const curl = curlCommand("PATCH", url, buildBody(values));
-      return options ? [cliCommand("group update", queue.name, ...options), curl] : [curl];
+      return options ? [cliCommand("queue update", queue.name, ...options), curl] : [curl];
     },
     onSubmit: async (values) => {
       validate(values);

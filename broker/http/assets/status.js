@@ -105,7 +105,7 @@ export function queueIssues(queues) {
       return {
         linkPath: [endpoint ? "push" : "queues", name],
         text: `${endpoint ? "Subscription" : "Queue"} ${name} ${problem}, with a backlog of ${backlogText}`,
-        command: [endpoint ? "sub describe" : "group describe", name],
+        command: [endpoint ? "sub describe" : "queue describe", name],
       };
     });
 }

@@ -115,8 +115,8 @@ export function subscriptionPage(page) {
     collection: "subscriptions",
     listRoute: "push",
     kind: "subscription",
-    renderSections: (subscription, refresh) =>
-      subscription.endpoint ? subscriptionSections(subscription, subscription.endpoint, refresh) : [],
+    renderSections: (subscription, refresh, severity) =>
+      subscription.endpoint ? subscriptionSections(subscription, subscription.endpoint, refresh, severity) : [],
   });
 }
 
@@ -156,8 +156,9 @@ function describeDelivery({ paused, paused_reason: pauseReason }, endpoint) {
  * @param {Queue} subscription
  * @param {Endpoint} endpoint
  * @param {() => void} refresh
+ * @param {import("./status.js").Severity} severity
  */
-function subscriptionSections(subscription, endpoint, refresh) {
+function subscriptionSections(subscription, endpoint, refresh, severity) {
   const { name, paused } = subscription;
   const actionButton = permissionButtons("group", subscription.name);
   const targetTopic = routeTargetTopic(endpoint);
@@ -168,10 +169,7 @@ function subscriptionSections(subscription, endpoint, refresh) {
       h(
         "p",
         { class: "status-summary" },
-        statusBadge(
-          queueStatus(subscription)[0],
-          `${describeDelivery(subscription, endpoint)} ${describeBacklog(subscription)}`,
-        ),
+        statusBadge(severity, `${describeDelivery(subscription, endpoint)} ${describeBacklog(subscription)}`),
       ),
       h(
         "p",
