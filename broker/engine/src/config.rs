@@ -93,7 +93,8 @@ section! {
         /// its share of the load. Use the same value on all brokers.
         pub rebalance: bool as BoolSetting [AllowedRange::Any] = true;
         /// A broker whose disk, CPU or network is much slower than those of most other brokers
-        /// [gives up its leaderships](slow-brokers.md) until it recovers. Each broker's value applies to that broker.
+        /// [gives up its leaderships](operations.md#slow-brokers) until it recovers. Each broker's value applies
+        /// to that broker.
         pub demote_slow_brokers: bool as BoolSetting [AllowedRange::Any] = true;
     }
 }

@@ -45,7 +45,7 @@ fn unsupported_keys_and_versions_are_rejected() {
 }
 
 /// The manual page that documents the supported APIs.
-const KAFKA_DOCS: &str = include_str!("../../../../docs/kafka-apis.md");
+const KAFKA_DOCS: &str = include_str!("../../../../docs/kafka-reference.md");
 
 #[test]
 fn documented_apis_match_the_table() {
