@@ -2,9 +2,9 @@
 
 Usage: build.py WORK_DIR REPOSITORY_URL
 
-The tables "Documentation" and "Clients" in README.md are the table of contents. The script copies the pages
-to WORK_DIR/src with rewritten links, and mdBook writes WORK_DIR/site. If REPOSITORY_URL is empty, links to
-source files become plain text.
+The table of contents consists of the tables "Contents" in docs/README.md and "Clients" in README.md. The
+script copies the pages to WORK_DIR/src with rewritten links, and mdBook writes WORK_DIR/site. If
+REPOSITORY_URL is empty, links to source files become plain text.
 """
 
 import os
@@ -20,12 +20,15 @@ from urllib.parse import quote, unquote, urlsplit
 SITE_FILES = Path(__file__).resolve().parent
 ROOT = SITE_FILES.parents[1]
 FRONT_PAGE = Path("README.md")
-# The number of parts of the table "Documentation" that come before the part "Clients".
+CONTENTS_PAGE = Path("docs/README.md")
+# The number of parts of the table "Contents" that come before the part "Clients".
 PARTS_BEFORE_CLIENTS = 2
 
 CODE_BLOCK = r"^[ >]*(?P<fence>`{3,}|~{3,})[^`\n]*\n(?s:.*?)^[ >]*(?P=fence)"
 CODE_SPAN = r"(?P<ticks>`+)(?:[^\n]|\n(?!\n))+?(?P=ticks)"
 LINK = r'(?P<image>!?)\[(?P<text>(?:[^\[\]]|\[[^\[\]]*\])*)\]\((?P<url>[^\s()]+)(?:\s+"[^"]*")?\)'
+# The name of a setting or a metric that is too long for a narrow column.
+LONG_NAME = re.compile(r"`[a-z0-9._]{24,}`")
 # Code is matched too, so that text in it is not mistaken for a link or a heading.
 LINK_OR_CODE = re.compile(rf"{CODE_BLOCK}|\\.|{CODE_SPAN}|{LINK}", re.MULTILINE)
 HEADING_OR_CODE = re.compile(rf"{CODE_BLOCK}|^#{{1,6}} +(?P<heading>.+)", re.MULTILINE)
@@ -35,26 +38,24 @@ class Book:
     """The pages of the manual. All paths of pages are relative to the repository's root."""
 
     def __init__(self, work_dir: Path, repository_url: str) -> None:
-        """Read the table of contents from README.md."""
+        """Read the table of contents."""
         self.work_dir = work_dir
         self.repository_url = repository_url
         self.errors: list[str] = []
         # The Markdown text of each page.
-        self.pages = {FRONT_PAGE: read_text(FRONT_PAGE)}
+        self.pages = {page: read_text(page) for page in (FRONT_PAGE, CONTENTS_PAGE)}
         # The lines of SUMMARY.md under each part title.
         self.parts: list[tuple[str, list[str]]] = []
 
-        for row in self._table_rows("Documentation"):
+        for row in self._table_rows(CONTENTS_PAGE, "Contents"):
             if title := re.match(r"\| *\*\*(.+?)\*\* *\|", row):
                 self.parts.append((title[1], []))
             elif self.parts:
-                self.parts[-1][1].extend(self._add_row(row))
+                self.parts[-1][1].extend(self._add_row(CONTENTS_PAGE, row))
         unlisted = {path.relative_to(ROOT) for path in ROOT.glob("docs/**/*.md")} - self.pages.keys()
-        self.errors += [
-            f'{page}: add this page to the table under "## Documentation" in README.md'
-            for page in sorted(unlisted)
-        ]
-        clients = [line for row in self._table_rows("Clients") for line in self._add_row(row)]
+        self.errors += [f"{page}: add this page to the table in {CONTENTS_PAGE}" for page in sorted(unlisted)]
+        client_rows = self._table_rows(FRONT_PAGE, "Clients")
+        clients = [line for row in client_rows for line in self._add_row(FRONT_PAGE, row)]
         self.parts.insert(PARTS_BEFORE_CLIENTS, ("Clients", clients))
 
     def write_sources(self) -> None:
@@ -67,7 +68,10 @@ class Book:
             written.add(page)
         appendix = [summary_line(read_title(page), page) for page in sorted(written - listed)]
 
-        summary = [f"[Overview]({site_path(FRONT_PAGE, '.md')})"]
+        summary = [
+            f"[Overview]({site_path(FRONT_PAGE, '.md')})",
+            f"[Contents]({site_path(CONTENTS_PAGE, '.md')})",
+        ]
         for title, lines in [*self.parts, ("Appendix", appendix)]:
             summary += [f"\n# {title}\n", *lines] if lines else []
         self._create_source(Path("SUMMARY.md")).write_text("\n".join(summary) + "\n", "utf-8")
@@ -110,18 +114,18 @@ class Book:
                     elif anchor not in github_anchors(self.pages[name]):
                         self.errors.append(f"{page}: {name} has no anchor #{anchor} on GitHub")
 
-    def _table_rows(self, heading: str) -> list[str]:
-        section = self.pages[FRONT_PAGE].partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    def _table_rows(self, page: Path, heading: str) -> list[str]:
+        section = self.pages[page].partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
         table = re.search(r"(^\|.*\n)+", section, re.MULTILINE)
         if not table:
-            sys.exit(f'README.md: there is no table under "## {heading}"')
+            sys.exit(f'{page}: there is no table under "## {heading}"')
         return table[0].splitlines()
 
-    def _add_row(self, row: str) -> list[str]:
-        """Add the new pages that a row of README.md links to, and return their lines for SUMMARY.md."""
+    def _add_row(self, source: Path, row: str) -> list[str]:
+        """Add the new pages that a row of `source` links to, and return their lines for SUMMARY.md."""
         lines = []
         for link in re.finditer(LINK, row):
-            target = resolve_link(FRONT_PAGE, link["url"])
+            target = resolve_link(source, link["url"])
             page = self._find_page(target)
             if page in self.pages or is_external(link["url"]):
                 continue
@@ -146,6 +150,9 @@ class Book:
     def _rewrite_links(self, page: Path) -> str:
         def rewrite(link: re.Match[str]) -> str:
             url, text = link["url"], link["text"]
+            if LONG_NAME.fullmatch(link[0]):
+                # A browser has no place to wrap such a name in a table, except in the middle of a word.
+                return "<code>" + re.sub(r"[._]", r"\\\g<0><wbr>", link[0].strip("`")) + "</code>"
             if not url or url.startswith("#") or is_external(url):
                 return link[0]
             target = resolve_link(page, url)
