@@ -30,7 +30,8 @@ fn stderr_text(output: &Output) -> String {
 #[test]
 fn unoptimized_demo_warns_about_its_speed_and_prints_valid_json() {
     let home = tempfile::tempdir().expect("temp dir should be created");
-    let args = ["demo", "--seconds=4", "--rate=100", "--partitions=1", "--output=json"];
+    let args =
+        ["demo", "--seconds=4", "--rate=10", "--record-bytes=100000", "--partitions=1", "--output=json"];
     let output = altair(home.path(), &args).env("TMPDIR", home.path()).output().expect("altair should start");
     let stderr = stderr_text(&output);
     assert!(output.status.success(), "{stderr}");
