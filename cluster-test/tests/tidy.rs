@@ -12,6 +12,8 @@ mod ci;
 mod cycles;
 #[path = "tidy/figures.rs"]
 mod figures;
+#[path = "tidy/history.rs"]
+mod history;
 #[path = "tidy/label_settings.rs"]
 mod label_settings;
 #[path = "tidy/limits.rs"]

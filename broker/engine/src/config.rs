@@ -259,7 +259,7 @@ section! {
         /// this delay.
         pub session_timeout_ms: u64 as MillisSetting [AllowedRange::Between(SECOND, 30 * MINUTE)] = 10 * SECOND;
         /// Session timeout of Kafka consumers with `group.protocol=consumer`. `groups.session_timeout_ms` applies
-        /// instead if it differs from its default, and in groups that were created below feature level 14.
+        /// instead if it differs from its default.
         pub kafka_session_timeout_ms: u64 as MillisSetting [AllowedRange::Between(10 * SECOND, 30 * MINUTE)] = 45 * SECOND;
         /// When a group subscribes to an additional topic that is newer than the group, consume that topic from
         /// its first record even if the reset policy is `latest`.
