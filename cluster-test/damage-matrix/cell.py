@@ -12,15 +12,9 @@ from pathlib import Path
 
 from damage import DIRECTORY
 from fixture import BEHIND, FOLLOWER, LEADER, Fixture
-from isolated_cluster import (
-    BROKERS,
-    Cluster,
-    UnavailableError,
-    copy_tree,
-    eventually,
-    isolated_cluster,
-    require,
-)
+from harness.cluster import BROKERS
+from harness.wait import UnavailableError, eventually, require
+from isolated_cluster import IsolatedCluster, copy_tree, isolated_cluster
 from workload import TOPICS, Workload
 
 DAMAGE_REPORT = re.compile(
@@ -78,7 +72,7 @@ def add_spare_wal_file(wal_dir: Path) -> None:
     copy_tree(max(wal_dir.glob("recycle-*.wal")), wal_dir / "recycle-000999.wal")
 
 
-def has_refused(cluster: Cluster, broker: int) -> bool:
+def has_refused(cluster: IsolatedCluster, broker: int) -> bool:
     """Return whether a broker has exited, which it may do only with an error about its storage."""
     status = cluster.processes[broker].poll()
     if status is not None:
@@ -87,12 +81,12 @@ def has_refused(cluster: Cluster, broker: int) -> bool:
     return status is not None
 
 
-def has_logged_damage(cluster: Cluster, broker: int) -> bool:
+def has_logged_damage(cluster: IsolatedCluster, broker: int) -> bool:
     """Return whether a broker has logged a warning or an error about its files."""
     return any(map(DAMAGE_REPORT.search, re.findall(r"(?:WARN|ERROR).*", cluster.log(broker))))
 
 
-def check_without_intact_broker(cluster: Cluster, workload: Workload, victim: int) -> bool:
+def check_without_intact_broker(cluster: IsolatedCluster, workload: Workload, victim: int) -> bool:
     """Repeat each request until it succeeds or the victim says why not. Return whether all succeeded."""
 
     def attempt(request: Callable[[], None]) -> bool:
@@ -113,7 +107,7 @@ def check_without_intact_broker(cluster: Cluster, workload: Workload, victim: in
         return all(list(pool.map(lambda request: eventually(lambda: attempt(request)), requests)))
 
 
-def check_conflict(cluster: Cluster, workload: Workload, intact: int) -> None:
+def check_conflict(cluster: IsolatedCluster, workload: Workload, intact: int) -> None:
     """Check a rollback without a witness: the intact broker must report it and keep its copy."""
     for write in Workload().writes(cluster, "diverged"):
         eventually(write)
@@ -135,14 +129,14 @@ def check_conflict(cluster: Cluster, workload: Workload, intact: int) -> None:
     for name in ("wal", "checkpoint", "groups", "meta.properties"):
         (data_dir / name).rename(entry / name)
     keys = [f"--keys-file={cluster.keys_file}"] if cluster.keys_file.exists() else []
-    dump = cluster.run("cli", "log", "dump", entry, "--records", "--output=ndjson", *keys)
+    dump = cluster.altair("cli", "log", "dump", entry, "--records", "--output=ndjson", *keys)
     # Most records of `tiered` are in remote storage.
     for topic in workload.records.keys() - {"tiered"}:
         lost = [offset for offset, value in workload.records[topic].items() if f'"{value}"' not in dump]
         assert not lost, f"the dump of the intact broker lacks the offsets {lost} of {topic}"
 
 
-def check_recovery(cluster: Cluster, workload: Workload, victim: int) -> None:
+def check_recovery(cluster: IsolatedCluster, workload: Workload, victim: int) -> None:
     """Check that the cluster has everything, and then that the victim has, unless it refuses to start."""
 
     def require_victim_in_service() -> None:

@@ -9,15 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from damage import Target, find_targets
-from isolated_cluster import (
-    BROKERS,
-    PASSWORD,
-    Cluster,
-    UnavailableError,
-    eventually,
-    isolated_cluster,
-    require,
-)
+from harness.cluster import BROKERS
+from harness.wait import UnavailableError, eventually, require
+from isolated_cluster import PASSWORD, IsolatedCluster, isolated_cluster
 from workload import TOPICS, WRITTEN_TOPICS, Workload
 
 LEADER, FOLLOWER, BEHIND = BROKERS
@@ -56,14 +50,14 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         (cluster.directory / "remote").mkdir()
         if variant == "encrypted":
             cluster.keys_file.touch(0o600)
-            cluster.keys_file.write_text(cluster.run("encryption", "create-key"))
+            cluster.keys_file.write_text(cluster.altair("encryption", "create-key"))
         cluster.settings["storage.flush_interval_ms"] = "50ms"
         cluster.start(*BROKERS)
         eventually(cluster.require_health)
         workload.set_up(cluster)
         workload.write_round(cluster)
         eventually(lambda: cluster.require_leader(LEADER, TOPICS))
-        eventually(lambda: cluster.run("cli", "cluster", "scrub"))
+        eventually(lambda: cluster.altair("cli", "cluster", "scrub"))
 
         # The files that only a start, a shutdown or a key rotation writes need an older version too.
         cluster.stop(signal.SIGTERM, *BROKERS)
@@ -73,7 +67,7 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         if variant == "encrypted":
             cluster.create("encryption/rotate", {})
         write_and_flush(cluster, workload)
-        eventually(lambda: cluster.run("cli", "topic", "compact", "table"))
+        eventually(lambda: cluster.altair("cli", "topic", "compact", "table"))
         save({})
         eventually(lambda: write_linked_record(cluster, workload))
         write_and_flush(cluster, workload)
@@ -114,7 +108,7 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         ]
 
 
-def write_and_flush(cluster: Cluster, workload: Workload) -> None:
+def write_and_flush(cluster: IsolatedCluster, workload: Workload) -> None:
     """Write a round, and wait until each replica that it changed has written a state file."""
 
     def has_changed(replica: Path, pattern: str) -> bool:
@@ -133,7 +127,7 @@ def write_and_flush(cluster: Cluster, workload: Workload) -> None:
     eventually(require_flush)
 
 
-def write_linked_record(cluster: Cluster, workload: Workload) -> None:
+def write_linked_record(cluster: IsolatedCluster, workload: Workload) -> None:
     """Write a large record, and require a linked WAL file. A replica may copy any one record instead."""
     workload.write_large_record(cluster)
     for broker in (LEADER, FOLLOWER):
@@ -141,28 +135,28 @@ def write_linked_record(cluster: Cluster, workload: Workload) -> None:
         require(any(links), f"broker {broker} has linked no WAL file")
 
 
-def require_equal_replicas(cluster: Cluster) -> None:
+def require_equal_replicas(cluster: IsolatedCluster) -> None:
     """Require that all replicas of the workload's partitions have applied all entries."""
     for topic in TOPICS:
-        listing = json.loads(cluster.run("cli", "partition", "list", topic, "--output=json"))
+        listing = json.loads(cluster.altair("cli", "partition", "list", topic, "--output=json"))
         for replicas in (partition["replica_status"] for partition in listing["partitions"]):
             indexes = {replica[name] for replica in replicas for name in ("last_log_index", "applied_index")}
             require(len(replicas) == len(BROKERS) and len(indexes) == 1, f"{topic} lags: {replicas}")
 
 
-def require_awaited_files(cluster: Cluster) -> None:
+def require_awaited_files(cluster: IsolatedCluster) -> None:
     """Require that the brokers to damage have AWAITED_FILES."""
     for broker in (LEADER, FOLLOWER):
         for pattern in AWAITED_FILES:
             require(any(cluster.directory.glob(f"{broker}/{pattern}")), f"broker {broker} has no {pattern}")
 
 
-def inspect_copies(cluster: Cluster, broker: int, copies: list[Path]) -> dict[str, list[Target]]:
+def inspect_copies(cluster: IsolatedCluster, broker: int, copies: list[Path]) -> dict[str, list[Target]]:
     """Return the targets in the first of these copies of the cluster."""
     data_dir, *earlier_dirs = (directory / str(broker) for directory in copies)
     if not cluster.keys_file.exists():
         return find_targets(data_dir, data_dir, earlier_dirs)
     with tempfile.TemporaryDirectory() as plaintext:
         options = (f"--data-dir={data_dir}", f"--to={plaintext}", f"--keys-file={cluster.keys_file}")
-        cluster.run("encryption", "convert", "--plain", *options)
+        cluster.altair("encryption", "convert", "--plain", *options)
         return find_targets(data_dir, Path(plaintext), earlier_dirs)

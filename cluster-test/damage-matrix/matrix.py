@@ -14,7 +14,8 @@ from pathlib import Path
 
 from cell import Cell
 from fixture import Fixture, build_fixtures
-from isolated_cluster import UnavailableError
+from harness.report import reporting_failure
+from harness.wait import UnavailableError
 from running_cell import RunningCell
 
 VARIANTS = ["plain", "encrypted"]
@@ -22,7 +23,7 @@ VARIANTS = ["plain", "encrypted"]
 
 def parse_arguments() -> argparse.Namespace:
     """Parse the command line."""
-    parser = argparse.ArgumentParser(prog=".ci/damage-matrix", description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("work_dir", type=lambda path: Path(path).resolve(), help="receives the fixtures and the logs")
     add("bin_dir", type=lambda path: Path(path).resolve(), help="holds the binary altair")
@@ -38,7 +39,10 @@ def load_fixtures(options: argparse.Namespace, variant: str) -> list[Fixture]:
     """Build the fixtures of a variant, or load them."""
     saved = options.work_dir / variant / "fixtures.pickle"
     if not (options.reuse and saved.exists()):
-        saved.write_bytes(pickle.dumps(build_fixtures(options.bin_dir / "altair", options.work_dir, variant)))
+        with reporting_failure(f"the fixtures of {variant}"):
+            saved.write_bytes(
+                pickle.dumps(build_fixtures(options.bin_dir / "altair", options.work_dir, variant))
+            )
     return list(pickle.loads(saved.read_bytes()))
 
 

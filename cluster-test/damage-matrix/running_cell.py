@@ -9,7 +9,9 @@ from pathlib import Path
 from cell import Cell, add_spare_wal_file, check_recovery, has_logged_damage
 from damage import list_series, read_sparse
 from fixture import inspect_copies
-from isolated_cluster import BROKERS, Cluster, Document, copy_tree, eventually, isolated_cluster, require
+from harness.cluster import BROKERS, Document
+from harness.wait import eventually, require
+from isolated_cluster import IsolatedCluster, copy_tree, isolated_cluster
 
 # The broker keeps writing new versions of these files, which can replace the damage before a scrub sees it.
 REWRITTEN = (
@@ -65,7 +67,7 @@ class RunningCell(Cell):
             assert not (findings := scrub(cluster)), f"damage remains: {findings}"
             return outcome
 
-    def apply_damage(self, cluster: Cluster) -> bool:
+    def apply_damage(self, cluster: IsolatedCluster) -> bool:
         """Damage the current files of the kind. Return whether there are any."""
         victim, is_applied = self.fixture.victim, False
         earlier = sorted(self.fixture.directory.parent.glob("copy-*"), reverse=True)
@@ -81,7 +83,7 @@ class RunningCell(Cell):
                             is_applied = True
         return is_applied
 
-    def read_files(self, cluster: Cluster) -> dict[Path, tuple[int, bytes]]:
+    def read_files(self, cluster: IsolatedCluster) -> dict[Path, tuple[int, bytes]]:
         """Return the content of all files of a kind that the broker rewrites."""
         data_dir, files = cluster.directory / str(self.fixture.victim), {}
         for kind, paths in list_series(data_dir):
@@ -91,7 +93,7 @@ class RunningCell(Cell):
         return files
 
     def judge(
-        self, cluster: Cluster, findings: list[Document], damaged: dict[Path, tuple[int, bytes]]
+        self, cluster: IsolatedCluster, findings: list[Document], damaged: dict[Path, tuple[int, bytes]]
     ) -> str:
         """Return the outcome of the scrub."""
         assert {finding["broker"] for finding in findings} <= {self.fixture.victim}, (
@@ -115,7 +117,7 @@ class RunningCell(Cell):
         return "rewritten by the broker"
 
 
-def scrub(cluster: Cluster) -> list[Document]:
+def scrub(cluster: IsolatedCluster) -> list[Document]:
     """Run a complete scrub. Return the damage and all repairs since the brokers started."""
 
     def await_end(scrub_id: int) -> Document:

@@ -10,16 +10,18 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from isolated_cluster import BROKERS, Cluster, Document, eventually, isolated_cluster, require
+from harness.cluster import BROKERS, Document
+from harness.wait import eventually, require
+from isolated_cluster import IsolatedCluster, isolated_cluster
 
 MIB = 1 << 20
 SEGMENT_BYTES = 64 * MIB
 ROUNDS = 3
 
 
-def cli(cluster: Cluster, command: str) -> Document:
+def cli(cluster: IsolatedCluster, command: str) -> Document:
     """Run a command of the CLI."""
-    return dict(json.loads(cluster.run("cli", *command.split(), "-o", "json")))
+    return dict(json.loads(cluster.altair("cli", *command.split(), "-o", "json")))
 
 
 def record_files(data_dir: Path) -> list[Path]:
@@ -28,13 +30,13 @@ def record_files(data_dir: Path) -> list[Path]:
     return list({path.stat().st_ino: path for path in paths}.values())
 
 
-def fill(cluster: Cluster, total_bytes: int) -> None:
+def fill(cluster: IsolatedCluster, total_bytes: int) -> None:
     """Write records of 1 KiB until the three replicas together have this many bytes."""
     while cluster.call("topics/stored")["partitions"][0]["high_watermark"] * 1024 * 3 < total_bytes:
         cli(cluster, "bench produce --topic stored --duration 1s --warmup 0s")
 
 
-def restart(cluster: Cluster, scrub_interval: str) -> None:
+def restart(cluster: IsolatedCluster, scrub_interval: str) -> None:
     """Flush all records, and make the brokers forget what they have verified."""
     cluster.stop(signal.SIGTERM, *cluster.running())
     for path in cluster.directory.glob("*/scrub-progress"):
@@ -44,7 +46,7 @@ def restart(cluster: Cluster, scrub_interval: str) -> None:
     eventually(cluster.require_health)
 
 
-def measure_repair(cluster: Cluster) -> None:
+def measure_repair(cluster: IsolatedCluster) -> None:
     """Delete one segment of one broker, and print how much its repair copies."""
     files = sorted(cluster.directory.glob("1/groups/*/*/*.log"))
     files[1].unlink()
@@ -52,7 +54,7 @@ def measure_repair(cluster: Cluster) -> None:
     print(f"repair of 1 of {len(files)} segments: copied {copied / SEGMENT_BYTES:.2f} segments")
 
 
-def measure_speed(cluster: Cluster) -> None:
+def measure_speed(cluster: IsolatedCluster) -> None:
     """Compare a scrub with one reader per broker that bypasses the page cache and checks nothing."""
 
     def read_directly(paths: list[Path]) -> None:
@@ -82,7 +84,7 @@ def measure_speed(cluster: Cluster) -> None:
     print(f"scrub of {mib:.0f} MiB: {scrub:.0f} MiB/s, {scrub / disk:.2f} times the disk's {disk:.0f} MiB/s")
 
 
-def cpu_under_load(cluster: Cluster) -> float:
+def cpu_under_load(cluster: IsolatedCluster) -> float:
     """Return the brokers' CPU seconds for 32 seconds of 500 records per second with a consumer."""
 
     def cpu_seconds() -> float:
@@ -94,7 +96,7 @@ def cpu_under_load(cluster: Cluster) -> float:
     return cpu_seconds() - before
 
 
-def measure_background(cluster: Cluster) -> None:
+def measure_background(cluster: IsolatedCluster) -> None:
     """Compare the CPU time under a light load with and without a running background scrub."""
 
     def require_scrub() -> None:

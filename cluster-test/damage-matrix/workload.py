@@ -8,7 +8,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from isolated_cluster import PASSWORD, Cluster, Document, eventually, require
+from harness.cluster import Document
+from harness.wait import eventually, require
+from isolated_cluster import PASSWORD, IsolatedCluster
 
 TOPIC_SETTINGS = {
     "orders": {"segment_bytes": "64KiB"},
@@ -35,7 +37,7 @@ class Workload:
     rounds: list[str] = field(default_factory=list)
     """Each round has added a delayed record, a schema and a user with its name."""
 
-    def set_up(self, cluster: Cluster) -> None:
+    def set_up(self, cluster: IsolatedCluster) -> None:
         """Create the topics, the mirror, the queue and the route."""
         cluster.start(MIRROR_SOURCE)
         for name, config in TOPIC_SETTINGS.items():
@@ -57,7 +59,7 @@ class Workload:
         cluster.create("queues", {"name": "work", "lease": "5s", **queue})
         cluster.create("subscriptions", {"name": "route", "url": "topic:routed", **queue})
 
-    def write_round(self, cluster: Cluster) -> None:
+    def write_round(self, cluster: IsolatedCluster) -> None:
         """Change every kind of state."""
         name = f"round{len(self.rounds)}"
         for part in range(2):
@@ -77,17 +79,17 @@ class Workload:
         eventually(lambda: self.check_queue(cluster, (f"{name}-jobs-0", f"{name}-jobs-2")))
         self.rounds.append(name)
 
-    def write_large_record(self, cluster: Cluster) -> None:
+    def write_large_record(self, cluster: IsolatedCluster) -> None:
         """Write a record that segments can leave in a WAL file."""
         large = f"large-{len(self.records['orders'])}-".ljust(20_000, "x")
         eventually(partial(self.produce, cluster, "orders", [large]))
 
-    def writes(self, cluster: Cluster, name: str) -> list[Callable[[], None]]:
+    def writes(self, cluster: IsolatedCluster, name: str) -> list[Callable[[], None]]:
         """Return independent writes to the partitions and the metadata, which are safe to repeat."""
         records = [partial(self.produce, cluster, topic, [f"{name}-{topic}"]) for topic in WRITTEN_TOPICS]
         return [*records, partial(self.commit_offset, cluster, name)]
 
-    def checks(self, cluster: Cluster) -> list[Callable[[], None]]:
+    def checks(self, cluster: IsolatedCluster) -> list[Callable[[], None]]:
         """Return independent checks that together cover all acknowledged state."""
         topics = [partial(self.check_topic, cluster, topic) for topic in WRITTEN_TOPICS]
         others = (
@@ -99,7 +101,7 @@ class Workload:
         )
         return [*topics, *(partial(check, cluster) for check in others)]
 
-    def produce(self, cluster: Cluster, topic: str, values: list[str]) -> None:
+    def produce(self, cluster: IsolatedCluster, topic: str, values: list[str]) -> None:
         """Write one idempotent batch."""
         messages = [{"key": value if topic == "table" else None, "value": value} for value in values]
         batch = {"topic": topic, "messages": messages, "atomic": topic == "jobs" and len(values) > 1}
@@ -109,14 +111,14 @@ class Workload:
             earlier = self.records[topic].setdefault(result["offset"], value)
             assert earlier == value, f"offset {result['offset']} of {topic} was acknowledged twice"
 
-    def commit_offset(self, cluster: Cluster, group: str) -> None:
+    def commit_offset(self, cluster: IsolatedCluster, group: str) -> None:
         """Commit an offset for a new group."""
         offset = {"topic": "orders", "partition": 0, "offset": len(self.rounds)}
         response = cluster.call(f"groups/{group}/offsets", {"offsets": [offset]})
         require(not response.get("refused"), f"commit of {group}: {response}")
         self.committed_offsets[group] = len(self.rounds)
 
-    def check_topic(self, cluster: Cluster, topic: str) -> None:
+    def check_topic(self, cluster: IsolatedCluster, topic: str) -> None:
         """Check that every record is at its offset, and at no other."""
         expected = dict(self.records[topic])
         found = read_topic(cluster, topic)
@@ -126,14 +128,14 @@ class Workload:
         require(not lost, f"{topic} ends before the offsets {lost}")
         assert len(set(found.values())) == len(found), f"{topic} has duplicates"
 
-    def check_keys(self, cluster: Cluster) -> None:
+    def check_keys(self, cluster: IsolatedCluster) -> None:
         """Check key lookups."""
         for key, value in self.keys.items():
             status, found = cluster.send(cluster.gateway, f"topics/table/keys/{key}")
             require(status in (200, 404), f"lookup of {key}: {found}")
             assert found.get("value") == value, f"lookup of {key}: {found}"
 
-    def check_queue(self, cluster: Cluster, acknowledge: tuple[str, ...] = ()) -> None:
+    def check_queue(self, cluster: IsolatedCluster, acknowledge: tuple[str, ...] = ()) -> None:
         """Check that the queue delivers exactly the unacknowledged jobs, and acknowledge the given ones."""
         pending = set(self.records["jobs"].values()) - self.acknowledged_jobs - set(acknowledge)
         leases: dict[str, str] = {}
@@ -153,17 +155,17 @@ class Workload:
         self.acknowledged_jobs |= set(done)
         require(pending <= set(leases), f"the queue does not deliver {sorted(pending - set(leases))}")
 
-    def check_route(self, cluster: Cluster) -> None:
+    def check_route(self, cluster: IsolatedCluster) -> None:
         """Require that the route has delivered every job."""
         missing = set(self.records["jobs"].values()) - set(read_topic(cluster, "routed").values())
         require(not missing, f"the route has not delivered {sorted(missing)}")
 
-    def check_delayed(self, cluster: Cluster) -> None:
+    def check_delayed(self, cluster: IsolatedCluster) -> None:
         """Require that every delayed record is waiting."""
         waiting = sorted(str(message.get("value")) for message in cluster.call("schedules")["messages"])
         require(waiting == self.rounds, f"the delayed records are {waiting}")
 
-    def check_metadata(self, cluster: Cluster) -> None:
+    def check_metadata(self, cluster: IsolatedCluster) -> None:
         """Require the committed offsets, schemas and users. The gateway's metadata image may lag."""
         for group, offset in dict(self.committed_offsets).items():
             found = [entry["offset"] for entry in cluster.call(f"groups/{group}/offsets")["offsets"]]
@@ -173,7 +175,7 @@ class Workload:
         require(not missing, f"the user or the schema of {sorted(missing)} is missing")
 
 
-def read_topic(cluster: Cluster, topic: str) -> dict[int, str]:
+def read_topic(cluster: IsolatedCluster, topic: str) -> dict[int, str]:
     """Return the values of a topic by offset."""
     page: Document = {"next": "earliest"}
     values: dict[int, str] = {}

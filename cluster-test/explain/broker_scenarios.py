@@ -14,8 +14,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from background_threads import BackgroundThreads
 from clients import consume, produce
-from cluster import BIN_DIR, BackgroundThreads, Broker, Cluster, free_ports
+from harness.cluster import BIN_DIR, Broker, Cluster
+from harness.ports import free_ports
 
 ClusterAndSubject = tuple[Cluster, tuple[str, ...]]
 
@@ -73,11 +75,12 @@ def disk_full() -> Iterator[ClusterAndSubject]:
     mounts: list[Path] = []
 
     def use_small_disk(broker: Broker) -> None:
-        broker.settings["storage"] = {
-            "reject_free_bytes": "64MiB",
-            "reject_free_percent": 50,
+        broker.settings |= {
+            "storage.reject_free_bytes": "64MiB",
+            "storage.reject_free_percent": 50,
         }
         if broker.number == 2:
+            broker.directory.mkdir()
             subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", broker.directory], check=True)
             mounts.append(broker.directory)
 
@@ -145,7 +148,7 @@ def leader_far_away() -> Iterator[ClusterAndSubject]:
     cluster = Cluster()
     for broker, proxy_port in zip(cluster.brokers, free_ports(3), strict=True):
         DelayProxy(proxy_port, broker, cluster.brokers[2])
-        broker.settings["peer"] = {"advertise": f"127.0.0.1:{proxy_port}"}
+        broker.settings["peer.advertise"] = f"127.0.0.1:{proxy_port}"
     with cluster, BackgroundThreads() as threads:
         cluster.cli("topic", "create", "orders", "--partitions", "6", "--rf", "3")
         produce(cluster, threads, "orders", lambda: 100)
@@ -159,14 +162,14 @@ def cold_reads() -> Iterator[ClusterAndSubject]:
         cluster.cli("topic", "create", "cold-reads", "--partitions", "1")
         subprocess.run(
             ["bash", "-c", "head -c 600000000 /dev/urandom | base64 -w 1000"],
-            stdout=(cluster.brokers[0].directory / "lines").open("wb"),
+            stdout=(cluster.directory / "lines").open("wb"),
             check=True,
         )
         cluster.cli(
             "produce",
             "cold-reads",
             "--file",
-            str(cluster.brokers[0].directory / "lines"),
+            str(cluster.directory / "lines"),
             "--timeout",
             "120s",
         )
@@ -224,8 +227,12 @@ def missing_right() -> Iterator[ClusterAndSubject]:
     credentials = {"ALTAIR_USER": "admin", "ALTAIR_PASSWORD": "planted for this test"}
 
     def enable_security(broker: Broker) -> None:
-        admin = {"name": "admin", "password": credentials["ALTAIR_PASSWORD"]}
-        broker.settings["security"] = {"enabled": True, "clear_passwords": True, "admin": admin}
+        broker.settings |= {
+            "security.enabled": "true",
+            "security.clear_passwords": "true",
+            "security.admin.name": "admin",
+            "security.admin.password": credentials["ALTAIR_PASSWORD"],
+        }
 
     cluster = Cluster(1, enable_security)
     cluster.environment = credentials
@@ -259,9 +266,9 @@ def certificate_expired() -> Iterator[ClusterAndSubject]:
 
         def enable_tls(broker: Broker) -> None:
             files = {"cert": "soon.crt", "key": "soon.key", "ca": "ca.crt"}
-            broker.settings["tls"] = {
-                "mode": "both",
-                **{key: f"{path}/{name}" for key, name in files.items()},
+            broker.settings |= {
+                "tls.mode": "both",
+                **{f"tls.{key}": f"{path}/{name}" for key, name in files.items()},
             }
 
         with Cluster(1, enable_tls) as cluster:

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 
 from confluent_kafka import Consumer, KafkaException, Message, Producer
 
-from cluster import BackgroundThreads, Cluster
+from background_threads import BackgroundThreads
+from harness.cluster import Cluster
 
 Handler = Callable[[Message], None]
 Settings = dict[str, str | int | float | bool]

@@ -12,12 +12,16 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import broker_scenarios
 import workload_scenarios
+from background_threads import BackgroundThreads
 from clients import consume, produce
-from cluster import BIN_DIR, BackgroundThreads, Cluster
+from harness.cluster import BIN_DIR, Cluster, Document
+from harness.report import reporting_failure
+from harness.wait import UnavailableError, wait_until
 
 TIMEOUT_S = 150
 
@@ -51,12 +55,17 @@ def explain_from_bundle(cluster: Cluster, name: str, subject: tuple[str, ...], s
 
 def check_top_cause(cluster: Cluster, name: str, subject: tuple[str, ...], save_dir: Path | None) -> bool:
     """Poll `explain` until the expected cause ranks first twice in a row, then confirm it offline."""
-    deadline, matches, explanation = time.monotonic() + TIMEOUT_S, 0, {}
-    started_at = time.monotonic()
-    while time.monotonic() < deadline and matches < 2:
+    started_at, matches = time.monotonic(), 0
+    explanation: Document = {}
+
+    def is_stable() -> bool:
+        nonlocal explanation, matches
         explanation = cluster.explain(*subject)
         matches = matches + 1 if top_cause(explanation, name) == name else 0
-        time.sleep(1)
+        return matches == 2
+
+    with suppress(UnavailableError):
+        wait_until(f"{name} ranks first", is_stable, timeout_secs=TIMEOUT_S, backoff_secs=1)
     elapsed = time.monotonic() - started_at
     offline = explain_from_bundle(cluster, name, subject, save_dir) if matches == 2 else "-"
     passed = matches == 2 and offline == name
@@ -85,7 +94,8 @@ def run_workload_scenarios(is_selected: Callable[[str], bool], save_dir: Path | 
         for scenario, kind in workload_scenarios.SCENARIOS
         if is_selected(scenario.__name__.replace("_", "-"))
     ]
-    with Cluster() as cluster, BackgroundThreads() as threads:
+    names = " ".join(scenario.__name__.replace("_", "-") for scenario, _ in selected)
+    with reporting_failure(names or "healthy"), Cluster() as cluster, BackgroundThreads() as threads:
         results = []
         if is_selected("healthy"):
             cluster.cli("topic", "create", "healthy", "--partitions", "6")
@@ -122,7 +132,7 @@ def main() -> None:
     for scenario in broker_scenarios.SCENARIOS:
         name = scenario.__name__.replace("_", "-")
         if is_selected(name):
-            with scenario() as (cluster, subject):
+            with reporting_failure(name), scenario() as (cluster, subject):
                 results.append(check_top_cause(cluster, name, subject, options.save))
     print(f"{sum(results)} of {len(results)} scenarios ranked the expected cause first")
     raise SystemExit(0 if all(results) else 1)

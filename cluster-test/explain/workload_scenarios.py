@@ -10,8 +10,9 @@ import time
 
 from confluent_kafka import Message
 
+from background_threads import BackgroundThreads
 from clients import Settings, consume, produce, sleeping_handler
-from cluster import BackgroundThreads, Cluster
+from harness.cluster import Cluster
 
 
 def slow_handler(cluster: Cluster, threads: BackgroundThreads) -> None:

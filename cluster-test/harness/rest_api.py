@@ -1,53 +1,15 @@
-"""HTTP requests, child processes and waiting."""
+"""Topics, records and queues over HTTP."""
 
-import base64
 import json
-import os
-import subprocess
-import time
 import urllib.error
 import urllib.request
 import uuid
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from pathlib import Path
-from typing import Any
+from collections.abc import Sequence
 
-from cluster import Cluster
+from harness.cluster import Cluster, Document
+from harness.wait import TIMEOUT_SECS, wait_until
 
-ROOT = Path(__file__).resolve().parents[2]
-TIMEOUT_SECS = 120
 BATCH_SIZE = 1000
-
-Document = dict[str, Any]
-
-
-def wait_until(description: str, condition: Callable[..., object], *arguments: object) -> None:
-    """Poll until `condition(*arguments)` is true."""
-    deadline = time.monotonic() + TIMEOUT_SECS
-    while not condition(*arguments):
-        assert time.monotonic() < deadline, f"timed out waiting until {description}"
-        time.sleep(0.05)
-
-
-@contextmanager
-def running(
-    command: Sequence[str | Path], output: Path, **variables: str
-) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a process in the directory of `output`, to which it appends. The process is killed on exit."""
-    with output.open("ab") as file:
-        environment = {**os.environ, "PYTHONUNBUFFERED": "1", **variables}
-        process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=file, stderr=file, env=environment, cwd=output.parent
-        )
-    with process:
-        try:
-            yield process
-        except Exception:
-            print(f"--- {output.name}", *output.read_text().splitlines()[-12:], sep="\n")
-            raise
-        finally:
-            process.kill()
 
 
 class RestApi:
@@ -65,10 +27,8 @@ class RestApi:
         self, method: str, path: str, extra_headers: dict[str, str] | None = None, /, **body: object
     ) -> Document:
         """Send a request, and repeat it while the broker reports a retriable error."""
-        headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
+        headers = self.cluster.http_headers() | {"Idempotency-Key": str(uuid.uuid4())}
         headers |= extra_headers or {}
-        if password := self.cluster.environment.get("ALTAIR_PASSWORD"):
-            headers["Authorization"] = "Basic " + base64.b64encode(f"admin:{password}".encode()).decode()
         url, data = f"http://{self.address()}/api/v1/{path}", json.dumps(body).encode() if body else None
         request = urllib.request.Request(url, data, headers, method=method)
         document: Document = {}

@@ -3,7 +3,7 @@
 import socket
 import unittest
 
-from cluster import free_ports
+from harness.ports import free_ports
 
 
 class FreePortsTest(unittest.TestCase):

@@ -3,9 +3,9 @@
 import struct
 from contextlib import ExitStack
 
-from isolated_cluster import eventually, require
+from harness.kafka.records import build_batch
+from harness.wait import eventually, require
 from limit_cluster import MIB, LimitCluster, Steps, assert_equal, rejected
-from records import build_batch
 
 
 def write_partitions(cluster: LimitCluster, topic: str, count: int) -> None:

@@ -13,7 +13,8 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 
-from isolated_cluster import TIMEOUT_SECS, Document, eventually, require
+from harness.cluster import Document
+from harness.wait import RETRY_TIMEOUT_SECS, eventually, require
 from kafka_client import RejectedError
 
 CONCURRENT_CALLS = 90
@@ -50,14 +51,16 @@ class GrpcClient:
             )
 
             def wait(request: Document, started: list[Any]) -> Any:
-                call = started.pop() if started else stub.future(request, TIMEOUT_SECS)
+                call = started.pop() if started else stub.future(request, RETRY_TIMEOUT_SECS)
                 if call.exception() is None:
                     return call.result()
                 require(call.code().name not in ("UNAVAILABLE", "DEADLINE_EXCEEDED"), call.details())
                 raise RejectedError(f"{call.code().name}: {call.details()}")
 
             while window := list(islice(remaining, CONCURRENT_CALLS)):
-                calls = [partial(wait, request, [stub.future(request, TIMEOUT_SECS)]) for request in window]
+                calls = [
+                    partial(wait, request, [stub.future(request, RETRY_TIMEOUT_SECS)]) for request in window
+                ]
                 responses.extend(map(eventually, calls))
         return responses
 

@@ -4,8 +4,8 @@ import json
 import os
 from pathlib import Path
 
-from definitions import Message
-from isolated_cluster import eventually, require
+from harness.kafka.definitions import Message
+from harness.wait import eventually, require
 from limit_cluster import LimitCluster, Steps, assert_equal, rejected
 from transaction_limits import OFFSET_BYTES, add_partition, init_producers
 

@@ -6,9 +6,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-from connection import Connection
-from definitions import Message, load_definitions
-from isolated_cluster import eventually, require
+from harness.kafka.connection import Connection
+from harness.kafka.definitions import Message, load_definitions
+from harness.wait import eventually, require
 
 CONNECTIONS = 100
 GROUP_RESOURCE = 32

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from grpc_client import GrpcClient
-from isolated_cluster import BROKERS, TIMEOUT_SECS, Cluster, Document, UnavailableError, eventually, require
+from harness.cluster import BASE_PORTS, Cluster, Document
+from harness.wait import RETRY_TIMEOUT_SECS, eventually, require
 from kafka_client import KafkaClient, RejectedError
 
 MIB = 1 << 20
@@ -41,11 +42,11 @@ def assert_equal(actual: object, expected: object) -> None:
 
 class LimitCluster(Cluster):
     def __init__(self, binary: Path, directory: Path, logs: Path, jar: Path, scale: float) -> None:
-        super().__init__(binary, directory, logs)
+        super().__init__(binary=binary, directory=directory, logs=logs, base_ports=BASE_PORTS)
         self.kafka, self.grpc, self.scale = KafkaClient(jar), GrpcClient(), scale
         self.gateway = 3
         self.settings = {
-            "cluster.seeds": ",".join(f"127.0.0.1:{7500 + seed}" for seed in BROKERS),
+            "cluster.seeds": self.addresses("peer"),
             "cluster.rebalance": "false",
             "cluster.bootstrap_expect": "3",
             "kafka.auto_create": "false",
@@ -66,7 +67,9 @@ class LimitCluster(Cluster):
             path if path[0] == "/" else f"/api/v1/{path}",
             None if body is None else json.dumps(body).encode(),
         )
-        with closing(http.client.HTTPConnection("127.0.0.1", 8080 + broker, TIMEOUT_SECS)) as connection:
+        with closing(
+            http.client.HTTPConnection("127.0.0.1", 8080 + broker, RETRY_TIMEOUT_SECS)
+        ) as connection:
             # The broker can reject a request before it has read the body.
             with suppress(BrokenPipeError, ConnectionResetError):
                 connection.request(method, path, payload, {"Content-Type": "application/json"})
@@ -108,22 +111,16 @@ class LimitCluster(Cluster):
 
     def wait_until_recovered(self) -> None:
         """Waits until all brokers are ready, all replicas are in sync, and the metadata has three voters."""
-        first_poll = time.monotonic()
-        deadline = first_poll + RECOVERY_TIMEOUT_SECS
-        while True:
-            assert_equal(self.running(), list(self.processes))
-            started = time.monotonic()
-            try:
-                return self.require_recovery()
-            except UnavailableError:
-                if started > deadline:
-                    raise
-            # The status of a large cluster is expensive, so polling gets a small share of the time.
-            # The pause is limited, because it can add to the measured time.
-            max_pause = max(1, 0.05 * (started - first_poll))
-            time.sleep(min(max_pause, 0.1 + 20 * (time.monotonic() - started)))
+        # The status of a large cluster is expensive, so polling gets a small share of the time.
+        # The backoff is limited, because it can add to the measured time.
+        eventually(
+            self.require_recovery,
+            timeout_secs=RECOVERY_TIMEOUT_SECS,
+            backoff_secs=lambda waited, duration: min(max(1, 0.05 * waited), 0.1 + 20 * duration),
+        )
 
     def require_recovery(self) -> None:
+        assert_equal(self.running(), list(self.processes))
         for broker in self.processes:
             status, response = self.send(broker, "/health/ready?catch_up=false")
             require(status == 200, f"broker {broker} is not ready: {response}")

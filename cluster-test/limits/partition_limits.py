@@ -1,9 +1,10 @@
 """Limits on the state of one partition."""
 
-from isolated_cluster import Document, eventually, require
+from harness.cluster import Document
+from harness.kafka.records import build_batch, read_records
+from harness.wait import eventually, require
 from kafka_client import produce_request
 from limit_cluster import MIB, LimitCluster, Steps, assert_equal
-from records import build_batch, read_records
 from transaction_limits import add_partition, init_producers, transactional_batch
 
 TRACKED_BATCHES = 16

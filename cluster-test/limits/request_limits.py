@@ -4,9 +4,9 @@ import gzip
 import random
 import struct
 
-from isolated_cluster import eventually, require
+from harness.kafka.records import build_batch, crc32c, read_records
+from harness.wait import eventually, require
 from limit_cluster import MIB, LimitCluster, Steps, assert_equal, rejected
-from records import build_batch, crc32c, read_records
 
 BATCH_HEADER_BYTES = 61
 CRC_START = 17

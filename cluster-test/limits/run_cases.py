@@ -18,7 +18,7 @@ import schema_limits
 import share_limits
 import state_limits
 import transaction_limits
-from isolated_cluster import BROKERS
+from harness.cluster import BROKERS
 from limit_cluster import MIB, LimitCluster, Steps
 
 Case = Callable[[LimitCluster], Steps]

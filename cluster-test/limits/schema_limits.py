@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Any
 
-from codec import encode_varint
-from isolated_cluster import Document
+from harness.cluster import Document
+from harness.kafka.codec import encode_varint
+from harness.kafka.records import build_batch
 from limit_cluster import MIB, LimitCluster, Steps, assert_equal, rejected
-from records import build_batch
 
 DRAFT = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
 subjects = (f"subject-{number}" for number in count())

@@ -3,7 +3,7 @@
 from contextlib import ExitStack
 from uuid import UUID
 
-from connection import Connection
+from harness.kafka.connection import Connection
 from kafka_client import check_errors
 from limit_cluster import LimitCluster, Steps, assert_equal, rejected
 

@@ -6,7 +6,7 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 from uuid import UUID
 
-from isolated_cluster import Document
+from harness.cluster import Document
 from limit_cluster import MIB, LimitCluster, Steps, assert_equal, rejected
 from transaction_limits import OFFSET_BYTES, add_offsets, begin_transaction
 

@@ -4,11 +4,11 @@ import json
 import subprocess
 from functools import partial
 
-from definitions import Message
-from isolated_cluster import Document
+from harness.cluster import Document
+from harness.kafka.definitions import Message
+from harness.kafka.records import TRANSACTIONAL, build_batch, read_records
 from kafka_client import RejectedError
 from limit_cluster import MIB, LimitCluster, Steps, assert_equal, rejected
-from records import TRANSACTIONAL, build_batch, read_records
 
 HOUR_MS = 3_600_000
 # The sizes that the broker counts for an offset and for a transaction's group, besides their strings.

@@ -8,7 +8,8 @@ from functools import partial
 
 from confluent_kafka import Consumer, KafkaError, Message, Producer
 
-from isolated_cluster import Document, UnavailableError, eventually, require
+from harness.cluster import Document
+from harness.wait import UnavailableError, eventually, require
 from limited_cluster import LimitedCluster
 
 KAFKA: Document = {"bootstrap.servers": "127.0.0.1:9091,127.0.0.1:9092", "logger": logging.getLogger("kafka")}
@@ -89,9 +90,9 @@ class Churn:
     def grpc_clients(self, number: int) -> None:
         """Write with a new producer, and read with a new group that is left to expire."""
         events = values(f"grpc-{number}", 20)
-        self.cluster.cli("produce", "events", lines="\n".join(events))
+        self.cluster.require_cli("produce", "events", lines="\n".join(events))
         self.acknowledge(events)
-        self.cluster.cli("consume", "jobs", f"--group=grpc-{number}", "--from=earliest", "--count=5")
+        self.cluster.require_cli("consume", "jobs", f"--group=grpc-{number}", "--from=earliest", "--count=5")
 
     def kafka_transactions(self, number: int) -> None:
         """Abort one transaction and commit another, with a new transactional ID."""

@@ -3,7 +3,6 @@
 import http.client
 import os
 import re
-import shlex
 import signal
 import subprocess
 import time
@@ -11,21 +10,22 @@ from collections import Counter
 from contextlib import closing, suppress
 from pathlib import Path
 
-from isolated_cluster import Cluster, UnavailableError, eventually, require
+from harness.cluster import BASE_PORTS, SLOW_FAILURE_DETECTION, Broker, Cluster
+from harness.wait import UnavailableError, eventually, require
 
 MIB = 1 << 20
 MEMORY_LIMIT = 512 * MIB
 
 
 class LimitedCluster(Cluster):
-    """Runs in the namespaces and cgroups that .ci/soak prepares. All caches have their default sizes."""
+    """Runs in the namespaces and cgroups that `just check soak` prepares. Caches have default sizes."""
 
     def __init__(self, bin_dir: Path, directory: Path, logs: Path) -> None:
         """Prepare a cluster without starting a broker."""
-        super().__init__(directory / "launch", directory, logs)
+        super().__init__(binary=bin_dir / "altair", directory=directory, logs=logs, base_ports=BASE_PORTS)
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         self.bin_dir = bin_dir
-        self.settings = {key: value for key, value in self.settings.items() if key.startswith("peer.")} | {
+        self.settings = SLOW_FAILURE_DETECTION | {
             "node.worker_threads": "2",
             "groups.initial_rebalance_delay_ms": "0s",
             # With the defaults, these would take hours or days to reach their steady state.
@@ -35,20 +35,20 @@ class LimitedCluster(Cluster):
             "groups.offset_retention_ms": "2m",
         }
 
-    def start(self, *brokers: int) -> None:
-        """Start each broker in its cgroup."""
-        for broker in brokers:
-            script = ["#!/bin/sh -e"]
-            if cgroup := os.environ.get("SOAK_CGROUP"):
-                script.append(f"echo $$ >{shlex.quote(cgroup)}/{broker}/cgroup.procs")
-            script.append(f'exec {shlex.quote(str(self.bin_dir))}/altair "$@"')
-            self.binary = self.directory / f"launch-{broker}"
-            if not self.binary.exists():
-                self.binary.write_text("\n".join(script))
-                self.binary.chmod(0o700)
-            super().start(broker)
+    def command(self, broker: Broker) -> list[str]:
+        """Run each broker in its cgroup."""
+        command = super().command(broker)
+        if cgroup := os.environ.get("SOAK_CGROUP"):
+            return [
+                "sh",
+                "-ec",
+                'echo $$ >"$0"; exec "$@"',
+                f"{cgroup}/{broker.number}/cgroup.procs",
+                *command,
+            ]
+        return command
 
-    def cli(self, *arguments: str, lines: str = "") -> None:
+    def require_cli(self, *arguments: str, lines: str = "") -> None:
         """Run the CLI, which uses the Rust SDK and gRPC."""
         command = [str(self.bin_dir / "altair-cli"), "--addr=127.0.0.1:7401", *arguments]
         result = subprocess.run(command, input=lines, capture_output=True, text=True)

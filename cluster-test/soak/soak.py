@@ -18,7 +18,9 @@ from pathlib import Path
 from confluent_kafka import KafkaException
 
 from churn import Churn
-from isolated_cluster import BROKERS, TIMEOUT_SECS, UnavailableError, eventually
+from harness.cluster import BROKERS
+from harness.report import reporting_failure
+from harness.wait import RETRY_TIMEOUT_SECS, UnavailableError, eventually
 from limited_cluster import LimitedCluster
 from trend import TOLERANCES, Trend
 
@@ -74,7 +76,9 @@ class Soak:
             except (UnavailableError, KafkaException) as error:
                 self.failures[name] += 1
                 logging.warning("round %d of %s failed: %s", number, name, error)
-                assert self.completed[name] or self.elapsed() < 2 * TIMEOUT_SECS, f"{name} fails: {error}"
+                assert self.completed[name] or self.elapsed() < 2 * RETRY_TIMEOUT_SECS, (
+                    f"{name} fails: {error}"
+                )
             if self.stopped.wait(next_round - self.elapsed()):
                 return
             if self.completed[name] and self.elapsed() >= self.seconds:
@@ -137,7 +141,7 @@ def main() -> None:
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     logging.basicConfig(filename=logs / "clients.log", format="%(asctime)s %(message)s")
-    with tempfile.TemporaryDirectory(dir=logs.parent) as directory:
+    with reporting_failure("soak"), tempfile.TemporaryDirectory(dir=logs.parent) as directory:
         cluster = LimitedCluster(arguments.bin_dir.resolve(), Path(directory), logs)
         try:
             cluster.start(*BROKERS)
@@ -147,7 +151,7 @@ def main() -> None:
         finally:
             cluster.stop(signal.SIGKILL, *cluster.running())
     if problems := soak.report():
-        sys.exit(f"failed: {'; '.join(problems)}. The samples are in {logs}.")
+        sys.exit(f"FAIL soak: {'; '.join(problems)}. The samples are in {logs}.")
     print("passed")
 
 

@@ -9,7 +9,7 @@ from statistics import median
 
 import bucket
 from fetch_load import FetchLoad
-from support import wait_until
+from harness.wait import wait_until
 from tiered_cluster import MIB, TieredCluster, network_bytes, tiered_cluster
 from tiered_topic import TieredTopic
 

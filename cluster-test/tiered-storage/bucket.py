@@ -1,4 +1,4 @@
-"""Reads and changes the bucket of .ci/with-minio, with a client that shares no code with the broker's."""
+"""Reads and changes the bucket in MinIO, with a client that shares no code with the broker's."""
 
 import hashlib
 import hmac
@@ -8,7 +8,7 @@ import urllib.request
 from urllib.parse import urlencode, urlsplit
 from xml.etree import ElementTree
 
-from support import TIMEOUT_SECS
+from harness.wait import TIMEOUT_SECS
 
 NAME = os.environ["S3_BUCKET"]
 ENDPOINT = os.environ["S3_ENDPOINT"]

@@ -7,14 +7,15 @@ import signal
 import sys
 import time
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 
 import bucket
+from harness.wait import TIMEOUT_SECS, wait_until
 from store_proxy import HeldPut, Outage
-from support import TIMEOUT_SECS, wait_until
 from tiered_cluster import network_bytes, tiered_cluster
 from tiered_topic import MARKER, TieredTopic, compare, drain
 
@@ -22,6 +23,8 @@ from tiered_topic import MARKER, TieredTopic, compare, drain
 SMALL_BATCHES = [20] * 30
 LARGE_BATCH = [100_000]
 TWO_CHUNKS = [900_000] * 6 + SMALL_BATCHES
+# Each scenario has its own brokers, proxy and prefix, and mostly waits for the brokers' timers.
+CONCURRENT_SCENARIOS = 3
 
 
 def every_protocol() -> None:
@@ -55,7 +58,7 @@ def leader_failure() -> None:
         topic = TieredTopic(cluster)
         for name in ["000000", "000001", "index"]:
             for after_storing in [False, True]:
-                print(f"     {'after' if after_storing else 'before'} the object {name} is stored")
+                print(f"     leader-failure: {'after' if after_storing else 'before'} {name} is stored")
                 held = HeldPut(f"/{name}", after_storing)
                 fail_over(topic, upload_until(topic, held))
                 # The request of the dead leader arrives after its successor's upload.
@@ -90,7 +93,7 @@ def fail_over(topic: TieredTopic, leader: int) -> None:
 
 def kill_before_commit(topic: TieredTopic) -> None:
     """Kill a leader that has proposed its upload while the followers were paused."""
-    print("     before the upload is committed")
+    print("     leader-failure: before the upload is committed")
     cluster, held = topic.cluster, HeldPut("/index", after_storing=True)
     leader = upload_until(topic, held)
     followers = [cluster.pid(number) for number in {1, 2, 3} - {leader}]
@@ -111,7 +114,7 @@ def kill_before_commit(topic: TieredTopic) -> None:
 
 def kill_before_local_deletion(topic: TieredTopic) -> None:
     """Kill a leader whose upload is committed. The next leader does not repeat the upload."""
-    print("     before the local segment is deleted")
+    print("     leader-failure: before the local segment is deleted")
     held = HeldPut("/index", after_storing=True)
     leader = upload_until(topic, held)
     topic.configure(local_retention_ms="1d")
@@ -181,7 +184,7 @@ def outage() -> None:
         topic.check_kafka()
         cluster.proxy.latency_secs = 0
         for kind in Outage:
-            print(f"     the store {kind.value}")
+            print(f"     outage: the store {kind.value}")
             check_outage(TieredTopic(cluster, kind.name.lower()), kind)
 
 
@@ -276,8 +279,7 @@ def topic_deletion() -> None:
         topic.check_kafka()
         assert objects and topic.objects() == objects
 
-        for broker in cluster.brokers:
-            broker.settings["topics"] = {"delete_retention_ms": "1s"}
+        cluster.settings["topics.delete_retention_ms"] = "1s"
         cluster.restart()
         with cluster.proxy.failing(Outage.REJECT):
             cluster.cli("topic", "delete", topic.name, "--yes")
@@ -305,7 +307,7 @@ def encryption() -> None:
         assert topic.chunks() and not plaintext_objects(cluster.prefix)
         # The replacement has a different root key, so it can get the objects' keys only from the cluster.
         cluster.erase(3)
-        cluster.brokers[2].settings["encryption"] = {"keys": base64.b64encode(os.urandom(32)).decode()}
+        cluster.brokers[2].settings["encryption.keys"] = base64.b64encode(os.urandom(32)).decode()
         topic.replace_broker(3)
         cluster.restart()
         for broker in cluster.brokers:
@@ -335,28 +337,40 @@ def plaintext_objects(prefix: str) -> list[str]:
 
 def main() -> None:
     """Run the scenarios named on the command line, or all of them."""
+    # The longest scenarios start first.
     functions = [
-        every_protocol,
         leader_failure,
-        broker_replacement,
-        outage,
         damaged_object,
+        outage,
         topic_deletion,
         encryption,
+        every_protocol,
         lost_cluster,
+        broker_replacement,
     ]
     scenarios = {function.__name__.replace("_", "-"): function for function in functions}
     if unknown := sys.argv[1:] - scenarios.keys():
         sys.exit(f"unknown scenario {min(unknown)}; choose from {', '.join(scenarios)}")
     failed = []
-    for name in sys.argv[1:] or scenarios:
-        started = time.monotonic()
+
+    def run(name: str) -> None:
+        started, error = time.monotonic(), ""
         try:
             scenarios[name]()
         except Exception:
-            traceback.print_exc()
+            error = traceback.format_exc()
             failed.append(name)
-        print(f"{'FAIL' if name in failed else 'ok  '} {name} ({time.monotonic() - started:.0f} s)")
+        sys.stdout.write(
+            f"{error}{'FAIL' if error else 'ok  '} {name} ({time.monotonic() - started:.0f} s)\n"
+        )
+
+    names = sys.argv[1:] or list(scenarios)
+    # This scenario measures all traffic on the loopback interface, so it runs alone.
+    exclusive = [name for name in names if scenarios[name] is broker_replacement]
+    for name in exclusive:
+        run(name)
+    with ThreadPoolExecutor(CONCURRENT_SCENARIOS) as pool:
+        list(pool.map(run, [name for name in names if name not in exclusive]))
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
 

@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
 import bucket
-from support import TIMEOUT_SECS
+from harness.wait import TIMEOUT_SECS
 
 
 class Outage(enum.Enum):

@@ -12,9 +12,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import bucket
-from cluster import Cluster
+from harness.cluster import Cluster, Document
+from harness.rest_api import RestApi
+from harness.wait import TIMEOUT_SECS
 from store_proxy import StoreProxy
-from support import TIMEOUT_SECS, Document, RestApi
 
 MIB = 1 << 20
 
@@ -26,18 +27,17 @@ class TieredCluster(Cluster):
         """Prepare the brokers. `settings` has one entry per section of their configuration."""
         super().__init__(count)
         self.proxy, self.prefix, self.rest = proxy, uuid.uuid4().hex, RestApi(self)
-        location = {"url": f"s3://{bucket.NAME}/{self.prefix}", "endpoint": proxy.endpoint}
-        remote_storage = location | settings.get("remote_storage", {})
-        for broker in self.brokers:
-            broker.settings = {**settings, "cluster": {"rebalance": False}, "remote_storage": remote_storage}
+        self.settings |= {
+            "cluster.rebalance": "false",
+            "remote_storage.url": f"s3://{bucket.NAME}/{self.prefix}",
+            "remote_storage.endpoint": proxy.endpoint,
+        }
+        for section, values in settings.items():
+            self.settings |= {f"{section}.{key}": value for key, value in values.items()}
 
     def cli_json(self, command: str) -> Document:
         """Run altair-cli and return its JSON result."""
         return dict(json.loads(self.cli(*command.split(), "-o", "json")))
-
-    def wait_for_health(self) -> None:
-        """Wait until all brokers are alive and all replicas are in sync."""
-        self.cli("cluster", "health", "--wait", "--brokers", str(len(self.brokers)))
 
     def restart(self) -> None:
         """Kill and start all brokers, which empties their caches."""
@@ -50,13 +50,11 @@ class TieredCluster(Cluster):
     def erase(self, number: int) -> None:
         """Kill a broker and delete its data directory."""
         self.kill(number)
-        shutil.rmtree(self.brokers[number - 1].directory / "data")
+        shutil.rmtree(self.broker(number).directory)
 
     def pid(self, number: int) -> int:
         """Return the process ID of a running broker."""
-        process = self.brokers[number - 1].process
-        assert process is not None
-        return process.pid
+        return self.processes[number].pid
 
     def get(self, number: int, path: str) -> tuple[int, str]:
         """Send one GET request to a broker, without retries, and return the status and the body."""

@@ -9,7 +9,8 @@ from typing import Literal
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
 import bucket
-from support import TIMEOUT_SECS, Document, wait_until
+from harness.cluster import Document
+from harness.wait import TIMEOUT_SECS, wait_until
 from tiered_cluster import TieredCluster
 
 # Every value starts with this text.
@@ -81,7 +82,7 @@ class TieredTopic:
 
     def first_offsets_on_disk(self) -> list[int]:
         """Return the offset of each running replica's oldest segment file, or the log end if it has none."""
-        pattern = f"data/groups/*/{self.raft_group:016x}-{'?' * 16}"
+        pattern = f"groups/*/{self.raft_group:016x}-{'?' * 16}"
         directories = [
             path
             for broker in self.cluster.brokers

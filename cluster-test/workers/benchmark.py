@@ -5,6 +5,7 @@ import heapq
 import os
 import random
 import re
+import shutil
 import sys
 import tempfile
 import time
@@ -15,8 +16,11 @@ from pathlib import Path
 import celery
 import redis
 
-from cluster import Cluster, free_ports
-from support import TIMEOUT_SECS, Document, RestApi, running, wait_until
+from child_process import running
+from harness.cluster import Cluster, Document
+from harness.ports import free_ports
+from harness.rest_api import RestApi
+from harness.wait import TIMEOUT_SECS, wait_until
 
 MIN_RATE_RATIO = 10
 MAX_TIME_RATIO = 1.2
@@ -42,8 +46,9 @@ def time_workers(
     """Start workers, release the backlog, and return the seconds from the first job to the last ack."""
     with tempfile.TemporaryDirectory() as directory, ExitStack() as processes:
         output, arguments = Path(directory) / "workers", [sys.executable, "-m", *command.split()]
+        shutil.copy(HERE / "benchmark_worker.py", directory)
         for _ in range(count):
-            worker = processes.enter_context(running(arguments, output, PYTHONPATH=str(HERE), **variables))
+            worker = processes.enter_context(running(arguments, output, **variables))
             # SIGKILL would leave Celery's child processes running.
             processes.callback(worker.wait, TIMEOUT_SECS)
             processes.callback(worker.terminate)

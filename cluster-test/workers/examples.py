@@ -7,9 +7,12 @@ import subprocess
 import urllib.error
 import urllib.request
 
-from cluster import free_ports
+from child_process import running
+from harness.cluster import ROOT
+from harness.ports import free_ports
+from harness.rest_api import RestApi
+from harness.wait import TIMEOUT_SECS, wait_until
 from installation import Installation
-from support import ROOT, TIMEOUT_SECS, RestApi, running, wait_until
 
 README_DIRS = {"python": "clients/python", "js": "clients/javascript", "go": "clients/go", "rust": "client"}
 

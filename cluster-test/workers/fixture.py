@@ -7,8 +7,11 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from child_process import running
+from harness.cluster import Document
+from harness.rest_api import RestApi
+from harness.wait import TIMEOUT_SECS, wait_until
 from history import Event, find_violation, parse
-from support import TIMEOUT_SECS, Document, RestApi, running, wait_until
 
 ALL_JOBS = range(1 << 32)
 PYTHON_WORKERS = ("python", "asyncio")

@@ -6,8 +6,7 @@ import sys
 from functools import cached_property
 from pathlib import Path
 
-from cluster import BIN_DIR
-from support import ROOT
+from harness.cluster import BIN_DIR, ROOT
 
 TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 CLIENTS = ROOT / "clients"

@@ -4,9 +4,10 @@ import signal
 from dataclasses import replace
 
 from fixture import ScenarioFixture
+from harness.cluster import Document
+from harness.wait import TIMEOUT_SECS, wait_until
 from job_scenarios import UNCANCELLABLE_WORKERS
 from prefetch_scenarios import check_crashes
-from support import TIMEOUT_SECS, Document, wait_until
 
 OTHER_JOBS = 20
 

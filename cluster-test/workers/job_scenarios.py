@@ -4,7 +4,7 @@ import itertools
 import signal
 
 from fixture import PYTHON_WORKERS, ScenarioFixture, Worker
-from support import TIMEOUT_SECS, wait_until
+from harness.wait import TIMEOUT_SECS, wait_until
 
 # The other SDKs cancel a handler at its time limit.
 UNCANCELLABLE_WORKERS = ("python", "js", "go")

@@ -4,8 +4,8 @@ import threading
 from pathlib import Path
 
 from fixture import HTTP_WORKERS, ScenarioFixture, Worker
+from harness.wait import TIMEOUT_SECS
 from proxy import LOGIN_PATH, Proxy, Response, create_certificate, running_proxy
-from support import TIMEOUT_SECS
 
 EMPTY_OBJECT = Response(200, b"{}")
 HTML_PAGE = Response(200, b"<html>Please log in</html>", "text/html")

@@ -3,7 +3,8 @@
 import signal
 
 from fixture import ScenarioFixture, Worker
-from support import Document, wait_until
+from harness.cluster import Document
+from harness.wait import wait_until
 
 # A worker that takes released records straight back adds about one attempt per second.
 MAX_ATTEMPT = 5

@@ -16,10 +16,12 @@ import job_scenarios
 import network_scenarios
 import prefetch_scenarios
 import scenarios
-from cluster import BIN_DIR, Broker, Cluster
 from fixture import ScenarioFixture
+from harness.cluster import BIN_DIR, Broker, Cluster
+from harness.report import reporting_failure
+from harness.rest_api import RestApi
+from harness.wait import wait_until
 from installation import Installation
-from support import RestApi, wait_until
 
 ADMIN_PASSWORD = "the-admin-password"
 MIN_JOBS = 200
@@ -101,7 +103,7 @@ def secured_cluster() -> Cluster:
     """Return a cluster of one broker that requires authentication."""
 
     def configure(broker: Broker) -> None:
-        broker.settings["security"] = {"enabled": True, "admin": {"password": ADMIN_PASSWORD}}
+        broker.settings |= {"security.enabled": "true", "security.admin.password": ADMIN_PASSWORD}
 
     cluster = Cluster(1, configure, wait_until_healthy=False)
     cluster.environment = {"ALTAIR_USER": "admin", "ALTAIR_PASSWORD": ADMIN_PASSWORD}
@@ -113,7 +115,7 @@ def restart_killed_brokers(cluster: Cluster) -> None:
     for broker in cluster.brokers:
         if broker.process is None:
             cluster.start(broker.number)
-            cluster.cli("cluster", "health", "--wait", "--brokers", str(len(cluster.brokers)))
+            cluster.wait_for_health()
 
 
 def run_suite(arguments: argparse.Namespace, installation: Installation) -> None:
@@ -126,12 +128,8 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
         with tempfile.TemporaryDirectory() as directory, ExitStack() as processes:
             sizes = arguments.jobs, arguments.long_job
             fixture = ScenarioFixture(name, api, drivers, Path(directory), *sizes, processes)
-            try:
+            with reporting_failure(name):
                 scenario(fixture)
-            except Exception as error:
-                # Only the first of several concurrent failures ends the suite with a traceback.
-                print(f"failed: {name}: {error}", flush=True)
-                raise
         print(f"passed: {name} ({time.monotonic() - start:.0f} s)", flush=True)
 
     with Cluster(1) as cluster, ExitStack() as cleanup:
@@ -144,7 +142,8 @@ def run_suite(arguments: argparse.Namespace, installation: Installation) -> None
         ]
         for example in EXAMPLES:
             if example.__name__ in arguments.only:
-                example(RestApi(cluster), installation, arguments.examples)
+                with reporting_failure(example.__name__):
+                    example(RestApi(cluster), installation, arguments.examples)
                 print(f"passed: {example.__name__}", flush=True)
         for scenario in SCENARIOS:
             if scenario.__name__ in arguments.only:

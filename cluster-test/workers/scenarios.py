@@ -4,7 +4,8 @@ import signal
 import time
 
 from fixture import ScenarioFixture
-from support import TIMEOUT_SECS, Document, wait_until
+from harness.cluster import Document
+from harness.wait import TIMEOUT_SECS, wait_until
 
 
 def poison_record(fixture: ScenarioFixture) -> None:
@@ -138,7 +139,7 @@ def rolling_restart(fixture: ScenarioFixture) -> None:
         broker.process.terminate()
         assert broker.process.wait(TIMEOUT_SECS) == 0, f"broker {broker.number} did not stop gracefully"
         cluster.start(broker.number)
-        cluster.cli("cluster", "health", "--wait", "--brokers", str(len(cluster.brokers)))
+        cluster.wait_for_health()
         check_new_leaders()
     time.sleep(max(0, earliest_end - time.monotonic()))
     for each in fixtures:

@@ -5,8 +5,8 @@ from io import BytesIO
 from typing import Any
 from uuid import UUID
 
-from definitions import Definition, Field, Message
-from error_codes import ERROR_NAMES
+from harness.kafka.definitions import Definition, Field, Message
+from harness.kafka.error_codes import ERROR_NAMES
 
 FORMATS = {
     "bool": ">?",

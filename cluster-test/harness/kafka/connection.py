@@ -4,8 +4,8 @@ import socket
 import struct
 from io import BytesIO
 
-from codec import Codec, read_number, read_varint
-from definitions import Definition, Message
+from harness.kafka.codec import Codec, read_number, read_varint
+from harness.kafka.definitions import Definition, Message
 
 CLIENT_ID = b"differential"
 TIMEOUT_SECONDS = 60

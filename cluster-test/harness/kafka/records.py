@@ -4,8 +4,8 @@ import struct
 from collections.abc import Sequence
 from io import BytesIO
 
-from codec import encode_varint, read_varint
-from definitions import Message
+from harness.kafka.codec import encode_varint, read_varint
+from harness.kafka.definitions import Message
 
 TRANSACTIONAL, CONTROL = 0x10, 0x20
 # Constant, so that transcripts are reproducible. `Session.create_topic` disables retention.

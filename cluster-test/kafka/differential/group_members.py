@@ -5,7 +5,7 @@ from select import select
 from typing import Any
 from uuid import UUID
 
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import PendingRequest, Session
 
 PARTITIONS = 6

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from typing import Any
 from uuid import UUID
 
-from definitions import Field, Message
-from records import read_records
+from harness.kafka.definitions import Field, Message
+from harness.kafka.records import read_records
 
 # These fields identify an element of an array.
 KEY_FIELDS = (

@@ -13,8 +13,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from comparison import Rule, compare, load_rules
-from connection import TIMEOUT_SECONDS, Connection
-from definitions import load_definitions
+from harness.kafka.connection import TIMEOUT_SECONDS, Connection
+from harness.kafka.definitions import load_definitions
 from report import SequenceResult, print_differences
 from session import Session, Target
 from transcript import FAILURE, Step, Transcript, read_recording, write_recording
@@ -170,6 +170,7 @@ def main() -> int:
         f"{sum(result.comparison.skipped_steps for result in results)} skipped after an intended difference",
     )
     if failed:
+        print("FAIL", *failed)
         print(f"To reproduce: just kafka-differential --context 99 {' '.join(failed[:8])}")
     unused = []
     if not arguments.selection:
@@ -177,7 +178,7 @@ def main() -> int:
         used = {rule for script in scripts for rule in script.comparison.used_rules}
         unused = [rule for rule in rules if rule not in used and not rule.racy]
     for rule in unused:
-        print(f"no scripted sequence shows this entry of differences.toml: {rule}")
+        print(f"FAIL no scripted sequence shows this entry of differences.toml: {rule}")
     return 1 if failed or unused else 0
 
 

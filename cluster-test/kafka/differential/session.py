@@ -1,7 +1,6 @@
 """The interface through which a sequence sends requests to one broker."""
 
 import secrets
-import time
 from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -10,11 +9,12 @@ from random import Random
 from typing import Any, TypeVar
 from uuid import UUID
 
-from codec import Codec
-from connection import TIMEOUT_SECONDS, Connection
-from definitions import Definition, Message
+from harness.kafka.codec import Codec
+from harness.kafka.connection import TIMEOUT_SECONDS, Connection
+from harness.kafka.definitions import Definition, Message
+from harness.kafka.records import build_batch
+from harness.wait import UnavailableError, eventually, require
 from normalizer import Normalizer, reduce_response, select_version
-from records import build_batch
 from transcript import Step, Transcript, to_json
 
 T = TypeVar("T")
@@ -127,7 +127,7 @@ class Session:
 
         try:
             self.wait_until(attempt)
-        except TimeoutError as error:
+        except (TimeoutError, UnavailableError) as error:
             raise TimeoutError(f"{api} v{chosen} {request}: the last response was {response}") from error
         if api in CONTROLLER_APIS and "NONE" in error_codes(response) and not request.get("ValidateOnly"):
             self.await_metadata()
@@ -192,12 +192,11 @@ class Session:
         )
 
     def wait_until(self, condition: Callable[[], object]) -> None:
-        deadline, backoff = time.monotonic() + self.target.wait_seconds, 0.005
-        while not condition():
-            if time.monotonic() > deadline:
-                raise TimeoutError("the condition was not met")
-            time.sleep(backoff)
-            backoff = min(2 * backoff, 0.2)
+        eventually(
+            lambda: require(condition(), "the condition was not met"),
+            timeout_secs=self.target.wait_seconds,
+            backoff_secs=lambda waited, _: min(0.005 + waited, 0.2),
+        )
 
     def await_metadata(self) -> None:
         """Waits until Kafka's broker has applied all committed metadata. Altair does that before it responds.

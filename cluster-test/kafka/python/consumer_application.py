@@ -7,28 +7,21 @@ prints the records that it receives, until its input ends.
 import signal
 import subprocess
 import threading
-import time
 import uuid
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from confluent_kafka import KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
+from harness import wait
+
 TIMEOUT_SECS = 180
 RUN_CLIENT = Path(__file__).parent.parent / "run-client"
 
-
-def wait_until(description: str, condition: Callable[[], object]) -> None:
-    """Poll a condition. An error of the broker counts as false."""
-    deadline = time.monotonic() + TIMEOUT_SECS
-    while time.monotonic() < deadline:
-        with suppress(KafkaException):
-            if condition():
-                return
-        time.sleep(1)
-    raise TimeoutError(f"timed out waiting until {description}")
+wait_until = partial(wait.wait_until, timeout_secs=TIMEOUT_SECS, backoff_secs=1, retry_on=(KafkaException,))
 
 
 class Application:

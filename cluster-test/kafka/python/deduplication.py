@@ -12,6 +12,7 @@ With a kill file, the test makes concurrent sends while responses are dropped an
 import contextlib
 import itertools
 import json
+import math
 import os
 import subprocess
 import sys
@@ -27,6 +28,7 @@ from typing import IO
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from harness.wait import wait_until
 from response_proxy import ResponseProxy
 
 WORK_DIR, CLIENT, BOOTSTRAP, TOPIC = sys.argv[1:5]
@@ -92,12 +94,13 @@ def call_topics_api(method: str, path: str, url: str = TOPICS_URLS[0]) -> bytes:
 
 
 def wait_for_topic(topic: str) -> None:
-    """Wait until every broker can describe the topic."""
-    while True:
-        with contextlib.suppress(urllib.error.HTTPError):
-            if all(call_topics_api("GET", topic, url) for url in TOPICS_URLS):
-                return
-        time.sleep(0.05)
+    """Wait until every broker can describe the topic. The test runner limits the time."""
+    wait_until(
+        f"every broker has {topic}",
+        lambda: all(call_topics_api("GET", topic, url) for url in TOPICS_URLS),
+        timeout_secs=math.inf,
+        retry_on=(urllib.error.HTTPError,),
+    )
 
 
 def create_topic(suffix: str, timestamp_type: str = "CreateTime", partitions: int = 1) -> str:
@@ -196,8 +199,10 @@ def check_transactions(proxy: ResponseProxy, producer: LineProducer) -> None:
         assert result == "committed" or (result == "aborted" and lost_responses > 0), (values, result)
         committed += values if result == "committed" else ""
     # A commit can return before its marker is written.
-    while "m" not in (stored := "".join(sorted(read_values(topic, 1)))):
-        time.sleep(0.05)
+    wait_until(
+        "the last commit is visible", lambda: "m" in "".join(read_values(topic, 1)), timeout_secs=math.inf
+    )
+    stored = "".join(sorted(read_values(topic, 1)))
     assert stored == committed, f"{topic} has {stored}, expected {committed}"
 
 

@@ -1,6 +1,6 @@
 """Migrates topics and consumer groups from Apache Kafka under load, following docs/migrating-from-kafka.md.
 
-Usage: migration.py WORK_DIR quick|all. `.ci/kafka-migration` runs it in a private network namespace.
+Usage: migration.py WORK_DIR quick|all. `just check kafka-migration` runs it in a private network namespace.
 """
 
 import shutil
@@ -21,6 +21,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
+from harness.report import reporting_failure
 from migration_clusters import (
     ALTAIR,
     KAFKA,
@@ -120,7 +121,7 @@ class Migration:
             (f"{KAFKA} {LOGIN}", "does not use SASL"),
             (ALTAIR, "itself"),
         ]:
-            result = self.altair.try_cli(f"mirror create bad --topic orders --from kafka://{source}")
+            result = self.altair.run(f"mirror create bad --topic orders --from kafka://{source}")
             if result.returncode == 0 or explanation not in result.stderr:
                 raise AssertionError(f"{source}: expected {explanation!r}, found {result.stderr!r}")
 
@@ -241,8 +242,8 @@ class Migration:
             "the topics are copied", lambda: all(read_all(ALTAIR, f"bad.{name}", 1) for name in topics)
         )
         self.altair.cli("mirror pause bad")
-        for broker in self.altair.processes:
-            self.altair.kill(broker)
+        brokers = list(self.altair.processes)
+        self.altair.kill(*brokers)
 
         for deletion in self.admin.delete_topics(["bad.recreated", "bad.deleted"]).values():
             deletion.result()
@@ -257,9 +258,8 @@ class Migration:
         shutil.rmtree(self.kafka.directory / "data1/bad.truncated-0")
         self.kafka.control("start", "1")
 
-        for broker in list(self.altair.processes):
-            self.altair.start(broker)
-        wait_until("the mirror resumes", lambda: self.altair.try_cli("mirror resume bad").returncode == 0)
+        self.altair.start(*brokers)
+        wait_until("the mirror resumes", lambda: self.altair.run("mirror resume bad").returncode == 0)
         stopped = ["bad.recreated", "bad.deleted", "bad.truncated", "bad.tombstones"]
         self.altair.wait_for_topics("bad", stopped, lambda status: status["state"] == "stopped")
         self.altair.wait_for_topics("bad", ["bad.expired"], lambda status: status["lost_records"] == 2)
@@ -298,4 +298,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with reporting_failure("migration"):
+        main()

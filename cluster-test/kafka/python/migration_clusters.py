@@ -5,10 +5,13 @@ import os
 import re
 import shutil
 import subprocess
-import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
+
+from harness import wait
+from harness.cluster import BASE_PORTS, Cluster
 
 HERE = Path(__file__).resolve().parent
 TIMEOUT_S = 180
@@ -19,14 +22,7 @@ SECURE_KAFKA = "localhost:19292"
 ALTAIR = "127.0.0.1:9092"
 PASSWORD = "correct-horse"
 
-
-def wait_until(description: str, condition: Callable[[], object]) -> None:
-    """Poll a condition until it is true."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise AssertionError(f"timed out waiting until {description}")
-        time.sleep(0.3)
+wait_until = partial(wait.wait_until, timeout_secs=TIMEOUT_S, backoff_secs=0.3)
 
 
 class KafkaCluster:
@@ -85,47 +81,22 @@ class KafkaCluster:
         subprocess.run([HERE.parent / "oracle", self.directory, *arguments], env=environment, check=True)
 
 
-class AltairCluster:
+class AltairCluster(Cluster):
     """Altair brokers whose Kafka listeners start at port 9092."""
 
     def __init__(self, directory: Path, brokers: int) -> None:
         """Start the brokers."""
-        self.directory, self.brokers = directory, brokers
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        os.environ["ALTAIR_ADDR"] = ",".join(f"127.0.0.1:{7401 + index}" for index in range(brokers))
-        for broker in range(1, brokers + 1):
-            self.start(broker)
-
-    def start(self, broker: int) -> None:
-        """Start or restart a broker."""
-        seeds = ",".join(f"127.0.0.1:{7501 + index}" for index in range(self.brokers))
-        command = (
-            f"altair serve --id {broker} --data-dir altair-{broker} --seeds {seeds}"
-            f" --bootstrap-expect {self.brokers} --grpc-addr 127.0.0.1:{7400 + broker}"
-            f" --http-addr 127.0.0.1:{8080 + broker} --peer-addr 127.0.0.1:{7500 + broker}"
-            f" --set kafka.addr=127.0.0.1:{9091 + broker}"
+        super().__init__(
+            brokers, binary=Path("altair"), directory=directory, base_ports=BASE_PORTS | {"kafka": 9091}
         )
-        with (self.directory / f"altair-{broker}.log").open("ab") as log:
-            self.processes[broker] = subprocess.Popen(
-                command.split(), cwd=self.directory, stdout=log, stderr=log
-            )
+        # Like the guide, the test uses the binaries in PATH with their defaults.
+        self.settings, self.cli_options = {}, []
+        os.environ["ALTAIR_ADDR"] = self.addresses("grpc")
+        self.start(*range(1, brokers + 1))
 
-    def kill(self, broker: int) -> None:
-        """Kill a broker with SIGKILL."""
-        self.processes[broker].kill()
-        self.processes[broker].wait()
-
-    def try_cli(self, arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run `altair-cli`, which may fail."""
-        command = ["altair-cli", *arguments.split()]
-        return subprocess.run(command, cwd=self.directory, capture_output=True, text=True, check=False)
-
-    def cli(self, arguments: str) -> str:
-        """Run `altair-cli` and return its output."""
-        result = self.try_cli(arguments)
-        if result.returncode != 0:
-            raise AssertionError(f"altair-cli {arguments}: {result.stderr}")
-        return result.stdout
+    def run(self, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
+        """Run `altair-cli` with the words of the arguments."""
+        return super().run(*" ".join(arguments).split(), **environment)
 
     def wait_for_topics(
         self, mirror: str, topics: list[str], condition: Callable[[dict[str, Any]], object]
@@ -133,13 +104,13 @@ class AltairCluster:
         """Wait until the status of each of a mirror's topics meets a condition."""
 
         def is_met() -> bool:
-            result = self.try_cli(f"mirror status {mirror} -o json")
+            result = self.run(f"mirror status {mirror} -o json")
             statuses = json.loads(result.stdout)["topics"] if result.returncode == 0 else []
             return set(topics) <= {status["topic"] for status in statuses if condition(status)}
 
         try:
             wait_until(f"{topics} have the expected status", is_met)
-        except AssertionError:
+        except wait.UnavailableError:
             print(self.cli(f"mirror status {mirror}"))
             raise
 

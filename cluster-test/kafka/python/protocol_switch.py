@@ -5,12 +5,12 @@ partition may ever have two owners, and every owner must be able to commit after
 """
 
 import threading
-import time
 from collections.abc import Callable
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from harness.wait import eventually, require
 from scenario import TIMEOUT_S, Scenario, run_main
 
 PARTITIONS = 6
@@ -59,13 +59,13 @@ class Group:
 
     def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait for a condition, and fail on any error of a member."""
-        deadline = time.monotonic() + TIMEOUT_S
-        while self.errors or not condition():
-            if self.errors or time.monotonic() > deadline:
-                raise AssertionError(
-                    f"{self.assignor}: {self.errors}, owners {self.owners}, offsets {self.committed}"
-                )
-            time.sleep(0.05)
+
+        def check() -> None:
+            state = f"owners {self.owners}, offsets {self.committed}"
+            assert not self.errors, f"{self.assignor}: {self.errors}, {state}"
+            require(condition(), f"{self.assignor}: {state}")
+
+        eventually(check, timeout_secs=TIMEOUT_S, backoff_secs=0.05)
 
     def wait_for_balance(self) -> None:
         """Wait until all members own equally many partitions."""

@@ -188,7 +188,7 @@ def main() -> None:
     expected = kafka | INTENDED_DIFFERENCES
     failed = [name for name in names if altair[name] != expected[name] or altair[name].startswith("failed")]
     for name in failed:
-        print(f"{name}\n  expected: {expected[name]}\n  received: {altair[name]}")
+        print(f"FAIL {name}\n  expected: {expected[name]}\n  received: {altair[name]}")
     print(f"{len(names) - len(failed)} of {len(names)} applications received the expected records")
     sys.exit(bool(failed))
 

@@ -13,6 +13,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from harness.wait import wait_until
+
 PARTITIONS = 4
 RECORDS = 1000
 KEYS = 50
@@ -55,11 +57,8 @@ class Scenario:
 
     def wait_for_runner(self) -> None:
         """Wait until the test runner has carried out the pending request."""
-        deadline = time.monotonic() + TIMEOUT_S
-        while self._kill_file and self._kill_file.exists():
-            if time.monotonic() > deadline:
-                raise AssertionError(f"timed out waiting for the request in {self._kill_file}")
-            time.sleep(0.05)
+        if file := self._kill_file:
+            wait_until(f"the request in {file} is done", lambda: not file.exists(), timeout_secs=TIMEOUT_S)
 
     def produce_delay(self) -> float:
         """Return the seconds to sleep after a record, so that a pending request takes effect mid-stage."""

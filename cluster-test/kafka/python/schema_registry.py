@@ -12,6 +12,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from confluent_client import raise_on_delivery_error
+from harness.wait import eventually, require
 from scenario import TIMEOUT_S, Scenario, run_main
 
 SUBJECTS = 20
@@ -21,24 +22,17 @@ VERSIONS = 5
 
 def end_offset(consumer: Consumer, partition: TopicPartition) -> int:
     """Return the end offset of a partition. Retries on leader changes, which the client does not do."""
-    deadline = time.monotonic() + 30
-    while True:
-        found = try_get_watermarks(consumer, partition, can_retry=time.monotonic() < deadline)
-        if found is not None:
-            return found[1]
-        time.sleep(0.1)
 
+    def attempt() -> int:
+        try:
+            watermarks = consumer.get_watermark_offsets(partition, timeout=30)
+        except KafkaException as error:
+            require(error.args[0].code() != KafkaError.NOT_LEADER_FOR_PARTITION, str(error))
+            raise
+        require(watermarks, "the query timed out")
+        return watermarks[1]
 
-def try_get_watermarks(
-    consumer: Consumer, partition: TopicPartition, *, can_retry: bool
-) -> tuple[int, int] | None:
-    """Query the watermarks once. Return None if the leader changed and a retry is allowed."""
-    try:
-        return consumer.get_watermark_offsets(partition, timeout=30)
-    except KafkaException as error:
-        if can_retry and error.args[0].code() == KafkaError.NOT_LEADER_FOR_PARTITION:
-            return None
-        raise
+    return eventually(attempt, timeout_secs=30, backoff_secs=0.1)
 
 
 def read_topic(

@@ -13,6 +13,7 @@ from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPa
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from confluent_client import raise_on_delivery_error
+from harness.wait import eventually, require
 from scenario import TIMEOUT_S, Scenario, run_main
 
 RECORDS_PER_STAGE = 100
@@ -90,20 +91,15 @@ class Copier:
 
 def retry(call: Callable[[], object]) -> None:
     """Retry a call on retriable errors until it succeeds or the timeout expires."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not try_call(call, can_retry=time.monotonic() < deadline):
-        pass
 
+    def attempt() -> None:
+        try:
+            call()
+        except KafkaException as error:
+            require(not error.args[0].retriable(), str(error))
+            raise
 
-def try_call(call: Callable[[], object], *, can_retry: bool) -> bool:
-    """Make one attempt and return whether it succeeded. Raises errors that cannot be retried."""
-    try:
-        call()
-    except KafkaException as error:
-        if can_retry and error.args[0].retriable():
-            return False
-        raise
-    return True
+    eventually(attempt, timeout_secs=TIMEOUT_S, backoff_secs=0)
 
 
 def read_committed(

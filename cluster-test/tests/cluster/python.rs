@@ -24,16 +24,16 @@ type RecordsByOffset = BTreeMap<(u32, u64), String>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn python_example_writes_each_line_once_across_a_leader_failure() -> Result<()> {
-    let environment = match set_up_python_env().await? {
-        Ok(dir) => dir,
-        Err(reason) => {
-            test_support::skip(format!("the dependencies of the Python example are missing: {reason}"));
-            return Ok(());
-        }
-    };
+    // The first call installs the packages, which must not count toward the example's timeout.
+    let setup = run(workspace_root().join("cluster-test/python"), ["-c", ""], None).await?;
+    if !setup.status.success() {
+        let reason = String::from_utf8(setup.stderr)?;
+        test_support::skip(format!("the dependencies of the Python example are missing: {reason}"));
+        return Ok(());
+    }
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    let mut example = start_example(&environment, &cluster.brokers.bootstrap().join(","))?;
+    let mut example = start_example(&cluster.brokers.bootstrap().join(","))?;
     let mut input = example.stdin.take().context("stdin is not piped")?;
     let mut output = BufReader::new(example.stdout.take().context("stdout is not piped")?).lines();
 
@@ -78,26 +78,18 @@ async fn python_example_writes_each_line_once_across_a_leader_failure() -> Resul
     Ok(())
 }
 
-/// Sets up the Python packages and generated code that the example needs. Returns their directory, or the
-/// reason why they are not available on this machine.
-async fn set_up_python_env() -> Result<Result<PathBuf, String>> {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("python");
-    let output = run("bash".into(), [&workspace_root().join(".ci/python"), &dir], None).await?;
-    Ok(if output.status.success() { Ok(dir) } else { Err(String::from_utf8(output.stderr)?) })
-}
-
 fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("")
 }
 
-fn start_example(environment: &Path, addresses: &str) -> Result<Child> {
+fn start_example(addresses: &str) -> Result<Child> {
     // The generous timeout ensures that the example exits even if the test does not wait for it.
     let mut command = Command::new("timeout");
     command
         .arg("180")
-        .arg(environment.join("venv/bin/python"))
+        .arg(workspace_root().join("cluster-test/python"))
         .arg(workspace_root().join("examples/python/tour.py"));
-    command.args([addresses, "numbers"]).env("PYTHONPATH", environment).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.args([addresses, "numbers"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().context("starting the example")
 }

@@ -4,8 +4,9 @@ import json
 import os
 import secrets
 import subprocess
-import time
 from pathlib import Path
+
+from harness.wait import eventually
 
 CHART = Path(__file__).resolve().parent.parent / "altair"
 # Registered without schemas, so only the metadata of these resources is validated.
@@ -23,14 +24,7 @@ def run(words, *args, stdin=""):
 
 
 def wait_for(words, *args):
-    deadline = time.monotonic() + 120
-    while True:
-        try:
-            return run(words, *args)
-        except AssertionError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(1)
+    return eventually(lambda: run(words, *args), timeout_secs=120, backoff_secs=1, retry_on=(AssertionError,))
 
 
 def create(api_version, kind, metadata, **fields):

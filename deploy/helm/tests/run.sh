@@ -12,5 +12,6 @@ export PATH=$binaries:$PATH:$tools/bin
 if ! type kube-apiserver kubectl etcd >/dev/null 2>&1; then
   micromamba create --quiet --yes --prefix "$tools" --channel conda-forge kubernetes-server kubernetes-client etcd
 fi
+python=$(cluster-test/python -c 'import sys; print(sys.executable)')
 cd deploy/helm/tests
-exec unshare --net --pid --mount-proc --kill-child env -i PATH="$PATH" python3 -B -m unittest --verbose "$@"
+exec unshare --net --pid --mount-proc --kill-child env -i PATH="$PATH" "$python" -B -m unittest --verbose "$@"

@@ -6,7 +6,7 @@
 //! bound to the block's first port. This lock works across users and languages, leaves the TCP port free, and
 //! is released when the process dies.
 //!
-//! `clients/real-broker.js`, `clients/go/internal/testcluster/ports.go` and `cluster-test/explain/cluster.py`
+//! `clients/real-broker.js`, `clients/go/internal/testcluster/ports.go` and `cluster-test/harness/ports.py`
 //! implement the same protocol, and must use the same blocks.
 
 use std::hash::{BuildHasher as _, RandomState};

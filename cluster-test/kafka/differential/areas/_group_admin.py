@@ -1,6 +1,6 @@
 """Administrative requests that apply to groups of every type."""
 
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session
 
 GROUP_RESOURCE = 32

@@ -1,7 +1,7 @@
 """ACLs and authorized operations. The caller is a super user in Kafka, and has the `admin` role in Altair."""
 
 from areas._group_admin import alter_settings
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session
 
 ANY = 1

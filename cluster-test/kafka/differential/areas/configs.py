@@ -2,8 +2,8 @@
 
 import time
 
-from definitions import Message
-from records import build_batch
+from harness.kafka.definitions import Message
+from harness.kafka.records import build_batch
 from session import Session
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32

@@ -2,8 +2,8 @@
 
 from uuid import UUID
 
-from definitions import Message
-from records import TIMESTAMP_MS, build_batch
+from harness.kafka.definitions import Message
+from harness.kafka.records import TIMESTAMP_MS, build_batch
 from session import Session, error_codes
 
 # The brokers number their leader epochs differently, so requests use epochs relative to the current one.

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any
 
-from definitions import Message
-from records import TRANSACTIONAL, build_batch, read_records
+from harness.kafka.definitions import Message
+from harness.kafka.records import TRANSACTIONAL, build_batch, read_records
 from session import Session
 
 

@@ -7,8 +7,8 @@ from base64 import urlsafe_b64encode
 from dataclasses import replace
 from typing import Any
 
-from definitions import Message
 from group_members import ClassicMember, ConsumerMember, settle
+from harness.kafka.definitions import Message
 from normalizer import reduce_response
 from session import Session, error_codes, succeeded
 

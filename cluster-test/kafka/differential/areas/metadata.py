@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session, succeeded
 
 # These depend on a broker's history and configuration.

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from uuid import UUID
 
 from areas._group_admin import alter_settings, delete_group, list_groups
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session, error_codes, succeeded
 
 # Each broker chooses its own epochs.

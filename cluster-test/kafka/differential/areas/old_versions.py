@@ -1,8 +1,8 @@
 """The request versions that Kafka 4 has removed (KIP-896), compared with Kafka 3.9."""
 
 from areas.acls import DENY, PREFIXED, own_acls, read_acl
-from definitions import Message
-from records import TIMESTAMP_MS
+from harness.kafka.definitions import Message
+from harness.kafka.records import TIMESTAMP_MS
 from session import Session
 
 LATEST, EARLIEST = -1, -2

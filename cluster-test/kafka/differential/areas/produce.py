@@ -2,8 +2,8 @@
 
 from uuid import UUID
 
-from definitions import Message
-from records import CONTROL, TIMESTAMP_MS, build_batch
+from harness.kafka.definitions import Message
+from harness.kafka.records import CONTROL, TIMESTAMP_MS, build_batch
 from session import Session
 
 Topic = tuple[str, UUID]

@@ -1,6 +1,6 @@
 """Client quotas."""
 
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session
 
 KEYS = ("producer_byte_rate", "consumer_byte_rate")

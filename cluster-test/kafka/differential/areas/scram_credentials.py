@@ -1,6 +1,6 @@
 """SCRAM credentials."""
 
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session
 
 SHA_256, SHA_512 = 1, 2

@@ -3,7 +3,7 @@
 from uuid import UUID
 
 from areas._group_admin import alter_settings, delete_group, list_groups
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session
 
 ACCEPT, RELEASE, REJECT, RENEW = 1, 2, 3, 4

@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from definitions import Message
+from harness.kafka.definitions import Message
 from session import Session, error_codes, succeeded
 
 TIMEOUT = {"TimeoutMs": 60_000}

@@ -1,7 +1,7 @@
 """Transactional producers in both versions of the protocol, and the requests that describe them."""
 
-from definitions import Message
-from records import TRANSACTIONAL, build_batch
+from harness.kafka.definitions import Message
+from harness.kafka.records import TRANSACTIONAL, build_batch
 from session import RETRIABLE, Session, succeeded
 
 TIMEOUT_MS = 600_000
