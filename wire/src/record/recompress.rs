@@ -2,6 +2,11 @@
 //!
 //! Those readers reject a compression ratio above [`inflate_limit`] and large zstd windows, which Kafka's producers
 //! can both exceed. Empty blocks lower the ratio without changing the content.
+//!
+//! The broker recompresses a Kafka batch that decompresses to more than 1 MiB and over 100 times its size. It
+//! also recompresses a zstd batch that has a window above 8 MiB, has several frames, or decompresses to more
+//! than 8 MiB. For any other zstd batch that is larger than its declared window, it only raises the window in
+//! the frame header.
 
 use super::compression_codecs::{compress_block, inflate_limit};
 use super::compression_type::Compression;

@@ -2,6 +2,17 @@
 //!
 //! **Invariant (I17):** after the first conflict, no group on this broker accepts an append or a snapshot, or
 //! takes part in an election. The other groups may hold last copies too, without being able to prove it.
+//!
+//! After a rollback that no peer has witnessed, the intact broker stops only if one of its groups contradicts
+//! the leader's log. A partition shows no contradiction in these cases:
+//!
+//! - The broker never learned that any of the lost writes was committed. A follower learns that within one
+//!   heartbeat. After a power failure, an idle broker can also have forgotten its last commit.
+//! - The other brokers repeated an election with the same term and the same winner, and the entries of that
+//!   term have left the Raft log.
+//! - The replica receives a snapshot, and the lost writes were only queue acknowledgements, records that
+//!   retention has removed, or records that a full disk kept the replica from applying.
+//! - The cluster has moved the replica to another broker.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

@@ -1,4 +1,10 @@
 //! Rebuilds one segment, taking each range from the first copy in which it is intact.
+//!
+//! If a rebuilt compacted segment differs from what the replica had written, one of the files may be an older
+//! version, with records that compaction has removed. The repair then copies the whole segment from a replica
+//! that has the exact bytes. Otherwise it prefers the batches of any other copy, and quarantines a local file
+//! that has valid batches. A file whose last batch cannot be read may be such an older version, on any
+//! replica, so a batch that only this file has is used only if the operator forces it.
 
 use std::ops::Range;
 
