@@ -28,7 +28,7 @@ CODE_BLOCK = r"^[ >]*(?P<fence>`{3,}|~{3,})[^`\n]*\n(?s:.*?)^[ >]*(?P=fence)"
 CODE_SPAN = r"(?P<ticks>`+)(?:[^\n]|\n(?!\n))+?(?P=ticks)"
 LINK = r'(?P<image>!?)\[(?P<text>(?:[^\[\]]|\[[^\[\]]*\])*)\]\((?P<url>[^\s()]+)(?:\s+"[^"]*")?\)'
 # The name of a setting or a metric that is too long for a narrow column.
-LONG_NAME = re.compile(r"`[a-z0-9._]{24,}`")
+LONG_NAME = re.compile(r"<code>[a-z0-9._]{24,}</code>")
 # Code is matched too, so that text in it is not mistaken for a link or a heading.
 LINK_OR_CODE = re.compile(rf"{CODE_BLOCK}|\\.|{CODE_SPAN}|{LINK}", re.MULTILINE)
 HEADING_OR_CODE = re.compile(rf"{CODE_BLOCK}|^#{{1,6}} +(?P<heading>.+)", re.MULTILINE)
@@ -90,6 +90,14 @@ class Book:
             self.errors.append(f"mdBook: {result.stderr.strip()}")
         return result.returncode == 0
 
+    def add_line_breaks(self) -> None:
+        """Let long names wrap after `.` and `_`. In mdBook's input, this would split their search terms."""
+        for file in (self.work_dir / "site").rglob("*.html"):
+            html = LONG_NAME.sub(
+                lambda name: re.sub(r"[._]", r"\g<0><wbr>", name[0]), file.read_text("utf-8")
+            )
+            file.write_text(html, "utf-8")
+
     def check_site(self) -> None:
         """Check the links, anchors and embedded resources in the generated HTML."""
         site = self.work_dir / "site"
@@ -150,9 +158,6 @@ class Book:
     def _rewrite_links(self, page: Path) -> str:
         def rewrite(link: re.Match[str]) -> str:
             url, text = link["url"], link["text"]
-            if LONG_NAME.fullmatch(link[0]):
-                # A browser has no place to wrap such a name in a table, except in the middle of a word.
-                return "<code>" + re.sub(r"[._]", r"\\\g<0><wbr>", link[0].strip("`")) + "</code>"
             if not url or url.startswith("#") or is_external(url):
                 return link[0]
             target = resolve_link(page, url)
@@ -254,6 +259,7 @@ def main() -> None:
     book = Book(Path(work_dir).resolve(), repository_url)
     book.write_sources()
     if book.run_mdbook():
+        book.add_line_breaks()
         book.check_site()
     if book.errors:
         sys.exit("\n".join(f"error: {error}" for error in dict.fromkeys(book.errors)))
