@@ -115,60 +115,113 @@ fn progress_from_proto(progress: pb::PartitionProgress) -> QueueProgressBackup {
 }
 
 fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsBackup {
-    let push = settings.push.map(|push| WebhookBackup {
-        url: push.url.unwrap_or_default(),
-        // Only the header names are saved. The values may be secrets, and the broker does not return them.
-        headers: push.headers.into_keys().collect(),
-        batch: push.batch,
-        rate: push.rate,
-        timeout_ms: push.timeout_ms,
-        max_in_flight: push.max_in_flight,
-        connect_timeout_ms: push.connect_timeout_ms,
-        probe_every_ms: push.probe_every_ms,
-        decode: push.decode,
-    });
-    QueueSettingsBackup {
-        topics: settings.topics,
-        mode: settings.mode,
-        lease_ms: settings.lease_ms,
-        max_attempts: settings.max_attempts,
-        backoff_first_ms: settings.backoff_first_ms,
-        backoff_most_ms: settings.backoff_most_ms,
-        ttl_ms: settings.ttl_ms,
-        dead_letters: settings.dead_letters,
-        filter: settings.filter,
+    let pb::QueueSettings {
+        topics,
+        mode,
+        start: _,
+        lease_ms,
+        max_attempts,
+        backoff_first_ms,
+        backoff_most_ms,
+        ttl_ms,
+        dead_letters,
+        filter,
         push,
+    } = settings;
+    QueueSettingsBackup {
+        topics,
+        mode,
+        lease_ms,
+        max_attempts,
+        backoff_first_ms,
+        backoff_most_ms,
+        ttl_ms,
+        dead_letters,
+        filter,
+        push: push.map(webhook_from_proto),
+    }
+}
+
+fn webhook_from_proto(push: pb::PushSettings) -> WebhookBackup {
+    let pb::PushSettings {
+        url,
+        headers,
+        batch,
+        rate,
+        timeout_ms,
+        only_these_headers: _,
+        max_in_flight,
+        connect_timeout_ms,
+        probe_every_ms,
+        decode,
+    } = push;
+    WebhookBackup {
+        url: url.unwrap_or_default(),
+        // Only the header names are saved. The values may be secrets, and the broker does not return them.
+        headers: headers.into_keys().collect(),
+        batch,
+        rate,
+        timeout_ms,
+        max_in_flight,
+        connect_timeout_ms,
+        probe_every_ms,
+        decode,
     }
 }
 
 pub(crate) fn settings_to_proto(backup: &QueueSettingsBackup) -> pb::QueueSettings {
-    let backup = backup.clone();
-    let push = backup.push.map(|push| pb::PushSettings {
-        url: Some(push.url),
-        headers: BTreeMap::new(),
-        batch: push.batch,
-        rate: push.rate,
-        timeout_ms: push.timeout_ms,
-        only_these_headers: false,
-        max_in_flight: push.max_in_flight,
-        connect_timeout_ms: push.connect_timeout_ms,
-        probe_every_ms: push.probe_every_ms,
-        decode: push.decode,
-    });
+    let QueueSettingsBackup {
+        topics,
+        mode,
+        lease_ms,
+        max_attempts,
+        backoff_first_ms,
+        backoff_most_ms,
+        ttl_ms,
+        dead_letters,
+        filter,
+        push,
+    } = backup.clone();
     pb::QueueSettings {
-        topics: backup.topics,
-        mode: backup.mode,
+        topics,
+        mode,
         // Progress is restored separately for each partition. In its other topics, the queue starts like a
         // new queue.
         start: None,
-        lease_ms: backup.lease_ms,
-        max_attempts: backup.max_attempts,
-        backoff_first_ms: backup.backoff_first_ms,
-        backoff_most_ms: backup.backoff_most_ms,
-        ttl_ms: backup.ttl_ms,
-        dead_letters: backup.dead_letters,
-        filter: backup.filter,
-        push,
+        lease_ms,
+        max_attempts,
+        backoff_first_ms,
+        backoff_most_ms,
+        ttl_ms,
+        dead_letters,
+        filter,
+        push: push.map(webhook_to_proto),
+    }
+}
+
+fn webhook_to_proto(push: WebhookBackup) -> pb::PushSettings {
+    let WebhookBackup {
+        url,
+        headers: _,
+        batch,
+        rate,
+        timeout_ms,
+        max_in_flight,
+        connect_timeout_ms,
+        probe_every_ms,
+        decode,
+    } = push;
+    pb::PushSettings {
+        url: Some(url),
+        headers: BTreeMap::new(),
+        batch,
+        rate,
+        timeout_ms,
+        only_these_headers: false,
+        max_in_flight,
+        connect_timeout_ms,
+        probe_every_ms,
+        decode,
     }
 }
 

@@ -18,18 +18,43 @@ pub(crate) fn topic(topic: &TopicSpec) -> FieldMap {
 }
 
 pub(crate) fn queue(queue: &QueueSpec) -> FieldMap {
-    let (settings, push) = (&queue.settings, queue.settings.push.clone().unwrap_or_default());
+    let QueueSpec { settings, headers: _, secret: _ } = queue;
+    let pb::QueueSettings {
+        topics,
+        mode,
+        start,
+        lease_ms,
+        max_attempts,
+        backoff_first_ms,
+        backoff_most_ms,
+        ttl_ms,
+        dead_letters: _,
+        filter,
+        push,
+    } = settings.clone();
+    let pb::PushSettings {
+        url: _,
+        headers: _,
+        batch,
+        rate,
+        timeout_ms,
+        only_these_headers: _,
+        max_in_flight,
+        connect_timeout_ms,
+        probe_every_ms,
+        decode,
+    } = push.unwrap_or_default();
     let limit = |value: Option<u32>| value.filter(|value| *value > 0);
     without_unset(json!({
-        "topics": settings.topics, "mode": settings.mode, "start": settings.start, "filter": settings.filter,
-        "lease_ms": settings.lease_ms, "max_attempts": limit(settings.max_attempts),
-        "initial_backoff_ms": settings.backoff_first_ms, "max_backoff_ms": settings.backoff_most_ms,
-        "ttl_ms": settings.ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
+        "topics": topics, "mode": mode, "start": start, "filter": filter,
+        "lease_ms": lease_ms, "max_attempts": limit(max_attempts),
+        "initial_backoff_ms": backoff_first_ms, "max_backoff_ms": backoff_most_ms,
+        "ttl_ms": ttl_ms.filter(|ttl_ms| *ttl_ms > 0),
         "dead_letter_topic": queue.dead_letter_topic(), "discard": queue.discards(),
         "url": queue.webhook_url(), "to": queue.target_topic(),
-        "batch": push.batch, "rate": limit(push.rate), "max_in_flight": limit(push.max_in_flight),
-        "timeout_ms": push.timeout_ms, "connect_timeout_ms": push.connect_timeout_ms,
-        "probe_every_ms": push.probe_every_ms, "decode": push.decode,
+        "batch": batch, "rate": limit(rate), "max_in_flight": limit(max_in_flight),
+        "timeout_ms": timeout_ms, "connect_timeout_ms": connect_timeout_ms,
+        "probe_every_ms": probe_every_ms, "decode": decode,
     }))
 }
 

@@ -8,7 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use engine::metadata::command::{Command, SerializedQueue};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::queue::{PauseInfo, QueueDefinition, QueueId, QueueSettings, Secret, SigningSecret};
+use engine::queue::{
+    PauseInfo, PushSettings, QueueDefinition, QueueId, QueueSettings, Secret, SigningSecret,
+    WebhookConnectionOptions,
+};
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -408,24 +411,48 @@ impl QueueLayer {
         settings: &QueueSettings,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        if settings.inherits_topic_read {
+        // The patterns name every field, because each new setting needs a check here.
+        let QueueSettings {
+            topics: _,
+            mode: _,
+            start: _,
+            next_group: _,
+            lease_ms: _,
+            max_attempts: _,
+            backoff: _,
+            ttl_ms: _,
+            dead_letters: _,
+            filter: _,
+            paused: _,
+            push,
+            discard,
+            auto_created: _,
+            next_group_by_topic: _,
+            origin: _,
+            inherits_topic_read,
+        } = settings;
+        if *inherits_topic_read {
             let unsupported = "a copied queue cannot require permission to read its topics until the cluster \
                 upgrade is finalized";
             self.access
                 .require_feature_level(feature_level::INHERITED_TOPIC_READ, unsupported, deadline)
                 .await?;
         }
-        if settings.discard {
+        if *discard {
             let unsupported =
                 "queues that discard records are not available until the cluster upgrade is finalized";
             self.access.require_feature_level(feature_level::SHARE_GROUPS, unsupported, deadline).await?;
         }
-        if settings.push.as_ref().is_some_and(|push| push.decode) {
+        let Some(push) = push else { return Ok(()) };
+        let PushSettings { url: _, secrets: _, headers: _, batch: _, rate: _, timeout_ms: _, terms, decode } =
+            push;
+        if *decode {
             let unsupported =
                 "the webhook option decode is not available until the cluster upgrade is finalized";
             self.access.require_feature_level(feature_level::WEBHOOK_DECODING, unsupported, deadline).await?;
         }
-        if settings.push.as_ref().is_none_or(|push| push.terms.is_default()) {
+        let WebhookConnectionOptions { max_in_flight: _, connect_timeout_ms: _, probe_every_ms: _ } = terms;
+        if terms.is_default() {
             return Ok(());
         }
         let unsupported = "the webhook options max_in_flight, connect_timeout and probe_every are not \

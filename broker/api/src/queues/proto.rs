@@ -9,20 +9,33 @@ use crate::{PushSettingsUpdate, QueueSettingsUpdate};
 
 impl From<pb::QueueSettings> for QueueSettingsUpdate {
     fn from(settings: pb::QueueSettings) -> Self {
-        let discards = settings.dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS);
+        let pb::QueueSettings {
+            topics,
+            mode,
+            start,
+            lease_ms,
+            max_attempts,
+            backoff_first_ms,
+            backoff_most_ms,
+            ttl_ms,
+            dead_letters,
+            filter,
+            push,
+        } = settings;
+        let discards = dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS);
         Self {
-            topics: settings.topics,
-            mode: settings.mode,
-            start: settings.start,
-            lease: settings.lease_ms.map(duration_from_ms),
-            max_attempts: settings.max_attempts,
-            initial_backoff: settings.backoff_first_ms.map(Duration::from_millis),
-            max_backoff: settings.backoff_most_ms.map(Duration::from_millis),
-            ttl: settings.ttl_ms.map(Duration::from_millis),
-            dead_letters: settings.dead_letters.filter(|_| !discards),
+            topics,
+            mode,
+            start,
+            lease: lease_ms.map(duration_from_ms),
+            max_attempts,
+            initial_backoff: backoff_first_ms.map(Duration::from_millis),
+            max_backoff: backoff_most_ms.map(Duration::from_millis),
+            ttl: ttl_ms.map(Duration::from_millis),
+            dead_letters: dead_letters.filter(|_| !discards),
             discard: discards.then_some(true),
-            filter: settings.filter,
-            push: settings.push.map(Into::into),
+            filter,
+            push: push.map(Into::into),
             requires_topic_read: false,
         }
     }
@@ -30,19 +43,31 @@ impl From<pb::QueueSettings> for QueueSettingsUpdate {
 
 impl From<pb::PushSettings> for PushSettingsUpdate {
     fn from(push: pb::PushSettings) -> Self {
+        let pb::PushSettings {
+            url,
+            headers,
+            batch,
+            rate,
+            timeout_ms,
+            only_these_headers,
+            max_in_flight,
+            connect_timeout_ms,
+            probe_every_ms,
+            decode,
+        } = push;
         Self {
-            url: push.url,
+            url,
             secret: None,
             allows_unresolved_host: false,
             // Protobuf cannot distinguish an unset map from an empty one.
-            headers: (!push.headers.is_empty() || push.only_these_headers).then_some(push.headers),
-            batch: push.batch,
-            rate: push.rate,
-            timeout: push.timeout_ms.map(duration_from_ms),
-            max_in_flight: push.max_in_flight,
-            connect_timeout: push.connect_timeout_ms.map(duration_from_ms),
-            probe_every: push.probe_every_ms.map(duration_from_ms),
-            decode: push.decode,
+            headers: (!headers.is_empty() || only_these_headers).then_some(headers),
+            batch,
+            rate,
+            timeout: timeout_ms.map(duration_from_ms),
+            max_in_flight,
+            connect_timeout: connect_timeout_ms.map(duration_from_ms),
+            probe_every: probe_every_ms.map(duration_from_ms),
+            decode,
         }
     }
 }

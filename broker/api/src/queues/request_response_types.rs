@@ -87,7 +87,8 @@ impl fmt::Debug for PushSettingsUpdate {
             connect_timeout,
             probe_every,
             decode,
-            ..
+            secret: _,
+            allows_unresolved_host: _,
         } = self;
         // Header values may be secrets, so only the names are shown.
         let headers: Option<Vec<_>> = headers.as_ref().map(|headers| headers.keys().collect());

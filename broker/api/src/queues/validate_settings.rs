@@ -86,54 +86,69 @@ pub(crate) fn apply_update(
     update: QueueSettingsUpdate,
     is_new: bool,
 ) -> Result<QueueSettings, ApiError> {
-    if !update.topics.is_empty() {
-        settings.topics = parse_subscription(update.topics)?;
+    let QueueSettingsUpdate {
+        topics,
+        mode,
+        start,
+        lease,
+        max_attempts,
+        initial_backoff,
+        max_backoff,
+        ttl,
+        dead_letters,
+        discard,
+        filter,
+        push,
+        requires_topic_read,
+    } = update;
+    if !topics.is_empty() {
+        settings.topics = parse_subscription(topics)?;
     }
     check_has_topics(&settings)?;
-    settings.inherits_topic_read |= update.requires_topic_read;
-    let has_mode = update.mode.is_some();
-    if let Some(text) = update.mode {
+    settings.inherits_topic_read |= requires_topic_read;
+    let has_mode = mode.is_some();
+    if let Some(text) = mode {
         settings.mode = parse_mode(&text, (!is_new).then_some(settings.mode))?;
     }
-    settings.start = match (update.start.as_deref(), is_new) {
+    settings.start = match (start.as_deref(), is_new) {
         (Some(text), true) => start_position(text)?,
         (Some(_), false) => {
             return Err(invalid("the start position of an existing queue cannot be changed")
                 .hint("reset the queue's offsets (seek) to the desired position instead"));
         }
-        (None, true) if update.push.is_some() => QueueStartPosition::Latest,
+        (None, true) if push.is_some() => QueueStartPosition::Latest,
         (None, _) => settings.start,
     };
-    if let Some(duration) = update.lease {
+    if let Some(duration) = lease {
         settings.lease_ms = millis_u32(lease_duration(duration)?);
     }
-    if let Some(attempts) = update.max_attempts {
+    if let Some(attempts) = max_attempts {
         settings.max_attempts = attempts;
     }
-    for delay in [update.initial_backoff, update.max_backoff].into_iter().flatten() {
+    for delay in [initial_backoff, max_backoff].into_iter().flatten() {
         if delay > MAX_BACKOFF {
             return Err(backoff_too_long(delay));
         }
     }
     let backoff = &mut settings.backoff;
-    backoff.first_ms = update.initial_backoff.map_or(backoff.first_ms, millis);
-    backoff.max_ms = update.max_backoff.map_or(backoff.max_ms, millis);
+    backoff.first_ms = initial_backoff.map_or(backoff.first_ms, millis);
+    backoff.max_ms = max_backoff.map_or(backoff.max_ms, millis);
     if backoff.first_ms > backoff.max_ms {
         let (first, max) = (backoff.first_ms, backoff.max_ms);
         return Err(invalid(format!("initial backoff {first} ms exceeds the maximum backoff {max} ms")));
     }
-    if let Some(ttl) = update.ttl {
+    if let Some(ttl) = ttl {
         settings.ttl_ms = (!ttl.is_zero()).then(|| millis(ttl));
     }
-    apply_dead_letter_update(&mut settings, update.dead_letters, update.discard)?;
-    if let Some(text) = update.filter {
+    apply_dead_letter_update(&mut settings, dead_letters, discard)?;
+    if let Some(text) = filter {
         // A stored filter stays valid even if it would be rejected as new input.
         if settings.filter.as_ref() != Some(&text) {
             parse_filter(&text)?;
         }
         settings.filter = (!text.trim().is_empty()).then_some(text);
     }
-    if let Some(push) = update.push {
+    if let Some(push) = push {
         settings.push = Some(apply_push_update(settings.push.unwrap_or_default(), push)?);
     }
     if is_new && !has_mode && settings.target_topic().is_some() {
@@ -247,18 +262,31 @@ pub(crate) fn check_dlq_topic(image: &MetadataImage, settings: &QueueSettings) -
 
 /// Applies an update to the push settings and performs the checks that need no DNS lookup.
 fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Result<PushSettings, ApiError> {
+    let PushSettingsUpdate {
+        url,
+        headers,
+        batch,
+        rate,
+        timeout,
+        max_in_flight,
+        connect_timeout,
+        probe_every,
+        decode,
+        secret: _,
+        allows_unresolved_host: _,
+    } = update;
     let was_topic = push.url.starts_with(TOPIC_URL_PREFIX);
-    match update.url.as_ref().map(|url| url.starts_with(TOPIC_URL_PREFIX)) {
+    match url.as_ref().map(|url| url.starts_with(TOPIC_URL_PREFIX)) {
         // Routes use the maximum batch size, because no external endpoint has to parse the request.
         Some(true) if !was_topic => push.batch = MAX_BATCH_RECORDS,
         Some(false) if was_topic => push.batch = PushSettings::default().batch,
         _ => {}
     }
-    push.url = update.url.unwrap_or(push.url);
+    push.url = url.unwrap_or(push.url);
     if push.url.is_empty() {
         return Err(ApiError::new(ErrorCode::InvalidEndpoint, "the subscription has no URL"));
     }
-    if let Some(headers) = update.headers {
+    if let Some(headers) = headers {
         let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         if headers.len() > HEADERS_MAX || bytes > HEADER_BYTES_MAX {
             return Err(invalid(format!(
@@ -268,21 +296,21 @@ fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Resu
         push.headers =
             headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), Secret(value))).collect();
     }
-    push.batch = update.batch.unwrap_or(push.batch);
+    push.batch = batch.unwrap_or(push.batch);
     if !(1..=MAX_BATCH_RECORDS).contains(&push.batch) {
         return Err(invalid(format!(
             "invalid batch size {}: must be between 1 and {MAX_BATCH_RECORDS} records",
             push.batch
         )));
     }
-    push.decode = update.decode.unwrap_or(push.decode);
+    push.decode = decode.unwrap_or(push.decode);
     if push.decode && push.url.starts_with(TOPIC_URL_PREFIX) {
         return Err(
             invalid("a route copies records unchanged and cannot decode them").hint("turn off decoding")
         );
     }
-    push.rate = update.rate.unwrap_or(push.rate);
-    if let Some(timeout) = update.timeout {
+    push.rate = rate.unwrap_or(push.rate);
+    if let Some(timeout) = timeout {
         if !TIMEOUT_RANGE.contains(&timeout) {
             return Err(invalid(format!(
                 "invalid response timeout {timeout:?}: must be between 100ms and 5m"
@@ -291,8 +319,8 @@ fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Resu
         push.timeout_ms = millis_u32(timeout);
     }
     let options = &mut push.terms;
-    options.max_in_flight = update.max_in_flight.unwrap_or(options.max_in_flight);
-    if let Some(timeout) = update.connect_timeout {
+    options.max_in_flight = max_in_flight.unwrap_or(options.max_in_flight);
+    if let Some(timeout) = connect_timeout {
         if !TIMEOUT_RANGE.contains(&timeout) {
             return Err(invalid(format!(
                 "invalid connect timeout {timeout:?}: must be between 100ms and 5m"
@@ -300,7 +328,7 @@ fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Resu
         }
         options.connect_timeout_ms = millis_u32(timeout);
     }
-    if let Some(interval) = update.probe_every {
+    if let Some(interval) = probe_every {
         if !interval.is_zero() && !PROBE_INTERVAL_RANGE.contains(&interval) {
             return Err(invalid(format!(
                 "invalid probe interval {interval:?}: must be between 1s and 24h, or 0 to disable \

@@ -41,14 +41,19 @@ impl DeliveryPolicyArgs {
     /// Converts the flags to request settings. Omitted flags stay unset, so the broker keeps the current or
     /// default value.
     pub(crate) fn settings(&self) -> pb::QueueSettings {
+        let Self { max_attempts, dlq, discard, backoff, ttl, filter } = self;
         pb::QueueSettings {
-            max_attempts: self.max_attempts,
-            dead_letters: self.discard.then(|| DISCARD_DEAD_LETTERS.to_owned()).or_else(|| self.dlq.clone()),
-            backoff_first_ms: self.backoff.and_then(|backoff| backoff.first_ms),
-            backoff_most_ms: self.backoff.and_then(|backoff| backoff.max_ms),
-            ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
-            filter: self.filter.clone(),
-            ..Default::default()
+            max_attempts: *max_attempts,
+            dead_letters: discard.then(|| DISCARD_DEAD_LETTERS.to_owned()).or_else(|| dlq.clone()),
+            backoff_first_ms: backoff.and_then(|backoff| backoff.first_ms),
+            backoff_most_ms: backoff.and_then(|backoff| backoff.max_ms),
+            ttl_ms: ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            filter: filter.clone(),
+            topics: Vec::new(),
+            mode: None,
+            start: None,
+            lease_ms: None,
+            push: None,
         }
     }
 }

@@ -72,10 +72,23 @@ pub(crate) fn queue_json(queue: &pb::QueueDescription) -> Value {
 }
 
 fn settings_json(settings: &pb::QueueSettings) -> Value {
+    let pb::QueueSettings {
+        topics: _,
+        mode: _,
+        start,
+        lease_ms,
+        max_attempts,
+        backoff_first_ms,
+        backoff_most_ms,
+        ttl_ms,
+        dead_letters: _,
+        filter,
+        push: _,
+    } = settings;
     json!({
-        "start": settings.start, "lease_ms": settings.lease_ms, "max_attempts": settings.max_attempts,
-        "backoff_first_ms": settings.backoff_first_ms, "backoff_most_ms": settings.backoff_most_ms,
-        "ttl_ms": settings.ttl_ms, "dead_letter_topic": dead_letter_topic(settings), "filter": settings.filter,
+        "start": start, "lease_ms": lease_ms, "max_attempts": max_attempts,
+        "backoff_first_ms": backoff_first_ms, "backoff_most_ms": backoff_most_ms,
+        "ttl_ms": ttl_ms, "dead_letter_topic": dead_letter_topic(settings), "filter": filter,
         "discard": discards(settings),
     })
 }
@@ -89,10 +102,22 @@ fn dead_letter_topic(settings: &pb::QueueSettings) -> Option<String> {
 }
 
 fn endpoint_json(push: &pb::PushSettings, state: Option<&pb::EndpointState>) -> Value {
+    let pb::PushSettings {
+        url,
+        headers,
+        batch,
+        rate,
+        timeout_ms,
+        only_these_headers: _,
+        max_in_flight,
+        connect_timeout_ms,
+        probe_every_ms,
+        decode,
+    } = push;
     let mut json = json!({
-        "url": push.url, "headers": push.headers.keys().collect::<Vec<_>>(), "batch": push.batch, "rate": push.rate,
-        "timeout_ms": push.timeout_ms, "max_in_flight": push.max_in_flight,
-        "connect_timeout_ms": push.connect_timeout_ms, "probe_every_ms": push.probe_every_ms, "decode": push.decode(),
+        "url": url, "headers": headers.keys().collect::<Vec<_>>(), "batch": batch, "rate": rate,
+        "timeout_ms": timeout_ms, "max_in_flight": max_in_flight,
+        "connect_timeout_ms": connect_timeout_ms, "probe_every_ms": probe_every_ms, "decode": decode.unwrap_or(false),
     });
     if let Some(state) = state {
         let attempts: Vec<Value> = state.attempts.iter().map(|attempt| plain_attempt(attempt).json).collect();
@@ -196,26 +221,35 @@ pub(crate) fn format_queue(queue: &pb::QueueDescription) -> String {
 }
 
 fn write_settings(output: &mut String, settings: &pb::QueueSettings) {
+    let pb::QueueSettings {
+        topics: _,
+        mode: _,
+        start: _,
+        lease_ms,
+        max_attempts,
+        backoff_first_ms,
+        backoff_most_ms,
+        ttl_ms,
+        dead_letters: _,
+        filter,
+        push: _,
+    } = settings;
     let format_duration = |ms: Option<u64>| ms.filter(|ms| *ms > 0).map(format_duration_ms);
     let configured = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let backoff =
-        match (format_duration(settings.backoff_first_ms), format_duration(settings.backoff_most_ms)) {
-            (Some(first), Some(longest)) if first != longest => {
-                Some(format!("{first}, increasing up to {longest}"))
-            }
-            (first, longest) => first.or(longest),
-        };
+    let backoff = match (format_duration(*backoff_first_ms), format_duration(*backoff_most_ms)) {
+        (Some(first), Some(longest)) if first != longest => {
+            Some(format!("{first}, increasing up to {longest}"))
+        }
+        (first, longest) => first.or(longest),
+    };
     let lines = [
-        ("lease", format_duration(settings.lease_ms.map(u64::from))),
-        (
-            "attempts",
-            settings.max_attempts.filter(|limit| *limit > 0).map(|limit| format!("at most {limit}")),
-        ),
+        ("lease", format_duration(lease_ms.map(u64::from))),
+        ("attempts", max_attempts.filter(|limit| *limit > 0).map(|limit| format!("at most {limit}"))),
         ("retry backoff", backoff),
-        ("time to live", format_duration(settings.ttl_ms)),
+        ("time to live", format_duration(*ttl_ms)),
         ("dead-letter topic", configured(&dead_letter_topic(settings))),
         ("dead letters", discards(settings).then(|| "discarded".to_owned())),
-        ("filter", configured(&settings.filter)),
+        ("filter", configured(filter)),
     ];
     for (name, value) in lines {
         if let Some(value) = value {
@@ -230,31 +264,42 @@ fn write_endpoint(
     state: Option<&pb::EndpointState>,
     is_paused: bool,
 ) {
-    let _ =
-        write!(output, "\n\nendpoint {}", terminal_escaping::escape_line(push.url.as_deref().unwrap_or("-")));
-    if !push.headers.is_empty() {
-        let names: Vec<&str> = push.headers.keys().map(String::as_str).collect();
+    let pb::PushSettings {
+        url,
+        headers,
+        batch,
+        rate,
+        timeout_ms,
+        only_these_headers: _,
+        max_in_flight,
+        connect_timeout_ms,
+        probe_every_ms,
+        decode,
+    } = push;
+    let _ = write!(output, "\n\nendpoint {}", terminal_escaping::escape_line(url.as_deref().unwrap_or("-")));
+    if !headers.is_empty() {
+        let names: Vec<&str> = headers.keys().map(String::as_str).collect();
         let _ = write!(output, "\n  headers: {}", names.join(", "));
     }
-    if let Some(batch) = push.batch.filter(|batch| *batch > 1) {
+    if let Some(batch) = batch.filter(|batch| *batch > 1) {
         let _ = write!(output, "\n  records per request: up to {batch}");
     }
-    if let Some(rate) = push.rate.filter(|rate| *rate > 0) {
+    if let Some(rate) = rate.filter(|rate| *rate > 0) {
         let _ = write!(output, "\n  rate limit: {rate} requests per second");
     }
-    if let Some(ms) = push.timeout_ms {
+    if let Some(ms) = *timeout_ms {
         let _ = write!(output, "\n  request timeout: {}", format_duration_ms(u64::from(ms)));
     }
-    if let Some(ms) = push.connect_timeout_ms {
+    if let Some(ms) = *connect_timeout_ms {
         let _ = write!(output, ", connect timeout: {}", format_duration_ms(u64::from(ms)));
     }
-    if let Some(limit) = push.max_in_flight.filter(|limit| *limit > 0) {
+    if let Some(limit) = max_in_flight.filter(|limit| *limit > 0) {
         let _ = write!(output, "\n  concurrent requests: at most {limit}");
     }
-    if push.decode() {
+    if decode.unwrap_or(false) {
         output.push_str("\n  records with a schema: decoded to JSON");
     }
-    match push.probe_every_ms {
+    match *probe_every_ms {
         Some(0) => output.push_str("\n  reachability check while idle: disabled"),
         Some(ms) => {
             let _ = write!(

@@ -119,18 +119,29 @@ fn push_settings(
     url: Option<String>,
     args: &WebhookHttpSettingsArgs,
 ) -> Result<pb::PushSettings, CommandFailure> {
+    let WebhookHttpSettingsArgs {
+        batch,
+        rate,
+        request_timeout,
+        max_in_flight,
+        connect_timeout,
+        probe_every,
+        decode,
+        no_decode,
+        headers: _,
+        header_env: _,
+    } = *args;
     Ok(pb::PushSettings {
         url,
         headers: webhook_headers::read(args, |name| std::env::var(name).ok())?,
-        batch: args.batch,
-        rate: args.rate,
-        timeout_ms: args.request_timeout.map(millis),
+        batch,
+        rate,
+        timeout_ms: request_timeout.map(millis),
         only_these_headers: false,
-        decode: (args.decode || args.no_decode).then_some(args.decode),
-        max_in_flight: args.max_in_flight,
-        connect_timeout_ms: args.connect_timeout.map(millis),
-        probe_every_ms: args
-            .probe_every
+        decode: (decode || no_decode).then_some(decode),
+        max_in_flight,
+        connect_timeout_ms: connect_timeout.map(millis),
+        probe_every_ms: probe_every
             .map(|interval| if interval.is_zero() { 0 } else { millis(interval).max(1) }),
     })
 }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api::{PushSettings, PutQueueRequest, QueueSettings, QueueStartPosition, ResetTarget, SeekQueueRequest};
+use api::{
+    Backoff, PushSettings, PutQueueRequest, QueueSettings, QueueStartPosition, ResetTarget, SeekQueueRequest,
+    WebhookConnectionOptions,
+};
 use wire::api_error::ApiError;
 use wire::ids::Offset;
 use wire::pb;
@@ -22,41 +25,63 @@ pub(crate) fn put_request(
 
 /// Converts queue settings to their protobuf form, without secrets.
 pub(crate) fn settings_to_proto(settings: &QueueSettings) -> pb::QueueSettings {
-    let topics = settings.topics.topics.iter().cloned();
-    let start = match settings.start {
+    let QueueSettings {
+        topics,
+        mode,
+        start,
+        next_group: _,
+        lease_ms,
+        max_attempts,
+        backoff,
+        ttl_ms,
+        dead_letters,
+        filter,
+        paused: _,
+        push,
+        discard,
+        auto_created: _,
+        next_group_by_topic: _,
+        origin: _,
+        inherits_topic_read: _,
+    } = settings;
+    let Backoff { first_ms, max_ms } = *backoff;
+    let names = topics.topics.iter().cloned();
+    let start = match start {
         QueueStartPosition::Earliest => "earliest",
         QueueStartPosition::Latest => "latest",
     };
-    let without_topic = if settings.discard { DISCARD_DEAD_LETTERS } else { "" };
+    let without_topic = if *discard { DISCARD_DEAD_LETTERS } else { "" };
     pb::QueueSettings {
-        topics: topics.chain(settings.topics.patterns.iter().map(ToString::to_string)).collect(),
-        mode: Some(settings.mode.name().to_owned()),
+        topics: names.chain(topics.patterns.iter().map(ToString::to_string)).collect(),
+        mode: Some(mode.name().to_owned()),
         start: Some(start.to_owned()),
-        lease_ms: Some(settings.lease_ms),
-        max_attempts: Some(settings.max_attempts),
-        backoff_first_ms: Some(settings.backoff.first_ms),
-        backoff_most_ms: Some(settings.backoff.max_ms),
-        ttl_ms: Some(settings.ttl_ms.unwrap_or(0)),
-        dead_letters: Some(settings.dead_letters.as_deref().unwrap_or(without_topic).to_owned()),
-        filter: Some(settings.filter.clone().unwrap_or_default()),
-        push: settings.push.as_ref().map(push_to_proto),
+        lease_ms: Some(*lease_ms),
+        max_attempts: Some(*max_attempts),
+        backoff_first_ms: Some(first_ms),
+        backoff_most_ms: Some(max_ms),
+        ttl_ms: Some(ttl_ms.unwrap_or(0)),
+        dead_letters: Some(dead_letters.as_deref().unwrap_or(without_topic).to_owned()),
+        filter: Some(filter.clone().unwrap_or_default()),
+        push: push.as_ref().map(push_to_proto),
     }
 }
 
 fn push_to_proto(push: &PushSettings) -> pb::PushSettings {
+    let PushSettings { url, secrets: _, headers, batch, rate, timeout_ms, terms, decode } = push;
+    let WebhookConnectionOptions { max_in_flight, connect_timeout_ms, probe_every_ms } = terms;
     // Omit header values, which may be secrets.
-    let headers: BTreeMap<_, _> = push.headers.keys().map(|name| (name.clone(), String::new())).collect();
+    let headers: BTreeMap<_, _> = headers.keys().map(|name| (name.clone(), String::new())).collect();
     pb::PushSettings {
-        url: Some(push.url.clone()),
+        url: Some(url.clone()),
         headers,
-        batch: Some(push.batch),
-        rate: Some(push.rate),
-        timeout_ms: Some(push.timeout_ms),
+        batch: Some(*batch),
+        rate: Some(*rate),
+        timeout_ms: Some(*timeout_ms),
         only_these_headers: true,
-        max_in_flight: Some(push.terms.max_in_flight),
-        connect_timeout_ms: Some(push.terms.connect_timeout_ms),
-        probe_every_ms: Some(push.terms.probe_every_ms),
-        decode: Some(push.decode),
+        max_in_flight: Some(*max_in_flight),
+        connect_timeout_ms: Some(*connect_timeout_ms),
+        probe_every_ms: Some(*probe_every_ms),
+        decode: Some(*decode),
     }
 }
 

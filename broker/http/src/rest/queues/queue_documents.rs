@@ -1,6 +1,6 @@
 //! The response types that describe a queue: its settings, backlog and per-partition status.
 
-use api::{QueueDescription, QueueMember, QueuePartitionDescription, QueueSettings};
+use api::{Backoff, QueueDescription, QueueMember, QueuePartitionDescription, QueueSettings};
 
 use super::webhook_status_documents::WebhookEndpointDocument;
 use crate::problem_json::{HttpProblem, ProblemDocument};
@@ -78,21 +78,28 @@ document! {
     #[schemars(rename = "QueueSettings")]
     struct QueueSettingsDocument from settings: &QueueSettings {
         /// The lease duration (visibility timeout) for workers that do not request one, in milliseconds.
-        lease_ms: u32 = settings.lease_ms,
+        lease_ms: u32 = *lease_ms,
         /// A record is dead-lettered after this many failed attempts; 0 means unlimited.
-        max_attempts: u32 = settings.max_attempts,
+        max_attempts: u32 = *max_attempts,
         /// The retry backoff after the first failure, in milliseconds. It doubles with each further failure.
-        backoff_initial_ms | backoff_first_ms: u64 = settings.backoff.first_ms,
+        backoff_initial_ms | backoff_first_ms: u64 = first_ms,
         /// The maximum retry backoff, in milliseconds.
-        backoff_max_ms | backoff_most_ms: u64 = settings.backoff.max_ms,
+        backoff_max_ms | backoff_most_ms: u64 = max_ms,
         /// Records older than this many milliseconds are dead-lettered; null means no limit.
-        ttl_ms: Option<u64> = settings.ttl_ms,
+        ttl_ms: Option<u64> = *ttl_ms,
         /// The dead-letter topic.
-        dead_letter_topic: Option<String> = settings.dead_letters.clone(),
+        dead_letter_topic: Option<String> = dead_letters.clone(),
         /// True if records are discarded instead of being dead-lettered.
-        discard: bool = settings.discard,
+        discard: bool = *discard,
         /// Only records that match this filter are delivered.
-        filter: Option<String> = settings.filter.clone(),
+        filter: Option<String> = filter.clone(),
+    } where {
+        let QueueSettings {
+            lease_ms, max_attempts, backoff, ttl_ms, dead_letters, discard, filter,
+            topics: _, mode: _, start: _, paused: _, push: _,
+            next_group: _, next_group_by_topic: _, auto_created: _, origin: _, inherits_topic_read: _,
+        } = settings;
+        let Backoff { first_ms, max_ms } = *backoff;
     }
 }
 

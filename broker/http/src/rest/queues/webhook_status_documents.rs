@@ -1,6 +1,6 @@
 //! Response types for a subscription's webhook endpoint and its delivery status.
 
-use api::{PushSettings, WebhookAttempt, WebhookHealthReport};
+use api::{PushSettings, WebhookAttempt, WebhookConnectionOptions, WebhookHealthReport};
 use wire::place::time_text;
 
 use crate::response_struct_macro::document;
@@ -9,26 +9,26 @@ document! {
     /// The endpoint that receives a subscription's records, and its status.
      #[schemars(rename = "Endpoint")] pub(crate) struct WebhookEndpointDocument from (settings, report): (&PushSettings, Option<&WebhookHealthReport>) {
         /// The endpoint URL.
-        url: String = settings.url.clone(),
+        url: String = url.clone(),
         /// The names of the custom headers sent with each request. Their values are never returned.
-        headers: Vec<String> = settings.headers.keys().cloned().collect(),
+        headers: Vec<String> = headers.keys().cloned().collect(),
         /// Maximum number of records per request.
-        batch: u32 = settings.batch,
+        batch: u32 = *batch,
         /// Rate limit in requests per second; 0 means unlimited.
-        rate: u32 = settings.rate,
+        rate: u32 = *rate,
         /// The response timeout, in milliseconds.
-        timeout_ms: u32 = settings.timeout_ms,
+        timeout_ms: u32 = *timeout_ms,
         /// Maximum number of in-flight requests across the cluster; 0 lets the brokers choose.
-        max_in_flight: u32 = settings.terms.max_in_flight,
+        max_in_flight: u32 = *max_in_flight,
         /// Timeout for the DNS lookup, connection and TLS handshake, in milliseconds.
-        connect_timeout_ms: u32 = settings.terms.connect_timeout_ms,
+        connect_timeout_ms: u32 = *connect_timeout_ms,
         /// Interval between connection probes while no records are sent, in milliseconds; 0 disables them.
-        probe_every_ms: u32 = settings.terms.probe_every_ms,
+        probe_every_ms: u32 = *probe_every_ms,
         /// True if records that have a registered schema are sent as JSON.
-        decode: bool = settings.decode,
+        decode: bool = *decode,
         /// Until when requests are also signed with the previous secret, as Unix time in milliseconds. Null
         /// if there is no previous secret.
-        old_secret_until_ms: Option<i64> = settings.secrets.get(1).and_then(|old| old.until_ms),
+        old_secret_until_ms: Option<i64> = secrets.get(1).and_then(|old| old.until_ms),
         /// The circuit breaker state: `closed` (requests are sent) or `open` (the endpoint is failing and
         /// gets only occasional probes). Null if nothing has been sent yet.
         circuit: Option<&'static str> = circuit,
@@ -54,6 +54,8 @@ document! {
         /// The most recent requests, newest first. Empty in list responses.
         pub(super) attempts: Vec<WebhookAttemptDocument> = report.attempts.into_iter().map(WebhookAttemptDocument::from).collect(),
     } where {
+        let PushSettings { url, secrets, headers, batch, rate, timeout_ms, terms, decode } = settings;
+        let WebhookConnectionOptions { max_in_flight, connect_timeout_ms, probe_every_ms } = terms;
         let circuit = report.map(|report| if report.is_circuit_open { "open" } else { "closed" });
         let report = report.cloned().unwrap_or_default();
     }
