@@ -99,40 +99,80 @@ impl DocumentResolver<'_> {
     }
 
     fn add_queue(&mut self, queue: QueueSection) -> Result<(), String> {
-        self.declare(ResourceKind::Queue, &queue.name)?;
-        if queue.topics.is_empty() {
+        let QueueSection {
+            name,
+            topics,
+            mode,
+            start,
+            from,
+            lease_ms,
+            max_attempts,
+            initial_backoff_ms,
+            backoff_initial_ms,
+            max_backoff_ms,
+            backoff_max_ms,
+            ttl_ms,
+            dead_letter_topic,
+            dead_letters,
+            discard,
+            filter,
+        } = queue;
+        let start = merge_alias(("start", start), ("from", from))?;
+        let initial_backoff_ms = merge_alias(
+            ("initial_backoff_ms", initial_backoff_ms),
+            ("backoff_initial_ms", backoff_initial_ms),
+        )?;
+        let max_backoff_ms =
+            merge_alias(("max_backoff_ms", max_backoff_ms), ("backoff_max_ms", backoff_max_ms))?;
+        let dead_letter_topic =
+            merge_alias(("dead_letter_topic", dead_letter_topic), ("dead_letters", dead_letters))?;
+        self.declare(ResourceKind::Queue, &name)?;
+        if topics.is_empty() {
             return Err("topics must name at least one topic".to_owned());
         }
-        if queue.discard && queue.dead_letter_topic.is_some() {
+        if discard && dead_letter_topic.is_some() {
             return Err("discard cannot be combined with dead_letter_topic".to_owned());
         }
         let settings = pb::QueueSettings {
-            topics: queue.topics,
-            mode: queue.mode,
-            start: queue.start,
-            lease_ms: queue.lease_ms.map(|ms| ms.0),
-            max_attempts: queue.max_attempts,
-            backoff_first_ms: queue.initial_backoff_ms.map(|ms| ms.0),
-            backoff_most_ms: queue.max_backoff_ms.map(|ms| ms.0),
-            ttl_ms: queue.ttl_ms.map(|ms| ms.0),
-            dead_letters: if queue.discard { Some(":discard".to_owned()) } else { queue.dead_letter_topic },
-            filter: queue.filter,
+            topics,
+            mode,
+            start,
+            lease_ms: lease_ms.map(|ms| ms.0),
+            max_attempts,
+            backoff_first_ms: initial_backoff_ms.map(|ms| ms.0),
+            backoff_most_ms: max_backoff_ms.map(|ms| ms.0),
+            ttl_ms: ttl_ms.map(|ms| ms.0),
+            dead_letters: if discard { Some(":discard".to_owned()) } else { dead_letter_topic },
+            filter,
             push: None,
         };
-        self.set.queues.insert(queue.name, QueueSpec { settings, ..QueueSpec::default() });
+        self.set.queues.insert(name, QueueSpec { settings, headers: BTreeMap::new(), secret: None });
         Ok(())
     }
 
     fn add_subscription(&mut self, section: SubscriptionSection) -> Result<(), String> {
-        let name = section.queue.name.clone();
-        self.add_queue(section.queue)?;
-        let (_, url) =
-            exactly_one([("url", section.url), ("to", section.to.map(|topic| format!("topic:{topic}")))])?;
-        if url.starts_with("topic:") && section.secret.is_some() {
+        let SubscriptionSection {
+            queue,
+            url,
+            to,
+            secret,
+            headers,
+            batch,
+            rate,
+            timeout_ms,
+            max_in_flight,
+            connect_timeout_ms,
+            probe_every_ms,
+            decode,
+        } = section;
+        let name = queue.name.clone();
+        self.add_queue(queue)?;
+        let (_, url) = exactly_one([("url", url), ("to", to.map(|topic| format!("topic:{topic}")))])?;
+        if url.starts_with("topic:") && secret.is_some() {
             return Err("a route has no signing secret".to_owned());
         }
-        let headers = self.read_headers(section.headers)?;
-        let secret = section.secret.map(|source| self.read_secret(&source)).transpose()?;
+        let headers = self.read_headers(headers)?;
+        let secret = secret.map(|source| self.read_secret(&source)).transpose()?;
         let (secret, is_plain) = secret.as_ref().map(signing_secret::encode).transpose()?.unzip();
         if is_plain == Some(true) {
             self.set.warnings.push(format!(
@@ -144,14 +184,15 @@ impl DocumentResolver<'_> {
         (queue.headers, queue.secret) = (headers, secret);
         queue.settings.push = Some(pb::PushSettings {
             url: Some(url),
-            batch: section.batch,
-            rate: section.rate,
-            timeout_ms: section.timeout_ms.map(|ms| ms.0),
-            max_in_flight: section.max_in_flight,
-            connect_timeout_ms: section.connect_timeout_ms.map(|ms| ms.0),
-            probe_every_ms: section.probe_every_ms.map(|ms| ms.0),
-            decode: section.decode,
-            ..pb::PushSettings::default()
+            batch,
+            rate,
+            timeout_ms: timeout_ms.map(|ms| ms.0),
+            max_in_flight,
+            connect_timeout_ms: connect_timeout_ms.map(|ms| ms.0),
+            probe_every_ms: probe_every_ms.map(|ms| ms.0),
+            decode,
+            headers: BTreeMap::new(),
+            only_these_headers: false,
         });
         Ok(())
     }
@@ -307,6 +348,17 @@ impl DocumentResolver<'_> {
         self.set.quotas.insert(key, quota);
         Ok(())
     }
+}
+
+/// Returns the value of a setting that has two keys.
+fn merge_alias<T>(
+    (key, value): (&str, Option<T>),
+    (alias, alias_value): (&str, Option<T>),
+) -> Result<Option<T>, String> {
+    if value.is_some() && alias_value.is_some() {
+        return Err(format!("{key} and {alias} are the same setting; remove one of them"));
+    }
+    Ok(value.or(alias_value))
 }
 
 fn text_or_base64(

@@ -132,18 +132,26 @@ sections! {
         mode: Option<String>,
         /// The position at creation: `earliest` or `latest`.
         start: Option<String>,
+        /// The same setting as `start`.
+        from: Option<String>,
         /// The lease duration (visibility timeout).
         lease_ms: Option<Milliseconds<u32>>,
         /// Failed attempts after which a record is dead-lettered. 0 means unlimited.
         max_attempts: Option<u32>,
         /// The retry backoff after the first failure.
         initial_backoff_ms: Option<Milliseconds<u64>>,
+        /// The same setting as `initial_backoff_ms`.
+        backoff_initial_ms: Option<Milliseconds<u64>>,
         /// The maximum retry backoff.
         max_backoff_ms: Option<Milliseconds<u64>>,
+        /// The same setting as `max_backoff_ms`.
+        backoff_max_ms: Option<Milliseconds<u64>>,
         /// The age at which a record expires. 0 disables expiry.
         ttl_ms: Option<Milliseconds<u64>>,
         /// The topic for dead letters.
         dead_letter_topic: Option<String>,
+        /// The same setting as `dead_letter_topic`.
+        dead_letters: Option<String>,
         /// Discards records instead of dead-lettering them.
         discard: bool,
         /// Delivers only the records that match this expression.

@@ -61,6 +61,21 @@ fn equivalent_spellings_declare_the_same_resources() {
 }
 
 #[test]
+fn queue_settings_accept_the_names_of_the_rest_api() {
+    let file = |keys: String| format!("subscriptions: [{{name: s, topics: [t], to: u, {keys}}}]");
+    for (key, alias) in [
+        ("start", "from"),
+        ("initial_backoff_ms", "backoff_initial_ms"),
+        ("max_backoff_ms", "backoff_max_ms"),
+        ("dead_letter_topic", "dead_letters"),
+    ] {
+        assert_eq!(resources(file(format!("{alias}: 5s"))), resources(file(format!("{key}: 5s"))));
+        let error = parse("f", file(format!("{key}: 5s, {alias}: 6s")).as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("same setting"), "{error}");
+    }
+}
+
+#[test]
 fn errors_name_the_line_and_no_secret() {
     for (text, expected) in [
         ("\ntopic: []", r#"unknown key "topic"; did you mean "topics"?"#),

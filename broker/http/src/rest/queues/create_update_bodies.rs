@@ -24,76 +24,81 @@ macro_rules! check_exclusive {
     };
 }
 
-/// Declares a request struct with its own fields plus those common to queues and subscriptions.
-/// `#[serde(flatten)]` is not used because it loses error locations.
-///
-/// Responses have durations in milliseconds. `milliseconds` lists those fields, which requests accept too.
-macro_rules! settings {
+/// Moves the value of an alias to its field. Returns an error if a body has both.
+macro_rules! move_alias {
+    ($body:ident, $alias:ident => $field:ident) => {
+        check_exclusive!($body, $field, $alias);
+        $body.$field = $body.$field.take().or($body.$alias.take());
+    };
+}
+
+/// Declares a request struct. The fields after the braces distinguish an explicit null from an omitted field.
+macro_rules! request_body {
     ($(#[$about:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* }
-     milliseconds { $($ms_field:ident => $unit:ident($duration_field:ident)),* }) => {
+     $($(#[$doc:meta])* $nullable:ident: $value:ty,)*) => {
         $(#[$about])*
         #[derive(Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
         pub(crate) struct $name {
             $($(#[$meta])* pub(in crate::rest) $field: $kind,)*
+            $($(#[$doc])* #[serde(default, deserialize_with = "given")] $nullable: Option<Option<$value>>,)*
+        }
+    };
+}
+
+/// Declares a request struct with its own fields plus those common to queues and subscriptions.
+/// `#[serde(flatten)]` is not used because it loses error locations.
+///
+/// Responses have durations in milliseconds. `milliseconds` lists those fields, which requests accept too.
+/// `aliases` lists the struct's own fields that resource files spell differently.
+macro_rules! settings {
+    ($(#[$about:meta])* $name:ident { $($own:tt)* } $(nullable { $($nullable:tt)* })?
+     milliseconds { $($ms_field:ident => $unit:ident($duration_field:ident)),* }
+     $(aliases { $($alias:ident => $aliased:ident),* })?) => {
+        request_body! {
+            $(#[$about])*
+            $name {
+                $($own)*
+                /// Validate the request without changing anything.
+                dry_run: Option<bool>,
+            }
+            $($($nullable)*)?
             /// A record is dead-lettered after this many failed attempts. The default, 0, means unlimited.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<u32>")]
-            max_attempts: Option<Option<u32>>,
+            max_attempts: u32,
             /// The retry backoff range. The delay doubles after each failure, from the initial value to the
             /// maximum (default: `1s..10m`).
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<String>", extend("examples" = ["1s..10m"]))]
-            backoff: Option<Option<BackoffRange>>,
+            #[schemars(extend("examples" = ["1s..10m"]))]
+            backoff: BackoffRange,
             /// Records older than this are dead-lettered, for example `1d` (default: no limit).
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<String>", extend("examples" = ["1d"]))]
-            ttl: Option<Option<DurationOrNone>>,
+            #[schemars(extend("examples" = ["1d"]))]
+            ttl: DurationOrNone,
             /// The dead-letter topic, which must already exist.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<String>")]
-            dead_letters: Option<Option<String>>,
+            dead_letters: String,
             /// Discard the records that would otherwise be dead-lettered (default: false). Enabling this
             /// clears `dead_letters`, and setting `dead_letters` disables this.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<bool>")]
-            discard: Option<Option<bool>>,
+            discard: bool,
             /// Deliver only records that match this filter, such as `key = 7 and header.type ~ "order-*"`.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<String>")]
-            filter: Option<Option<String>>,
+            filter: String,
             $(
                 /// The setting without the `_ms` suffix, in milliseconds.
-                #[serde(default, deserialize_with = "given")]
-                #[schemars(with = "Option<u32>")]
-                $ms_field: Option<Option<u32>>,
+                $ms_field: u32,
             )*
             /// The initial value of `backoff`, in milliseconds.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<u64>")]
-            backoff_initial_ms: Option<Option<u64>>,
+            backoff_initial_ms: u64,
+            /// The same setting as `backoff_initial_ms`.
+            initial_backoff_ms: u64,
             /// Deprecated: use `backoff_initial_ms`.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<u64>")]
-            backoff_first_ms: Option<Option<u64>>,
+            backoff_first_ms: u64,
             /// The maximum of `backoff`, in milliseconds.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<u64>")]
-            backoff_max_ms: Option<Option<u64>>,
+            backoff_max_ms: u64,
+            /// The same setting as `backoff_max_ms`.
+            max_backoff_ms: u64,
             /// Deprecated: use `backoff_max_ms`.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<u64>")]
-            backoff_most_ms: Option<Option<u64>>,
+            backoff_most_ms: u64,
             /// `ttl` in milliseconds.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<u64>")]
-            ttl_ms: Option<Option<u64>>,
+            ttl_ms: u64,
             /// The same setting as `dead_letters`.
-            #[serde(default, deserialize_with = "given")]
-            #[schemars(with = "Option<String>")]
-            dead_letter_topic: Option<Option<String>>,
-            /// Validate the request without changing anything.
-            dry_run: Option<bool>,
+            dead_letter_topic: String,
         }
 
         /// Leaves `name` empty; the caller fills it in.
@@ -109,12 +114,15 @@ macro_rules! settings {
                 )*
                 body.backoff_initial_ms =
                     merge_alias(("backoff_initial_ms", body.backoff_initial_ms), ("backoff_first_ms", body.backoff_first_ms))?;
+                move_alias!(body, initial_backoff_ms => backoff_initial_ms);
                 check_exclusive!(body, backoff, backoff_initial_ms);
                 body.backoff_max_ms =
                     merge_alias(("backoff_max_ms", body.backoff_max_ms), ("backoff_most_ms", body.backoff_most_ms))?;
+                move_alias!(body, max_backoff_ms => backoff_max_ms);
                 check_exclusive!(body, backoff, backoff_max_ms);
                 check_exclusive!(body, ttl, ttl_ms);
-                check_exclusive!(body, dead_letters, dead_letter_topic);
+                move_alias!(body, dead_letter_topic => dead_letters);
+                $($(move_alias!(body, $alias => $aliased);)*)?
                 let dry_run = body.dry_run.unwrap_or(false);
                 Ok(Self { name: String::new(), update: body.into_update(), dry_run })
             }
@@ -133,10 +141,15 @@ macro_rules! settings {
                     initial_backoff: backoff.and_then(|range| range.first).or(or_default(self.backoff_initial_ms, defaults.backoff.first_ms)),
                     max_backoff: backoff.and_then(|range| range.max).or(or_default(self.backoff_max_ms, defaults.backoff.max_ms)),
                     ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0).or(or_default(self.ttl_ms, 0)),
-                    dead_letters: self.dead_letters.take().or(self.dead_letter_topic.take()).map(Option::unwrap_or_default),
+                    dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
                     discard: self.discard.take().map(Option::unwrap_or_default),
                     filter: self.filter.take().map(Option::unwrap_or_default),
-                    ..QueueSettingsUpdate::default()
+                    topics: Vec::new(),
+                    mode: None,
+                    start: None,
+                    lease: None,
+                    push: None,
+                    requires_topic_read: false,
                 }
             }
         }
@@ -155,10 +168,13 @@ settings! {
         mode: Option<String>,
         /// The start position: `earliest` (default) or `latest`.
         from: Option<String>,
+        /// The same setting as `from`.
+        start: Option<String>,
         /// The lease duration (visibility timeout) for workers that do not request one (default: `30s`).
         lease: Option<HumanDuration>,
     }
     milliseconds { lease_ms => HumanDuration(lease) }
+    aliases { start => from }
 }
 
 settings! {
@@ -166,14 +182,13 @@ settings! {
     QueueChange {
         /// The topics to read. Replaces the current list.
         topics: Option<Vec<String>>,
+    }
+    nullable {
         /// The delivery mode: `queue` or `keyed-queue`.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<String>")]
-        mode: Option<Option<String>>,
+        mode: String,
         /// The lease duration (visibility timeout) for workers that do not request one.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<String>", extend("examples" = ["30s"]))]
-        lease: Option<Option<HumanDuration>>,
+        #[schemars(extend("examples" = ["30s"]))]
+        lease: HumanDuration,
     }
     milliseconds { lease_ms => HumanDuration(lease) }
 }
@@ -192,6 +207,8 @@ settings! {
         order_by: Option<DeliveryOrdering>,
         /// The start position: `latest` (default) or `earliest`.
         from: Option<String>,
+        /// The same setting as `from`.
+        start: Option<String>,
         /// Custom headers to send with each request. Their values are never returned.
         headers: Option<BTreeMap<String, String>>,
         /// Maximum number of records per request. With the default, 1, the request body is the plain record
@@ -219,6 +236,7 @@ settings! {
         connect_timeout_ms => HumanDuration(connect_timeout),
         probe_every_ms => DurationOrNone(probe_every)
     }
+    aliases { start => from }
 }
 
 settings! {
@@ -228,41 +246,30 @@ settings! {
         topics: Option<Vec<String>>,
         /// The destination URL.
         url: Option<String>,
-        /// Custom headers to send with each request. Replaces the current headers.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<BTreeMap<String, String>>")]
-        headers: Option<Option<BTreeMap<String, String>>>,
-        /// Maximum number of records per request. With 1, the request body is the plain record value.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<u32>")]
-        batch: Option<Option<u32>>,
-        /// Rate limit in requests per second; null means unlimited.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<u32>")]
-        rate: Option<Option<u32>>,
-        /// The response timeout.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<String>", extend("examples" = ["15s"]))]
-        timeout: Option<Option<HumanDuration>>,
-        /// Maximum number of in-flight requests across the cluster; null lets the brokers choose.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<u32>")]
-        max_in_flight: Option<Option<u32>>,
-        /// Timeout for the DNS lookup, connection and TLS handshake.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<String>", extend("examples" = ["3s"]))]
-        connect_timeout: Option<Option<HumanDuration>>,
-        /// Interval at which an idle endpoint is probed by connecting without sending a request. `none`
-        /// disables the probes.
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<String>", extend("examples" = ["15s", "none"]))]
-        probe_every: Option<Option<DurationOrNone>>,
-        /// Send records that have a registered schema as JSON (default: false).
-        #[serde(default, deserialize_with = "given")]
-        #[schemars(with = "Option<bool>")]
-        decode: Option<Option<bool>>,
         /// Stored like a queue's, but unused: the lease of a delivery follows from `timeout`.
         lease_ms: Option<u32>,
+    }
+    nullable {
+        /// Custom headers to send with each request. Replaces the current headers.
+        headers: BTreeMap<String, String>,
+        /// Maximum number of records per request. With 1, the request body is the plain record value.
+        batch: u32,
+        /// Rate limit in requests per second; null means unlimited.
+        rate: u32,
+        /// The response timeout.
+        #[schemars(extend("examples" = ["15s"]))]
+        timeout: HumanDuration,
+        /// Maximum number of in-flight requests across the cluster; null lets the brokers choose.
+        max_in_flight: u32,
+        /// Timeout for the DNS lookup, connection and TLS handshake.
+        #[schemars(extend("examples" = ["3s"]))]
+        connect_timeout: HumanDuration,
+        /// Interval at which an idle endpoint is probed by connecting without sending a request. `none`
+        /// disables the probes.
+        #[schemars(extend("examples" = ["15s", "none"]))]
+        probe_every: DurationOrNone,
+        /// Send records that have a registered schema as JSON (default: false).
+        decode: bool,
     }
     milliseconds {
         timeout_ms => HumanDuration(timeout),
