@@ -10,6 +10,7 @@ mod grpc;
 mod internal_api;
 mod jobs;
 mod leader_changes;
+mod queue_settings;
 mod replica_limit;
 mod rest;
 mod rest_idempotency_keys;
