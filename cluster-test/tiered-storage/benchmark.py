@@ -1,4 +1,4 @@
-"""Measures tiered storage against MinIO. Run it with `just tiered-storage-bench`; see docs/benchmarks.md."""
+"""Measures tiered storage against MinIO. Run it with `just perf tiered-storage`; see docs/benchmarks.md."""
 
 import argparse
 import asyncio

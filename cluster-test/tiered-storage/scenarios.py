@@ -1,4 +1,4 @@
-"""Tests tiered storage with broker processes and MinIO. Run it with `just tiered-storage-test [NAME...]`."""
+"""Tests tiered storage with broker processes and MinIO. Run it with `just check tiered-storage [NAME...]`."""
 
 import base64
 import json

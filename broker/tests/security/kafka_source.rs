@@ -1,4 +1,4 @@
-//! Tests the Kafka client of a mirror against the broker's own Kafka listener. `just kafka-migration` tests it
+//! Tests the Kafka client of a mirror against the broker's own Kafka listener. `just check kafka-migration full` tests it
 //! against Apache Kafka.
 
 use std::net::SocketAddr;

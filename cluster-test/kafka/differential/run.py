@@ -140,7 +140,7 @@ def compare_with_release(
             name: steps for item in selection for name, steps in read_recording(recording_path(item)).items()
         }
         if missing := sorted(sequences.keys() - expected.keys()):
-            sys.exit(f"not recorded: {', '.join(missing)}; run `just kafka-differential`")
+            sys.exit(f"not recorded: {', '.join(missing)}; run `just check kafka-responses full`")
     for area in selection if arguments.record else []:
         recording = {name: expected[name] for name in select_sequences(area, RECORDED_SEEDS)}
         if any(map(has_failed, recording.values())):
@@ -171,7 +171,7 @@ def main() -> int:
     )
     if failed:
         print("FAIL", *failed)
-        print(f"To reproduce: just kafka-differential --context 99 {' '.join(failed[:8])}")
+        print(f"To reproduce: just check kafka-responses full --context 99 {' '.join(failed[:8])}")
     unused = []
     if not arguments.selection:
         scripts = [result for result in results if not result.name.partition("/")[2].isdigit()]

@@ -4,7 +4,7 @@
 //! Host names are replaced with loopback addresses, and each machine's `/etc` and `/var` with directories
 //! inside the test's temporary directory; see [`machines.sh`](machines.sh). The sentence before a block
 //! determines where it runs: "on each machine", "on one machine after the other", or "on `altair-2` and
-//! `altair-3`". Each procedure of `docs/recovery.md` needs its own failure, so `.ci/recovery` runs that page.
+//! `altair-3`". Each procedure of `docs/recovery.md` needs its own failure, so `just check recovery` runs that page.
 
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Each scenario causes a failure, follows its procedure in docs/recovery.md, and checks the records.
 #
-# Usage: recovery_scenarios.sh LOG_DIR SCENARIO, in the namespaces that .ci/recovery creates
+# Usage: recovery_scenarios.sh LOG_DIR SCENARIO, in the namespaces that .ci/suites/recovery creates
 set -euo pipefail
-if [ $$ != 1 ]; then echo "run this script through .ci/recovery" >&2 && exit 2; fi
+if [ $$ != 1 ]; then echo "run this script through 'just check recovery'" >&2 && exit 2; fi
 source cluster-test/tests/manual/recovery_cluster.sh
 
 lose_newest_wal_file() { rm "$(find "$(data "$1")/wal" -name '[0-9]*.wal' | sort | tail -n 1)"; }

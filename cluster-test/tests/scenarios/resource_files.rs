@@ -170,7 +170,7 @@ fn check_rejections(cli: &CliRunner, shop: &str) -> Result<()> {
     cli.expect("apply -f f.yaml --prune --yes", "topics: []", 2, "need an owner").map(drop)
 }
 
-/// `just apply-scale` runs this test with more topics.
+/// `just check tests full` runs this test with more topics.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_apply_is_repeatable_and_survives_a_broker_kill() -> Result<()> {
     for size in std::env::var("ALTAIR_APPLY_TOPICS").as_deref().unwrap_or("40").split(',') {

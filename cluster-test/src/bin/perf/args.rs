@@ -45,7 +45,7 @@ pub(super) enum Suite {
     Keys,
     /// Small requests, bulk writes and latency, compared with NATS, Kafka and `--baseline`; requires Go
     Requests,
-    /// Writes with slow fsyncs and links, compared with Kafka; run it with `just perf-latency`
+    /// Writes with slow fsyncs and links, compared with Kafka; run it with `just perf latency`
     Latency,
     /// Rate and latency while one broker is faulty, compared with Kafka; one run each; requires Go and a C compiler
     Faults,

@@ -151,7 +151,7 @@ async fn full_partition_restarts_and_moves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow; `just limits-direct` runs it"]
+#[ignore = "slow; `just check tests full` runs it"]
 async fn full_partition_with_the_most_aborted_transactions_restarts_and_moves() {
     restart_and_move_full_partition(ABORTED_TRANSACTIONS.max, 6).await;
 }

@@ -73,7 +73,7 @@ pub(crate) fn benchmarks(duration: Duration, max_kafka_warmup: Duration) -> Vec<
 }
 
 fn with_delays(load: impl FnOnce() -> Result<Measurements>) -> Result<Measurements> {
-    let switch = std::env::var_os(SLOW_SYNC_FILE_ENV).context("run this suite with `just perf-latency`")?;
+    let switch = std::env::var_os(SLOW_SYNC_FILE_ENV).context("run this suite with `just perf latency`")?;
     let (switch, is_done) = (PathBuf::from(switch), AtomicBool::new(false));
     let mut queue = Queue::open()?;
     queue.bind(QUEUE_NUMBER)?;
