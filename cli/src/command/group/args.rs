@@ -6,11 +6,19 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
-use super::super::queue::args::NewGroupStartPosition;
 use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
 use crate::value_syntax;
 use crate::watch_flag::WatchArgs;
+
+/// The initial position of a new group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum NewGroupStartPosition {
+    /// Start at the oldest retained record
+    Earliest,
+    /// Start after the newest record
+    Latest,
+}
 
 /// Subcommands of `group`.
 #[derive(Debug, Subcommand)]

@@ -7,11 +7,10 @@ use wire::pb;
 use wire::pb::reset_offsets_request::To;
 use wire::topic_pattern::TopicPattern;
 
-use super::super::queue::args::NewGroupStartPosition;
 use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
-use super::super::queue::missing_topics_note;
+use super::super::queue::lookups::missing_topics_note;
 use super::super::queue::output_format as queue;
-use super::args::{GroupCreateArgs, GroupMode};
+use super::args::{GroupCreateArgs, GroupMode, NewGroupStartPosition};
 use super::group_kind_lookup;
 use super::output_format::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};

@@ -8,7 +8,7 @@ use wire::pb;
 use super::super::format_helpers::{
     check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time,
 };
-use super::super::queue::{describe_queues, output_format as queue};
+use super::super::queue::{lookups::describe_queues, output_format as queue};
 use super::group_kind_lookup::GroupScope;
 use super::output_format::{GROUPS, format_state, group_row, partition_row};
 use super::queue_members::list_queue_members;

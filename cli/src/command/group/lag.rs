@@ -3,7 +3,7 @@
 use serde_json::json;
 use wire::pb;
 
-use super::super::queue::{describe_queues, output_format as queue};
+use super::super::queue::{lookups::describe_queues, output_format as queue};
 use super::describe::{describe_groups, member_display_name};
 use super::group_kind_lookup::{self, GroupNamesByMode};
 use super::output_format::{LAGS, PARTITION_LAGS, lag_row, partition_row};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use clap::{Arg, Args, Subcommand, ValueEnum};
+use clap::{Arg, Args, Subcommand, ValueEnum as _};
 use clap_complete::ArgValueCompleter;
 
 use crate::command::group::args::{GroupCreateArgs, GroupMode, QueueUpdateArgs};
@@ -11,15 +11,6 @@ use crate::command::schema_conversion::DecodeArgs;
 use crate::completion_candidates;
 use crate::value_syntax;
 use crate::watch_flag::WatchArgs;
-
-/// The initial position of a new group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum NewGroupStartPosition {
-    /// Start at the oldest retained record
-    Earliest,
-    /// Start after the newest record
-    Latest,
-}
 
 /// Subcommands of `queue`.
 #[derive(Debug, Subcommand)]

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
-use super::super::queue::args::NewGroupStartPosition;
+use super::super::group::args::NewGroupStartPosition;
 use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
 use crate::value_syntax;

@@ -11,7 +11,7 @@ use wire::pb;
 use self::args::SubscriptionCommand;
 use self::output_format::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
-use super::queue::describe_queues;
+use super::queue::lookups::describe_queues;
 use super::queue::output_format::{ATTEMPTS, attempt_row, format_queue};
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, ERROR};

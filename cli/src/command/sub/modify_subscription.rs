@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::super::queue::missing_topics_note;
+use super::super::queue::lookups::missing_topics_note;
 use super::args::{
     DeliveryOrderArg, SubscriptionCreateArgs, SubscriptionUpdateArgs, WebhookHttpSettingsArgs,
 };
