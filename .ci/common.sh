@@ -9,11 +9,31 @@ export PROPTEST_RNG_SEED=1
 if [ "${CI:-}" = true ]; then export ALTAIR_FORBID_SKIPS=1 CARGO_INCREMENTAL=0; fi
 # Selects the cases of randomized tests, so that they vary between commits but are reproducible.
 : "${ALTAIR_SEED:=$((16#$(git rev-parse --short=6 HEAD 2>/dev/null || echo 1) % 1000000))}"
+[[ $ALTAIR_SEED =~ ^(0|[1-9][0-9]{0,14})$ ]] || { echo "ALTAIR_SEED must be a number without a sign or leading zeros" >&2 && exit 2; }
 
 is_full() { [ "${size:?}" = full ]; }
 
 # Ends the current check as skipped.
-skip() { echo "skipped: $1" && exit; }
+skip() {
+  echo "skipped: $1"
+  if [ -n "${ALTAIR_FORBID_SKIPS:-}" ]; then exit 1; else exit 0; fi
+}
+
+# Runs all the given functions, even if one fails or is skipped, and then fails if any of them has failed.
+run_each() {
+  local part status=0
+  for part in "$@"; do
+    set +e
+    (
+      set -e
+      "$part"
+    )
+    # shellcheck disable=SC2181 # In a condition, Bash would ignore `set -e`.
+    if [ $? != 0 ]; then echo "FAIL $part" && status=1; fi
+    set -e
+  done
+  return $status
+}
 
 require() {
   local tool
@@ -36,7 +56,7 @@ cargo_test() {
 
 # Sets `bin` to the directory with the binaries of the test build, unless the caller has chosen another one.
 use_test_build() {
-  if [ -z "${bin:-}" ]; then cargo_test --no-run --test tidy --test binary --test integration; fi
+  if [ -z "${bin:-}" ]; then cargo_test --no-run --test '*'; fi
   : "${bin:=$target/debug}"
 }
 
@@ -90,7 +110,4 @@ run_beside_minio() {
 
 # Installs the Python environment and the named Kafka clients. Call it before `isolated`, which cannot download.
 # shellcheck disable=SC2120 # Some checks need only Python.
-install_clients() {
-  mkdir -p "$target/kafka"
-  flock --close "$target/kafka" cluster-test/kafka/install "$target/kafka" python "$@"
-}
+install_clients() { cluster-test/kafka/install "$target/kafka" python "$@"; }

@@ -5,7 +5,7 @@
 # if CI=true. A check is never retried.
 source .ci/common.sh
 
-logs=$target/ci size=quick arguments=() checks=() planned=() is_streaming=false
+size=quick arguments=() checks=() planned=() is_streaming=false
 declare -A sizes descriptions
 # Without ALTAIR_BINARIES, each check builds the binaries that it needs.
 bin=${ALTAIR_BINARIES:+$(realpath -e "$ALTAIR_BINARIES")}
@@ -28,10 +28,10 @@ list_checks() {
 # follows from that table.
 plan_checks() {
   local name lock
-  planned=("$@") locks=()
+  planned=("$@") locks=() logs=$target/ci/$size
   mkdir -p "$logs"
   for name in "$@"; do
-    exec {lock}>"$logs/$name.lock"
+    exec {lock}>"$target/ci/$name.lock"
     flock --nonblock "$lock" || { echo "another run includes the check $name" >&2 && exit 2; }
     locks+=("$lock")
   done

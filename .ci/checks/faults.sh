@@ -56,7 +56,7 @@ check_mutants() {
   simulate --mutants "$@"
 }
 
-define chaos-tests quick,full 'Process, disk and network faults on real brokers; needs root [TEST...]'
+define chaos-tests quick,full 'Process, disk and network faults on real brokers, as root; full: every fault [TEST...]'
 check_chaos_tests() {
   if is_full && [ $# = 0 ]; then
     SEED=$ALTAIR_SEED bash cluster-test/chaos-report.sh

@@ -12,17 +12,23 @@ check_build() {
 }
 
 define lint quick 'Rust formatting, Python, shell scripts, workflows, licenses and packaging'
-check_lint() {
-  cargo fmt --all -- --check
+check_lint() { run_each lint_{formatting,python,crates,scripts,workflows,licenses}; }
+
+lint_formatting() { cargo fmt --all -- --check; }
+lint_python() { python -m harness.lint; }
+lint_workflows() { require actionlint && actionlint .github/workflows/*.yml; }
+lint_licenses() { require cargo-deny && cargo deny --log-level error --all-features check bans licenses sources; }
+
+lint_crates() {
   # The published SDK crate must contain every file, and its dependencies must have versions.
   cargo package -p altair-client --locked --no-verify --allow-dirty --target-dir "$target/sdk-package"
   # The workspace build always enables the optional features of these crates, but `cargo build -p altair-cli` does not.
   cargo check --locked --quiet -p diagnostics -p disk -p mutant --target-dir "$target/default-features"
-  python -m harness.lint
-  require shellcheck actionlint cargo-deny
+}
+
+lint_scripts() {
+  require shellcheck
   git grep -lE '^#!/(usr/bin/env bash|bin/sh)$' -- ':!*.md' ':!*.rs' | xargs shellcheck --external-sources --check-sourced --severity warning
-  actionlint .github/workflows/*.yml
-  cargo deny --log-level error --all-features check bans licenses sources
 }
 
 define docs quick "The manual's site and links; \`tests manual\` runs its commands"
@@ -32,14 +38,24 @@ check_docs() {
   python3 -B docs/site/build.py "$target/docs" "$repository"
 }
 
-# run_rust_tests TARGETS [NAME...]: runs the tests whose paths contain one of the names, and fails if there are none.
+# run_rust_tests TARGETS [ARGUMENT...]: runs the tests whose paths contain one of the given names, and fails if there are
+# none. `--lib`, `--doc` and `--test NAME` among the arguments replace TARGETS.
 run_rust_tests() {
-  cargo_test "$1" -- "${@:2}" | awk '/^test result: .* [1-9][0-9]* (passed|failed)/ { found = 1 }
+  local default=$1 targets=() filters=()
+  while shift && [ $# != 0 ]; do
+    case $1 in
+      --lib | --doc | --test=*) targets+=("$1") ;;
+      --test) targets+=("--test=${2:?--test needs a name}") && shift ;;
+      --) ;;
+      *) filters+=("$1") ;;
+    esac
+  done
+  cargo_test "${targets[@]:-$default}" -- "${filters[@]}" | awk '/^test result: .* [1-9][0-9]* (passed|failed)/ { found = 1 }
     NF && !/^running 0 tests|^test result: ok. 0 passed/ { print; fflush() }
     END { if (!found) { print "error: no test has run"; exit 1 } }'
 }
 
-define tests quick,full '`cargo test`: every crate, protocol and setting [TEST... | --lib | --test tidy]'
+define tests quick,full '`cargo test`: all crates and settings; full: at scale [TEST... | --lib | --test tidy]'
 check_tests() {
   local seeds
   seeds=$(one_seed $((ALTAIR_SEED % 31)))
@@ -52,16 +68,13 @@ check_tests() {
     set -- "$@" --include-ignored --nocapture
   fi
   export ALTAIR_OPERATOR_SEEDS=${ALTAIR_OPERATOR_SEEDS:-$seeds}
-  case ${1:--} in
-    -*) cargo_test "$@" ;;
-    *) run_rust_tests --tests "$@" ;;
-  esac
+  if [ $# = 0 ]; then cargo_test; else run_rust_tests --tests "$@"; fi
 }
 
-define cluster-tests quick,full 'Broker processes: upgrades, encryption, security, full and slow disks [TEST...]'
+define cluster-tests quick,full 'Upgrades, encryption, security and disks; full: 3 GiB past a slow disk [TEST...]'
 check_cluster_tests() {
-  use_binaries
   if is_full; then
+    use_binaries
     # Writes 3 GiB past a hung and past a slow disk with default settings.
     export ALTAIR_FULL_SIZE=1 ALTAIR_BIN=$bin/altair
     set -- "${@:-lagging_disk}" --nocapture --test-threads 1
@@ -69,6 +82,7 @@ check_cluster_tests() {
     # The upgrade tests would build these themselves, but would then take the CPU from the tests beside them.
     grep -v '^#' cluster-test/releases | xargs -n 1 cluster-test/released-broker
   fi
+  use_test_build
   run_rust_tests --test=cluster "$@"
 }
 
@@ -91,7 +105,7 @@ check_performance() {
   require go
   use_binaries --bins
   if is_full; then
-    cargo run --release --locked --bin perf -- --suite counts --only instructions,instructions-lz4
+    cluster-test/benchmark --suite counts --only instructions,instructions-lz4
   else
     # Exit code 1 reports a cliff, which means nothing for the test build beside other checks.
     "$bin/perf" --suite sweep --axes partitions --codecs snappy --steps 2 --rate 100 --plot "$logs/sweep.svg" || [ $? = 1 ]

@@ -38,5 +38,5 @@ jobs:
         if: failure() || cancelled()
         with:
           name: logs ${{ inputs.arguments }} ${{ github.run_attempt }}
-          path: target/ci/*.log
+          path: target/ci/*/*.log
           retention-days: 14
