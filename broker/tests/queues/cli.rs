@@ -195,6 +195,13 @@ async fn queue_commands_manage_queues_and_reject_consumer_groups() {
     assert_eq!(run_json(&broker, "queue pause a").await["groups"][0]["paused"], true);
     assert_eq!(run_json(&broker, "queue resume a").await["groups"][0]["paused"], false);
 
+    broker.topic("copies", 1).await;
+    run_ok(&broker, "sub create route --topic orders --to copies").await;
+    let (_, stderr) = run_err(&broker, "queue delete a route --yes").await;
+    assert!(stderr.contains("altair-cli sub delete"), "{stderr}");
+    assert_eq!(run_ok(&broker, "queue list -q").await, "a\nb\nroute\n");
+    run_ok(&broker, "sub delete route --yes").await;
+
     for (args, code) in [
         ("queue create c --topic orders --mode stream", 2),
         ("queue describe missing", 3),

@@ -44,6 +44,21 @@ pub(super) async fn list_queues(
     empty_if_unsupported(admin.list_queues(context.log_request("Queues/ListQueues", request)).await)
 }
 
+/// Fails if one of `names` is a subscription, whose endpoint and secret would be deleted with its queue.
+pub(super) async fn reject_subscriptions(
+    context: &CommandContext,
+    names: &[String],
+) -> Result<(), CommandFailure> {
+    let filter = if let [only] = names { only.as_str() } else { "" };
+    for queue in list_queues(context, filter).await? {
+        if names.contains(&queue.name) && queue.settings.is_some_and(|settings| settings.push.is_some()) {
+            let message = format!("{:?} is a subscription; nothing was deleted", queue.name);
+            return Err(CommandFailure::usage(message, "delete it with `altair-cli sub delete`"));
+        }
+    }
+    Ok(())
+}
+
 fn empty_if_unsupported(
     response: Result<pb::ListQueuesResponse, ClientError>,
 ) -> Result<Vec<pb::QueueDescription>, CommandFailure> {

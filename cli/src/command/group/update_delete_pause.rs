@@ -5,7 +5,7 @@ use wire::pb;
 
 use super::super::queue::output_format as queue;
 use super::args::QueueUpdateArgs;
-use super::group_kind_lookup::GroupScope;
+use super::group_kind_lookup::{GroupScope, reject_subscriptions};
 use super::output_format::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
@@ -43,6 +43,9 @@ pub(super) async fn delete(
     yes: bool,
     dry_run: bool,
 ) -> Result<(), CommandFailure> {
+    if scope == GroupScope::Queues {
+        reject_subscriptions(context, names).await?;
+    }
     if !dry_run {
         let question = format!("delete {} and all committed offsets", names.join(", "));
         stderr_messages::confirm(
