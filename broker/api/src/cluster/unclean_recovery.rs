@@ -324,7 +324,7 @@ fn loss_not_accepted(subject: &str) -> ApiError {
     )
     .reason(
         "the lost brokers may hold acknowledged writes that no other broker has, and recovery permanently \
-         excludes (fences) the replicas on the lost brokers",
+         excludes the replicas on the lost brokers",
     )
     .hint("do a dry run to see what may be lost, then repeat the request and accept the loss")
 }

@@ -61,7 +61,8 @@ impl TaskScope {
                     () = stop.cancelled(), if interval.is_cancel_safe => break,
                     result = pass(&mut state) => result,
                 };
-                // `TaskFailures` logs while it holds its lock, so a hung disk could block the disk watchdog here.
+                // A healthy task, such as the disk watchdog, must not wait for the lock of `TaskFailures`, whose
+                // holder can be writing a log message to a hung disk.
                 if is_failing || result.is_err() {
                     scope.failures().record_until_success(name, TaskSubject::Broker, &result);
                 }

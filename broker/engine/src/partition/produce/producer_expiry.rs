@@ -102,7 +102,9 @@ fn expiry_cutoff(oldest_ms: Option<i64>, now_ms: i64, expiry_ms: i64) -> Option<
 
 async fn propose_expiry(replica: &Replica, command: &Command, before_ms: i64) {
     let body = command.encode();
-    match replica.propose_entry(&body, Instant::now() + PROPOSE_TIMEOUT).await {
+    let result = replica.propose_entry(&body, Instant::now() + PROPOSE_TIMEOUT).await;
+    replica.core().task_failures().record_slow("producer expiry", replica.group(), CHECK_INTERVAL, &result);
+    match result {
         Ok(_) => tracing::debug!(partition = %replica.name(), before_ms, "expired idle producers"),
         Err(error) => {
             tracing::debug!(partition = %replica.name(), error = %error, "failed to expire idle producers, will retry")

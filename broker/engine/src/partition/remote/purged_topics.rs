@@ -54,7 +54,10 @@ pub(crate) fn spawn(remote: Arc<RemoteStorage>, tasks: &TaskScope) {
                 .collect();
             if !done.is_empty() {
                 // If this fails, the next pass proposes it again.
-                drop(remote.propose(RemoteStorageCommand::CompletePurge(done)).await);
+                remote
+                    .propose(RemoteStorageCommand::CompletePurge(done))
+                    .await
+                    .map_err(|error| error.to_string())?;
             }
             failure.map_or(Ok(()), Err)
         })
