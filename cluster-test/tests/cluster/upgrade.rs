@@ -13,7 +13,7 @@ use client::{Client, ClientError, GroupConfig, ProducerConfig, ProducerRecord, R
 use cluster_test::harness::{
     BackgroundMember, BackgroundWriter, TestCluster, altair, altair_cli, eventually,
 };
-use engine::metadata::feature_level::{NEWEST, TRANSACTIONS};
+use engine::metadata::feature_level::{LEASE_TRANSFER, NEWEST, TRANSACTIONS};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::error_code::ErrorCode;
@@ -320,4 +320,50 @@ async fn key_index_is_rejected_below_its_feature_level() -> Result<()> {
         ensure!(result.is_err_and(|error| error.to_string().contains("key_index setting is not available")));
     }
     Ok(())
+}
+
+/// At this level, a new leader rejects a lease that covers several records of one key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_balancing_waits_for_leases_that_cannot_be_transferred() -> Result<()> {
+    let mut cluster = TestCluster::prepare_upgradable(3, &[])?;
+    let binary = binary_at_feature_level(cluster.dir(), LEASE_TRANSFER - 1)?;
+    (1..=3).try_for_each(|id| cluster.set_binary(id, &binary))?;
+    cluster.brokers.start_all(TIMEOUT).await?;
+    let client = cluster.client().await?;
+    cluster.wait_healthy(&client).await?;
+    cluster.create_topic(&client, "orders", 3, 3).await?;
+    let run = async |command: &str| -> Result<String> {
+        let mut cli = tokio::process::Command::new(altair_cli());
+        cli.args(["--addr", &cluster.brokers.bootstrap().join(",")]).args(command.split_whitespace());
+        let output = cli.output().await?;
+        ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
+    };
+    let unbalance = async |partition: u32| -> Result<()> {
+        let to = wait_for_preferred_leader(&cluster, &client, partition).await? % 3 + 1;
+        let command = format!("partition transfer-leader orders/{partition} --to {to}");
+        eventually(&command, TIMEOUT, || async { run(&command).await.ok() }).await.map(drop)
+    };
+    run("group create packing --mode keyed-queue --topic orders --lease 1h").await?;
+    run("produce orders --partition 0 --key k first").await?;
+    run("produce orders --partition 0 --key k second").await?;
+
+    unbalance(0).await?;
+    let leases = run("queue receive packing --count 2 --wait 30s -o name").await?;
+    ensure!(leases.lines().count() == 2, "{leases}");
+    // Partitions without leases do not wait. When both have returned, partition 0 is overdue.
+    for partition in [1, 2] {
+        unbalance(partition).await?;
+        wait_for_preferred_leader(&cluster, &client, partition).await?;
+    }
+    run(&format!("queue ack packing {leases}")).await?;
+    wait_for_preferred_leader(&cluster, &client, 0).await.map(drop)
+}
+
+async fn wait_for_preferred_leader(cluster: &TestCluster, client: &Client, partition: u32) -> Result<u32> {
+    eventually("the preferred leader", TIMEOUT, || async {
+        let info = cluster.describe_partition(client, "orders", partition).await?;
+        info.leader.filter(|leader| *leader == info.preferred_leader)
+    })
+    .await
 }
