@@ -50,6 +50,8 @@ pub struct Replica {
     pub last_lease: AtomicU64,
     /// The tasks that prepare for a transfer of this replica's leadership.
     pub transfer_subscribers: super::LeaderTransferSubscribers,
+    /// Lets queues postpone the transfer to the preferred leader.
+    pub balancing_gate: super::LeaderBalancingGate,
     /// Fetch statistics of the clients that read from this replica.
     pub readers: FetchClientTracker,
     pub(crate) damaged_remote_segments: Mutex<DamagedRemoteSegments>,
@@ -71,6 +73,7 @@ impl Replica {
             queue,
             last_lease: AtomicU64::new(0),
             transfer_subscribers: super::LeaderTransferSubscribers::default(),
+            balancing_gate: super::LeaderBalancingGate::default(),
             readers: FetchClientTracker::default(),
             damaged_remote_segments: Mutex::default(),
             remote_copies_epoch: Mutex::default(),

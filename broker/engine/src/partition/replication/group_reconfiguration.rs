@@ -23,7 +23,7 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 use super::isr_report::{LagMeasurementInputs, activate_changed};
 use super::leader_transfer::{
     LeaderTransferLimiter, MAX_PROMOTION_LAG, best_successor, must_step_down, successor_of_demoted,
-    transfer_leadership, transfer_target, try_transfer,
+    transfer_leadership, transfer_target, transfer_to_target, try_transfer,
 };
 use super::leader_transfer_backoff::LeaderTransferBackoff;
 use crate::metadata::command::Command;
@@ -198,9 +198,7 @@ async fn advance_group(
         advance_removal(shared, image, replica, partition, leaver, &status, limiter).await;
     } else if remove_stray_members(replica, image, partition, &status).await {
     } else if let Some(to) = transfer_target(shared, image, partition, &status, replica, limiter) {
-        if try_transfer(shared, replica, partition, to, limiter).await && to == partition.preferred {
-            locked(limiter).backoff.record_attempt(replica.group(), Instant::now());
-        }
+        transfer_to_target(shared, image, replica, partition, to, limiter).await;
     } else {
         // A leader without a successor can also go idle: a new candidate shows up as a change in the Raft metrics,
         // the image or the peer states. Otherwise every step of a broker replacement would check all partitions.

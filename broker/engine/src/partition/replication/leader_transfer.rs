@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::leader_transfer_backoff::LeaderTransferBackoff;
+use crate::metadata::feature_level::LEASE_TRANSFER;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
@@ -100,6 +101,9 @@ pub(super) fn transfer_target(
         return best_successor(shared, image, partition, status);
     }
     let preferred = partition.preferred;
+    if preferred == replica.id() || !partition.isr.contains(&preferred) {
+        replica.balancing_gate.reset();
+    }
     // Only an intact replica takes over, or two damaged ones would pass the leadership back and forth.
     let damage = &replica.core().log.damage;
     if damage.is_confirmed() {
@@ -200,6 +204,30 @@ pub(crate) async fn step_down(shared: &PartitionManagerContext, replica: &Replic
     };
     if let Some(to) = best_successor(shared, &image, partition, &status) {
         transfer_leadership(shared, replica, partition, to).await;
+    }
+}
+
+/// Transfers leadership to the result of [`transfer_target`]. Queues can postpone a transfer that only balances leaders.
+pub(super) async fn transfer_to_target(
+    shared: &PartitionManagerContext,
+    image: &MetadataImage,
+    replica: &Replica,
+    partition: &Partition,
+    to: ReplicaId,
+    limiter: &Mutex<LeaderTransferLimiter>,
+) {
+    let ignores_leases = image.feature_level >= LEASE_TRANSFER
+        || must_step_down(shared, image, replica)
+        || replica.core().log.damage.is_confirmed()
+        || shared.groups.peers().is_demoted(shared.broker);
+    let transfer = Box::pin(try_transfer(shared, replica, partition, to, limiter));
+    let was_attempted = if ignores_leases {
+        transfer.await
+    } else {
+        replica.balancing_gate.try_run(replica.leader_epoch(), transfer).await.unwrap_or(false)
+    };
+    if was_attempted && to == partition.preferred {
+        locked(limiter).backoff.record_attempt(replica.group(), Instant::now());
     }
 }
 

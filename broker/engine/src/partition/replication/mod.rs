@@ -3,6 +3,7 @@
 pub(crate) mod group_reconfiguration;
 pub(crate) mod isr_lag_calculation;
 pub(crate) mod isr_report;
+pub(crate) mod leader_balancing_gate;
 pub(crate) mod leader_report;
 pub(crate) mod leader_transfer;
 pub(crate) mod leader_transfer_backoff;

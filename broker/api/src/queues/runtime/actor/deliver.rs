@@ -75,6 +75,9 @@ impl PendingLeasedDelivery {
     /// Confirms that this broker has led the partition since the dispatcher was created, so no other leader
     /// can have acknowledged these records.
     async fn confirm_leadership(&self) -> Result<(), ApiError> {
+        if self.replica.balancing_gate.is_transferring() {
+            return Err(not_leader_error());
+        }
         self.leader_check.confirm(&self.replica).await?;
         if self.replica.leader_epoch() == self.epoch { Ok(()) } else { Err(not_leader_error()) }
     }

@@ -203,8 +203,9 @@ impl QueueTask {
                 .for_each(QueueDispatcher::clear_cache);
         }
         let now = Instant::now();
-        let (id, ops, version) = (self.queue.id, &self.ops, self.api.metadata_version());
         let level = self.api.access.deps().metadata.image().feature_level;
+        self.postpone_leader_balancing(level);
+        let (id, ops, version) = (self.queue.id, &self.ops, self.api.metadata_version());
         let transfers_leases = self.serves_clients() && level >= feature_level::LEASE_TRANSFER;
         for partition in self.partitions.values_mut() {
             partition.update_budget(&self.read_ahead);

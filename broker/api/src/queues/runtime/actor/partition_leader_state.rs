@@ -12,7 +12,7 @@ use engine::queue::{
     RecordRetryState,
 };
 use mutant::Mutant;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedRwLockReadGuard, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
@@ -66,6 +66,8 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) outbox: BufferedAckChanges,
     pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
     pub(crate) lease_transfer: LeaseTransferState,
+    /// Postpones leader balancing while workers hold leases that cannot be transferred.
+    pub(crate) balancing_guard: Option<OwnedRwLockReadGuard<()>>,
     /// Each delivery in flight holds a clone.
     pub(crate) delivery_token: Arc<()>,
     /// Settlements that arrived before [`QueuePartitionLeaderState::can_settle`].
@@ -343,6 +345,7 @@ impl QueuePartitionLeaderState {
             outbox: BufferedAckChanges::default(),
             dead_letters: VecDeque::new(),
             lease_transfer: LeaseTransferState::default(),
+            balancing_guard: None,
             delivery_token: Arc::default(),
             deferred: Vec::new(),
             has_ack_state: false,
