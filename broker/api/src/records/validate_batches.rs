@@ -8,13 +8,21 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
 use wire::record::{
-    BatchHeader, Compression, DecompressedBatch, RecordError, RecordView, admit_and_inspect,
-    recompress_batch, split_batches, widen_zstd_window,
+    BATCH_HEADER_LEN, BatchHeader, Compression, DecompressedBatch, RecordError, RecordView,
+    admit_and_inspect, decompress_batch, recompress_batch, seal, split_batches, widen_zstd_window,
 };
+use zstd::zstd_safe::CParameter;
 
 use crate::invalid;
 use crate::records::record_checks::{RecordChecks, RecordViolations};
 use crate::schemas::validator::{RecordValidator, validation_deadline};
+
+/// The largest zstd window that every released reader accepts is 8 MiB.
+const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+/// The position of a batch's length field, which counts the bytes after it.
+const LENGTH_FIELD: std::ops::Range<usize> = 8..12;
+/// The position of the attribute byte that has a batch's codec.
+const CODEC_POS: usize = 22;
 
 type ParsedBatch = (BatchHeader, Bytes);
 
@@ -119,7 +127,7 @@ fn admit(
 fn recompress(topic: &Topic, batch: &[u8], decompress_budget: &mut usize) -> Result<ParsedBatch, ApiError> {
     let max_bytes = INFLATED_BYTES_MAX.min(*decompress_budget);
     let convert = || {
-        let converted = recompress_batch(batch, max_bytes).map_err(validation_error)?;
+        let converted = recompress_compactly(batch, max_bytes).map_err(validation_error)?;
         // The producer has met the topic's limit, so the result only has to be small enough for every broker.
         if converted.len() > BASELINE_BATCH_BYTES_MAX as usize {
             check_batch_size(topic, converted.len())?;
@@ -128,6 +136,34 @@ fn recompress(topic: &Topic, batch: &[u8], decompress_budget: &mut usize) -> Res
     };
     // A small invalid batch can cost as much time as the largest valid one.
     convert().inspect_err(|_| *decompress_budget -= max_bytes)
+}
+
+/// Like [`recompress_batch`], but retries a zstd batch that has become too large for some brokers. The default window
+/// misses distant repetitions that the producer's window covered.
+pub(crate) fn recompress_compactly(batch: &[u8], max_bytes: usize) -> Result<Bytes, RecordError> {
+    let converted = recompress_batch(batch, max_bytes)?;
+    if converted.len() <= batch.len().max(BASELINE_BATCH_BYTES_MAX as usize)
+        || BatchHeader::parse(batch)?.compression()? != Compression::Zstd
+    {
+        return Ok(converted);
+    }
+    let smaller = compress_with_max_window(&decompress_batch(batch, max_bytes)?)
+        .filter(|retried| retried.len() < converted.len() && DecompressedBatch::new(retried).is_ok());
+    Ok(smaller.unwrap_or(converted))
+}
+
+/// Converts an uncompressed batch to zstd. Returns `None` if the encoder fails.
+fn compress_with_max_window(plain: &[u8]) -> Option<Bytes> {
+    let mut encoder = zstd::bulk::Compressor::new(zstd::DEFAULT_COMPRESSION_LEVEL).ok()?;
+    encoder.set_parameter(CParameter::EnableLongDistanceMatching(true)).ok()?;
+    encoder.set_parameter(CParameter::WindowLog(ZSTD_WINDOW_LOG_MAX)).ok()?;
+    let (header, records) = plain.split_at(BATCH_HEADER_LEN);
+    let mut batch = [header, encoder.compress(records).ok()?.as_slice()].concat();
+    let length = u32::try_from(batch.len() - LENGTH_FIELD.end).ok()?;
+    batch[LENGTH_FIELD].copy_from_slice(&length.to_be_bytes());
+    batch[CODEC_POS] |= Compression::Zstd.id();
+    seal(&mut batch);
+    Some(batch.into())
 }
 
 /// Checks the topic's constraints on a batch that this broker has just encoded. Its checksum and records are
@@ -182,13 +218,14 @@ fn validation_error(error: RecordError) -> ApiError {
 mod tests {
     use std::sync::Arc;
 
+    use aws_lc_rs::digest::{SHA256, digest};
     use engine::metadata::command::Command;
     use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
     use engine::metadata::topic::setting_table::{
         DECOMPRESSED_RECORD_BYTES_MAX, TIMESTAMP_AFTER_MAX, TIMESTAMP_BEFORE_MAX,
     };
     use wire::ids::{PartitionIndex, ProducerId};
-    use wire::record::{BATCH_HEADER_LEN, RecordBatchBuilder, seal, validate_batch};
+    use wire::record::{RecordBatchBuilder, validate_batch};
 
     use super::*;
 
@@ -271,6 +308,32 @@ mod tests {
             assert_eq!(validate_batch(stored).unwrap(), *header);
             assert_eq!(zstd::decode_all(&stored[BATCH_HEADER_LEN..]).unwrap(), records);
         }
+    }
+
+    #[test]
+    fn zstd_batch_with_distant_repetitions_stays_within_the_size_limit() {
+        let mut topic = topic_with_limit(TIMESTAMP_AFTER_MAX, 10);
+        topic.config.max_batch_bytes = 4 << 20;
+        let mut incompressible = Vec::new();
+        while incompressible.len() < 3 << 20 {
+            let hash = digest(&SHA256, &incompressible.len().to_le_bytes());
+            incompressible.extend_from_slice(hash.as_ref());
+        }
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        for _ in 0..3 {
+            builder.push(NOW_MS, None, Some(incompressible.as_slice()), &[]);
+        }
+        let plain = builder.build().unwrap();
+        let sent = compress_with_max_window(&plain).unwrap();
+        assert!(
+            recompress_batch(&sent, INFLATED_BYTES_MAX).unwrap().len() > BASELINE_BATCH_BYTES_MAX as usize
+        );
+        let checks = RecordChecks::with_key_check_only(&topic);
+        let (batches, _) = validate_batches(sent, &mut { INFLATED_BYTES_MAX }, &checks, None).unwrap();
+        let (header, stored) = &batches[0];
+        assert_eq!(validate_batch(stored).unwrap(), *header);
+        assert!(stored.len() <= 4 << 20);
+        assert!(zstd::decode_all(&stored[BATCH_HEADER_LEN..]).unwrap() == plain[BATCH_HEADER_LEN..]);
     }
 
     #[test]
