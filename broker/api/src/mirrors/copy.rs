@@ -11,12 +11,14 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicIdPartition};
-use wire::limits::BATCH_BYTES_MAX;
+use wire::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX};
 use wire::record::{
-    BATCH_HEADER_LEN, BatchHeader, Compression, decompress_batch, filler, keys, validate_batch,
+    BATCH_HEADER_LEN, BatchHeader, Compression, DecompressedBatch, decompress_batch, filler, validate_batch,
+    widen_zstd_window,
 };
 
 use super::MirrorLayer;
+use crate::records::validate_batches::recompress_compactly;
 use crate::routing::replica_lookup;
 
 /// Maximum number of offsets that one filler batch covers.
@@ -81,7 +83,7 @@ impl MirrorLayer {
                 end = replica.append_copy(end, Vec::new(), start, deadline).await?;
             }
             // Kafka accepts compression ratios that Altair's readers reject, so such a batch is stored uncompressed.
-            while let Some(index) = self.find_unreadable(&batches).await {
+            while let Some(index) = self.convert_until_unreadable(&mut batches, max_bytes).await {
                 let (readable, batch): (Vec<_>, _) = (batches.drain(..index).collect(), batches.remove(0));
                 if !readable.is_empty() {
                     end = replica.append_copy(end, readable, chunk.log_start.min(end), deadline).await?;
@@ -108,16 +110,40 @@ impl MirrorLayer {
         })
     }
 
-    /// Returns the index of the first compressed batch that a consumer could not decode.
-    async fn find_unreadable(&self, batches: &[Bytes]) -> Option<usize> {
+    /// Applies [`make_readable`] to the compressed batches. Stops at the first one for which that fails, and returns its index.
+    async fn convert_until_unreadable(&self, batches: &mut Vec<Bytes>, max_bytes: usize) -> Option<usize> {
         if !batches.iter().any(|batch| is_compressed(batch)) {
             return None;
         }
-        let batches = batches.to_vec();
-        let find =
-            move || batches.iter().position(|batch| is_compressed(batch) && keys(batch, |_| ()).is_err());
-        self.access.deps().env.io.run(find).await
+        let mut owned = std::mem::take(batches);
+        let convert = move || {
+            let index = owned
+                .iter_mut()
+                .position(|batch| is_compressed(batch) && make_readable(batch, max_bytes).is_none());
+            (owned, index)
+        };
+        let (converted, index) = self.access.deps().env.io.run(convert).await;
+        *batches = converted;
+        index
     }
+}
+
+/// Gives a zstd batch a window that every released consumer accepts. Returns `None`, and leaves the batch unchanged,
+/// if it cannot be decoded or would exceed `max_bytes`.
+fn make_readable(batch: &mut Bytes, max_bytes: usize) -> Option<()> {
+    let decompressed_len = {
+        let decompressed = DecompressedBatch::new(batch).ok()?;
+        decompressed.keys(|_| ()).ok()?;
+        decompressed.records().len()
+    };
+    let header = BatchHeader::parse(batch).ok()?;
+    *batch = match widen_zstd_window(header, batch, decompressed_len) {
+        Some((_, widened)) => widened,
+        None => recompress_compactly(batch, INFLATED_BYTES_MAX)
+            .ok()
+            .filter(|converted| converted.len() <= max_bytes)?,
+    };
+    Some(())
 }
 
 fn is_compressed(batch: &[u8]) -> bool {
@@ -187,7 +213,7 @@ fn fillers(gap: Range<u64>) -> impl Iterator<Item = Bytes> {
 mod tests {
     use bytes::BytesMut;
     use wire::ids::ProducerId;
-    use wire::record::{Compression, RecordBatchBuilder, set_transaction};
+    use wire::record::{Compression, RecordBatchBuilder, seal, set_transaction};
 
     use super::*;
 
@@ -232,6 +258,40 @@ mod tests {
         assert_eq!(layout(2, vec![batch(100..101)], 101, 90), Ok((90, vec![(90..100, 0), (100..101, 1)])));
         assert_eq!(layout(2, Vec::new(), 90, 90), Ok((90, Vec::new())));
         assert_eq!(layout(2, Vec::new(), 2, 90), Ok((2, Vec::new())), "offset 90 may be inside a batch");
+    }
+
+    /// Decodes a zstd batch as a stream, with the declared window and the limit of released consumers.
+    fn decode_strictly(batch: &[u8]) -> Option<Vec<u8>> {
+        let mut decoder = zstd::Decoder::new(&batch[BATCH_HEADER_LEN..]).unwrap();
+        decoder.window_log_max(23).unwrap();
+        let mut records = Vec::new();
+        std::io::copy(&mut decoder, &mut records).ok().map(|_| records)
+    }
+
+    #[test]
+    fn zstd_windows_that_consumers_reject_are_corrected() {
+        let plain = batch(7..5007);
+        let (header, records) = plain.split_at(BATCH_HEADER_LEN);
+        let mut understated = zstd::encode_all(records, 1).unwrap();
+        // The window descriptor for 1 KiB.
+        understated[5] = 0;
+        let (first, rest) = records.split_at(10);
+        let mut oversized = zstd::encode_all(rest, 1).unwrap();
+        // A header with a window of 16 MiB and a content size.
+        let size = u32::try_from(rest.len()).unwrap().to_le_bytes();
+        oversized.splice(4..6, [0x80, 14 << 3].into_iter().chain(size));
+        for frames in [understated, [zstd::encode_all(first, 1).unwrap(), oversized].concat()] {
+            let mut fetched = [header, frames.as_slice()].concat();
+            let length = u32::try_from(fetched.len() - 12).unwrap();
+            fetched[8..12].copy_from_slice(&length.to_be_bytes());
+            fetched[22] = Compression::Zstd.id();
+            seal(&mut fetched);
+            assert!(decode_strictly(&fetched).is_none());
+            let mut stored = Bytes::from(fetched);
+            make_readable(&mut stored, BATCH_BYTES_MAX).unwrap();
+            assert_eq!(validate_batch(&stored).unwrap().base_offset, 7);
+            assert_eq!(decode_strictly(&stored).unwrap(), records);
+        }
     }
 
     #[test]
