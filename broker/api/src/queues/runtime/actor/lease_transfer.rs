@@ -8,11 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::metadata::feature_level::LEASE_TRANSFER;
 use engine::partition::LeaderTransferNotice;
 use engine::queue::AckChange;
 
-use super::QueueTask;
 use super::io_completion::{InFlightOps, QueueIoCompletion};
 use super::partition_leader_state::{LeaseTransferState, QueuePartitionLeaderState};
 
@@ -73,26 +71,4 @@ pub(super) fn begin(
         let _ = tokio::time::timeout(MAX_LEASING_PAUSE, ended.cancelled()).await;
         QueueIoCompletion::TransferEnded(id)
     }));
-}
-
-impl QueueTask {
-    /// Postpones leader balancing for the partitions with leases that cannot be transferred at this feature level.
-    /// Must run before the deliveries of new leases are polled.
-    pub(super) fn postpone_leader_balancing(&mut self, level: u32) {
-        if level >= LEASE_TRANSFER || !self.serves_clients() {
-            return;
-        }
-        for partition in self.partitions.values_mut() {
-            // Until a settlement is written, its worker may need the lease for a retry.
-            let has_leases =
-                partition.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.leased_count() > 0)
-                    || !partition.outbox.is_empty()
-                    || self.writing.contains(&partition.id);
-            if !has_leases {
-                partition.balancing_guard = None;
-            } else if partition.balancing_guard.is_none() {
-                partition.balancing_guard = partition.replica.balancing_gate.try_postpone();
-            }
-        }
-    }
 }

@@ -25,6 +25,26 @@ impl QueueTask {
             && !self.queue.name.0.starts_with(wire::topic_name::INTERNAL_PREFIX)
     }
 
+    /// Postpones leader balancing for the partitions with leases that cannot be transferred at this feature level.
+    /// Must run before the deliveries of new leases are polled.
+    pub(super) fn postpone_leader_balancing(&mut self, level: u32) {
+        if level >= feature_level::LEASE_TRANSFER || !self.serves_clients() {
+            return;
+        }
+        for partition in self.partitions.values_mut() {
+            // Until a settlement is written, its worker may need the lease for a retry.
+            let has_leases =
+                partition.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.leased_count() > 0)
+                    || !partition.outbox.is_empty()
+                    || self.writing.contains(&partition.id);
+            if !has_leases {
+                partition.balancing_guard = None;
+            } else if partition.balancing_guard.is_none() {
+                partition.balancing_guard = partition.replica.balancing_gate.try_postpone();
+            }
+        }
+    }
+
     /// The limit on leased records in each partition. Group settings do not apply to push subscriptions.
     pub(super) fn max_leased(&self) -> usize {
         let image = self.api.access.deps().metadata.image();
