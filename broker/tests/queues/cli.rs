@@ -198,7 +198,7 @@ async fn queue_commands_manage_queues_and_reject_consumer_groups() {
     broker.topic("copies", 1).await;
     run_ok(&broker, "sub create route --topic orders --to copies").await;
     let (_, stderr) = run_err(&broker, "queue delete a route --yes").await;
-    assert!(stderr.contains("altair-cli sub delete"), "{stderr}");
+    assert!(stderr.contains("is a subscription") && stderr.contains(" sub delete"), "{stderr}");
     assert_eq!(run_ok(&broker, "queue list -q").await, "a\nb\nroute\n");
     run_ok(&broker, "sub delete route --yes").await;
 
