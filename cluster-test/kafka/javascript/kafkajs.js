@@ -22,7 +22,7 @@ await runMain(async (scenario) => {
       scenario.onRecord(partition, Number(message.offset), message.key?.toString(), message.value?.toString()),
   });
   await scenario.run(
-    (messages) => producer.send({ topic, messages, compression: kafkajs.CompressionTypes.GZIP }),
+    (messages) => produce(producer, topic, messages),
     (offsets) => commit(scenario, consumer, offsets),
   );
   const [committed] = await admin.fetchOffsets({ groupId, topics: [topic] });
@@ -31,6 +31,21 @@ await runMain(async (scenario) => {
   );
   await Promise.all([consumer.disconnect(), producer.disconnect(), admin.disconnect()]);
 });
+
+/**
+ * Sends the records until every partition has acknowledged its own. If a partition moves to a broker that has already
+ * responded for other partitions of the call, the client omits it from its retry and from the result.
+ * @param {import("kafkajs").Producer} producer
+ * @param {string} topic
+ * @param {{ key: string, value: string }[]} records
+ */
+async function produce(producer, topic, records) {
+  let messages = records.map((record) => ({ ...record, partition: Number(record.key.split("-")[1]) % PARTITIONS }));
+  while (messages.length > 0) {
+    const results = await producer.send({ topic, messages, compression: kafkajs.CompressionTypes.GZIP });
+    messages = messages.filter(({ partition }) => !results.some((result) => result.partition === partition));
+  }
+}
 
 /**
  * Commits until the client succeeds. It sends commits to a dead coordinator until it restarts its consumer, and
