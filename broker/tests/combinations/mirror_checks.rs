@@ -135,7 +135,13 @@ async fn mirror_switchover_under_load_loses_and_duplicates_nothing() {
             ticks.tick().await;
             let value = format!("{partition}-{}", acknowledged.len());
             let record = ProducerRecord::new("orders", value.clone()).partition(partition);
-            match producer.send(record).await.unwrap().await {
+            let started = tokio::time::Instant::now();
+            let result = producer.send(record).await.unwrap().await;
+            // On a slow machine, even that rate would leave the switchover no CPU time.
+            if started.elapsed() > ticks.period() {
+                ticks.reset_after(started.elapsed());
+            }
+            match result {
                 Ok(receipt) => acknowledged.push((receipt.offset.unwrap(), value)),
                 Err(error) => {
                     assert_eq!((error.api().code, error.definite()), (ErrorCode::TopicReadOnly, true));
