@@ -14,7 +14,8 @@ use wire::ids::GroupId;
 use wire::topic_pattern::TopicPattern;
 
 use super::cli::{run, run_json, run_ok};
-use crate::support::rest::{http, send, start_endpoint};
+use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::rest::{get, http, send, start_endpoint};
 use crate::support::{TestBroker, config, poll_until, start_with};
 
 /// Builds a struct from all of its fields, and asserts that each differs from its default. `state` lists the
@@ -400,6 +401,60 @@ fn console_has_every_setting() {
         if !["headers", "discard"].contains(&field) {
             let flag = flag.split(' ').next().unwrap();
             assert!(has_word(&form, field) && has_word(&form, flag), "queue-settings.js lacks {field}");
+        }
+    }
+}
+
+#[test]
+fn guides_describe_every_setting() {
+    let guides = read_source("docs/queues.md") + &read_source("docs/webhooks.md");
+    for (_, _, flag) in [setting_rows(false), setting_rows(true)].concat() {
+        let flag = flag.split(' ').next().unwrap();
+        assert!(has_word(&guides, flag), "queues.md and webhooks.md lack {flag}");
+    }
+}
+
+/// Returns the released feature level that added a setting, if any.
+fn released_level(field: &str) -> Option<u32> {
+    match field {
+        "dead_letter_topic" | "headers" | "batch" | "rate" | "timeout_ms" | "lease_ms" | "max_attempts"
+        | "backoff_initial_ms" | "backoff_max_ms" | "ttl_ms" | "filter" => Some(10),
+        "max_in_flight" | "connect_timeout_ms" | "probe_every_ms" => Some(11),
+        "discard" => Some(12),
+        "decode" => Some(13),
+        _ => None,
+    }
+}
+
+/// An older broker would drop a setting that it does not know.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_setting_is_rejected_below_its_feature_level() {
+    for level in [10, engine::metadata::feature_level::NEWEST - 1] {
+        let data = tempfile::tempdir().unwrap();
+        let mut command = serve_command(data.path());
+        command.env("ALTAIR_FEATURE_LEVEL", level.to_string()).args(["--set", "push.allow=127.0.0.1"]);
+        let (child, _log, started) = spawn_broker(&mut command);
+        let _process = BrokerProcess(child);
+        let started: Value = serde_json::from_str(&started).unwrap();
+        let address = started["http"].as_str().unwrap().parse().unwrap();
+        poll_until(async || get(address, "/health/ready").await.0, |status| *status == 200).await;
+        assert_eq!(send(address, "POST /api/v1/topics", json!({ "name": "dead" })).await.0, 201);
+        for case in QueueCase::both().await {
+            for (field, value, _) in &case.rows {
+                let mut body = case.create_body.clone();
+                body["name"] = json!(format!("{}-{field}", case.command));
+                body[*field] = value.clone();
+                if *field == "max_attempts" {
+                    body["dead_letter_topic"] = json!("dead");
+                }
+                let (status, response) = send(address, &format!("POST {}", case.path), body).await;
+                let is_supported = released_level(field).is_some_and(|added| added <= level);
+                assert_eq!(
+                    status,
+                    if is_supported { 201 } else { 501 },
+                    "{field} at level {level}: {response}"
+                );
+            }
         }
     }
 }

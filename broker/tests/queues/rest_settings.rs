@@ -7,7 +7,7 @@ use crate::support::rest::{http, send};
 use crate::support::start;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn returned_settings_are_accepted_in_requests() {
+async fn returned_queue_settings_are_accepted_in_requests() {
     let broker = start().await;
     let address = http(&broker);
     run_ok(&broker, "topic create dead copy --partitions 1").await;
