@@ -2,13 +2,17 @@ module altair/kafka-clients
 
 go 1.26.0
 
+replace altair/clients/go => ../../../clients/go
+
 require (
+	altair/clients/go v0.0.0
 	github.com/IBM/sarama v1.62.0
 	github.com/twmb/franz-go v1.22.4
 	github.com/twmb/franz-go/pkg/kadm v1.20.1
 )
 
 require (
+	github.com/coder/websocket v1.8.15 // indirect
 	github.com/davecgh/go-spew v1.1.1 // indirect
 	github.com/eapache/go-resiliency v1.7.0 // indirect
 	github.com/hashicorp/go-uuid v1.0.3 // indirect
