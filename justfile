@@ -36,9 +36,10 @@ dev *ARGS:
 sim *ARGS:
     cargo run --release --locked --features cluster-test/mutants --bin sim -- "$@"
 
-# Inject faults into real brokers: `just chaos --help`.
+# Inject faults into real brokers: `just chaos --help`, `just chaos fleet --help`.
 chaos *ARGS:
-    cargo run --release --locked -p cluster-test --bin chaos -- "$@"
+    @if [ "${1:-}" = fleet ]; then exec cluster-test/fleet/run "${@:2}"; fi; \
+      cargo run --release --locked -p cluster-test --bin chaos -- "$@"
 
 # Run a benchmark: `just perf --help`.
 perf *ARGS:

@@ -66,6 +66,13 @@ check_chaos_tests() {
   fi
 }
 
+define fleet quick,full 'Kafka clients and SDKs in a network partition, as root; full: every shape [FAULT... | --help]'
+check_fleet() {
+  use_binaries
+  if is_full && [ $# = 0 ]; then set -- shapes --action both; fi
+  ALTAIR_BINARIES=$bin cluster-test/fleet/run "$@"
+}
+
 define damage-matrix quick,full 'Recovery from damage to each kind of file in a data directory [CELL... | --help]'
 check_damage_matrix() {
   use_binaries

@@ -1,0 +1,168 @@
+"""Takes a fleet through faults, in one round each."""
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from subprocess import TimeoutExpired
+
+from audit import count_stored_values
+from clients import PARTITIONS, ClientSpec
+from faults import Fault, Roles
+from fleet import Fleet
+from harness.cluster import BROKERS
+from harness.wait import TIMEOUT_SECS, UnavailableError, eventually, require
+from history import ClientResult, Timeline
+
+MIN_DRAIN_TIMEOUT_SECS = 60
+"""Exceeds a lease and a Kafka session, after which a record that seems lost can still be delivered."""
+
+
+@dataclass(frozen=True)
+class Schedule:
+    """The durations of a round."""
+
+    hold_secs: float
+    """Only records that are sent this long after the injection count as progress during the fault."""
+    late_secs: float
+    """The time from the injection to the start of the late clients."""
+    deadline_secs: float
+    """The time after `hold_secs` at which a client without progress is stuck."""
+
+
+@dataclass
+class RoundResult:
+    """The outcome of one fault."""
+
+    fault: str
+    logs: str
+    roles: Roles = field(default_factory=dict)
+    leaders: dict[str, list[int]] = field(default_factory=dict)
+    phase_secs: dict[str, float] = field(default_factory=dict)
+    clients: dict[str, ClientResult] = field(default_factory=dict)
+    stuck: dict[str, list[int]] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
+    has_recovered: bool = False
+    """Whether the cluster and the clients can be used for another round."""
+
+
+class RoundRunner:
+    """Runs consecutive rounds on one cluster."""
+
+    def __init__(self, fleet: Fleet, schedule: Schedule) -> None:
+        """Use a fleet that has no clients yet."""
+        self.fleet, self.cluster, self.schedule = fleet, fleet.cluster, schedule
+        self._generation = 0
+        self._stored: Counter[str] = Counter()
+
+    def run(self, fault: Fault) -> RoundResult:
+        """Inject and heal a fault, and check the clients and the stored records."""
+        result = RoundResult(fault.name, str(self.cluster.logs))
+        try:
+            with self._phase("prepare", result):
+                eventually(lambda: self._prepare(fault, result), backoff_secs=0.5)
+            injected_at = time.monotonic()
+            with self._phase("fault", result), fault.inject(self.cluster, result.roles):
+                self._hold(result)
+                healed_at = time.monotonic()
+            with self._phase("recover", result):
+                is_healthy = self._recover(result)
+            with self._phase("drain", result):
+                cutoff, has_drained = self._drain(result)
+            with self._phase("audit", result):
+                self._audit(Timeline(injected_at, healed_at, cutoff, time.monotonic()), result)
+            result.has_recovered = is_healthy and has_drained
+        except (UnavailableError, RuntimeError, OSError, TimeoutExpired) as error:
+            result.problems.append(f"in the phase {list(result.phase_secs)[-1]}: {error}")
+        return result
+
+    @contextmanager
+    def _phase(self, name: str, result: RoundResult) -> Iterator[None]:
+        self.fleet.log("phase", name, result.fault, result.roles)
+        started = time.monotonic()
+        try:
+            yield
+        finally:
+            result.phase_secs[name] = round(time.monotonic() - started, 1)
+
+    def _prepare(self, fault: Fault, result: RoundResult) -> None:
+        for name, client in list(self.fleet.clients.items()):
+            if not client.spec.is_reused:
+                self.fleet.stop(name)
+        result.leaders, controller = self.cluster.require_spread_leaders(), self.cluster.find_controller()
+        x, y = (broker for broker in BROKERS if broker != controller)
+        result.roles = {"C": controller, "X": x, "Y": y}
+        result.roles["faulty"] = result.roles[fault.faulty_role]
+        self._generation += 1
+        for spec in self.fleet.specs:
+            if self._name_client(spec) not in self.fleet.clients:
+                self.cluster.prepare_client(self._name_client(spec), spec)
+                if not spec.is_late:
+                    self._start_client(spec, result)
+        if stalled := self._wait_for_progress(TIMEOUT_SECS):
+            raise RuntimeError(f"no progress without a fault: {stalled}")
+        current = (self.cluster.find_leaders(), self.cluster.find_controller())
+        require(current == (result.leaders, controller), "the leaders keep changing without a fault")
+
+    def _name_client(self, spec: ClientSpec) -> str:
+        return spec.name if spec.is_reused else f"{spec.name}-{self._generation}"
+
+    def _start_client(self, spec: ClientSpec, result: RoundResult) -> None:
+        faulty = result.roles["faulty"]
+        partitions = [result.leaders[spec.topic].index(faulty)] if spec.is_pinned else PARTITIONS
+        self.fleet.start(self._name_client(spec), spec, faulty, partitions)
+
+    def _wait_for_progress(self, timeout_secs: float) -> dict[str, list[int]]:
+        now = time.monotonic()
+        return self.fleet.wait_for_clients(lambda history: history.list_stalled_partitions(now), timeout_secs)
+
+    def _hold(self, result: RoundResult) -> None:
+        time.sleep(self.schedule.late_secs)
+        for spec in self.fleet.specs:
+            if spec.is_late:
+                self._start_client(spec, result)
+        time.sleep(max(self.schedule.hold_secs - self.schedule.late_secs, 0))
+        result.stuck = self._wait_for_progress(self.schedule.deadline_secs)
+        if result.stuck:
+            result.problems.append(f"stuck during the fault: {', '.join(result.stuck)}")
+
+    def _recover(self, result: RoundResult) -> bool:
+        try:
+            self.cluster.wait_for_health()
+            self.fleet.log("healthy")
+            eventually(self.cluster.require_spread_leaders, backoff_secs=0.5)
+        except (UnavailableError, RuntimeError) as error:
+            result.problems.append(f"the cluster has not recovered: {error}")
+            return False
+        return True
+
+    def _drain(self, result: RoundResult) -> tuple[float, bool]:
+        # The cutoff includes one record per partition that follows the last leader change.
+        recovered_at = time.monotonic()
+        time.sleep(1 / self.fleet.rate)
+        cutoff = time.monotonic()
+        stalled = self.fleet.wait_for_clients(
+            lambda history: (
+                history.list_stalled_partitions(recovered_at) or history.list_pending_partitions(cutoff)
+            ),
+            max(self.schedule.deadline_secs, MIN_DRAIN_TIMEOUT_SECS),
+        )
+        if stalled:
+            result.problems.append(f"still waiting after healing: {stalled}")
+        return cutoff, not stalled
+
+    def _audit(self, timeline: Timeline, result: RoundResult) -> None:
+        stored = count_stored_values(self.cluster)
+        if missing := self._stored - stored:
+            result.problems.append(f"{missing.total()} records of earlier rounds are missing")
+        self._stored = stored
+        for spec, history in self.fleet.list_histories().items():
+            client = history.finish_round(timeline, stored if spec.is_producer else None)
+            result.clients[spec.name] = client
+            if client.lost:
+                result.problems.append(f"{spec.name} misses acknowledged records, such as {client.lost[0]}")
+            if client.aborted_but_visible:
+                result.problems.append(f"aborted records are visible: {client.aborted_but_visible}")
+            if client.duplicated and spec.role == "transactional":
+                result.problems.append(f"records of {spec.name} are stored twice")
