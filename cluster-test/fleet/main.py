@@ -117,7 +117,7 @@ def print_names() -> None:
 
 
 def run_rounds(options: argparse.Namespace) -> Iterator[RoundResult]:
-    """Run all faults. The cluster and the clients are replaced only if they do not recover from one."""
+    """Run all faults. The cluster and the clients are replaced after a slow or failed recovery."""
     faults, settings = deque(options.faults), dict(setting.split("=", 1) for setting in options.set)
     schedule = Schedule(options.hold_secs, options.late_secs, options.deadline_secs)
     while faults:
@@ -131,7 +131,7 @@ def run_rounds(options: argparse.Namespace) -> Iterator[RoundResult]:
             while faults:
                 result = runner.run(faults.popleft())
                 yield result
-                if not result.has_recovered:
+                if not result.is_reusable:
                     break
 
 

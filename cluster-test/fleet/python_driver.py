@@ -29,6 +29,8 @@ class LibrdkafkaClient:
         """Start the client."""
         self.name, self.topic, self.is_running = name, topic, True
         self.settings: dict[str, Any] = {"bootstrap.servers": addresses, "error_cb": self._report_error}
+        if contexts := os.environ.get("LIBRDKAFKA_DEBUG"):
+            self.settings |= {"debug": contexts, "client.id": name}
         poll: Callable[[], None] = self._consume
         if role == "producer":
             self.producer, poll = Producer(self.settings), self._serve_callbacks

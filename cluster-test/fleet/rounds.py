@@ -3,8 +3,9 @@
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from subprocess import TimeoutExpired
 
 from audit import count_stored_values
@@ -15,6 +16,8 @@ from harness.cluster import BROKERS
 from harness.wait import TIMEOUT_SECS, UnavailableError, eventually, require
 from history import ClientResult, Timeline
 
+MAX_RECOVERY_SECS_FOR_REUSE = 15
+"""Altair doubles its backoff each time that it returns a leadership. Beyond this, a new cluster is faster."""
 MIN_DRAIN_TIMEOUT_SECS = 60
 """Exceeds a lease and a Kafka session, after which a record that seems lost can still be delivered."""
 
@@ -43,7 +46,7 @@ class RoundResult:
     clients: dict[str, ClientResult] = field(default_factory=dict)
     stuck: dict[str, list[int]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
-    has_recovered: bool = False
+    is_reusable: bool = False
     """Whether the cluster and the clients can be used for another round."""
 
 
@@ -53,11 +56,12 @@ class RoundRunner:
     def __init__(self, fleet: Fleet, schedule: Schedule) -> None:
         """Use a fleet that has no clients yet."""
         self.fleet, self.cluster, self.schedule = fleet, fleet.cluster, schedule
-        self._generation = 0
+        self._round = self._generation = 0
         self._stored: Counter[str] = Counter()
 
     def run(self, fault: Fault) -> RoundResult:
         """Inject and heal a fault, and check the clients and the stored records."""
+        self._round += 1
         result = RoundResult(fault.name, str(self.cluster.logs))
         try:
             with self._phase("prepare", result):
@@ -67,12 +71,12 @@ class RoundRunner:
                 self._hold(result)
                 healed_at = time.monotonic()
             with self._phase("recover", result):
-                is_healthy = self._recover(result)
+                has_recovered_quickly = self._recover(result)
             with self._phase("drain", result):
                 cutoff, has_drained = self._drain(result)
             with self._phase("audit", result):
                 self._audit(Timeline(injected_at, healed_at, cutoff, time.monotonic()), result)
-            result.has_recovered = is_healthy and has_drained
+            result.is_reusable = has_recovered_quickly and has_drained
         except (UnavailableError, RuntimeError, OSError, TimeoutExpired) as error:
             result.problems.append(f"in the phase {list(result.phase_secs)[-1]}: {error}")
         return result
@@ -91,7 +95,8 @@ class RoundRunner:
             if not client.spec.is_reused:
                 self.fleet.stop(name)
         result.leaders, controller = self.cluster.require_spread_leaders(), self.cluster.find_controller()
-        x, y = (broker for broker in BROKERS if broker != controller)
+        # Taking turns slows the growth of each broker's backoff.
+        x, y = sorted(set(BROKERS) - {controller}, reverse=self._round % 2 == 0)
         result.roles = {"C": controller, "X": x, "Y": y}
         result.roles["faulty"] = result.roles[fault.faulty_role]
         self._generation += 1
@@ -128,14 +133,21 @@ class RoundRunner:
             result.problems.append(f"stuck during the fault: {', '.join(result.stuck)}")
 
     def _recover(self, result: RoundResult) -> bool:
+        """Wait for health and for leaders on every broker. Return whether the cluster is worth reusing."""
+        reuse_deadline = time.monotonic() + MAX_RECOVERY_SECS_FOR_REUSE
         try:
             self.cluster.wait_for_health()
             self.fleet.log("healthy")
-            eventually(self.cluster.require_spread_leaders, backoff_secs=0.5)
+            wait_for_leaders = partial(eventually, self.cluster.require_spread_leaders, backoff_secs=0.5)
+            if self._round == 1:
+                wait_for_leaders()
+            else:
+                with suppress(UnavailableError):
+                    wait_for_leaders(timeout_secs=reuse_deadline - time.monotonic())
         except (UnavailableError, RuntimeError) as error:
             result.problems.append(f"the cluster has not recovered: {error}")
             return False
-        return True
+        return time.monotonic() < reuse_deadline
 
     def _drain(self, result: RoundResult) -> tuple[float, bool]:
         # The cutoff includes one record per partition that follows the last leader change.
