@@ -1,11 +1,15 @@
 //! Logging setup: one process-wide `tracing` subscriber that writes text or JSON. The most recent events are
 //! also kept in memory for diagnostics.
 
+mod stderr_queue;
+
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::future::ready;
-use std::io::{self, IsTerminal, Stderr, StderrLock, Write};
-use std::sync::Mutex;
+use std::io::{self, IsTerminal, Write};
+use std::panic::PanicHookInfo;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -15,6 +19,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 pub use crate::config::LogFormat;
+use stderr_queue::StderrQueue;
 
 /// Capacity of the in-memory log buffer, in bytes. It holds a few thousand events, or about an hour of a busy
 /// broker's log.
@@ -24,11 +29,11 @@ const MAX_BUFFERED_BYTES: usize = 256 << 10;
 static RECENT_EVENTS: Mutex<RecentLogBuffer> =
     Mutex::new(RecentLogBuffer { events: VecDeque::new(), bytes: 0 });
 
-/// The latest log event, if writing it to standard error failed. It changes only while standard error is locked.
-static UNWRITTEN_EVENT: Mutex<Option<String>> = Mutex::new(None);
+/// Set once logging is initialized. From then on, nothing else may write to standard error, which can block.
+static STDERR_QUEUE: OnceLock<StderrQueue> = OnceLock::new();
 
-/// Interval at which a failed write to standard error is retried and its result is recorded.
-const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the progress of the log is checked.
+const WRITE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
@@ -187,12 +192,42 @@ pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(use_colours)
-        .with_writer(|| StderrAndBufferLogWriter(io::stderr()));
+        .with_writer(|| StderrAndBufferLogWriter);
     let installed = match format {
         LogFormat::Text => subscriber.try_init(),
         LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
     };
-    installed.map_err(|_| anyhow::anyhow!("logging is already initialized"))
+    installed.map_err(|_| anyhow::anyhow!("logging is already initialized"))?;
+    let writer = std::thread::Builder::new().name("log-writer".to_owned());
+    writer.spawn(|| STDERR_QUEUE.wait().run_writer()).context("starting the log writer")?;
+    let queue = STDERR_QUEUE.get_or_init(StderrQueue::default);
+    std::panic::set_hook(Box::new(|panic| {
+        queue.push(&format_panic(panic));
+        queue.flush();
+    }));
+    Ok(())
+}
+
+fn format_panic(panic: &PanicHookInfo<'_>) -> String {
+    let backtrace =
+        Some(Backtrace::capture()).filter(|backtrace| backtrace.status() == BacktraceStatus::Captured);
+    let backtrace = backtrace.map(|backtrace| backtrace.to_string()).unwrap_or_default();
+    format!("thread '{}' {panic}\n{backtrace}", std::thread::current().name().unwrap_or("<unnamed>"))
+}
+
+/// Waits for a limited time until the queued events are written. Call it before the process ends.
+pub fn flush() {
+    STDERR_QUEUE.get().into_iter().for_each(StderrQueue::flush);
+}
+
+/// Makes `text` the last line on standard error, even if other threads are still logging. Works without [`init`].
+pub fn write_last_line(text: &str) {
+    match STDERR_QUEUE.get() {
+        Some(queue) => queue.close_with(&format!("{text}\n")),
+        // There is nowhere to report that standard error is closed.
+        None => drop(writeln!(io::stderr(), "{text}")),
+    }
+    flush();
 }
 
 /// Returns this process's most recent log events, oldest first, formatted as they were logged but without
@@ -203,28 +238,13 @@ pub fn recent_events() -> String {
 
 /// Spawns a task that reports failing writes to standard error to the health checks, until `tasks` is cancelled.
 pub fn spawn_write_monitor(tasks: &TaskScope) {
-    // The log writer cannot record its own results, because `TaskFailures` logs while it holds its lock.
-    tasks.every("writing the log", TaskInterval::new(WRITE_RETRY_INTERVAL).start_now(), (), |()| {
-        Box::pin(ready(retry_unwritten_event().map_err(|error| error.to_string())))
+    tasks.every("writing the log", TaskInterval::new(WRITE_CHECK_INTERVAL).start_now(), (), |()| {
+        let result = STDERR_QUEUE.get().map_or(Ok(0), StderrQueue::check);
+        if let Ok(dropped @ 1..) = result {
+            tracing::warn!(dropped, "dropped log events while standard error was not writable");
+        }
+        Box::pin(ready(result.map(drop)))
     });
-}
-
-/// Repeats the latest write if it failed. Otherwise an idle broker, which logs nothing, would not detect a recovery.
-fn retry_unwritten_event() -> io::Result<()> {
-    // Avoid waiting for standard error, which another thread may hold while it writes to a slow reader.
-    if locked(&UNWRITTEN_EVENT).is_none() {
-        return Ok(());
-    }
-    let mut stderr = io::stderr().lock();
-    let event = locked(&UNWRITTEN_EVENT).take();
-    event.map_or(Ok(()), |event| write_event(&mut stderr, &event))
-}
-
-/// Writes an event to standard error, and keeps it for a retry if that fails.
-fn write_event(stderr: &mut StderrLock<'_>, event: &str) -> io::Result<()> {
-    let result = stderr.write_all(event.as_bytes());
-    *locked(&UNWRITTEN_EVENT) = result.is_err().then(|| event.to_owned());
-    result
 }
 
 struct RecentLogBuffer {
@@ -256,21 +276,19 @@ fn strip_colours(event: &str) -> Cow<'_, str> {
 
 /// Writes log events to standard error and to the in-memory buffer. The subscriber writes one event per call.
 /// Events can contain untrusted text, which must not be able to forge an event or control the terminal.
-struct StderrAndBufferLogWriter(Stderr);
+struct StderrAndBufferLogWriter;
 
 impl Write for StderrAndBufferLogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let text = sanitize_event(&text);
         locked(&RECENT_EVENTS).push(&text);
-        // The subscriber would report a failure with `eprintln!`, which panics if standard error is a closed pipe or
-        // a file on a full disk. The event remains available in the buffer.
-        drop(write_event(&mut self.0.lock(), &text));
+        STDERR_QUEUE.get().into_iter().for_each(|queue| queue.push(&text));
         Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        Ok(())
     }
 }
 

@@ -211,6 +211,19 @@ async fn health_warns_of_a_log_on_a_full_disk() {
 }
 
 #[tokio::test]
+async fn broker_serves_and_stops_while_its_log_pipe_is_full() {
+    let (dir, pipe_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let pipe = pipe_dir.path().join("log");
+    mkfifoat(CWD, pipe.as_path(), Mode::RUSR | Mode::WUSR).unwrap();
+    let idle_reader = open_fd(&pipe, OFlags::RDWR | OFlags::NONBLOCK);
+    while rustix::io::write(&idle_reader, b"x").is_ok() {}
+    let log = open_fd(&pipe, OFlags::WRONLY);
+    let (mut process, _) = serve_until_log_warning(dir.path(), log, "standard error is blocked").await;
+    signal(&process.0, Signal::TERM);
+    assert_eq!(wait_for_exit(&mut process.0).code(), Some(0));
+}
+
+#[tokio::test]
 async fn health_warns_of_a_log_on_a_closed_pipe_until_it_is_reopened() {
     let (dir, pipe_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let pipe = pipe_dir.path().join("log");

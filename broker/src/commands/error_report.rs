@@ -1,6 +1,6 @@
 //! Prints the error that ends a command, with the same error code that clients, logs and docs/errors.md use.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 
 use broker::config::ConfigError;
 use broker::node::BrokerStartError;
@@ -15,11 +15,12 @@ pub(super) fn print_error(error: &anyhow::Error) {
         None if error.chain().count() == 1 && error.is::<wire::api_error::ApiError>() => error.to_string(),
         None => format!("error: {error:#}"),
     };
-    let mut err = std::io::stderr();
-    let text =
-        if err.is_terminal() { cli::terminal_escaping::escape_text(&text) } else { text.as_str().into() };
-    // Ignore the error: there is nowhere to report it if standard error is closed.
-    let _ = writeln!(err, "{text}");
+    let text = if std::io::stderr().is_terminal() {
+        cli::terminal_escaping::escape_text(&text)
+    } else {
+        text.as_str().into()
+    };
+    broker::logging::write_last_line(&text);
 }
 
 /// Returns the code of an error, or `None` for a local failure that has no entry in the error table.

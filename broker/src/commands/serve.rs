@@ -1,6 +1,6 @@
 //! `altair serve`: sets up the process and runs one broker until it is stopped.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
@@ -94,7 +94,9 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let outcome = runtime.block_on(run_broker(loaded));
     // Do not wait for disk I/O that is still blocked after the shutdown deadline. It ends with the process.
     runtime.shutdown_background();
-    outcome.map(|()| ExitCode::SUCCESS)
+    outcome?;
+    logging::flush();
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Starts the broker, waits for a signal or a fatal error, and shuts it down.
@@ -135,9 +137,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
                 tracing::error!(%error, "failed to restart the broker process; restart it manually");
             }
             // After a fatal error, exit without transferring leaderships, because the broker's state may be
-            // wrong. Keep standard error locked so that the reason is the last line of output, even if other
-            // threads are still logging.
-            let _stderr_lock = std::io::stderr().lock();
+            // wrong.
             print_error(&anyhow::anyhow!("the broker stopped: {reason}"));
             std::process::exit(1);
         }
@@ -155,9 +155,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
             Ok(())
         }
         signal_name = signals.next() => {
-            // The lock makes the message the last line of output.
-            let mut stderr = io::stderr().lock();
-            let _ = writeln!(stderr, "received {signal_name} again: stopping immediately");
+            logging::write_last_line(&format!("received {signal_name} again: stopping immediately"));
             exit_immediately();
         }
     }
@@ -170,6 +168,7 @@ async fn start_node(config: BrokerConfig, env: Env, signals: &mut StopSignals) -
         started = &mut startup => Ok(started?),
         signal_name = signals.next() => {
             tracing::info!(signal = signal_name, "received a stop signal during startup");
+            logging::flush();
             exit_immediately();
         }
     }
@@ -213,6 +212,7 @@ async fn wait_for_stop_signal(node: &Node, signals: &mut StopSignals, delay: Dur
 /// Replaces this process with a new instance of the same binary, keeping the PID. The old instance ends as in
 /// a crash and releases its lock and ports, and a supervisor does not notice. Returns only if `exec` fails.
 fn reexec(extra_env: Option<(&str, &str)>) -> io::Error {
+    logging::flush();
     match std::env::current_exe() {
         Ok(binary) => Command::new(binary).args(std::env::args_os().skip(1)).envs(extra_env).exec(),
         Err(error) => error,

@@ -61,8 +61,6 @@ impl TaskScope {
                     () = stop.cancelled(), if interval.is_cancel_safe => break,
                     result = pass(&mut state) => result,
                 };
-                // A healthy task, such as the disk watchdog, must not wait for the lock of `TaskFailures`, whose
-                // holder can be writing a log message to a hung disk.
                 if is_failing || result.is_err() {
                     scope.failures().record_until_success(name, TaskSubject::Broker, &result);
                 }
