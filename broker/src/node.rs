@@ -333,6 +333,7 @@ fn load_tls(config: &BrokerConfig) -> Result<Option<Arc<BrokerTlsContext>>, Brok
 fn peer_config(config: &BrokerConfig) -> PeerHeartbeatConfig {
     PeerHeartbeatConfig {
         demotes_when_slow: config.cluster.demote_slow_brokers,
+        serves_without_quorum: config.cluster.serve_without_quorum,
         heartbeat_interval: Duration::from_millis(config.peer.beat_ms),
         dead_timeout: Duration::from_millis(config.peer.dead_ms),
     }

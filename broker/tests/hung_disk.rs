@@ -24,6 +24,7 @@ struct HangingDevice {
     runtime: tokio::runtime::Handle,
     held: Mutex<Option<Vec<DiskJob>>>,
     latency: Mutex<Duration>,
+    disk: Arc<FaultyDisk>,
 }
 
 impl BlockingExecutor for HangingDevice {
@@ -60,9 +61,9 @@ async fn start_cluster(demotes_slow_brokers: bool) -> (Vec<TestBroker>, Vec<Arc<
             runtime: tokio::runtime::Handle::current(),
             held: Mutex::default(),
             latency: Mutex::default(),
+            disk: Arc::new(FaultyDisk::without_crashes()),
         });
-        let mut env =
-            support::environment(Arc::new(FaultyDisk::without_crashes()), Clock::system(), Arc::new(TcpNet));
+        let mut env = support::environment(device.disk.clone(), Clock::system(), Arc::new(TcpNet));
         env.io = BlockingIoRunner::new(device.clone());
         (Box::pin(support::start_in(frontends(&config), config, env)).await.unwrap(), device)
     };
@@ -159,6 +160,7 @@ async fn slow_controller_is_demoted_but_keeps_serving() {
     };
     let checks = async {
         wait_for_condition(slow, other, "broker-slow", "a write to the disk took").await;
+        assert!(slow.get("/health").await.1.contains("it takes them back in "));
         // The broker keeps only the partition that has no other replica.
         wait_for(other, "/api/v1/cluster", |body| {
             body["controller_id"] != id && body["brokers"][index]["leaders"] == 1
@@ -206,6 +208,18 @@ async fn partitions_that_need_the_vote_of_a_demoted_broker_stay_available() {
     .await;
     write_pairs().await;
     assert_eq!(leaderships().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn controller_with_a_full_disk_transfers_its_leadership() {
+    let (brokers, devices) = start_cluster(false).await;
+    let id = get(http(&brokers[0]), "/api/v1/cluster").await.1["controller_id"].as_u64().unwrap();
+    let disk = &devices[usize::try_from(id - 1).unwrap()].disk;
+    disk.set_capacity(disk.bytes_used() + disk.bytes_used() / 40);
+    wait_for(&brokers[0], "/api/v1/cluster", |body| {
+        body["controller_id"].as_u64().is_some_and(|new| new != id)
+    })
+    .await;
 }
 
 async fn assert_clients_are_sent_away(brokers: &[TestBroker], slow_index: usize) {

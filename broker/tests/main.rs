@@ -20,6 +20,7 @@ mod http;
 mod hung_disk;
 mod kafka;
 mod log_gaps;
+mod network_partitions;
 mod queues;
 mod remote_reads;
 mod remote_storage;

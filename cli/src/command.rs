@@ -32,6 +32,7 @@ pub(crate) mod produce;
 pub(crate) mod queue;
 pub(crate) mod quota;
 mod record_format;
+mod revocation_warning;
 pub(crate) mod schema;
 pub(crate) mod schema_conversion;
 pub(crate) mod scrub;

@@ -14,6 +14,7 @@ tests:
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="disk-full"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="disk-failing"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="broker-slow"}', values: "0x30 1x120" }
+      - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="link-broken"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="replica-failed"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="task-failing"}', values: "0x30 1x120" }
       - { series: 'altair_health_conditions{cluster="shop", instance="a", kind="size-limit"}', values: "0x30 1x120" }
@@ -65,6 +66,15 @@ tests:
             exp_annotations:
               summary: The disk of broker a hangs or cannot be read
               runbook: docs/troubleshooting.md#a-disk-hangs-or-cannot-be-read
+              explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairLinkBroken }
+      - eval_time: 2h
+        alertname: AltairLinkBroken
+        exp_alerts:
+          - exp_labels: { cluster: shop, severity: warning }
+            exp_annotations:
+              summary: Running brokers cannot connect to each other
+              runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairBrokerSlow }
       - eval_time: 2h

@@ -67,6 +67,14 @@ groups:
           summary: The disk of broker {{ $labels.instance }} hangs or cannot be read
           runbook: docs/troubleshooting.md#a-disk-hangs-or-cannot-be-read
           explain: altair-cli explain
+      - alert: AltairLinkBroken
+        expr: max by (cluster) (altair_health_conditions{kind="link-broken"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Running brokers cannot connect to each other
+          runbook: docs/troubleshooting.md#writes-fail
+          explain: altair-cli explain
       - alert: AltairBrokerSlow
         expr: altair_health_conditions{kind="broker-slow"} > 0
         for: 1m

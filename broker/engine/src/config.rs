@@ -96,6 +96,10 @@ section! {
         /// [gives up its leaderships](operations.md#slow-brokers) until it recovers. Each broker's value applies
         /// to that broker.
         pub demote_slow_brokers: bool as BoolSetting [AllowedRange::Any] = true;
+        /// Keep serving all clients while this broker cannot reach a majority of the metadata voters. Kafka
+        /// clients can then read from a lone survivor, but stay with a broker that a
+        /// [network partition](network-partitions.md#without-a-majority) has cut off.
+        pub serve_without_quorum: bool as BoolSetting [AllowedRange::Any] = false;
     }
 }
 

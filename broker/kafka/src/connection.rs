@@ -43,18 +43,19 @@ type InFlightResponseFuture = BoxFuture<'static, (ResponseAction, InFlightReques
 /// Serves a client until it disconnects. On shutdown, completes the in-flight requests and then returns.
 pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerState>, client: AdmittedClientConnection) {
     let AdmittedClientConnection { stream, peer_addr, admission, tasks, tls_info, listener } = client;
-    if let Err(error) = api.access.check_joined() {
-        // The client treats this like any connection failure and tries its next known broker.
-        tracing::debug!(from = %peer_addr, %error, "rejected Kafka connection: the broker has not joined the cluster");
-        return;
-    }
     let shutdown = tasks.token();
     let session =
         Arc::new(KafkaConnectionSession::new(listener, peer_addr, tls_info, admission.connection().clone()));
     let connection = KafkaConnection { api, settings, session };
     let (reader, writer) = tokio::io::split(stream);
     let frames = FrameReader::new(reader, admission.in_flight());
-    if let Err(error) = connection.run(frames, writer, shutdown).await {
+    let result = tokio::select! {
+        biased;
+        // Only a closed connection makes every Kafka client ask another broker.
+        () = connection.api.access.withdrawn() => Ok(()),
+        result = connection.run(frames, writer, shutdown) => result,
+    };
+    if let Err(error) = result {
         admission.record_error();
         let is_protocol_error = error.kind() == io::ErrorKind::InvalidData;
         if is_protocol_error && connection.settings.log_limiter.should_log(peer_addr.ip(), error.to_string())
@@ -108,8 +109,6 @@ impl KafkaConnection {
             }
             let muted_until = self.session.muted_until();
             if let Some(frame) = next_frame.take_if(|_| muted_until.is_none()) {
-                // Only a closed connection makes every Kafka client ask another broker.
-                self.api.access.check_not_withdrawn().map_err(io::Error::other)?;
                 let header = match self.session.expects_raw_token() {
                     true => RequestHeader::for_raw_sasl_token(),
                     false => self.read_header(&frame.bytes, &mut context)?,

@@ -48,6 +48,10 @@ impl ConnectionHandler for KafkaServer {
         connection::serve(self.api.clone(), self.settings.clone(), client).boxed()
     }
 
+    fn accepts_connections(&self) -> bool {
+        self.api.access.withdrawal().is_none() && self.api.access.check_joined().is_ok()
+    }
+
     fn alpn_protocol(&self) -> &'static str {
         "kafka"
     }

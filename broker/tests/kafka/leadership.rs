@@ -62,7 +62,7 @@ async fn fetch_in_current_epoch(broker: &TestBroker, consumer: &mut SessionConsu
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_off_leader_makes_producers_refresh_their_metadata() {
-    let mut brokers = cluster_with(3, |_| {}).await;
+    let mut brokers = cluster_with(3, |config| config.cluster.serve_without_quorum = true).await;
     let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
     assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
     let (_, described) = get(http(&brokers[0]), "/api/v1/topics/orders").await;

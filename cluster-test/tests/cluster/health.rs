@@ -241,11 +241,11 @@ async fn partitions_without_a_majority_are_reported_and_reject_writes() -> Resul
     cluster.wait_healthy(&client).await
 }
 
-/// Brokers must stay ready while their partitions accept writes. Otherwise a load balancer would take all of
-/// them out of service.
+/// Brokers that serve without a quorum must stay ready while their partitions accept writes. Otherwise a load
+/// balancer would take all of them out of service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_with_writable_partitions_stay_ready_without_metadata_quorum() -> Result<()> {
-    let mut cluster = TestCluster::start(5).await?;
+    let mut cluster = TestCluster::start_with(5, &[("cluster.serve_without_quorum", "true")]).await?;
     let client = cluster.client().await?;
     cluster.create_topic(&client, "orders", 20, 3).await?;
     cluster.wait_healthy(&client).await?;

@@ -138,6 +138,8 @@ facts! {
         replaceable: Option<bool>,
         /// Whether the broker stopped because its leader lacks entries that the broker has committed.
         has_conflict: Option<bool>,
+        /// Whether the broker is running, but lacks a link to another running broker.
+        has_broken_link: Option<bool>,
         /// When other brokers automatically start rebuilding its replicas, as Unix time in milliseconds.
         replaced_ms: Option<i64>,
         /// The broker's disk usage.
@@ -546,8 +548,14 @@ impl Facts {
 
     /// Returns the ids of the brokers that are down.
     pub(crate) fn down_brokers(&self) -> BTreeSet<u32> {
-        let down = self.brokers.iter().filter(|(_, broker)| broker.presence == BrokerLiveness::Down);
+        let down = self.brokers.iter().filter(|(_, broker)| {
+            broker.presence == BrokerLiveness::Down && broker.has_broken_link != Some(true)
+        });
         down.map(|(id, _)| *id).collect()
+    }
+
+    pub(crate) fn has_broken_link(&self) -> bool {
+        self.brokers.values().any(|broker| broker.has_broken_link == Some(true))
     }
 
     /// Returns the partitions of a topic.

@@ -81,9 +81,14 @@ pub struct SubjectSummary {
 
 impl Diagnosis {
     /// Moves the cause with the given code to the front, if it is still present and has the same impact as
-    /// the current top cause. This keeps repeated diagnoses from flapping.
+    /// the current top cause. This keeps repeated diagnoses from flapping. A broken link always stays first, because
+    /// its effects are visible before it is confirmed.
     pub fn keep_first(&mut self, code: &str) {
-        let top_impact = self.causes.first().map(|cause| cause.impact);
+        let top_impact = self
+            .causes
+            .first()
+            .filter(|cause| cause.code != Code::LinkBroken.name())
+            .map(|cause| cause.impact);
         let position =
             self.causes.iter().position(|cause| cause.code == code && Some(cause.impact) == top_impact);
         if let Some(index) = position {

@@ -76,7 +76,7 @@ pub(crate) fn shell_quote(name: &str) -> String {
 }
 
 /// Formats a list for use in a sentence: `2`, `2 and 3`, `2, 3 and 5`, `2, 3, 5 and 14 more`.
-pub(crate) fn format_list<T: ToString>(items: &[T]) -> String {
+pub fn format_list<T: ToString>(items: &[T]) -> String {
     const MAX_LISTED: usize = 3;
     let names: Vec<String> = items.iter().take(MAX_LISTED).map(ToString::to_string).collect();
     match (names.as_slice(), items.len().saturating_sub(MAX_LISTED)) {

@@ -802,3 +802,23 @@
 - { explain: cluster, expect: cron-skipped, facts: { conditions: [{ kind: cron-skipped, level: degraded, scope: warning, topic: t, message: m }] } }
 - { explain: cluster, expect: cron-ahead, facts: { conditions: [{ kind: cron-ahead, level: degraded, scope: warning, topic: t, message: m }] } }
 - { explain: queue q, expect: poison-record, also: [], facts: { queues: { q: { open: 900, waiting: 900, oldest_ms: 90000 } } } }
+
+- explain: cluster
+  expect: link-broken
+  also: []
+  state: threatened
+  says: [All brokers are up, broker 1 cannot connect to broker 3]
+  facts:
+    brokers: { 1: { has_broken_link: true }, 2: {}, 3: { presence: down, has_broken_link: true } }
+    conditions:
+      - { kind: broker-down, level: degraded, message: broker 3 is down or unreachable }
+      - { kind: link-broken, level: degraded, message: broker 1 cannot connect to broker 3 }
+
+- explain: topic orders
+  expect: link-broken
+  also: [no-majority]
+  state: stopped
+  facts:
+    brokers: { 1: { has_broken_link: true }, 2: {}, 3: { presence: down, has_broken_link: true } }
+    partitions: { orders/0: { replicas: [3], standing: leaderless } }
+    conditions: [{ kind: link-broken, level: degraded, message: broker 1 cannot connect to broker 3 }]

@@ -73,6 +73,12 @@ mutants! {
         "a demoted broker keeps leading the metadata group";
     SlowByFixedThreshold = "slow-by-fixed-threshold", violates "I18 a majority is demoted":
         "a broker demotes itself although its peers are equally slow";
+    ExcludedBrokerServes = "excluded-broker-serves", violates "I19 a broken link":
+        "a broker keeps its clients although the connected majority excludes it";
+    CutOffBrokerServes = "cut-off-broker-serves", violates "I19 a cut-off broker":
+        "a broker keeps its clients although it cannot reach a majority of the voters";
+    OneWayLinkIgnored = "one-way-link-ignored", violates "I19 a one-way link":
+        "a peer counts as alive although only one of the two brokers can open connections";
     LateHeartbeatIgnored = "late-heartbeat-ignored", violates "I18 slow links":
         "a leader abandons a heartbeat after one heartbeat interval";
     VoteNotPersisted = "vote-not-persisted", violates "I2 two votes in one term":

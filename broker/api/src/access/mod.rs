@@ -10,6 +10,7 @@ pub(crate) mod quota_usage;
 pub(crate) mod quotas;
 pub(crate) mod request_admission;
 pub(crate) mod request_context;
+mod service_state;
 pub(crate) mod stale_metadata;
 pub(crate) mod tracing_spans;
 
@@ -22,10 +23,10 @@ use engine::config::EngineConfig;
 use engine::metadata::Metadata;
 use engine::metadata::command::{Command, CommandReply};
 use engine::partition::PartitionManager;
-use engine::raft::RaftGroups;
+use engine::raft::{RaftGroups, ServiceState};
 use engine::runtime::{BrokerTlsContext, Env, TaskFailures};
 use prometheus_client::registry::Registry;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 use wire::api_error::ApiError;
@@ -89,6 +90,7 @@ pub struct AccessLayerState {
     stopping: CancellationToken,
     /// Set permanently once clients should move to other brokers.
     is_leaving: AtomicBool,
+    service_state: watch::Receiver<ServiceState>,
 }
 
 impl Deref for AccessLayer {
@@ -115,6 +117,7 @@ impl AccessLayer {
             started: Instant::now(),
             stopping: CancellationToken::new(),
             is_leaving: AtomicBool::new(false),
+            service_state: deps.groups.peers().watch_local_state(),
             deps,
         }))
     }

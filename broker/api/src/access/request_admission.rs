@@ -45,9 +45,7 @@ impl AccessLayer {
             ));
         }
         self.check_joined()?;
-        if !matches!(operation, Operation::ReadMetrics) {
-            self.check_not_withdrawn()?;
-        }
+        self.check_serves(operation, principal)?;
         if names.is_empty() {
             self.check_credentials(context)?;
             if !operation.is_self_query() {

@@ -58,27 +58,6 @@ impl AccessLayer {
         }))
     }
 
-    /// Fails while this broker has withdrawn from its cluster, because its metadata then names former leaders.
-    ///
-    /// # Errors
-    /// `Unavailable`, on which clients try another broker.
-    pub fn check_not_withdrawn(&self) -> Result<(), ApiError> {
-        if !self.deps().groups.peers().disk_status(self.broker_id).is_withdrawn() {
-            return Ok(());
-        }
-        let message = format!("broker {} serves no clients until its disk responds normally", self.broker_id);
-        Err(ApiError::new(ErrorCode::Unavailable, message)
-            .hint("connect to another broker")
-            .retry_after_ms(RETRY_AFTER_MS))
-    }
-
-    /// Returns true if clients that can choose their broker should use another one, because this broker is demoted,
-    /// has a full or failing disk, or is poorly connected to its cluster.
-    #[must_use]
-    pub fn is_impaired(&self) -> bool {
-        self.deps().groups.peers().is_locally_impaired()
-    }
-
     /// Fails until this broker has joined its cluster, because until then it cannot tell whether a topic
     /// exists.
     ///

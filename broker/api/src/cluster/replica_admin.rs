@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engine::metadata::image::{MetadataImage, Partition, Replica, Topic};
-use engine::raft::{RaftGroupError, RaftGroupStatus, RaftRole};
+use engine::raft::{RaftGroupError, RaftGroupStatus, RaftRole, ServiceState};
 use engine::security::ResourceKind;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -307,10 +307,16 @@ impl Api {
         let (topic, partition, to) = resolve_transfer_target(&image, request)?;
         let group = partition.group;
         if to.broker != self.access.broker_id {
-            if self.access.deps().groups.peers().is_demoted(to.broker) {
-                let message = format!("broker {} is slow and would give up the leadership again", to.broker);
+            let obstacle = match self.access.deps().groups.peers().service_state(to.broker) {
+                ServiceState::Demoted => Some("is slow"),
+                ServiceState::Withdrawn(_) => Some("has withdrawn"),
+                _ => None,
+            };
+            if let Some(obstacle) = obstacle {
+                let message =
+                    format!("broker {} {obstacle} and would give up the leadership again", to.broker);
                 return Err(ApiError::new(ErrorCode::Conflict, message)
-                    .hint("retry when the cluster's health no longer reports the broker as slow"));
+                    .hint("retry when the cluster's health no longer reports the broker"));
             }
             let _transfer = match self.access.deps().partitions.by_group(group) {
                 Some(replica) => Some(replica.transfer_subscribers.prepare(replica.group()).await),

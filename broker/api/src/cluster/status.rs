@@ -253,8 +253,12 @@ fn merge_conditions(
             }
         }
     }
+    if conditions.iter().any(|condition| condition.is(Code::LinkBroken)) {
+        let down = conditions.iter_mut().filter(|condition| condition.is(Code::BrokerDown));
+        down.for_each(|condition| condition.message.push_str(", or is behind a broken link"));
+    }
     if conditions.iter().any(|condition| {
-        [Code::BrokerDown, Code::NoQuorum].iter().any(|code| condition.is(*code))
+        [Code::BrokerDown, Code::NoQuorum, Code::LinkBroken].iter().any(|code| condition.is(*code))
             && condition.broker.is_none()
     }) {
         conditions.retain(|condition| condition.scope != ConditionScope::Peers);
@@ -263,6 +267,7 @@ fn merge_conditions(
         (
             std::cmp::Reverse(condition.level),
             !condition.is(Code::LogConflict),
+            !condition.is(Code::LinkBroken),
             condition.scope == ConditionScope::Warning,
         )
     });

@@ -151,6 +151,7 @@ impl QueueLayer {
                     tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF)).await;
                 }
                 self.wait_ready_any(&leaders, &mut images, &queue, until).await;
+                self.access.check_not_withdrawn()?;
                 if self.access.is_stopping() {
                     return Ok(ReceiveResponse::default());
                 }
@@ -281,6 +282,7 @@ impl QueueLayer {
             // Partition leaders may have changed, or the queue may have been deleted.
             _ = timeout_at(until, images.changed()) => {}
             () = self.access.stopping() => {}
+            () = self.access.withdrawn() => {}
         }
     }
 

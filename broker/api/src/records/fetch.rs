@@ -211,6 +211,14 @@ impl RecordsLayer {
                 tokio::task::yield_now().await;
                 continue;
             }
+            if !needs_download && let Err(error) = self.access.check_not_withdrawn() {
+                // New records may arrive only at other brokers.
+                partitions
+                    .iter_mut()
+                    .filter(|_| bytes == 0)
+                    .for_each(|partition| partition.set_result(Err(error.clone())));
+                break;
+            }
             let growth = poll_fn(|context| {
                 task.register(context.waker());
                 let has_grown = partitions.iter_mut().any(|partition| partition.poll_growth(task));
@@ -220,6 +228,7 @@ impl RecordsLayer {
                 biased;
                 () = growth => {}
                 () = self.access.stopping() => {}
+                () = self.access.withdrawn(), if !needs_download => {}
                 () = tokio::time::sleep_until(until) => {}
             }
         }

@@ -110,7 +110,10 @@ impl RecordsLayer {
             let result = self.try_produce(topic, partition, produce).await;
             let is_unknown = result.as_ref().is_err_and(|error| error.code == ErrorCode::OutcomeUnknown);
             let should_retry = result.as_ref().is_err_and(is_leader_change) || is_idempotent && is_unknown;
-            if !should_retry || Instant::now() + RETRY_BACKOFF >= retry_deadline {
+            if !should_retry
+                || Instant::now() + RETRY_BACKOFF >= retry_deadline
+                || self.access.withdrawal().is_some()
+            {
                 return result.map_err(|error| unknown_outcome.unwrap_or(error));
             }
             if is_unknown {

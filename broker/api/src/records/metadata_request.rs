@@ -35,7 +35,7 @@ impl RecordsLayer {
     pub fn metadata(&self, context: &RequestContext, topics: &[String]) -> Result<ClusterMetadata, ApiError> {
         self.access.admit(context, Operation::GetMetadata, &[])?;
         let image = self.access.deps().metadata.image();
-        let mut brokers = self.routing.all_brokers(&image);
+        let mut brokers = self.routing.brokers_for_clients(&image);
         if !self.access.may_describe(context, ResourceKind::Cluster, CLUSTER_RESOURCE) {
             // A client without cluster permissions needs only the brokers' addresses.
             for broker in &mut brokers {

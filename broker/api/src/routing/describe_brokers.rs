@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use engine::metadata::image::{BrokerEntry, BrokerState, MetadataImage, Partition, Topic};
-use engine::raft::{AdvertisedListeners, PeerLiveness};
+use engine::raft::AdvertisedListeners;
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -71,11 +71,21 @@ pub struct BrokerWithHostedPartitions {
 }
 
 impl RoutingLayer {
-    /// All brokers in `image`, ordered by ID. A broker that the failure detector considers dead is reported
+    /// All brokers in `image`, ordered by ID. A peer that is dead or has withdrawn is reported
     /// as fenced, even if the metadata does not say so yet.
     pub(crate) fn all_brokers(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
         let counts = BrokerReplicaCounts::from_image(image);
         image.brokers.values().map(|entry| self.describe_with_liveness(image, &counts, entry)).collect()
+    }
+
+    /// Like [`RoutingLayer::all_brokers`], for clients, which forget fenced brokers. Without a quorum, this broker may
+    /// be the one that is cut off, so it reports only the brokers that the cluster has fenced.
+    pub(crate) fn brokers_for_clients(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
+        if self.access.deps().metadata.quorum().lost_for.is_none() {
+            return self.all_brokers(image);
+        }
+        let counts = BrokerReplicaCounts::from_image(image);
+        image.brokers.values().map(|entry| describe_entry(image, &counts, entry)).collect()
     }
 
     fn describe_with_liveness(
@@ -85,7 +95,9 @@ impl RoutingLayer {
         entry: &BrokerEntry,
     ) -> BrokerDescription {
         let mut description = describe_entry(image, counts, entry);
-        if self.access.deps().groups.peers().liveness(entry.id) == PeerLiveness::Dead {
+        if entry.id != self.access.broker_id
+            && !self.access.deps().groups.peers().service_state(entry.id).serves_clients()
+        {
             description.state = BrokerState::Fenced;
         }
         description

@@ -5,8 +5,8 @@
 //! raised on request ([`Command::RaiseLevel`]) once every broker supports the new one. An unused cluster
 //! raises its level automatically, because there is no reason to downgrade it.
 //!
-//! No distributed build uses the levels between 1 and 10. Levels up to 14 are frozen, because distributed builds
-//! support them, so a new feature needs level 15.
+//! No distributed build uses the levels between 1 and 10. Levels up to 15 are frozen, because distributed builds
+//! support them, so a new feature needs level 16.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use super::image::MetadataImage;
 /// The level of a newly formed cluster, and of a broker whose handshake does not announce one.
 pub const FIRST: u32 = 1;
 /// The highest level that this build supports.
-pub const NEWEST: u32 = 15;
+pub const NEWEST: u32 = 16;
 
 /// Declares each feature's level as a constant, and lists the descriptions that `cluster upgrade status` shows. The
 /// comment on a row says what older brokers cannot handle, unless that is the whole feature.
@@ -185,17 +185,21 @@ features! {
     STORED_SEQUENCE_CONFLICTS = 15, "KafkaJS and similar producers keep working after they reuse sequence numbers";
     /// Adds a field of the registration, [`Command::EvictTransactionalIds`], [`Command::ReportLogStart`] and a snapshot section.
     CLUSTER_LIMITS = 15, "higher, configurable limits on consumer groups and transactional IDs";
+
+    /// Heartbeats carry the broken links of their sender.
+    LINK_REPORTS = crate::raft::LINK_REPORTS_LEVEL, "a broker outside the connected majority sends its clients to other brokers";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them
 /// support a rolling upgrade to this build, so every level check is still needed.
-const RELEASED: [(&str, u32); 6] = [
+const RELEASED: [(&str, u32); 7] = [
     ("0.1.0", 1),
     ("0.1.0+30eb6ad", 10),
     ("0.1.0+83eea651", 11),
     ("0.1.0+c44ff47c", 12),
     ("0.1.0+c17f2893", 13),
     ("0.1.0+4d419b84", 14),
+    ("0.1.0+8634c95e", 15),
 ];
 
 /// Returns the features that this build knows to be enabled by raising the level from `from` to `to`.

@@ -229,8 +229,13 @@ impl Replica {
         // A chunk may be written even if an earlier one failed, so the outcome is known only once every chunk
         // has a result.
         let mut failed: Option<ApiError> = None;
+        // A broker that has withdrawn may not learn the outcome until it returns.
+        let gives_up = || {
+            is_idempotent && self.has_successor()
+                || !self.core.groups.peers().service_state(self.core.broker).serves_clients()
+        };
         for handle in queued {
-            match await_chunk(handle, deadline, || is_idempotent && self.has_successor()).await {
+            match await_chunk(handle, deadline, gives_up).await {
                 Ok(result) => receipt.add(result),
                 Err(error) if failed.is_none() || !error.definite() => failed = Some(error),
                 Err(_) => {}

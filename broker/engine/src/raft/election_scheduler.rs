@@ -21,6 +21,7 @@ use super::peer::failure_detector::PeerLiveness;
 use super::peer::partner_table::{PartnerTable, group_partners};
 use super::peer::peer_registry::{ElectionTrigger, PeerTransportState};
 use super::running_group::{GroupElectionView, RunningGroup, RunningGroupTable};
+use super::service::state::ServiceState;
 
 /// Interval between sweeps over the active groups.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,6 +87,7 @@ impl PendingElection {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct ObservedPeer {
     liveness: PeerLiveness,
+    has_withdrawn: bool,
     process_count: u64,
     link_count: u64,
 }
@@ -155,6 +157,7 @@ impl ElectionScheduler {
         for (broker, health) in self.links.failure_detector.health() {
             let current = ObservedPeer {
                 liveness: health.liveness,
+                has_withdrawn: self.links.service_state(broker).withdrawal().is_some(),
                 process_count: health.process_count,
                 link_count: health.link_count,
             };
@@ -168,7 +171,11 @@ impl ElectionScheduler {
                 self.active.activate_all();
                 self.on_broker_lost(broker, restarted);
             }
-            if linked {
+            // An idle leader may have been replaced by a broker that it cannot reach. The response tells it so.
+            let has_withdrawn = current.has_withdrawn && previous.is_some_and(|b| !b.has_withdrawn);
+            let revived = current.liveness != PeerLiveness::Dead
+                && previous.is_some_and(|b| b.liveness == PeerLiveness::Dead);
+            if linked || has_withdrawn || revived && health.connected {
                 let announcement = LeaderAnnouncement::new(&self.links.groups, broker);
                 announce(&self.links.groups, &announcement).await;
                 self.announcements.insert(broker, announcement);
@@ -288,14 +295,15 @@ impl ElectionScheduler {
                 self.links.env.fatal.stop(stopped);
             }
             if summary.transfer_stuck {
-                let group = RaftGroupId(group);
-                tracing::warn!(group = %group, "leadership transfer is stuck; stepping down");
                 stuck.push(running);
             } else if self.needs_leader(group, &summary) {
                 self.schedule_election(group, &summary);
             }
         }
         self.publish_partners();
+        if !stuck.is_empty() {
+            tracing::warn!(groups = stuck.len(), "leadership transfers are stuck; stepping down");
+        }
         run_in_batches(stuck, |running| async move { running.step_down().await }).await;
     }
 
@@ -344,14 +352,16 @@ impl ElectionScheduler {
     }
 
     /// Returns the live voters in rank order. The order starts at the previous leader's ID and wraps around,
-    /// so that the groups of a dead broker are spread over the remaining brokers. Demoted brokers come last.
+    /// so that the groups of a dead broker are spread over the remaining brokers. Demoted and then withdrawn
+    /// brokers come last.
     fn candidates(&self, summary: &GroupElectionView, old_leader: Option<ReplicaId>) -> Vec<ReplicaId> {
         let mut ranked: Vec<_> = summary
             .voters()
             .filter(|(replica, broker)| *replica == summary.replica_id || self.links.is_alive(*broker))
             .map(|(replica, broker)| {
                 (
-                    self.links.is_demoted(broker),
+                    // Brokers can disagree on which of them is impaired, but must agree on the order.
+                    self.links.service_state(broker).max(ServiceState::Impaired),
                     old_leader.is_some_and(|old_leader| replica < old_leader),
                     replica,
                 )
@@ -439,7 +449,7 @@ impl ElectionScheduler {
             election.due = now + Duration::from_millis(RETRY_BACKOFF_MS + jitter);
             return None;
         }
-        let pre_vote = election.needs_pre_vote(self.links.performance.is_impaired());
+        let pre_vote = election.needs_pre_vote(self.links.is_locally_impaired());
         election.due = now
             + Duration::from_millis(
                 (RETRY_BACKOFF_MS << election.attempts.min(4)) + duration_ms + rank_delay_ms + jitter,

@@ -30,6 +30,7 @@ use super::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReserva
 use super::peer::state::PeerHeartbeatConfig;
 use super::purge_deadline::PurgeDeadline;
 use super::running_group::RunningGroup;
+use super::service::monitor::ServiceMonitor;
 use super::snapshot_transfer::SnapshotExchange;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
@@ -106,7 +107,7 @@ impl RaftGroups {
         links.wal_witness.set_local_wal(wal.clone());
         let tasks = &links.tasks;
         tasks.spawn("peer-listener", acceptor::listen(links.clone(), listener));
-        tasks.spawn("peer-silence", links.run_failure_detector());
+        tasks.spawn_until_stopped("service-monitor", ServiceMonitor::new(links.clone()).run());
         tasks.spawn("elections", ElectionScheduler::new(links.clone(), trigger_rx).run());
         tasks.spawn_until_stopped(
             "performance-monitor",
@@ -267,7 +268,7 @@ impl RaftGroups {
     /// successor only after its slow disk has stored the new vote, and clients should not wait for that.
     #[must_use]
     pub fn successor_if_impaired(&self, group: RaftGroupId) -> Option<ReplicaId> {
-        if !self.0.links.performance.is_impaired() {
+        if !self.0.links.is_locally_impaired() {
             return None;
         }
         self.running_group(group).ok()?.transfer_target()

@@ -20,6 +20,7 @@ mod peer;
 mod purge_deadline;
 mod running_group;
 mod safety_violation_check;
+mod service;
 pub(crate) mod snapshot_buffer;
 mod snapshot_transfer;
 pub(crate) mod transport;
@@ -49,6 +50,9 @@ pub(crate) use peer::state::{
     BrokerRemovedError, LOST_DATA_DETECTION_LEVEL, SLOW_HEARTBEATS_LEVEL, UnsupportedFeatureLevel,
 };
 pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
+pub(crate) use service::report::LINK_REPORTS_LEVEL;
+pub use service::state::{ServiceState, WithdrawalCause};
+pub use service::table::BrokenLink;
 pub use snapshot_transfer::{
     MAX_MANIFEST_BYTES, MAX_RANGE_BYTES, OfferedSnapshot, SnapshotExchange, SnapshotRangeFetcher,
 };

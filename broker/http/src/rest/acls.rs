@@ -9,6 +9,7 @@ use wire::error_code::ErrorCode;
 use super::framework::deprecation::merge_alias;
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{ParameterSpec, quote_input};
+use super::framework::warning_header::warn;
 use crate::problem_json::HttpProblem;
 use crate::response_struct_macro::document;
 
@@ -169,6 +170,7 @@ async fn add(req: RestRequest, body: AddAclRuleBody) -> Result<JsonResponse<AclR
         host: or_wildcard(host),
     };
     let changed = req.api.access.alter_acls(&req.context, vec![rule], true).await?;
+    warn(req.api.access.revocation_warning());
     Ok(AclRuleList { rules: changed.into_iter().map(AclRuleDocument::from).collect() }.into())
 }
 
@@ -183,6 +185,7 @@ async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProbl
         return Ok(AclRuleList { rules: Vec::new() }.into());
     }
     let changed = req.api.access.alter_acls(&req.context, matching, false).await?;
+    warn(req.api.access.revocation_warning());
     Ok(AclRuleList { rules: changed.into_iter().map(AclRuleDocument::from).collect() }.into())
 }
 

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
+use super::framework::warning_header::warn;
 use crate::problem_json::HttpProblem;
 use crate::response_struct_macro::document;
 
@@ -103,6 +104,7 @@ async fn update(
             return Err(HttpProblem::invalid("no changes specified", "set roles, password or both"));
         }
     }
+    warn(req.api.access.revocation_warning());
     Ok(UpdateUserResultDocument { changed: name }.into())
 }
 
@@ -117,5 +119,6 @@ struct UpdateUserResultDocument {
 async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteUserResultDocument>, HttpProblem> {
     let name = req.path_param("user");
     req.api.access.delete_user(&req.context, name.clone()).await?;
+    warn(req.api.access.revocation_warning());
     Ok(DeleteUserResultDocument { deleted: name }.into())
 }

@@ -10,6 +10,7 @@ use wire::pb;
 
 use self::args::TokenCommand;
 use super::format_helpers::{non_empty, nonzero_time};
+use super::revocation_warning::warn_of_unreached_brokers;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row, kind};
@@ -62,6 +63,8 @@ pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Resu
                 let json = json!({ "id": id, "deleted": true });
                 Ok(Row::from_json_with_cells(&TOKENS, json, [("USER", "deleted".to_owned())]))
             };
+            // Afterwards, the caller's own token may be invalid.
+            warn_of_unreached_brokers(context).await;
             context.show_each(&TOKENS, &ids, delete).await
         }
     }

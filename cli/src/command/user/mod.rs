@@ -8,6 +8,7 @@ use wire::pb;
 
 use self::args::UserCommand;
 use super::format_helpers::nonzero_time;
+use super::revocation_warning::warn_of_unreached_brokers;
 use crate::command::acl::split_principals;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
@@ -47,6 +48,8 @@ pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Resul
             let password = password.read(&name)?;
             context.log_request("Security/ChangePassword", &name);
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
+            // Afterwards, the caller's own password may be invalid.
+            warn_of_unreached_brokers(context).await;
             context.client()?.security().change_password(request).await?;
             stderr_messages::note(&format!(
                 "changed the password of {name}; sessions that used the old password have ended"
@@ -64,6 +67,9 @@ async fn put_user(context: &CommandContext, request: pb::PutUserRequest) -> Resu
     context.log_request("Security/PutUser", &request.name);
     let (name, is_new) = (request.name.clone(), !request.exists);
     let user = context.client()?.security().put_user(request).await?;
+    if !is_new {
+        warn_of_unreached_brokers(context).await;
+    }
     let has_no_roles = is_new && user.roles.is_empty();
     let name = shell_quote(&name).unwrap_or_default();
     let next = format!("next: altair-cli acl add --principal {name} --allow read,write --topic orders");
@@ -96,5 +102,7 @@ async fn delete(context: &CommandContext, names: &[String], yes: bool) -> Result
         let json = json!({ "name": name, "deleted": true });
         Ok(Row::from_json_with_cells(&USERS, json, [("PASSWORD", "deleted".to_owned())]))
     };
-    context.show_each(&USERS, names, delete).await
+    let result = context.show_each(&USERS, names, delete).await;
+    warn_of_unreached_brokers(context).await;
+    result
 }

@@ -15,7 +15,10 @@ pub(super) fn remaining_causes(facts: &Facts, subject: &DiagnosisSubject, found:
     let has_outage =
         found.iter().any(|cause| outage::is_outage(cause) || cause.code == Code::BrokerDown.name());
     let is_explained = |condition: &HealthCondition| {
-        has_outage && OUTAGE_EFFECTS.iter().any(|code| condition.is(*code))
+        // The rule for broken links runs last, and a broker behind such a link only looks down.
+        condition.is(Code::LinkBroken)
+            || condition.is(Code::BrokerDown) && facts.has_broken_link()
+            || has_outage && OUTAGE_EFFECTS.iter().any(|code| condition.is(*code))
             || found.iter().any(|cause| cause.kind == condition.kind && (cause.impact <= impact(condition)))
     };
     let relevant = facts.conditions.iter().filter(|condition| concerns(facts, condition, subject));

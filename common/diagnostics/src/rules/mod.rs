@@ -1,6 +1,7 @@
 //! The diagnostic rules, with one file per kind of subject. Each rule finds causes in the facts independently
 //! of the others. Ranking happens later.
 
+mod broken_links;
 mod conditions;
 mod findings;
 mod key_index;
@@ -32,6 +33,7 @@ const CLUSTER_LAG_THRESHOLD_MS: u64 = 60_000;
 pub(crate) fn evaluate(facts: &Facts, subject: &DiagnosisSubject) -> RuleFindings {
     let mut findings = apply_rules(facts, subject);
     findings.causes.extend(conditions::remaining_causes(facts, subject, &findings.causes));
+    broken_links::add_causes(facts, subject, &mut findings);
     findings
 }
 

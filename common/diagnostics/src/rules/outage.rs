@@ -206,7 +206,7 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
             "Reads and writes continue, but topic changes and leader updates are blocked.".to_owned()
         }
         0 => "Reads and writes continue.".to_owned(),
-        _ if !single_replica.is_empty() && down.is_empty() => format!(
+        _ if !single_replica.is_empty() && down.is_empty() && !facts.has_broken_link() => format!(
             "{} had no other replica. If the disk was replaced or quarantined, save its records with altair-cli log \
              dump, and then use altair-cli partition recover.",
             format_list(&single_replica)

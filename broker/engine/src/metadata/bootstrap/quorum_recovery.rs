@@ -30,7 +30,7 @@ use wire::ids::{BrokerId, RaftGroupId};
 use super::recovery_epoch::start_recovery_epoch;
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse, VoterRecoveryStatus};
 use crate::metadata::shared_context::{METADATA_SERVICE, SharedMetadataContext};
-use crate::raft::{PeerLiveness, PeerRpcError, RaftRole};
+use crate::raft::{PeerRpcError, RaftRole};
 
 /// Timeout for a live broker to report its voter status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -186,7 +186,7 @@ pub(crate) async fn plan_recovery(core: &SharedMetadataContext) -> Result<Quorum
                 continue;
             }
             Err(PeerRpcError::Unreachable(_) | PeerRpcError::Timeout(_))
-                if core.groups.peers().liveness(broker) == PeerLiveness::Dead =>
+                if core.groups.peers().is_gone(broker) =>
             {
                 continue;
             }

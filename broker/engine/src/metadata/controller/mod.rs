@@ -155,7 +155,7 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
     {
         // A demoted, full or leaving successor would give the leadership back.
         let is_better = |broker| {
-            !peers.is_demoted(broker)
+            peers.is_suitable_successor(broker)
                 && !core.full_brokers().contains(&broker)
                 && !core.image().is_leaving(broker)
         };
@@ -187,7 +187,9 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         low_on_disk: core.brokers_reporting(|broker| broker.low_on_disk),
         rejecting_writes: core.brokers_reporting(|broker| broker.rejects_writes),
         impaired: image.brokers.keys().copied().filter(|id| core.groups.peers().is_impaired(*id)).collect(),
-        grace_period_over: state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD,
+        // Over one-way links, a controller could still commit the fencing of the majority.
+        grace_period_over: state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD
+            && core.quorum().lost_for.is_none(),
         last_index: status.last_index.unwrap_or(0),
         matched,
         membership_changing: status.membership_changing,

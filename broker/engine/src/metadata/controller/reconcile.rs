@@ -45,7 +45,8 @@ pub(crate) struct ObservedClusterState<'a> {
     pub(crate) rejecting_writes: BTreeSet<BrokerId>,
     /// See [`Peers::is_impaired`](crate::raft::Peers::is_impaired).
     pub(crate) impaired: BTreeSet<BrokerId>,
-    /// Whether this broker has been the leader long enough for its failure detection to be reliable.
+    /// Whether this broker has been the leader long enough, and reaches enough voters, for its failure detection to be
+    /// reliable.
     pub(crate) grace_period_over: bool,
     /// The last index of the metadata log, and the last index that each member is known to have replicated.
     pub(crate) last_index: u64,

@@ -18,7 +18,6 @@ use crate::metadata::coordinator;
 use crate::metadata::image::BrokerEntry;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::shared_context::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
-use crate::raft::PeerLiveness;
 
 /// Timeout of a forwarded proposal. The forwarding broker waits slightly longer.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(1_800);
@@ -159,7 +158,7 @@ async fn is_holder_alive(core: &SharedMetadataContext, holder: &BrokerEntry) -> 
         }
         Ok(_) => true,
         Err(_) => {
-            peers.liveness(holder.id) != PeerLiveness::Dead
+            !peers.is_gone(holder.id)
                 && peers.hello(holder.id).is_some_and(|hello| hello.directory_id == holder.incarnation)
         }
     }

@@ -14,7 +14,7 @@ use crate::metadata::feature_level::LEASE_TRANSFER;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus};
+use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus, ServiceState};
 
 /// Minimum interval between leadership transfers. Limited to 20 per second per broker, because clients must
 /// discover each new leader. A demoted broker is exempt.
@@ -123,7 +123,7 @@ pub(super) fn transfer_target(
 }
 
 /// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
-/// otherwise the most up-to-date one. Demoted and then damaged replicas come last.
+/// otherwise the most up-to-date one. Demoted, withdrawn and then damaged replicas come last.
 pub(crate) fn best_successor(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
@@ -140,7 +140,9 @@ pub(crate) fn best_successor(
     candidates.sort_by_key(|id| {
         (
             log.as_ref().is_some_and(|log| log.damage.is_peer_damaged(*id)),
-            is_demoted(shared, partition, *id),
+            partition.replica(*id).map(|replica| {
+                shared.groups.peers().service_state(replica.broker).max(ServiceState::Impaired)
+            }),
             *id != partition.preferred,
             std::cmp::Reverse(status.matched.get(id).copied().flatten()),
         )
@@ -148,8 +150,8 @@ pub(crate) fn best_successor(
     candidates.first().copied()
 }
 
-/// Returns the replica to which a demoted leader transfers its leadership, or `None` if this broker is not demoted
-/// or no replica would be a better leader.
+/// Returns the replica to which a demoted or withdrawn leader transfers its leadership, or `None` if this broker is
+/// neither or no replica would be a better leader.
 pub(super) fn successor_of_demoted(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
@@ -161,12 +163,10 @@ pub(super) fn successor_of_demoted(
     {
         return None;
     }
-    best_successor(shared, image, partition, status)
-        .filter(|to| !is_demoted(shared, partition, *to) && !replica.core().log.damage.is_peer_damaged(*to))
-}
-
-fn is_demoted(shared: &PartitionManagerContext, partition: &Partition, id: ReplicaId) -> bool {
-    partition.replica(id).is_some_and(|replica| shared.groups.peers().is_demoted(replica.broker))
+    let to = partition.replica(best_successor(shared, image, partition, status)?)?;
+    (shared.groups.peers().is_suitable_successor(to.broker)
+        && !replica.core().log.damage.is_peer_damaged(to.id))
+    .then_some(to.id)
 }
 
 /// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in
@@ -185,7 +185,9 @@ fn can_lead(
     let rejects_records = peers
         .hello(target.broker)
         .is_some_and(|hello| hello.rejects_writes || hello.disk_status == DiskStatus::Unreadable);
-    let eligible = image.broker(target.broker).is_some_and(|broker| broker.is_eligible());
+    // A broker that has withdrawn may never learn that the target is no longer fenced.
+    let eligible = image.broker(target.broker).is_some_and(|broker| broker.is_eligible())
+        || !peers.service_state(shared.broker).serves_clients();
     let is_voter = status.members.iter().any(|member| member.replica == id && member.is_voter);
     let matched = status.matched.get(&id).copied().flatten();
     let is_caught_up =

@@ -103,12 +103,12 @@ impl PerformanceMonitor {
             return;
         }
         let (mut report, brokers) = (self.summarize(), members.len() + 1);
-        let successors =
-            members.iter().filter(|broker| !self.peers.is_dead(**broker) && !self.peers.is_demoted(**broker));
+        let successors = members.iter().filter(|broker| !self.peers.is_demoted(**broker));
         let reports: Vec<_> =
             successors.filter_map(|broker| self.peers.performance.peer(*broker).report).collect();
         let evaluated = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };
-        let evidence = evaluated.find_slowness(&reports, brokers).filter(|_| self.peers.demotes_when_slow());
+        let evidence =
+            evaluated.find_slowness(&reports, brokers).filter(|_| self.peers.config.demotes_when_slow);
         tracing::trace!(?evaluated, ?reports, "compared this broker with its peers");
         self.evidence = evidence.or(self.evidence);
 
@@ -126,23 +126,15 @@ impl PerformanceMonitor {
             .map(|sample| sample.round_trip)
             .min()
             .filter(|lowest| *lowest > MAX_ROUND_TRIP * 11 / 10);
-        let stable_peers =
-            members.iter().filter(|broker| self.peers.failure_detector.is_stable(**broker)).count();
-        let is_impaired = demotion.is_some()
-            || stable_peers < brokers / 2
-            || self.peers.identity().borrow().has_storage_fault();
-        self.peers.performance.set_local(
-            LocalPerformance {
-                report,
-                round_trip: self.samples[0].round_trip,
-                demotion,
-                excessive_round_trip,
-            },
-            is_impaired,
-        );
+        self.peers.performance.set_local(LocalPerformance {
+            report,
+            round_trip: self.samples[0].round_trip,
+            demotion,
+            remaining_demotion: self.policy.remaining_demotion(),
+            excessive_round_trip,
+        });
         if report.leadership_percent != previous_percent {
             log_change(demotion, report.leadership_percent);
-            self.peers.failure_detector.notify_changed();
         }
     }
 

@@ -50,6 +50,11 @@ impl DemotionPolicy {
         }
     }
 
+    /// Returns the time for which a demotion lasts if the broker is fast from now on.
+    pub(super) fn remaining_demotion(&self) -> Duration {
+        (self.slow_total * DECAY_DIVISOR).max(self.backoff.saturating_sub(self.in_state_for))
+    }
+
     /// Returns the percentage of its preferred leaderships that the broker accepts.
     pub(super) fn leadership_percent(&self) -> u32 {
         if self.is_demoted {
@@ -91,7 +96,11 @@ mod tests {
     fn backoff_doubles_up_to_its_limit_and_resets() {
         let policy = &mut DemotionPolicy::default();
         let demote = |policy: &mut DemotionPolicy| {
-            next_change(policy, |_| true).and_then(|_| next_change(policy, |_| false)).unwrap().0
+            next_change(policy, |_| true).unwrap();
+            let (announced, seconds) =
+                (policy.remaining_demotion(), next_change(policy, |_| false).unwrap().0);
+            assert_eq!(announced, seconds * SECOND);
+            seconds
         };
         assert_eq!([(); 7].map(|()| demote(policy)), [24, 40, 80, 160, 320, 600, 600]);
         policy.record(false, BACKOFF_RESET);

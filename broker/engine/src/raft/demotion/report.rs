@@ -65,8 +65,8 @@ impl PerformanceReport {
         values.into_iter().flat_map(u32::to_le_bytes).collect()
     }
 
-    /// Returns `None` if the bytes are too short. Trailing bytes come from later versions and are ignored.
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    /// Reads a report from the start of `bytes`. Returns `None` if they are too short.
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let mut next = || bytes.try_get_u32_le().ok();
         Some(Self {
             leadership_percent: next()?,
@@ -197,7 +197,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_decode_to_their_prefix(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
-            let encoded = PerformanceReport::decode(&bytes).map(|report| report.encode());
+            let encoded = PerformanceReport::decode(&mut &bytes[..]).map(|report| report.encode());
             prop_assert_eq!(encoded.as_deref(), bytes.get(..24));
         }
     }

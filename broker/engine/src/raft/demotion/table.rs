@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use disk::locked;
@@ -28,6 +27,8 @@ pub struct LocalPerformance {
     pub(crate) round_trip: Duration,
     /// Why the broker is demoted, if it is.
     pub demotion: Option<SlownessEvidence>,
+    /// The time for which a demotion lasts if the broker is fast from now on.
+    pub remaining_demotion: Duration,
     /// The median round trip to the peers, if it has exceeded [`MAX_ROUND_TRIP`] for several seconds.
     pub excessive_round_trip: Option<Duration>,
 }
@@ -69,8 +70,6 @@ impl PeerPerformance {
 pub(crate) struct PerformanceTable {
     local: Mutex<LocalPerformance>,
     peers: Mutex<BTreeMap<BrokerId, PeerPerformance>>,
-    /// Every response to a client reads this flag.
-    is_impaired: AtomicBool,
 }
 
 impl PerformanceTable {
@@ -78,13 +77,8 @@ impl PerformanceTable {
         *locked(&self.local)
     }
 
-    pub(crate) fn is_impaired(&self) -> bool {
-        self.is_impaired.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set_local(&self, local: LocalPerformance, is_impaired: bool) {
+    pub(super) fn set_local(&self, local: LocalPerformance) {
         *locked(&self.local) = local;
-        self.is_impaired.store(is_impaired, Ordering::Relaxed);
     }
 
     pub(crate) fn peer(&self, broker: BrokerId) -> PeerPerformance {

@@ -8,6 +8,9 @@
 //! Two rules break that loop: time during which this broker was stalled does not count as peer silence, and a
 //! peer that was wrongly declared dead temporarily gets a longer timeout.
 //!
+//! A peer whose link works in only one direction is reported as dead by both ends. The working connections stay open,
+//! so that the state does not flap.
+//!
 //! Two brokers that do not depend on each other send heartbeats [`SLOW_HEARTBEAT_FACTOR`] times less often.
 //! Each heartbeat states whether its sender accepts that.
 //!
@@ -15,6 +18,7 @@
 //! timeout for every peer whose slow heartbeats it accepts.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,6 +28,7 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::handshake::Hello;
+use super::link_direction::{BrokenDirections, LinkDirection, OneWayLinkDetector};
 
 /// Each false positive doubles a peer's timeout, up to this multiple of the configured timeout.
 const MAX_TIMEOUT_FACTOR: u32 = 4;
@@ -56,7 +61,8 @@ pub enum PeerLiveness {
     Alive,
     /// The peer has been silent for at least half of the failure timeout, or has not been in contact yet.
     Suspect,
-    /// The peer has been silent for the whole failure timeout, its process has exited, or its disk hangs.
+    /// The peer has been silent for the whole failure timeout, its process has exited, its disk hangs, or its link
+    /// works in only one direction.
     Dead,
 }
 
@@ -100,6 +106,11 @@ struct TrackedPeer {
     /// When the current process replaced an earlier one.
     restarted_at: Option<Instant>,
     liveness: PeerLiveness,
+    directions: OneWayLinkDetector,
+    /// At the latest sweep, the peer's silence was within its timeout, not counting an extension.
+    is_responsive: bool,
+    /// A connection has been refused since the last one was opened or the peer restarted.
+    has_refused: bool,
     hello: Option<Arc<Hello>>,
     /// Number of open links: one by broker ID, plus one for each seed address that leads to the peer.
     open_links: u32,
@@ -123,6 +134,7 @@ pub(crate) struct FailureDetector {
     dead_timeout: Duration,
     sweep_interval: Duration,
     last_sweep: Mutex<Instant>,
+    detects_one_way_links: AtomicBool,
     peers: Mutex<BTreeMap<BrokerId, TrackedPeer>>,
     changes: watch::Sender<u64>,
 }
@@ -134,9 +146,15 @@ impl FailureDetector {
             dead_timeout,
             sweep_interval,
             last_sweep: Mutex::new(Instant::now()),
+            detects_one_way_links: AtomicBool::new(false),
             peers: Mutex::default(),
             changes: watch::Sender::new(0),
         }
+    }
+
+    /// Starts detecting one-way links. Both ends of a link must do so, or one would keep relying on the other.
+    pub(crate) fn enable_one_way_detection(&self) {
+        self.detects_one_way_links.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn notify_changed(&self) {
@@ -230,6 +248,7 @@ impl FailureDetector {
         let changed = restarted || peer.liveness != PeerLiveness::Alive || peer.hello.as_ref() != Some(hello);
         if restarted {
             peer.extended_timeout = None;
+            (peer.directions, peer.has_refused) = (OneWayLinkDetector::default(), false);
             let is_crash_loop = peer.restarted_at.is_some_and(|at| at.elapsed() < UNSTABLE_PERIOD);
             peer.unstable_since = is_crash_loop.then(Instant::now);
             peer.restarted_at = peer.hello.is_some().then(Instant::now);
@@ -262,7 +281,7 @@ impl FailureDetector {
 
     /// Records contact from a peer. Returns false if the peer was declared dead or restarted since the
     /// session began, in which case the caller must close the connection.
-    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64) -> bool {
+    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64, direction: LinkDirection) -> bool {
         let mut peers = locked(&self.peers);
         let Some(peer) = peers.get_mut(&broker) else { return false };
         if peer.session != session {
@@ -270,8 +289,12 @@ impl FailureDetector {
         }
         peer.record_contact();
         let revived = std::mem::replace(&mut peer.liveness, PeerLiveness::Alive) != PeerLiveness::Alive;
+        let is_repaired = peer.directions.record_frame(direction);
+        if is_repaired {
+            peer.unstable_since = Some(Instant::now());
+        }
         drop(peers);
-        if revived {
+        if revived || is_repaired {
             self.notify_changed();
         }
         true
@@ -287,6 +310,7 @@ impl FailureDetector {
         if let Some(peer) = locked(&self.peers).get_mut(&broker) {
             peer.open_links += 1;
             peer.link_count += 1;
+            peer.has_refused = false;
         }
         self.notify_changed();
     }
@@ -300,11 +324,17 @@ impl FailureDetector {
     }
 
     /// Records that the broker's host refused a connection. No process is listening there, so a previously
-    /// seen broker without open links is declared dead.
+    /// seen broker without open links is declared dead. If the same process then connects, a firewall is refusing,
+    /// and further refusals are ignored.
     pub(crate) fn on_connection_refused(&self, broker: BrokerId) {
         let mut peers = locked(&self.peers);
         let Some(peer) = peers.get_mut(&broker) else { return };
-        let changed = peer.hello.is_some() && peer.open_links == 0 && peer.liveness != PeerLiveness::Dead;
+        let is_repeated = std::mem::replace(&mut peer.has_refused, peer.open_links == 0)
+            && self.detects_one_way_links.load(Ordering::Relaxed);
+        let changed = peer.hello.is_some()
+            && peer.open_links == 0
+            && peer.liveness != PeerLiveness::Dead
+            && !is_repeated;
         if changed {
             peer.mark_dead();
         }
@@ -341,6 +371,16 @@ impl FailureDetector {
                 peer.liveness = PeerLiveness::Suspect;
                 changed = true;
             }
+            let base_timeout = if is_long { timeout } else { self.dead_timeout };
+            peer.is_responsive =
+                peer.hello.is_some() && peer.liveness != PeerLiveness::Dead && silence < base_timeout;
+            if peer.is_responsive
+                && self.detects_one_way_links.load(Ordering::Relaxed)
+                && peer.directions.advance(self.sweep_interval, base_timeout)
+            {
+                tracing::warn!(%broker, broken = ?peer.directions.broken(), "peer marked dead: its link works in only one direction");
+                changed = true;
+            }
         }
         for (broker, silence) in &died {
             tracing::warn!(%broker, heartbeat_age_ms = silence.as_millis(), "peer marked dead: heartbeat timeout");
@@ -353,6 +393,24 @@ impl FailureDetector {
     /// Returns the liveness of a broker. Unknown brokers are reported as dead.
     pub(crate) fn liveness(&self, broker: BrokerId) -> PeerLiveness {
         locked(&self.peers).get(&broker).map_or(PeerLiveness::Dead, TrackedPeer::reported_liveness)
+    }
+
+    /// Returns the broken directions of the link to a broker. Both are broken if the broker is silent or unknown.
+    pub(crate) fn broken_directions(&self, broker: BrokerId) -> BrokenDirections {
+        let peers = locked(&self.peers);
+        let running = peers.get(&broker).filter(|peer| peer.liveness != PeerLiveness::Dead);
+        running.map_or(BrokenDirections::BOTH, |peer| peer.directions.broken())
+    }
+
+    /// Returns true if a broker is running, but its link works in only one direction.
+    pub(crate) fn has_one_way_link(&self, broker: BrokerId) -> bool {
+        let broken = self.broken_directions(broker);
+        broken.outbound != broken.inbound
+    }
+
+    /// Returns true if frames of a broker arrive in any direction, so that its latest heartbeat is current.
+    pub(crate) fn is_responsive(&self, broker: BrokerId) -> bool {
+        locked(&self.peers).get(&broker).is_some_and(|peer| peer.is_responsive)
     }
 
     /// Returns true if a broker is neither dead nor in an [`UNSTABLE_PERIOD`].
@@ -383,6 +441,9 @@ impl TrackedPeer {
             unstable_since: None,
             restarted_at: None,
             liveness: PeerLiveness::Suspect,
+            directions: OneWayLinkDetector::default(),
+            is_responsive: false,
+            has_refused: false,
             hello: None,
             open_links: 0,
             process_count: 0,
@@ -414,6 +475,7 @@ impl TrackedPeer {
         if previous.has_long_timeout && !pace.has_long_timeout {
             // The peer was allowed to be silent until now.
             self.excused_silence = now.saturating_duration_since(self.last_contact);
+            self.directions.restart_timers();
         }
         if pace != previous {
             self.pace.send_replace(pace);
@@ -460,12 +522,13 @@ impl TrackedPeer {
     fn mark_dead(&mut self) {
         self.liveness = PeerLiveness::Dead;
         self.session += 1;
+        self.directions.restart_timers();
     }
 
-    /// A peer that has withdrawn counts as dead, but keeps its sessions, over which it announces its return.
+    /// A peer with a hung disk or a one-way link counts as dead, but keeps its sessions, over which it reports its state.
     fn reported_liveness(&self) -> PeerLiveness {
         let is_withdrawn = self.hello.as_ref().is_some_and(|hello| hello.disk_status.is_withdrawn());
-        if is_withdrawn { PeerLiveness::Dead } else { self.liveness }
+        if is_withdrawn || self.directions.broken().any() { PeerLiveness::Dead } else { self.liveness }
     }
 
     fn health(&self, now: Instant) -> PeerHealth {
@@ -485,6 +548,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use super::LinkDirection::{self, Inbound, Outbound};
     use super::{BrokerId, FailureDetector, Hello, PeerLiveness};
 
     fn hello(process: u64) -> Arc<Hello> {
@@ -508,6 +572,41 @@ mod tests {
             }
         }
         panic!("the peer is never declared dead");
+    }
+
+    /// Delivers frames in the given directions for ten timeouts, and returns the liveness.
+    async fn deliver(detector: &FailureDetector, session: u64, directions: &[LinkDirection]) -> PeerLiveness {
+        for _ in 0..70 {
+            assert!(directions.iter().all(|direction| detector.record_contact(PEER, session, *direction)));
+            tokio::time::advance(INTERVAL).await;
+            detector.sweep();
+        }
+        detector.liveness(PEER)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peer_is_dead_while_only_one_direction_delivers() {
+        for working in [Inbound, Outbound] {
+            let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+            let session = detector.record_handshake(&hello(1), None).unwrap();
+            assert_eq!(deliver(&detector, session, &[working]).await, PeerLiveness::Alive, "not enabled");
+            detector.enable_one_way_detection();
+            assert_eq!(deliver(&detector, session, &[working]).await, PeerLiveness::Dead);
+            assert!(detector.has_one_way_link(PEER));
+            assert_eq!(detector.broken_directions(PEER).outbound, working == Inbound);
+            assert_eq!(deliver(&detector, session, &[Inbound, Outbound]).await, PeerLiveness::Alive);
+        }
+    }
+
+    #[test]
+    fn refusals_of_a_firewall_close_the_working_connection_only_once() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.enable_one_way_detection();
+        for (process, stays_open) in [(1, false), (1, true), (2, false)] {
+            let session = detector.record_handshake(&hello(process), Some("c:3")).unwrap();
+            detector.on_connection_refused(PEER);
+            assert_eq!(detector.is_session_current(PEER, session), stays_open);
+        }
     }
 
     #[tokio::test]
@@ -553,7 +652,7 @@ mod tests {
             detector.sweep();
         }
         assert_eq!(detector.liveness(PEER), PeerLiveness::Suspect);
-        assert!(detector.record_contact(PEER, session));
+        assert!(detector.record_contact(PEER, session, Inbound));
         assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
         assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
     }
@@ -565,7 +664,7 @@ mod tests {
         tokio::time::advance(10 * TIMEOUT).await;
         detector.sweep();
         assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
-        assert!(detector.record_contact(PEER, session), "the connection stays open");
+        assert!(detector.record_contact(PEER, session, Inbound), "the connection stays open");
         assert_eq!(sweeps_until_dead(&detector, 10 * TIMEOUT).await, 7, "a real failure is still detected");
     }
 
@@ -579,7 +678,7 @@ mod tests {
         let session = detector.record_handshake(&hello(1), None).unwrap();
         tokio::time::advance(super::EXTENDED_TIMEOUT_PERIOD).await;
         detector.sweep();
-        assert!(detector.record_contact(PEER, session));
+        assert!(detector.record_contact(PEER, session, Inbound));
         assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
     }
 
@@ -633,10 +732,13 @@ mod tests {
         let old = detector.record_handshake(&hello(1), None).unwrap();
         detector.on_connection_refused(PEER);
         assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
-        assert!(!detector.record_contact(PEER, old), "bytes from an old session do not count as contact");
+        assert!(
+            !detector.record_contact(PEER, old, Inbound),
+            "bytes from an old session do not count as contact"
+        );
         assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
         let new = detector.record_handshake(&hello(2), None).unwrap();
-        assert!(detector.record_contact(PEER, new));
+        assert!(detector.record_contact(PEER, new, Inbound));
         assert_eq!(detector.health()[&PEER].process_count, 2);
     }
 
@@ -650,14 +752,17 @@ mod tests {
             detector.record_handshake(&hello(2), Some("d:4")).is_err(),
             "the live process is at a different address"
         );
-        assert!(detector.record_contact(PEER, session), "the live process is unaffected");
+        assert!(detector.record_contact(PEER, session, Inbound), "the live process is unaffected");
         assert_eq!(
             (detector.hello(PEER).unwrap().process_id, detector.health()[&PEER].process_count),
             (1, 1)
         );
 
         let restarted = detector.record_handshake(&hello(2), Some("c:3")).unwrap();
-        assert!(!detector.record_contact(PEER, session) && detector.record_contact(PEER, restarted));
+        assert!(
+            !detector.record_contact(PEER, session, Inbound)
+                && detector.record_contact(PEER, restarted, Inbound)
+        );
         detector.on_connection_refused(PEER);
         assert!(detector.record_handshake(&hello(3), None).is_ok(), "the ID is free again");
     }

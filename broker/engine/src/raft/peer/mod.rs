@@ -6,6 +6,7 @@ pub(crate) mod disk_status;
 pub(crate) mod failure_detector;
 pub(crate) mod handshake;
 pub(crate) mod incarnation_check;
+pub(crate) mod link_direction;
 pub(crate) mod partner_table;
 pub(crate) mod peer_registry;
 pub(crate) mod state;
@@ -28,6 +29,8 @@ use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
 use crate::raft::demotion::table::{LocalPerformance, MAX_ROUND_TRIP};
 use crate::raft::peer::disk_status::DiskStatus;
+use crate::raft::service::state::ServiceState;
+use crate::raft::service::table::BrokenLink;
 use failure_detector::{PeerHealth, PeerLiveness};
 use handshake::Hello;
 use incarnation_check::KnownIncarnations;
@@ -204,37 +207,60 @@ impl Peers {
         self.hello(broker).map(|hello| hello.disk_status).unwrap_or_default()
     }
 
-    /// Returns true if a broker, which may be this one, has given up its leaderships because it is slow.
+    /// Returns the state of a broker, which may be this one.
+    #[must_use]
+    pub fn service_state(&self, broker: BrokerId) -> ServiceState {
+        self.0.service_state(broker)
+    }
+
+    /// Subscribes to the state of this broker.
+    #[must_use]
+    pub fn watch_local_state(&self) -> watch::Receiver<ServiceState> {
+        self.0.service.local_state.subscribe()
+    }
+
+    /// Returns true if a broker, which may be this one, is [impaired](ServiceState::Impaired) or in a worse state.
+    #[must_use]
+    pub fn is_impaired(&self, broker: BrokerId) -> bool {
+        self.service_state(broker) >= ServiceState::Impaired
+    }
+
+    /// Returns true if a broker, which may be this one, is [demoted](ServiceState::Demoted) or in a worse state.
     #[must_use]
     pub fn is_demoted(&self, broker: BrokerId) -> bool {
         self.0.is_demoted(broker)
     }
 
-    /// Returns true if this broker is demoted, and the group has a majority that is neither demoted nor dead. Otherwise
-    /// every write needs a slow broker anyway, and a transfer would only interrupt the writes.
+    /// Returns true if this broker has withdrawn, or is demoted while the group has a majority in a better state.
+    /// Without that majority, every write needs a slow broker anyway, and a transfer would only interrupt the writes.
     pub(crate) fn should_give_up_leadership(&self, group: &super::RaftGroupStatus) -> bool {
         let voters = || group.members.iter().filter(|member| member.is_voter).map(|member| member.broker);
-        self.is_demoted(self.0.local_id())
-            && voters().filter(|broker| !self.is_demoted(*broker) && !self.0.is_dead(*broker)).count()
-                > voters().count() / 2
-    }
-
-    /// Returns true if no client should depend on a broker, which may be this one: it is demoted, its disk is full or
-    /// failing, or it is or recently was disconnected.
-    #[must_use]
-    pub fn is_impaired(&self, broker: BrokerId) -> bool {
-        if broker == self.0.local_id() {
-            return self.is_locally_impaired();
+        match self.0.local_state() {
+            ServiceState::Demoted => {
+                voters().filter(|broker| !self.is_demoted(*broker)).count() > voters().count() / 2
+            }
+            state => !state.serves_clients(),
         }
-        self.is_demoted(broker)
-            || !self.0.failure_detector.is_stable(broker)
-            || self.hello(broker).is_some_and(|hello| hello.has_storage_fault())
     }
 
-    /// Like [`Peers::is_impaired`] for this broker, but takes no lock.
+    /// Returns true if a peer may get a leadership that this broker gives up. A slow leader is better than one that has
+    /// withdrawn.
+    pub(crate) fn is_suitable_successor(&self, broker: BrokerId) -> bool {
+        match self.service_state(broker) {
+            ServiceState::Demoted => !self.0.local_state().serves_clients(),
+            state => state.serves_clients(),
+        }
+    }
+
+    /// Returns true if a broker is dead, and not merely because its link works in only one direction.
+    pub(crate) fn is_gone(&self, broker: BrokerId) -> bool {
+        self.0.is_dead(broker) && !self.0.failure_detector.has_one_way_link(broker)
+    }
+
+    /// Returns the lasting faults between running brokers that this broker knows of.
     #[must_use]
-    pub fn is_locally_impaired(&self) -> bool {
-        self.0.performance.is_impaired()
+    pub fn broken_links(&self) -> BTreeSet<BrokenLink> {
+        disk::locked(&self.0.service.broken_links).clone()
     }
 
     /// Returns true if another broker is ready to get back the leadership of a group. After a demotion, that holds
@@ -257,15 +283,6 @@ impl Peers {
     #[must_use]
     pub fn local_performance(&self) -> LocalPerformance {
         self.0.performance.local()
-    }
-
-    /// Waits until this broker has withdrawn from its cluster, or until it has returned.
-    pub async fn wait_for_withdrawn_state(&self, expected: bool) {
-        let is_stopped =
-            self.0.identity().wait_for(|local| local.disk_status.is_withdrawn() == expected).await.is_err();
-        if is_stopped {
-            std::future::pending().await
-        }
     }
 
     /// Returns the latest handshake message of a broker.

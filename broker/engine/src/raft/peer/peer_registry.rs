@@ -95,17 +95,12 @@ impl PeerTransportState {
         })
     }
 
-    /// Runs the failure detector until the task scope is cancelled.
-    pub(crate) fn run_failure_detector(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.state.clone().run_failure_detector()
-    }
-
     /// Records the address from a peer's handshake, which the metadata image may not have yet, and opens a
     /// link to the peer.
     pub(crate) fn learn_peer(self: &Arc<Self>, hello: &Hello) {
         if self.learn_address(hello) {
             // Heartbeats must flow in both directions.
-            drop(self.link(hello.broker_id));
+            self.link(hello.broker_id).skip_backoff();
         }
     }
 
@@ -120,6 +115,7 @@ impl PeerTransportState {
             self.failure_detector.remove_peer(broker);
             self.time.remove_peer(broker);
             self.performance.remove_peer(broker);
+            self.service.remove_peer(broker);
             self.conflicts.record_peer(broker, false);
         }
         let local_id = self.local_id();
@@ -200,14 +196,27 @@ impl PeerTransportState {
         if response.len() > MAX_RPC_BYTES { Err("response is too large".to_owned()) } else { Ok(response) }
     }
 
-    /// Returns true if the local voter may ignore its leader's lease, because the local failure detector has
-    /// declared the leader's broker dead or the leader of the current term is known to be lost.
+    /// Returns true if the local voter may ignore its leader's lease, because the leader's broker is dead or has
+    /// withdrawn, or the leader of the current term is known to be lost.
     pub(crate) fn can_ignore_lease(&self, group: u64, summary: &GroupElectionView) -> bool {
         if summary.is_leader {
             return false;
         }
         let Some((_, broker)) = summary.leader else { return false };
-        self.is_dead(broker) || self.is_leader_lost(group, summary.term)
+        !self.service_state(broker).serves_clients() || self.is_leader_lost(group, summary.term)
+    }
+
+    /// Returns true if a candidate has withdrawn, and the group has a leader that serves clients. The candidate merely
+    /// cannot reach that leader, and an idle leader has no lease to protect it.
+    pub(crate) fn is_disruptive_candidate(
+        &self,
+        candidate: BrokerId,
+        group: u64,
+        summary: &GroupElectionView,
+    ) -> bool {
+        self.service_state(candidate).withdrawal().is_some()
+            && summary.leader.is_some_and(|(_, leader)| self.service_state(leader).serves_clients())
+            && !self.is_leader_lost(group, summary.term)
     }
 
     pub(crate) fn is_leader_lost(&self, group: u64, term: u64) -> bool {

@@ -19,12 +19,16 @@ use wire::ids::BrokerId;
 use super::failure_detector::{BrokerIdInUse, FailureDetector, PeerLiveness, SLOW_HEARTBEAT_FACTOR};
 use super::handshake::{Hello, LocalIdentity};
 use super::incarnation_check::{KnownIncarnations, OldCopyEvidence, OutdatedDataDirReason};
+use super::link_direction::LinkDirection;
 use super::wal_witness::WalWitness;
 use crate::raft::clock::cluster_time::{CLOCK_PAYLOAD_BYTES, ClusterTime};
 use crate::raft::demotion::report::{DEMOTION_LEVEL, PerformanceReport};
 use crate::raft::demotion::table::PerformanceTable;
 use crate::raft::log_conflicts::LogConflicts;
 use crate::raft::peer::disk_status::DiskStatus;
+use crate::raft::service::report::{LINK_REPORTS_LEVEL, LinkReport};
+use crate::raft::service::state::{ServiceSignals, ServiceState};
+use crate::raft::service::table::ServiceTable;
 use crate::runtime::{Env, TaskScope};
 use rejected_peers::RejectedPeers;
 
@@ -49,6 +53,8 @@ pub struct PeerHeartbeatConfig {
     pub dead_timeout: Duration,
     /// Whether this broker gives up its leaderships while it is slow (`cluster.demote_slow_brokers`).
     pub demotes_when_slow: bool,
+    /// Whether this broker serves clients while it is cut off (`cluster.serve_without_quorum`).
+    pub serves_without_quorum: bool,
 }
 
 impl Default for PeerHeartbeatConfig {
@@ -57,6 +63,7 @@ impl Default for PeerHeartbeatConfig {
             heartbeat_interval: Duration::from_millis(100),
             dead_timeout: Duration::from_millis(700),
             demotes_when_slow: true,
+            serves_without_quorum: false,
         }
     }
 }
@@ -96,7 +103,7 @@ pub(crate) struct BrokerRemovedError(pub(crate) BrokerId);
 pub(crate) struct SharedPeerContext {
     pub(crate) env: Env,
     pub(crate) tasks: TaskScope,
-    config: PeerHeartbeatConfig,
+    pub(crate) config: PeerHeartbeatConfig,
     identity: watch::Receiver<Arc<LocalIdentity>>,
     /// The identity in the latest handshake message, and its version.
     announced_identity: Mutex<(Arc<LocalIdentity>, u64)>,
@@ -108,6 +115,7 @@ pub(crate) struct SharedPeerContext {
     pub(crate) wal_witness: WalWitness,
     pub(crate) conflicts: LogConflicts,
     pub(crate) performance: PerformanceTable,
+    pub(crate) service: ServiceTable,
     /// The cluster's feature level, as far as this broker knows it.
     feature_level: AtomicU32,
     /// True while this broker may have missed metadata changes that affect its partitions.
@@ -147,6 +155,7 @@ impl SharedPeerContext {
             wal_witness: WalWitness::default(),
             conflicts: LogConflicts::default(),
             performance: PerformanceTable::default(),
+            service: ServiceTable::default(),
             feature_level: AtomicU32::default(),
             awaiting_metadata: AtomicBool::new(false),
             truncation_delayed_at: OnceLock::new(),
@@ -206,6 +215,13 @@ impl SharedPeerContext {
     /// Raises the cluster's feature level. Brokers that do not support it are rejected from then on.
     pub(crate) fn set_feature_level(&self, feature_level: u32) {
         self.feature_level.fetch_max(feature_level, Ordering::Relaxed);
+        if self.supports_link_reports() && !mutant::is_active(mutant::Mutant::OneWayLinkIgnored) {
+            self.failure_detector.enable_one_way_detection();
+        }
+    }
+
+    pub(crate) fn supports_link_reports(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= LINK_REPORTS_LEVEL
     }
 
     /// Sets whether this broker may have missed metadata changes that affect its partitions.
@@ -338,8 +354,8 @@ impl SharedPeerContext {
 
     /// Records contact from a peer, like [`FailureDetector::record_contact`]. A broker can have a link to
     /// itself, because one of its seeds may be its own address under another name.
-    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64) -> bool {
-        broker == self.local_id() || self.failure_detector.record_contact(broker, session)
+    pub(crate) fn record_contact(&self, broker: BrokerId, session: u64, direction: LinkDirection) -> bool {
+        broker == self.local_id() || self.failure_detector.record_contact(broker, session, direction)
     }
 
     /// Builds the body of a heartbeat to a broker:
@@ -352,6 +368,7 @@ impl SharedPeerContext {
     /// | 18 | 8 | the LSN up to which the sender's WAL is durable |
     /// | 26 | 1 | 1 if a leader's log conflicts with the sender's committed entries, otherwise 0 |
     /// | 27 | 24 | the sender's [`PerformanceReport`]; absent below [`DEMOTION_LEVEL`] |
+    /// | 51 | 18 or more | the sender's [`LinkReport`]; absent below [`LINK_REPORTS_LEVEL`] |
     pub(crate) fn heartbeat_body(&self, broker: BrokerId) -> Vec<Bytes> {
         let mut body = vec![self.time.heartbeat_payload()];
         if self.supports_slow_heartbeats() {
@@ -367,6 +384,7 @@ impl SharedPeerContext {
         }
         if self.feature_level.load(Ordering::Relaxed) >= DEMOTION_LEVEL {
             body.push(self.performance.local().report.encode());
+            body.extend(Some(locked(&self.service.local_report).clone()).filter(|report| !report.is_empty()));
         }
         body
     }
@@ -392,17 +410,34 @@ impl SharedPeerContext {
         majority.max(self.performance.local().report.capped_disk_latency())
     }
 
-    pub(crate) fn demotes_when_slow(&self) -> bool {
-        self.config.demotes_when_slow
+    pub(crate) fn local_state(&self) -> ServiceState {
+        *self.service.local_state.borrow()
     }
 
-    /// Returns true if a broker, which may be this one, has given up its leaderships because it is slow.
-    pub(crate) fn is_demoted(&self, broker: BrokerId) -> bool {
+    /// Returns the state of a broker, which may be this one.
+    pub(crate) fn service_state(&self, broker: BrokerId) -> ServiceState {
         if broker == self.local_id() {
-            self.performance.local().demotion.is_some()
-        } else {
-            self.performance.peer(broker).leadership_percent() == 0
+            return self.local_state();
         }
+        if self.is_dead(broker) {
+            return ServiceState::Dead;
+        }
+        ServiceState::from_signals(&ServiceSignals {
+            identity: self.failure_detector.hello(broker).as_ref().map(|hello| &hello.identity),
+            network_withdrawal: self.service.report(broker).and_then(|report| report.withdrawal),
+            is_slow: self.performance.peer(broker).leadership_percent() == 0,
+            has_stable_links: self.failure_detector.is_stable(broker),
+        })
+    }
+
+    /// Returns true if a broker, which may be this one, is demoted or in a worse state.
+    pub(crate) fn is_demoted(&self, broker: BrokerId) -> bool {
+        self.service_state(broker) >= ServiceState::Demoted
+    }
+
+    /// Returns true if this broker is impaired or in a worse state.
+    pub(crate) fn is_locally_impaired(&self) -> bool {
+        self.local_state() >= ServiceState::Impaired
     }
 
     /// Returns the other brokers of the cluster.
@@ -426,7 +461,7 @@ impl SharedPeerContext {
         }
     }
 
-    /// Records the fields of a heartbeat that describe the sender's WAL and performance, if the heartbeat has them.
+    /// Records the fields of a heartbeat that describe the sender's WAL, performance and links, if the heartbeat has them.
     fn observe_process_state(&self, broker: BrokerId, mut fields: &[u8]) {
         if let (Ok(process_id), Ok(lsn), Ok(has_conflict)) =
             (fields.try_get_u64_le(), fields.try_get_u64_le(), fields.try_get_u8())
@@ -435,7 +470,11 @@ impl SharedPeerContext {
         {
             self.wal_witness.record(&sender, lsn);
             self.conflicts.record_peer(broker, has_conflict == 1);
-            if self.performance.record_report(broker, PerformanceReport::decode(fields)) {
+            let has_new_share =
+                self.performance.record_report(broker, PerformanceReport::decode(&mut fields));
+            let has_new_state =
+                self.service.record_report(broker, LinkReport::decode(fields).unwrap_or_default());
+            if has_new_share || has_new_state {
                 self.failure_detector.notify_changed();
             }
         }
@@ -512,17 +551,5 @@ impl SharedPeerContext {
         // Skip late ticks, so that the links stay synchronized.
         timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
         timer
-    }
-
-    /// Runs the failure detector until the task scope is cancelled.
-    pub(crate) async fn run_failure_detector(self: Arc<Self>) {
-        let stop = self.tasks.token();
-        let mut timer = self.heartbeat_timer(false);
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                _ = timer.tick() => self.failure_detector.sweep(),
-            }
-        }
     }
 }

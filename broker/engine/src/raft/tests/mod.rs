@@ -5,6 +5,7 @@ mod cluster_time;
 mod handshake;
 pub(super) mod harness;
 mod idle_cost;
+mod impaired_broker;
 mod one_way_partition;
 mod replica_addressing;
 mod test_state_machine;

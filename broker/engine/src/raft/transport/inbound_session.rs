@@ -32,6 +32,7 @@ use super::raft_message_codec::{
 use crate::raft::demotion::table::HEARTBEATS_PER_REPLY;
 use crate::raft::peer::disk_status::DiskStatus;
 use crate::raft::peer::handshake::Hello;
+use crate::raft::peer::link_direction::LinkDirection;
 use crate::raft::peer::peer_registry::{ElectionTrigger, PeerTransportState, WalReservation};
 
 /// Maximum number of queued appends per peer. This is several times the append window in its smallest units,
@@ -133,7 +134,7 @@ impl InboundSession {
                 Ok(None) => return SessionCloseReason::Closed,
                 Err(error) => return SessionCloseReason::Connection(error.to_string()),
             };
-            if !self.links.record_contact(self.peer.broker_id, self.session_id) {
+            if !self.links.record_contact(self.peer.broker_id, self.session_id, LinkDirection::Inbound) {
                 return SessionCloseReason::Stale;
             }
             loop {
@@ -247,9 +248,13 @@ impl InboundSession {
     }
 
     /// Rejects Raft requests while the disk hangs, because they would accumulate until no RPC is served either.
-    fn check_disk(&self) -> Result<(), String> {
+    /// Also rejects those on a one-way link, so that a leader that cannot be called does not keep its lease.
+    fn check_accepts_raft(&self) -> Result<(), String> {
         if self.links.local_disk_status() == DiskStatus::Hung {
             return Err("the broker's disk hangs".to_owned());
+        }
+        if self.links.failure_detector.has_one_way_link(self.peer.broker_id) {
+            return Err("the link works in only one direction".to_owned());
         }
         Ok(())
     }
@@ -259,7 +264,7 @@ impl InboundSession {
         if kind == FrameKind::Call {
             return self.links.handle_rpc(group, &self.peer, frame.into_body()).await;
         }
-        self.check_disk()?;
+        self.check_accepts_raft()?;
         let running = self
             .links
             .groups
@@ -279,6 +284,11 @@ impl InboundSession {
                 let summary = running.summary();
                 if is_former_leader(&summary, &request.vote) {
                     self.links.mark_leader_lost(group, summary.term);
+                }
+                if !request.leadership_transfer
+                    && self.links.is_disruptive_candidate(self.peer.broker_id, group, &summary)
+                {
+                    return Err("the candidate has withdrawn, and the group has a leader".to_owned());
                 }
                 request.leadership_transfer |= self.links.can_ignore_lease(group, &summary);
                 let last = request.last_log_id;
@@ -408,7 +418,7 @@ impl AppendDispatcher {
     /// space within `WAL_SPACE_TIMEOUT`. The wait is bounded because all groups of a peer share one queue,
     /// and the request that frees space may be queued behind this one.
     async fn reserve_space(&mut self, queued: &QueuedAppend) -> Result<Option<WalReservation>, String> {
-        self.session.check_disk()?;
+        self.session.check_accepts_raft()?;
         let bytes = queued.append.payload_bytes();
         // Metadata entries need no reservation: they are small, and may be the entries that free space.
         if bytes == 0 || queued.group == RaftGroupId::METADATA.0 {

@@ -17,6 +17,7 @@ use super::frame::{FAILED, Frame, FrameError, FrameKind, REPLY};
 use super::learner_pacer::LearnerPacer;
 use super::outbound_queue::{OutboundFrameQueue, PeerCallResult};
 use crate::raft::peer::handshake::{Hello, LocalIdentity};
+use crate::raft::peer::link_direction::LinkDirection;
 use crate::raft::peer::state::SharedPeerContext;
 
 /// Maximum total size of in-flight appends to one broker. Larger than the bandwidth-delay product of a fast
@@ -55,6 +56,8 @@ pub(crate) struct OutboundPeerLink {
     bulk_silent: Notify,
     /// Notified when a call is queued for the bulk connection.
     bulk_used: Notify,
+    /// Notified when a handshake shows that the peer is running.
+    peer_seen: Notify,
     pub(crate) learner_pacer: LearnerPacer,
     pub(crate) window: Arc<Semaphore>,
     /// Why the last handshake was rejected, by this broker or by the peer.
@@ -106,8 +109,8 @@ enum LinkCloseReason {
     Connection(String),
     #[error("peer was declared dead")]
     Dead,
-    #[error("peer has withdrawn because its disk hangs")]
-    Withdrawn,
+    #[error("peer has a hung disk, or cannot connect to this broker")]
+    Unusable,
     #[error("peer is alive, but this connection has stopped delivering data")]
     Silent,
 }
@@ -122,6 +125,7 @@ impl OutboundPeerLink {
             received: ConnectionReadCounters::default(),
             bulk_silent: Notify::new(),
             bulk_used: Notify::new(),
+            peer_seen: Notify::new(),
             learner_pacer: LearnerPacer::new(),
             window: Arc::new(Semaphore::new(APPEND_WINDOW / WINDOW_UNIT)),
             rejection: Mutex::default(),
@@ -131,6 +135,11 @@ impl OutboundPeerLink {
     /// Marks the link as used.
     pub(crate) fn mark_used(&self) {
         *locked(&self.last_used) = Some(Instant::now());
+    }
+
+    /// Ends the current or next backoff, so that both directions of a link recover together.
+    pub(crate) fn skip_backoff(&self) {
+        self.peer_seen.notify_one();
     }
 
     /// Closes the link permanently, because its broker has left the cluster.
@@ -227,6 +236,7 @@ impl OutboundPeerLink {
             let jitter = peers.env.random.range(0..1 + u64::try_from(backoff.as_millis()).unwrap_or(0) / 4);
             tokio::select! {
                 () = stop.cancelled() => break,
+                () = self.peer_seen.notified() => {}
                 () = tokio::time::sleep(backoff + Duration::from_millis(jitter)) => {}
             }
             backoff = (backoff * 2).min(MAX_RECONNECT_BACKOFF);
@@ -371,7 +381,7 @@ impl OutboundPeerLink {
                 Ok(None) => return LinkCloseReason::Closed,
                 Err(error) => return LinkCloseReason::Connection(error.to_string()),
             };
-            if !peers.record_contact(broker, session) {
+            if !peers.record_contact(broker, session, LinkDirection::Outbound) {
                 return LinkCloseReason::Dead;
             }
             if let Err(reason) = peers.revalidate_if_changed(broker, &validated_version) {
@@ -429,7 +439,7 @@ impl OutboundPeerLink {
         if pace.borrow().is_slow {
             send();
         }
-        let mut was_withdrawn = peers.is_dead(broker);
+        let mut was_dead = peers.is_dead(broker);
         let (mut received, mut silent_ticks) = (self.received.control.load(Ordering::Relaxed), 0);
         loop {
             tokio::select! {
@@ -443,10 +453,10 @@ impl OutboundPeerLink {
                     if !peers.is_session_current(broker, session) {
                         return LinkCloseReason::Dead;
                     }
-                    // The calls that the peer accepted before it withdrew may never get a response.
-                    let is_withdrawn = peers.is_dead(broker);
-                    if !std::mem::replace(&mut was_withdrawn, is_withdrawn) && is_withdrawn {
-                        return LinkCloseReason::Withdrawn;
+                    // The calls that the peer has accepted may never get a response.
+                    let is_dead = peers.is_dead(broker);
+                    if !std::mem::replace(&mut was_dead, is_dead) && is_dead {
+                        return LinkCloseReason::Unusable;
                     }
                     if !self.is_needed() {
                         return LinkCloseReason::Closed;

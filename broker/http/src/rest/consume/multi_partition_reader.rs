@@ -400,7 +400,9 @@ impl MultiPartitionReader {
                     self.remove(&tp);
                     failure = Some(FetchFailure::Persistent(error));
                 }
-                Err(error) if state.record_error(&error) => failure = Some(FetchFailure::Persistent(error)),
+                Err(error) if state.record_error(&error) || self.api.access.withdrawal().is_some() => {
+                    failure = Some(FetchFailure::Persistent(error))
+                }
                 Err(_) => failure = failure.or(Some(FetchFailure::Transient)),
             }
         }
@@ -428,6 +430,11 @@ impl MultiPartitionReader {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if a stream should end after an error, so that its client reconnects to another broker.
+    pub(crate) fn has_broker_withdrawn(&self) -> bool {
+        self.api.access.withdrawal().is_some()
     }
 
     /// Stops reading a deleted topic.

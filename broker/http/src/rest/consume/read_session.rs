@@ -302,11 +302,12 @@ impl ReadOptions {
         self.api.access.now_ms()
     }
 
-    /// Waits before a retry. Returns false if the broker is stopping.
+    /// Waits before a retry. Returns false if the broker is stopping or has withdrawn.
     pub(crate) async fn backoff(&self) -> bool {
         tokio::select! {
             () = tokio::time::sleep(RETRY_BACKOFF) => true,
             () = self.api.access.stopping() => false,
+            () = self.api.access.withdrawn() => false,
         }
     }
 

@@ -99,7 +99,10 @@ fn format_read_event(session: &mut ReadSession, read: Result<ReadEvent, ApiError
         }
         Err(error) => {
             let problem = HttpProblem::from(error);
-            return Some((format_error_event(&problem), problem.is_retriable()));
+            return Some((
+                format_error_event(&problem),
+                problem.is_retriable() && !session.reader.has_broker_withdrawn(),
+            ));
         }
     };
     Some((text, true))

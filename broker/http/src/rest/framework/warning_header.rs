@@ -1,4 +1,4 @@
-//! The `Altair-Warning` response header, for warnings that arise while a request is parsed.
+//! The `Altair-Warning` response header, for warnings that arise while a request is parsed or run.
 //!
 //! They are collected in a task-local variable, because serde passes no context to the types that it deserializes.
 

@@ -114,6 +114,7 @@ struct WebSocketSession {
 const WEBSOCKET_VERSION: &str = "13";
 
 async fn consume(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
+    req.api.access.check_not_withdrawn()?;
     let session = WebSocketSession::open(&req).await?;
     let headers = &req.http_request.head.headers;
     let is_supported_version =
@@ -149,7 +150,7 @@ async fn consume(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
 async fn run_socket(mut session: WebSocketSession, stream: BoxStream, stop: CancellationToken) {
     let mut socket = ServerWebSocket::new(stream).await;
     let (member_tx, mut member_rx) = watch::channel(None);
-    let membership = session.membership.clone();
+    let (membership, api) = (session.membership.clone(), session.api.clone());
     // Heartbeats continue while the client is slow to read its records.
     let membership_task = async {
         match &membership {
@@ -161,6 +162,7 @@ async fn run_socket(mut session: WebSocketSession, stream: BoxStream, stop: Canc
         outcome = session.serve(&mut socket, &mut member_rx) => outcome,
         error = membership_task => socket.report_error(Err(error.into())).await,
         () = stop.cancelled() => Ok(()),
+        () = api.access.withdrawn() => Ok(()),
     };
     // Ignore the error, because it can no longer be reported to the client.
     drop(session.skip_filtered());

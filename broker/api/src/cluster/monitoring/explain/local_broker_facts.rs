@@ -83,6 +83,11 @@ impl Api {
         for broker in self.conflicting_brokers() {
             facts.brokers.entry(broker.0).or_default().has_conflict = Some(true);
         }
+        for broker in
+            self.access.deps().groups.peers().broken_links().iter().flat_map(|link| [link.from, link.to])
+        {
+            facts.brokers.entry(broker.0).or_default().has_broken_link = Some(true);
+        }
         for (broker, skew_ms) in clock_skews {
             facts.brokers.entry(broker.0).or_default().clock_off_ms = Some(skew_ms);
         }

@@ -12,7 +12,7 @@ use diagnostics::{Code, HealthCondition};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{DiskSpaceState, PartitionHealth};
-use engine::raft::{MAX_ROUND_TRIP, PeerLiveness};
+use engine::raft::{MAX_ROUND_TRIP, PeerLiveness, WithdrawalCause};
 use engine::runtime::TaskSubject;
 use serde_json::json;
 use wire::ids::{BrokerId, RaftGroupId};
@@ -20,7 +20,7 @@ use wire::ids::{BrokerId, RaftGroupId};
 use super::component_status::{ComponentHealth, format_timestamp, with_partition};
 use super::last_minute_checks::LastMinuteCounterDeltas;
 use super::storage_sample::StorageSample;
-use super::{certificate_expiry, clock, remote_storage, stored_data};
+use super::{broken_links, certificate_expiry, clock, remote_storage, stored_data};
 use crate::{Api, ApiDependencies};
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
@@ -53,6 +53,8 @@ impl Api {
             (
                 "peers",
                 self.peers_health()
+                    .report(broken_links::link_conditions(&parts.groups.peers().broken_links()))
+                    .report(self.network_withdrawal())
                     .report(self.slowness_conditions())
                     .report(self.0.missing_listeners.get().into_iter().flatten().cloned()),
             ),
@@ -95,7 +97,7 @@ impl Api {
 
     fn failing_disk(&self) -> Option<HealthCondition> {
         let disk = self.access.deps().partitions.disk_guard().health();
-        let is_withdrawn = self.access.check_not_withdrawn().is_err();
+        let is_withdrawn = self.access.withdrawal() == Some(WithdrawalCause::HungDisk);
         let failing = |message: &str| HealthCondition::unhealthy(Code::DiskFailing, message);
         match disk.hung_for().map(|pending| pending.as_secs()) {
             Some(seconds) => {
@@ -135,13 +137,21 @@ impl Api {
         self.0.storage_sampler.latest.load().quarantine_bytes
     }
 
+    /// The cluster status has the same message, as the reason why this broker is not ready.
+    fn network_withdrawal(&self) -> Option<HealthCondition> {
+        self.access.withdrawal().filter(|cause| *cause != WithdrawalCause::HungDisk)?;
+        let message = self.access.check_not_withdrawn().err()?.message;
+        Some(HealthCondition::unhealthy(Code::BrokerNotReady, message).with_scope(Local))
+    }
+
     fn slowness_conditions(&self) -> impl Iterator<Item = HealthCondition> {
         let local = self.access.deps().groups.peers().local_performance();
-        // A broker that has withdrawn reports its hung disk instead.
-        let demotion = local.demotion.filter(|_| self.access.check_not_withdrawn().is_ok()).map(|evidence| {
+        // A broker that has withdrawn reports that instead.
+        let demotion = local.demotion.filter(|_| self.access.withdrawal().is_none()).map(|evidence| {
+ let remaining = humantime::format_duration(Duration::from_secs(local.remaining_demotion.as_secs().max(1)));
             HealthCondition::warning(
                 Code::BrokerSlow,
-                format!("the broker is slow and gives up its leaderships: {evidence}"),
+                format!("the broker is slow and gives up its leaderships: {evidence}; it takes them back in {remaining} at the earliest"),
             )
         });
         let links = local.excessive_round_trip.map(|round_trip| {

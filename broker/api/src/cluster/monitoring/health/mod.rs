@@ -1,5 +1,6 @@
 //! The broker's health: the `/health` report, the checks behind the health probes, and the `/metrics` output.
 
+mod broken_links;
 mod catch_up;
 mod certificate_expiry;
 mod clock;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::raft::{ServiceState, WithdrawalCause};
 use engine::runtime::{TaskInterval, TaskScope};
 
 use crate::Api;
@@ -13,7 +14,7 @@ use crate::cluster::monitoring::health::last_minute_checks::{
 };
 use crate::cluster::monitoring::health::storage_sample::StorageSample;
 
-/// After a withdrawal, requests that do not need the disk get this long to finish.
+/// After a withdrawal, requests in flight get this long to finish.
 const WITHDRAWAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 impl Api {
@@ -51,13 +52,15 @@ impl Api {
         });
     }
 
-    /// Requests that were admitted before a withdrawal would wait for the hung disk until their deadlines.
+    /// Requests that were admitted before a withdrawal would wait for the hung disk or the broken link until their
+    /// deadlines. A broker without a quorum keeps its connections, because it still serves operators.
     async fn disconnect_clients_on_withdrawal(self) {
-        let peers = self.access.deps().groups.peers();
+        let is_replaced =
+            |state: ServiceState| state.withdrawal().is_some_and(|cause| cause != WithdrawalCause::NoQuorum);
         loop {
-            peers.wait_for_withdrawn_state(true).await;
+            self.access.wait_for_service_state(is_replaced).await;
             self.access.connections().registry().close_current_after(WITHDRAWAL_GRACE_PERIOD).await;
-            peers.wait_for_withdrawn_state(false).await;
+            self.access.wait_for_service_state(|state| !is_replaced(state)).await;
         }
     }
 

@@ -11,14 +11,13 @@ impl Api {
     /// # Errors
     /// A human-readable reason why the broker is not ready.
     pub fn readiness(&self) -> Result<(), String> {
-        self.access.check_not_withdrawn().map_err(|error| error.message)?;
         self.check_serving()?;
         if self.access.is_leaving() {
             return Err("the broker is about to stop".to_owned());
         }
         match self.access.deps().metadata.quorum().describe_problem() {
-            // Without a metadata quorum, topics cannot change but produce and fetch still work. They would
-            // stop as well if every broker reported that it is not ready.
+            // A broker that serves without a metadata quorum cannot change topics, but produce and fetch still
+            // work. They would stop as well if every broker reported that it is not ready.
             Some(problem) if !self.hosts_available_partition() => Err(problem),
             _ => Ok(()),
         }
@@ -40,12 +39,13 @@ impl Api {
         })
     }
 
-    /// Checks whether this broker itself can serve requests, regardless of the state of other brokers.
+    /// Checks whether this broker itself can serve requests.
     pub(crate) fn check_serving(&self) -> Result<(), String> {
         if self.access.is_stopping() {
             return Err("the broker is stopping".to_owned());
         }
         self.startup()?;
+        self.access.check_not_withdrawn().map_err(|error| error.message)?;
         if !self.access.deps().metadata.is_joined() {
             return Err("the broker has not rejoined its cluster yet".to_owned());
         }

@@ -1,0 +1,115 @@
+//! The treatment of clients that follows from this broker's [`ServiceState`].
+
+use diagnostics::format::format_list;
+use engine::raft::{ServiceState, WithdrawalCause};
+use engine::security::{AclOperation, ResourceKind};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use crate::access::AccessLayer;
+use crate::{Operation, Principal};
+
+/// Retry delay reported to the clients of a broker that has withdrawn.
+const RETRY_AFTER_MS: u32 = 200;
+
+impl AccessLayer {
+    /// Returns true if clients that can choose their broker should use another one.
+    #[must_use]
+    pub fn is_impaired(&self) -> bool {
+        *self.service_state.borrow() >= ServiceState::Impaired
+    }
+
+    /// Returns why this broker has withdrawn, if it has.
+    #[must_use]
+    pub fn withdrawal(&self) -> Option<WithdrawalCause> {
+        self.service_state.borrow().withdrawal()
+    }
+
+    /// Fails while this broker has withdrawn, because its metadata may then name former leaders and deleted users.
+    ///
+    /// # Errors
+    /// `Unavailable` or `NoQuorum`, on which clients try another broker.
+    pub fn check_not_withdrawn(&self) -> Result<(), ApiError> {
+        self.withdrawal().map_or(Ok(()), |cause| Err(self.withdrawal_error(cause)))
+    }
+
+    /// Waits until this broker has withdrawn.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn withdrawn(&self) {
+        self.wait_for_service_state(|state| !state.serves_clients()).await;
+    }
+
+    pub(crate) async fn wait_for_service_state(&self, is_expected: impl Fn(ServiceState) -> bool) {
+        // The sender is part of this layer's dependencies, so the channel stays open.
+        drop(self.service_state.clone().wait_for(|state| is_expected(*state)).await);
+    }
+
+    /// Like [`AccessLayer::check_not_withdrawn`], but admits the requests that an operator needs from this broker.
+    pub(super) fn check_serves(&self, operation: Operation, principal: &Principal) -> Result<(), ApiError> {
+        let Some(cause) = self.withdrawal() else { return Ok(()) };
+        let is_served = match cause {
+            WithdrawalCause::HungDisk => operation == Operation::ReadMetrics,
+            _ if *principal == Principal::Broker => true,
+            WithdrawalCause::BrokenLink => match operation {
+                // With these, a client finds other brokers, and an operator finds the broken link.
+                Operation::GetMetadata
+                | Operation::ReadMetrics
+                | Operation::BrokerHealth
+                | Operation::Explain => true,
+                // A member that cannot leave holds its partitions for the session timeout.
+                Operation::CommitOffsets | Operation::LeaveGroup => self.controller().is_some(),
+                _ => false,
+            },
+            // The broker may be the last one, from which an operator reads records and recovers the cluster.
+            WithdrawalCause::NoQuorum => !is_write_or_group_request(operation),
+        };
+        if is_served { Ok(()) } else { Err(self.withdrawal_error(cause)) }
+    }
+
+    fn withdrawal_error(&self, cause: WithdrawalCause) -> ApiError {
+        let (code, hint) = match cause {
+            WithdrawalCause::NoQuorum => {
+                (ErrorCode::NoQuorum, "connect to another broker, or start the missing brokers")
+            }
+            _ => (ErrorCode::Unavailable, "connect to another broker"),
+        };
+        let state = match (cause, self.describe_peers(|state| state == ServiceState::Dead)) {
+            (WithdrawalCause::HungDisk, _) => "serves no clients until its disk responds normally".to_owned(),
+            (_, None) => "has withdrawn until its links have been stable for a few seconds".to_owned(),
+            (WithdrawalCause::BrokenLink, Some(peers)) => {
+                format!("has withdrawn, because it has no link to {peers}")
+            }
+            (WithdrawalCause::NoQuorum, Some(peers)) => {
+                format!("has withdrawn, because it has no majority without {peers}")
+            }
+        };
+        ApiError::new(code, format!("broker {} {state}", self.broker_id))
+            .hint(hint)
+            .retry_after_ms(RETRY_AFTER_MS)
+    }
+
+    /// Returns a warning that names the brokers which may not learn of a change of users, tokens or ACLs.
+    #[must_use]
+    pub fn revocation_warning(&self) -> Option<String> {
+        let peers = self.describe_peers(|state| !state.serves_clients())?;
+        Some(format!("the change may not apply on {peers} until the connection to the cluster is restored"))
+    }
+
+    /// Returns a phrase such as "brokers 2 and 3", or `None` if no peer is in a selected state.
+    fn describe_peers(&self, is_selected: impl Fn(ServiceState) -> bool) -> Option<String> {
+        let (image, peers) = (self.deps().metadata.image(), self.deps().groups.peers());
+        let ids: Vec<_> = image.brokers.keys().filter(|id| is_selected(peers.service_state(**id))).collect();
+        let noun = if ids.len() == 1 { "broker" } else { "brokers" };
+        (!ids.is_empty()).then(|| format!("{noun} {}", format_list(&ids)))
+    }
+}
+
+/// Returns true for the operations of producers, group members and queue workers.
+fn is_write_or_group_request(operation: Operation) -> bool {
+    matches!(
+        (operation.permission(), operation.resource()),
+        (AclOperation::Write, _) | (AclOperation::Read, ResourceKind::Group)
+    )
+}

@@ -1,0 +1,53 @@
+//! The latest link reports of the peers, and the conclusions of this broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use disk::locked;
+use tokio::sync::watch;
+use wire::ids::BrokerId;
+
+use super::report::LinkReport;
+use super::state::ServiceState;
+
+/// One direction of a link between two running brokers that does not work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BrokenLink {
+    /// The broker whose connections fail.
+    pub from: BrokerId,
+    /// The broker that it cannot connect to.
+    pub to: BrokerId,
+}
+
+/// The state that the links and the monitor share.
+#[derive(Debug, Default)]
+pub(crate) struct ServiceTable {
+    pub(crate) local_state: watch::Sender<ServiceState>,
+    /// The encoded [`LinkReport`] of this broker. Empty below the feature level of link reports.
+    pub(crate) local_report: Mutex<Bytes>,
+    /// The lasting faults that this broker knows of, also between two peers.
+    pub(crate) broken_links: Mutex<BTreeSet<BrokenLink>>,
+    reports: Mutex<BTreeMap<BrokerId, Arc<LinkReport>>>,
+}
+
+impl ServiceTable {
+    pub(crate) fn report(&self, broker: BrokerId) -> Option<Arc<LinkReport>> {
+        locked(&self.reports).get(&broker).cloned()
+    }
+
+    /// Stores the report in a peer's heartbeat. Returns true if the peer has withdrawn or returned.
+    pub(crate) fn record_report(&self, broker: BrokerId, report: LinkReport) -> bool {
+        let mut reports = locked(&self.reports);
+        let stored = reports.entry(broker).or_default();
+        let has_changed = stored.withdrawal != report.withdrawal;
+        if **stored != report {
+            *stored = Arc::new(report);
+        }
+        has_changed
+    }
+
+    pub(crate) fn remove_peer(&self, broker: BrokerId) {
+        locked(&self.reports).remove(&broker);
+    }
+}

@@ -1,0 +1,227 @@
+//! Tests what clients and operators get from brokers whose links to each other are broken.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use broker::config::BrokerConfig;
+use broker::frontends::frontends;
+use disk::faulty::FaultyDisk;
+use engine::runtime::{BoxStream, Clock, Listener, Net, TcpNet};
+use futures::StreamExt as _;
+use futures::future::{BoxFuture, join_all};
+use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
+use crate::log_gaps::{cli, run_cli};
+use crate::security::{PASSWORD, broker_context, secure_config, wait_for_admin};
+use crate::support::kafka::{RawKafkaClient, request};
+use crate::support::rest::{call, get, http, send};
+use crate::support::{self, TEST_TIMEOUT, TestBroker, poll_until};
+
+/// The network of one broker, which rejects the connections that it opens to the blocked addresses.
+#[derive(Default)]
+struct FirewalledNet {
+    blocked: watch::Sender<BTreeSet<String>>,
+}
+
+impl Net for FirewalledNet {
+    fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+        TcpNet.listen(addr)
+    }
+
+    fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(async move {
+            let (mut blocked, addr) = (self.blocked.subscribe(), addr.to_owned());
+            if blocked.borrow().contains(&addr) {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            let mut socket = TcpNet.connect(&addr, deadline).await?;
+            let (near, mut far) = tokio::io::duplex(1 << 16);
+            tokio::runtime::Handle::current().spawn(async move {
+                tokio::select! {
+                    _ = blocked.wait_for(|blocked| blocked.contains(&addr)) => {}
+                    _ = tokio::io::copy_bidirectional(&mut socket, &mut far) => {}
+                }
+            });
+            Ok(Box::new(near) as BoxStream)
+        })
+    }
+}
+
+struct FirewalledCluster {
+    brokers: Vec<TestBroker>,
+    nets: Vec<Arc<FirewalledNet>>,
+    peers: Vec<SocketAddr>,
+}
+
+impl FirewalledCluster {
+    async fn start(config: BrokerConfig) -> Self {
+        let peers = local_cluster::supervise::free_addresses(3).unwrap();
+        let start = async |(id, peer)| {
+            let (mut config, net) = (config.clone(), Arc::new(FirewalledNet::default()));
+            (config.node.id, config.peer.addr) = (id, peer);
+            config.cluster.seeds = peers.iter().map(ToString::to_string).collect();
+            config.cluster.bootstrap_expect = Some(3);
+            let env =
+                support::environment(Arc::new(FaultyDisk::without_crashes()), Clock::system(), net.clone());
+            (Box::pin(support::start_in(frontends(&config), config, env)).await.unwrap(), net)
+        };
+        let (brokers, nets) = join_all((1..).zip(peers.clone()).map(start)).await.into_iter().unzip();
+        Self { brokers, nets, peers }
+    }
+
+    /// Creates the topic `t` with one record, and returns the index of its leader.
+    async fn create_topic(&self) -> usize {
+        let broker = &self.brokers[0];
+        wait_until_healthy(broker).await;
+        cli(broker, "topic create t --partitions 1 --replication-factor 3").await;
+        cli(broker, "produce t first").await;
+        let leader =
+            get(http(broker), "/api/v1/topics/t").await.1["partitions"][0]["leader"].as_u64().unwrap();
+        usize::try_from(leader).unwrap() - 1
+    }
+
+    fn block(&self, from: usize, to: usize) {
+        self.nets[from].blocked.send_modify(|blocked| _ = blocked.insert(self.peers[to].to_string()));
+    }
+
+    fn cut_off(&self, index: usize) {
+        for other in (0..3).filter(|other| *other != index) {
+            self.block(index, other);
+            self.block(other, index);
+        }
+    }
+
+    /// Waits until a broker has withdrawn, and returns its index.
+    async fn wait_for_withdrawal(&self) -> usize {
+        let find = async || {
+            let responses = join_all(self.brokers.iter().map(|broker| broker.get("/health/ready"))).await;
+            responses.iter().position(|(status, body)| *status == 503 && body.contains("has withdrawn"))
+        };
+        poll_until(find, Option::is_some).await.unwrap()
+    }
+
+    async fn heal(&self) {
+        self.nets.iter().for_each(|net| net.blocked.send_modify(BTreeSet::clear));
+        join_all(self.brokers.iter().map(wait_until_healthy)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_broker_names_a_one_way_link_first() {
+    let cluster = FirewalledCluster::start(support::config()).await;
+    cluster.create_topic().await;
+    cluster.block(2, 0);
+    let withdrawn = cluster.wait_for_withdrawal().await;
+    let (middle, link) = (&cluster.brokers[1], "broker 3 cannot connect to broker 1");
+    wait_for_condition(middle, &cluster.brokers[2 - withdrawn], "link-broken", link).await;
+    for broker in &cluster.brokers {
+        wait_for(broker, "/api/v1/explain/cluster", |body| {
+            body["causes"][0]["text"].to_string().contains(link)
+                && !body["causes"].to_string().contains("broker-down")
+        })
+        .await;
+    }
+    cli(&cluster.brokers[withdrawn], "produce t second").await;
+    assert!(!run_cli(middle, "broker can-stop 2").await.status.success());
+
+    // Without the other end, the majority needs the broker that has withdrawn.
+    cluster.cut_off(2 - withdrawn);
+    poll_until(async || cluster.brokers[withdrawn].get("/health/ready").await, |(status, _)| *status == 200)
+        .await;
+    cli(middle, "produce t third").await;
+    cluster.heal().await;
+    assert_eq!(
+        cli(middle, "consume t --from earliest --no-follow -o value").await.0,
+        "first\nsecond\nthird\n"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cut_off_broker_ends_its_streams_but_serves_its_committed_records() {
+    const API_VERSIONS: i16 = 18;
+    let cluster = FirewalledCluster::start(support::config()).await;
+    let index = cluster.create_topic().await;
+    let (leader, address) = (&cluster.brokers[index], http(&cluster.brokers[index]));
+    let open_socket = async || {
+        let stream = TcpStream::connect(address).await.unwrap();
+        tokio_tungstenite::client_async(format!("ws://{address}/ws/v1/consume?topic=t"), stream).await.ok()
+    };
+    let (socket, mut kafka) = (open_socket().await.unwrap().0, RawKafkaClient::connect(leader).await);
+    cluster.cut_off(index);
+    let events =
+        call(address, "GET /api/v1/topics/t/messages?from=earliest", "accept: text/event-stream\r\n", "")
+            .await
+            .2;
+    assert!(events.contains("first") && events.contains("has withdrawn"), "{events}");
+    timeout(TEST_TIMEOUT, socket.count()).await.unwrap();
+    assert!(kafka.receive().await.is_none() && open_socket().await.is_none());
+    let mut kafka = RawKafkaClient::connect(leader).await;
+    kafka.send(&request(API_VERSIONS, 0, 1, &[])).await;
+    assert!(kafka.receive().await.is_none());
+
+    let (status, problem) =
+        send(address, "POST /api/v1/messages", json!({ "topic": "t", "value": "v" })).await;
+    assert!(status == 503 && problem.to_string().contains("no majority without brokers"), "{problem}");
+    assert!(get(address, "/api/v1/topics/t/messages?from=earliest").await.1.to_string().contains("first"));
+    assert_eq!(get(address, "/api/v1/explain/cluster").await.1["state"], "stopped");
+    cluster.heal().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn setting_keeps_a_cut_off_broker_open_to_kafka_clients() {
+    const METADATA: i16 = 3;
+    let mut config = support::config();
+    config.cluster.serve_without_quorum = true;
+    let cluster = FirewalledCluster::start(config).await;
+    let index = cluster.create_topic().await;
+    cluster.cut_off(index);
+    wait_for(&cluster.brokers[index], "/api/v1/cluster", |body| body["stale_ms"].as_u64() > Some(6_000))
+        .await;
+    let mut kafka = RawKafkaClient::connect(&cluster.brokers[index]).await;
+    let (error, records) = kafka.fetch("t", 0).await;
+    assert!(error == 0 && !records.is_empty());
+    assert_eq!(
+        kafka.call(METADATA, 1, &[0; 4]).await[..4],
+        [0, 0, 0, 3],
+        "clients must not forget the other brokers"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_user_has_no_access_through_a_broker_without_a_link_to_the_controller() {
+    let cluster = FirewalledCluster::start(secure_config()).await;
+    join_all(cluster.brokers.iter().map(wait_for_admin)).await;
+    let bob = api::PutUserRequest {
+        name: "bob".into(),
+        password: Some(api::SecretText(PASSWORD.into())),
+        roles: vec!["admin".into()],
+        exists: false,
+    };
+    cluster.brokers[0].node.api().access.put_user(&broker_context(), bob).await.unwrap();
+    let call_as = async |user: &str, index: usize, line: &str| {
+        let header =
+            format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:{PASSWORD}")));
+        call(http(&cluster.brokers[index]), line, &header, "").await
+    };
+    let controller = cluster.brokers[0].node.metadata().controller().unwrap().0 as usize - 1;
+    let (follower, middle) = ((controller + 1) % 3, (controller + 2) % 3);
+    poll_until(async || call_as("bob", follower, "GET /api/v1/topics").await.0, |status| *status == 200)
+        .await;
+    cluster.block(controller, follower);
+    cluster.block(follower, controller);
+    let withdrawn = cluster.wait_for_withdrawal().await;
+
+    let (status, head, _) = call_as("admin", 3 - middle - withdrawn, "DELETE /api/v1/users/bob").await;
+    assert!(status == 200 && head.contains(&format!("may not apply on broker {}", withdrawn + 1)), "{head}");
+    for line in ["GET /api/v1/topics", "GET /api/v1/users", "POST /api/v1/topics/t/messages"] {
+        assert!(matches!(call_as("bob", withdrawn, line).await.0, 401 | 503), "{line}");
+    }
+}
