@@ -19,6 +19,7 @@ use raft_store::data_dir_layout;
 use settings::SecretText;
 use tokio_util::sync::CancellationToken;
 
+use super::firewall::OutboundFirewall;
 use super::network_adapters::SimNet;
 use super::pause_switch::PauseSwitch;
 use super::plan::SimPlan;
@@ -34,7 +35,7 @@ use super::{disk_latency, encrypted_brokers, health_surfaces};
 /// the epochs in records by being much larger.
 const START_TIME_MS: i64 = 1_798_761_600_000;
 /// Listener ports. All brokers use the same ports, because each has its own address.
-const HTTP_PORT: u16 = 8080;
+pub(super) const HTTP_PORT: u16 = 8080;
 const PEER_PORT: u16 = 7500;
 /// The data directory of every broker.
 pub(super) const DATA_DIR: &str = "/data";
@@ -113,6 +114,7 @@ pub(super) struct SimBrokerMachine {
     pub(super) disk_pause: PauseSwitch,
     /// Stops the process, like SIGSTOP.
     pub(super) process_pause: PauseSwitch,
+    pub(super) firewall: Arc<OutboundFirewall>,
     /// The cluster that the machine belongs to.
     pub(super) cluster: SimCluster,
     /// Makes the running broker fill in `MachineState::health_problems`.
@@ -168,6 +170,7 @@ impl SimBrokerMachine {
             disk,
             disk_pause: PauseSwitch::default(),
             process_pause: PauseSwitch::default(),
+            firewall: Arc::default(),
             cluster,
             health_request: tokio::sync::Notify::new(),
             skew_ms: Arc::default(),
@@ -345,7 +348,7 @@ impl SimBrokerMachine {
                 latency,
                 self.context.plan.max_disk_latency_ms,
             ),
-            net: Arc::new(SimNet),
+            net: Arc::new(SimNet(self.firewall.clone())),
             clock: self.wall_clock(),
             random: Random::from_seed(seed),
             tasks: self.process_pause.task_scope(fatal.clone()),

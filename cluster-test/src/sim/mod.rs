@@ -25,6 +25,7 @@
 //! broker may lose durable data.
 //!
 //! [`run_mirror_seed`] runs two clusters with a mirror between them, and has its own faults and checks.
+//! [`run_link_fault_seed`] runs one combination of broken links.
 //!
 //! **Not covered:** threads and memory ordering, because everything runs in one thread; the kernel, because
 //! disks are simulated by `disk::faulty`; and real sockets, files and processes, which have their own tests.
@@ -38,12 +39,14 @@ mod disk_latency;
 mod encrypted_brokers;
 mod fault_kinds;
 mod fault_trigger_points;
+mod firewall;
 mod health_surfaces;
 mod history;
 mod initial_partition_states;
 mod kafka_client;
 mod kafka_transaction;
 mod late_topics_workload;
+mod link_faults;
 mod liveness;
 mod mirror;
 mod nemesis;
@@ -71,6 +74,7 @@ mod world;
 
 pub use fault_kinds::FaultKind;
 pub use history::run_history_seed;
+pub use link_faults::run_link_fault_seed;
 pub use liveness::fault::LastingFault;
 pub use mirror::run_mirror_seed;
 pub use run_one_seed::{SeedReportWithTrace, run_seed};

@@ -11,9 +11,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use turmoil::net::{TcpListener, TcpStream};
 
+use super::firewall::OutboundFirewall;
+
 /// The brokers' network implementation. Sockets belong to the simulated host whose runtime uses them.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct SimNet;
+#[derive(Debug)]
+pub(super) struct SimNet(pub(super) Arc<OutboundFirewall>);
 
 struct SimListener(TcpListener);
 
@@ -28,9 +30,10 @@ impl Net for SimNet {
 
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
-            let stream = tokio::time::timeout(deadline, TcpStream::connect(addr)).await.map_err(|_| {
-                io::Error::new(io::ErrorKind::TimedOut, format!("timed out connecting to {addr}"))
-            })??;
+            let stream =
+                tokio::time::timeout(deadline, self.0.clone().connect(addr)).await.map_err(|_| {
+                    io::Error::new(io::ErrorKind::TimedOut, format!("timed out connecting to {addr}"))
+                })??;
             Ok(Box::new(stream) as BoxStream)
         }
         .boxed()

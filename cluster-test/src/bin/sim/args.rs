@@ -70,6 +70,10 @@ pub(crate) struct Args {
     /// episode per six seconds of `--secs`.
     #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness"])]
     pub(crate) history: bool,
+    /// Breaks one combination of links between three or five brokers. With `--nodes 3`, the seeds 0..576 are all
+    /// combinations. In the next 576 seeds, the links flap first.
+    #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "tiered", "mirror", "liveness", "history"])]
+    pub(crate) links: bool,
     /// Runs one seed in this process and prints its report; used for child processes.
     #[arg(long, value_name = "SEED", hide = true, value_parser = parse_seed)]
     one: Option<u64>,

@@ -147,6 +147,11 @@ const fn requires_history(mutant: Mutant) -> bool {
     )
 }
 
+/// Returns true for mutants that only a run with `--links` can expose.
+const fn requires_link_faults(mutant: Mutant) -> bool {
+    matches!(mutant, Mutant::ExcludedBrokerServes | Mutant::CutOffBrokerServes | Mutant::OneWayLinkIgnored)
+}
+
 /// Returns the seed at which the search starts. Few seeds detect some mutants, so their search starts at one that
 /// did with `--secs 15`. If a change to the code makes that seed pass, the search only takes longer.
 const fn first_seed(mutant: Mutant) -> u64 {
@@ -159,7 +164,9 @@ const fn first_seed(mutant: Mutant) -> u64 {
         Mutant::ConflictIgnored | Mutant::WalEndUnchecked => 12,
         Mutant::RevertedLogIgnored => 10,
         Mutant::BadCrcAccepted | Mutant::StaleRemoteSegmentAccepted => 6,
-        Mutant::LostRecordsUncounted => 3,
+        Mutant::CutOffBrokerServes => 23,
+        Mutant::ExcludedBrokerServes => 5,
+        Mutant::LostRecordsUncounted | Mutant::OneWayLinkIgnored => 3,
         _ => 0,
     }
 }
@@ -202,6 +209,8 @@ fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
     );
     if args.mirror || requires_mirror(mutant.mutant) {
         baseline_args = vec!["--mirror".to_owned()];
+    } else if args.links || requires_link_faults(mutant.mutant) {
+        baseline_args = vec!["--links".to_owned()];
     } else if args.history || requires_history(mutant.mutant) {
         baseline_args = vec!["--history".to_owned()];
     }

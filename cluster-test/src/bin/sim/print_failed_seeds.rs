@@ -40,6 +40,9 @@ pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
         feature_flag = " --features mutants";
         extra_args.push_str(&format!(" --mutant {mutant}"));
     }
+    if args.links {
+        extra_args.push_str(" --links");
+    }
     if args.history {
         extra_args.push_str(" --history");
     }

@@ -18,8 +18,8 @@ use crate::sim::world::{CrashKind, World};
 /// Every wait ends within this simulated time.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) struct HistoryCluster {
-    pub(super) world: World,
+pub(in crate::sim) struct HistoryCluster {
+    pub(in crate::sim) world: World,
     pub(super) random: Random,
     pub(super) ledger: Rc<RecordLedger>,
     /// The number of brokers that have been added so far.
@@ -29,8 +29,7 @@ pub(super) struct HistoryCluster {
 }
 
 impl HistoryCluster {
-    pub(super) fn new(mut world: World, random: Random, size: u32, has_fsync: bool) -> Self {
-        world.monitor.stop_checking();
+    pub(in crate::sim) fn new(mut world: World, random: Random, size: u32, has_fsync: bool) -> Self {
         for machine in world.machines.clone() {
             machine.state().skips_fsync = !has_fsync;
             if machine.id > size {
@@ -48,7 +47,7 @@ impl HistoryCluster {
     }
 
     /// Fails if a broker exits before the condition holds.
-    pub(super) fn run_until(&mut self, condition: impl Fn(&World) -> bool) -> Result<()> {
+    pub(in crate::sim) fn run_until(&mut self, condition: impl Fn(&World) -> bool) -> Result<()> {
         let deadline = self.world.elapsed() + TIMEOUT;
         while !condition(&self.world) {
             for machine in &self.world.machines {
@@ -62,13 +61,13 @@ impl HistoryCluster {
         Ok(())
     }
 
-    pub(super) fn run_for_ms(&mut self, range: std::ops::Range<u64>) -> Result<()> {
+    pub(in crate::sim) fn run_for_ms(&mut self, range: std::ops::Range<u64>) -> Result<()> {
         let end = self.world.elapsed() + Duration::from_millis(self.random.range(range));
         self.run_until(|world| world.elapsed() >= end)
     }
 
     /// Starts `task` on a new client machine, and returns the place for its result.
-    pub(super) fn spawn_client<T: 'static>(
+    pub(in crate::sim) fn spawn_client<T: 'static>(
         &mut self,
         task: impl AsyncFnOnce(&WorkloadClient, &RecordLedger) -> Result<T> + 'static,
     ) -> Rc<RefCell<Option<Result<T>>>> {
@@ -84,7 +83,7 @@ impl HistoryCluster {
         outcome
     }
 
-    pub(super) fn run_client<T: 'static>(
+    pub(in crate::sim) fn run_client<T: 'static>(
         &mut self,
         task: impl AsyncFnOnce(&WorkloadClient, &RecordLedger) -> Result<T> + 'static,
     ) -> Result<T> {
@@ -94,7 +93,7 @@ impl HistoryCluster {
     }
 
     /// Waits until every broker reports a healthy cluster, and a scrub finds the replicas equal.
-    pub(super) fn wait_until_healthy(&mut self) -> Result<()> {
+    pub(in crate::sim) fn wait_until_healthy(&mut self) -> Result<()> {
         let deadline = self.world.elapsed() + TIMEOUT;
         for machine in self.world.machines.clone().iter().take(self.size as usize) {
             loop {

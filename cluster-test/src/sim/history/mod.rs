@@ -4,7 +4,7 @@
 //! ordinary runs on purpose, so only their outcome is checked: every broker starts, the cluster becomes healthy
 //! without an unclean recovery, and no record is lost except the newest ones in a power failure without fsync.
 
-mod cluster;
+pub(super) mod cluster;
 mod episodes;
 mod workload;
 
@@ -36,6 +36,7 @@ pub fn run_history_seed(seed: u64, config: &SimConfig) -> Result<SeedReportWithT
     if let Some(level) = &config.log_filter {
         broker_logs_to_trace::install(level, &world.trace)?;
     }
+    world.monitor.stop_checking();
     let mut cluster = HistoryCluster::new(world, random, initial_voters, seed.is_multiple_of(2));
     let faults = config.duration.as_secs().div_ceil(SECONDS_PER_EPISODE);
     let violations =

@@ -21,7 +21,7 @@ const LARGE_RECORD_NUMBERS: usize = 8_000;
 
 /// The acknowledged records that must not be lost.
 #[derive(Default)]
-pub(super) struct RecordLedger {
+pub(in crate::sim) struct RecordLedger {
     /// The partition, the offset and the ID of each record.
     required: RefCell<BTreeSet<(u32, u64, u64)>>,
     allows_loss: Cell<bool>,
