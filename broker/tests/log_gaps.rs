@@ -1,7 +1,6 @@
 //! Tests logs in which compaction and transactions leave offset gaps: the related topic settings, seeking,
 //! and record deletion.
 
-use std::net::SocketAddr;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ pub async fn run_cli(broker: &TestBroker, line: &str) -> Output {
     run_cli_at(broker.node.addresses().grpc, line).await
 }
 
-pub async fn run_cli_at(grpc: SocketAddr, line: &str) -> Output {
+pub async fn run_cli_at(grpc: impl ToString, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
     command.args(["cli", "--addr", &grpc.to_string()]).args(line.split(' '));
     command.env_remove("ALTAIR_OUTPUT");

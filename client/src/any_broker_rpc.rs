@@ -136,7 +136,17 @@ impl ClientCore {
                         let coordinator = self.coordinator().filter(|_| {
                             preferred == FirstBrokerPreference::Coordinator && attempt_index == 0
                         });
-                        self.call_hedged(timeouts.attempt, coordinator, call).await
+                        let (address, response) =
+                            self.call_hedged(timeouts.attempt, coordinator, call).await?;
+                        if !matches!(policy, RetryCondition::Always) || !self.metadata.should_avoid(&address)
+                        {
+                            return Ok(response);
+                        }
+                        // The broker may be cut off, and its response outdated. Another broker now comes first.
+                        Ok(self
+                            .call_hedged(timeouts.attempt, None, call)
+                            .await
+                            .map_or(response, |(_, other)| other))
                     }
                     RetryCondition::Deduplicated | RetryCondition::IfDefinite => {
                         let address = self.metadata.find_live_broker().await.map_err(not_sent_failure)?;
@@ -151,13 +161,13 @@ impl ClientCore {
     }
 
     /// Sends a hedged request to the brokers one after another, starting with the coordinator if one is
-    /// given.
+    /// given. Returns the address of the broker that responded, and its response.
     pub(crate) async fn call_hedged<T, F, Fut>(
         &self,
         attempt_timeout: Duration,
         coordinator: Option<(u32, String)>,
         call: &F,
-    ) -> Result<T, CallFailure>
+    ) -> Result<(String, T), CallFailure>
     where
         F: Fn(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -178,7 +188,7 @@ impl ClientCore {
                 self.coordinator.avoid(id, Instant::now());
             }
         }
-        result.map(|(_, response)| response)
+        result
     }
 }
 

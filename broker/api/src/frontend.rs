@@ -45,12 +45,6 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     /// continue.
     fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()>;
 
-    /// False while new connections must fail as if the broker were down, because the protocol has no error that sends
-    /// a client to another broker.
-    fn accepts_connections(&self) -> bool {
-        true
-    }
-
     /// The ALPN protocol ID to negotiate in the TLS handshake.
     fn alpn_protocol(&self) -> &'static str {
         "http/1.1"
@@ -311,15 +305,10 @@ impl ClientAcceptor {
         }
     }
 
-    fn spawn_connection(&self, mut stream: BoxStream, peer_addr: SocketAddr, admission: ConnectionPermit) {
+    fn spawn_connection(&self, stream: BoxStream, peer_addr: SocketAddr, admission: ConnectionPermit) {
         let (handler, tasks, listener) = (self.handler.clone(), self.tasks.clone(), self.name);
         let (tls, stop) = (self.tls.clone(), self.tasks.token());
         self.tasks.spawn("connection", async move {
-            if !handler.accepts_connections() {
-                // Closing a socket with unread input resets it. After an orderly close, KafkaJS retries the same address.
-                drop(stop.run_until_cancelled(timeout(REJECTION_TIMEOUT, stream.read_u8())).await);
-                return;
-            }
             // The handshake runs in the connection's own task and under its permit, before the handler reads
             // the first byte.
             let (stream, tls_info) = match tls {

@@ -25,7 +25,7 @@ calls! {
     /// Lists the deleted topics that can still be restored.
     list_deleted_topics(ListDeletedTopicsRequest) -> ListDeletedTopicsResponse, Always;
     /// Compacts a topic immediately, without waiting for the minimum dirty ratio.
-    compact_topic(CompactTopicRequest) -> CompactTopicResponse, Always;
+    compact_topic(CompactTopicRequest) -> CompactTopicResponse, Idempotent;
     /// Describes the named topics, or all topics if the list is empty.
     describe_topics(DescribeTopicsRequest) -> DescribeTopicsResponse, Always;
     /// Returns the offsets, sizes and Raft state of every replica of the requested partitions.
@@ -64,7 +64,7 @@ calls! {
     /// Checks whether a broker can be stopped without failing writes, or erased without losing records.
     check_broker_stop(CheckBrokerStopRequest) -> CheckBrokerStopResponse, Always;
     /// Confirms that no copy of this cluster needs the objects in remote storage.
-    confirm_remote_ownership(ConfirmRemoteOwnershipRequest) -> ConfirmRemoteOwnershipResponse, Always;
+    confirm_remote_ownership(ConfirmRemoteOwnershipRequest) -> ConfirmRemoteOwnershipResponse, Idempotent;
     /// Transfers the leadership of a partition.
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse, IfDefinite,
         |request| ms(request.timeout_ms.max(5_000));

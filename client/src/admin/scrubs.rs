@@ -13,5 +13,5 @@ calls! {
     /// Returns the progress and the findings of a scrub, or of the background scrub.
     describe_scrub(DescribeScrubRequest) -> ScrubReport, Always;
     /// Stops a scrub.
-    cancel_scrub(CancelScrubRequest) -> ScrubReport, Always;
+    cancel_scrub(CancelScrubRequest) -> ScrubReport, Idempotent;
 }

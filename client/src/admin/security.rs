@@ -44,5 +44,5 @@ calls! {
     /// Returns the users with their hashed credentials, the ACLs and the quotas, for a backup or a mirror.
     export_users(ExportUsersRequest) -> ExportUsersResponse, Always, as backup.export_users;
     /// Adds the entries of an export that the cluster lacks.
-    import_users(ImportUsersRequest) -> ImportUsersResponse, Always, as backup.import_users;
+    import_users(ImportUsersRequest) -> ImportUsersResponse, Idempotent, as backup.import_users;
 }

@@ -39,7 +39,7 @@ pub(super) async fn init_producer(core: &ClientCore) -> Result<ProducerIdentity,
         connection.broker().init_producer(request).await
     };
     // If the response is lost, the assigned ID is simply never used.
-    let response = core.call_hedged(query_timeout(core.config.request_timeout_ms), None, &call).await?;
+    let (_, response) = core.call_hedged(query_timeout(core.config.request_timeout_ms), None, &call).await?;
     let epoch = u16::try_from(response.epoch).map_err(|_| {
         let message = "the broker returned a producer epoch above 65,535";
         CallFailure::definite(ApiError::new(ErrorCode::Internal, message))
