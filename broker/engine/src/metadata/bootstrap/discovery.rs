@@ -111,9 +111,12 @@ impl DiscoveryRoundReplies {
         self.replies.get(addr)
     }
 
-    /// Returns a broker that belongs to a formed cluster, if one responded.
-    pub(crate) fn cluster_member(&self) -> Option<&DiscoveryInfo> {
-        self.peer_infos().find(|info| info.formed)
+    /// Returns a broker that belongs to a formed cluster, if one responded. Successive attempts get different members of
+    /// that cluster, because one may have no link to the controller.
+    pub(crate) fn cluster_member(&self, attempt: usize) -> Option<&DiscoveryInfo> {
+        let cluster_id = self.peer_infos().find(|info| info.formed)?.cluster_id;
+        let members = || self.peer_infos().filter(move |info| info.formed && info.cluster_id == cluster_id);
+        members().nth(attempt % members().count())
     }
 
     /// Returns the addresses of the fresh brokers that the responding peers have seen.
@@ -246,7 +249,7 @@ mod tests {
     #[test]
     fn discovery_finds_a_formed_cluster_and_indirectly_reported_brokers() {
         let round = round(vec![("a", broker_reply(1, false)), ("b", broker_reply(2, true))]);
-        assert_eq!(round.cluster_member().map(|member| member.broker.id), Some(BrokerId(2)));
+        assert_eq!(round.cluster_member(0).map(|member| member.broker.id), Some(BrokerId(2)));
         assert_eq!(round.reported_addresses().next(), Some("b9:7500".to_owned()));
     }
 

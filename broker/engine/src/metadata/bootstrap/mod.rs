@@ -63,6 +63,7 @@ pub(super) struct BootstrapOrJoinProgress {
     /// Since when the cluster has refused this broker's registration because of a conflict.
     id_taken_since: Option<Instant>,
     last_reclaim: Option<Instant>,
+    join_attempts: usize,
     /// Since when a different broker has been responding at this broker's advertised address.
     address_conflict_since: Option<Instant>,
     /// Whether the advertised address was checked and reached either this broker or nothing. Some networks do
@@ -134,6 +135,7 @@ impl BootstrapOrJoinProgress {
             rejected_since: None,
             id_taken_since: None,
             last_reclaim: None,
+            join_attempts: 0,
             address_conflict_since: None,
             address_checked: false,
             can_bootstrap_since: None,
@@ -285,7 +287,8 @@ impl BootstrapOrJoinProgress {
         // The stored addresses of a copied cluster lead to the original.
         let (seeds, cluster_id) = (&self.core.config.seeds, self.core.cluster_id().await);
         let is_member = |seed: &&String| matches!(self.discovery.reply_from(seed), Some(DiscoveryReply::OtherBroker(info)) if info.formed && info.cluster_id == cluster_id);
-        let Some(seed) = seeds.iter().find(is_member).filter(|_| is_due).cloned() else { return Ok(()) };
+        let seed = seeds.iter().filter(is_member).cycle().nth(self.join_attempts % seeds.len().max(1));
+        let Some(seed) = seed.filter(|_| is_due).cloned() else { return Ok(()) };
         let result = self.join(&seed).await;
         self.last_reclaim = Some(Instant::now());
         result
@@ -360,7 +363,7 @@ impl BootstrapOrJoinProgress {
             return Ok(());
         }
         let own_cluster = core.cluster_id().await;
-        if let Some(member) = self.discovery.cluster_member() {
+        if let Some(member) = self.discovery.cluster_member(self.join_attempts) {
             if let (Some(own_cluster), Some(other)) = (own_cluster, member.cluster_id)
                 && own_cluster != other
             {
@@ -441,6 +444,7 @@ impl BootstrapOrJoinProgress {
 
     /// Sends a join request to the cluster member at `addr`.
     async fn join(&mut self, addr: &str) -> Result<(), String> {
+        self.join_attempts += 1;
         let core = &self.core;
         let request = MetaRequest::Join { broker: core.registration(), forwarded: false };
         let body = request.encode().map_err(|error| error.to_string())?;

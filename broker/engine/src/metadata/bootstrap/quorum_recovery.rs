@@ -223,8 +223,8 @@ fn choose_survivor(
     };
     let lost = u32::try_from(best.unreachable.len()).unwrap_or(u32::MAX);
     // Every acknowledged entry is stored on a majority, so losing less than a majority cannot lose every
-    // copy.
-    let loss = if lost <= best.voters / 2 || best.was_leader {
+    // copy. Otherwise even a former leader can lack entries, because the majority may have continued without it.
+    let loss = if lost <= best.voters / 2 {
         RecoveryLossEstimate::Nothing
     } else if best.reported_commit > best.last_entry.1 {
         RecoveryLossEstimate::AtLeast { entries: best.reported_commit - best.last_entry.1 }
@@ -299,7 +299,7 @@ mod tests {
             RecoveryLossEstimate::AtLeast { entries: 2 }
         );
         let leader = (5, VoterRecoveryStatus { was_leader: true, ..higher_term.1 });
-        assert_eq!(plan_for(&[longer_log, leader]).unwrap().loss, RecoveryLossEstimate::Nothing);
+        assert_eq!(plan_for(&[longer_log, leader]).unwrap().loss, RecoveryLossEstimate::Unknown);
     }
 
     #[test]

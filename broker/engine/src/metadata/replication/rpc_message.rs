@@ -185,7 +185,7 @@ pub(crate) struct VoterRecoveryStatus {
     pub(crate) last_entry: (u64, u64),
     /// The highest commit index that a leader has reported, whether or not the broker has that entry.
     pub(crate) reported_commit: u64,
-    /// Whether the broker wrote its last entries itself, as the leader.
+    /// Whether the broker wrote its last entries itself, as the leader. Only older brokers read this.
     pub(crate) was_leader: bool,
     /// Whether the broker is a voter.
     pub(crate) is_voter: bool,
