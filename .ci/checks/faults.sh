@@ -48,10 +48,25 @@ check_simulator_history() {
   simulate --history "$@"
 }
 
+define simulator-links quick,full 'Broken links between brokers; full: every combination among three'
+check_simulator_links() {
+  local seed
+  if is_full; then
+    simulate --links --nodes 3 --seeds 0..1152
+    simulate --links --nodes 5 --seeds "$ALTAIR_SEED..$((ALTAIR_SEED + 200))"
+    return
+  fi
+  # Packet loss in one direction, two faults that are detected at different times, and a flapping link.
+  for seed in 184 269 577 $((ALTAIR_SEED % 576)); do simulate --links --nodes 3 --seeds "$(one_seed "$seed")"; done
+  # A withdrawn leader that reaches no serving replica, and one that has been replaced without learning of it.
+  for seed in 4 7; do simulate --links --nodes 5 --seeds "$(one_seed "$seed")"; done
+}
+
 define mutants quick,full 'The simulator detects deliberate bugs'
 check_mutants() {
   # Most seeds detect these mutants.
   local cheap=high-watermark-from-append,apply-before-commit,committed-too-far,purge-one-too-far,expelled-early,last-block-plain
+  cheap+=,excluded-broker-serves,cut-off-broker-serves,one-way-link-ignored
   if is_full; then set -- all --secs 15; else set -- "$cheap" --secs 4 --nodes 3 --max-seeds 20; fi
   simulate --mutants "$@"
 }

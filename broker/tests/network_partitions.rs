@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
-use crate::log_gaps::{cli, run_cli};
+use crate::log_gaps::{cli, run_cli, run_cli_at};
 use crate::security::{PASSWORD, broker_context, secure_config, wait_for_admin};
-use crate::support::kafka::{RawKafkaClient, request};
+use crate::support::kafka::RawKafkaClient;
 use crate::support::rest::{call, get, http, send};
 use crate::support::{self, TEST_TIMEOUT, TestBroker, poll_until};
 
@@ -129,6 +129,7 @@ async fn every_broker_names_a_one_way_link_first() {
         })
         .await;
     }
+    assert_eq!(cluster.brokers[withdrawn].get("/api/v1/explain").await.0, 200);
     cli(&cluster.brokers[withdrawn], "produce t second").await;
     assert!(!run_cli(middle, "broker can-stop 2").await.status.success());
 
@@ -146,7 +147,6 @@ async fn every_broker_names_a_one_way_link_first() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cut_off_broker_ends_its_streams_but_serves_its_committed_records() {
-    const API_VERSIONS: i16 = 18;
     let cluster = FirewalledCluster::start(support::config()).await;
     let index = cluster.create_topic().await;
     let (leader, address) = (&cluster.brokers[index], http(&cluster.brokers[index]));
@@ -163,9 +163,8 @@ async fn cut_off_broker_ends_its_streams_but_serves_its_committed_records() {
     assert!(events.contains("first") && events.contains("has withdrawn"), "{events}");
     timeout(TEST_TIMEOUT, socket.count()).await.unwrap();
     assert!(kafka.receive().await.is_none() && open_socket().await.is_none());
-    let mut kafka = RawKafkaClient::connect(leader).await;
-    kafka.send(&request(API_VERSIONS, 0, 1, &[])).await;
-    assert!(kafka.receive().await.is_none());
+    let kafka_address = leader.node.address_of("kafka").unwrap();
+    poll_until(async || TcpStream::connect(kafka_address).await, Result::is_err).await.unwrap_err();
 
     let (status, problem) =
         send(address, "POST /api/v1/messages", json!({ "topic": "t", "value": "v" })).await;
@@ -173,6 +172,46 @@ async fn cut_off_broker_ends_its_streams_but_serves_its_committed_records() {
     assert!(get(address, "/api/v1/topics/t/messages?from=earliest").await.1.to_string().contains("first"));
     assert_eq!(get(address, "/api/v1/explain/cluster").await.1["state"], "stopped");
     cluster.heal().await;
+    poll_until(async || TcpStream::connect(kafka_address).await, Result::is_ok).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_broker_joins_although_its_first_seed_is_cut_off() {
+    let cluster = FirewalledCluster::start(support::config()).await;
+    cluster.create_topic().await;
+    cluster.cut_off((0..3).min_by_key(|index| cluster.peers[*index].to_string()).unwrap());
+    let withdrawn = cluster.wait_for_withdrawal().await;
+    let mut config = support::config();
+    config.node.id = 4;
+    config.cluster.seeds = cluster.peers.iter().map(ToString::to_string).collect();
+    config.cluster.seeds.sort();
+    let env =
+        support::environment(Arc::new(FaultyDisk::without_crashes()), Clock::system(), Arc::new(TcpNet));
+    let fourth = Box::pin(support::start_in(frontends(&config), config, env)).await.unwrap();
+    poll_until(async || fourth.get("/health/ready").await, |(status, _)| *status == 200).await;
+    assert!(cluster.brokers[withdrawn].node.api().access.withdrawal().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operator_is_not_misled_by_a_cut_off_controller() {
+    let cluster = FirewalledCluster::start(support::config()).await;
+    cluster.create_topic().await;
+    let index = cluster.brokers[0].node.metadata().controller().unwrap().0 as usize - 1;
+    let (cut_off, serving) = (&cluster.brokers[index], &cluster.brokers[(index + 1) % 3]);
+    cluster.cut_off(index);
+    cluster.wait_for_withdrawal().await;
+    cli(serving, "topic create new --partitions 1 --replication-factor 2").await;
+
+    poll_until(async || serving.node.api().access.is_impaired(), |is_impaired| !is_impaired).await;
+    let both = format!("{},{}", cut_off.node.addresses().grpc, serving.node.addresses().grpc);
+    // Each command starts with a random address.
+    for _ in 0..8 {
+        let output = run_cli_at(&both, "topic describe new").await;
+        assert!(output.status.success(), "{output:?}");
+    }
+    let plan = cli(cut_off, "cluster recover --dry-run -o table").await.0;
+    assert!(plan.contains("missing: possibly"), "{plan}");
+    wait_for(cut_off, "/api/v1/explain/cluster", |body| body.to_string().contains("may be cut off")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,22 +245,26 @@ async fn deleted_user_has_no_access_through_a_broker_without_a_link_to_the_contr
         exists: false,
     };
     cluster.brokers[0].node.api().access.put_user(&broker_context(), bob).await.unwrap();
-    let call_as = async |user: &str, index: usize, line: &str| {
-        let header =
-            format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:{PASSWORD}")));
-        call(http(&cluster.brokers[index]), line, &header, "").await
+    let call_as = async |user: &str, index: usize, (line, body): (&str, &str)| {
+        let credentials = BASE64_STANDARD.encode(format!("{user}:{PASSWORD}"));
+        let headers = format!("authorization: Basic {credentials}\r\ncontent-type: application/json\r\n");
+        call(http(&cluster.brokers[index]), line, &headers, body).await
     };
+    let requests = [("POST /api/v1/messages", r#"{"topic":"t","value":"v"}"#), ("GET /api/v1/users", "")];
+    let create = ("POST /api/v1/topics", r#"{"name":"t","partitions":1,"replication_factor":3}"#);
+    poll_until(async || call_as("admin", 0, create).await, |(status, ..)| matches!(status, 201 | 409)).await;
     let controller = cluster.brokers[0].node.metadata().controller().unwrap().0 as usize - 1;
     let (follower, middle) = ((controller + 1) % 3, (controller + 2) % 3);
-    poll_until(async || call_as("bob", follower, "GET /api/v1/topics").await.0, |status| *status == 200)
-        .await;
+    for request in requests {
+        poll_until(async || call_as("bob", follower, request).await, |(status, ..)| *status < 300).await;
+    }
     cluster.block(controller, follower);
     cluster.block(follower, controller);
     let withdrawn = cluster.wait_for_withdrawal().await;
 
-    let (status, head, _) = call_as("admin", 3 - middle - withdrawn, "DELETE /api/v1/users/bob").await;
+    let (status, head, _) = call_as("admin", 3 - middle - withdrawn, ("DELETE /api/v1/users/bob", "")).await;
     assert!(status == 200 && head.contains(&format!("may not apply on broker {}", withdrawn + 1)), "{head}");
-    for line in ["GET /api/v1/topics", "GET /api/v1/users", "POST /api/v1/topics/t/messages"] {
-        assert!(matches!(call_as("bob", withdrawn, line).await.0, 401 | 503), "{line}");
+    for request in requests {
+        assert!(matches!(call_as("bob", withdrawn, request).await.0, 401 | 503), "{request:?}");
     }
 }

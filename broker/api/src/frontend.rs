@@ -45,6 +45,12 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     /// continue.
     fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()>;
 
+    /// Waits until the listener must be suspended, or resumed. A suspended listener refuses connections as if the broker
+    /// were down, which suits a protocol that has no error to send a client to another broker.
+    fn wait_for_suspension(&self, _is_suspended: bool) -> BoxFuture<'_, ()> {
+        std::future::pending().boxed()
+    }
+
     /// The ALPN protocol ID to negotiate in the TLS handshake.
     fn alpn_protocol(&self) -> &'static str {
         "http/1.1"
@@ -297,7 +303,16 @@ struct ClientAcceptor {
 
 impl ClientAcceptor {
     async fn run(self: Arc<Self>, mut accept_loop: AcceptLoop) {
-        while let Some((stream, peer_addr)) = accept_loop.next().await {
+        while !self.tasks.token().is_cancelled() {
+            let accepted = tokio::select! {
+                biased;
+                () = self.handler.wait_for_suspension(true) => {
+                    accept_loop.suspend_until(self.handler.wait_for_suspension(false)).await;
+                    continue;
+                }
+                accepted = accept_loop.next() => accepted,
+            };
+            let Some((stream, peer_addr)) = accepted else { break };
             match self.connections.admit(peer_addr.ip()) {
                 Ok(admission) => self.spawn_connection(stream, peer_addr, admission),
                 Err(error) => self.reject(stream, peer_addr, error),

@@ -43,6 +43,11 @@ type InFlightResponseFuture = BoxFuture<'static, (ResponseAction, InFlightReques
 /// Serves a client until it disconnects. On shutdown, completes the in-flight requests and then returns.
 pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerState>, client: AdmittedClientConnection) {
     let AdmittedClientConnection { stream, peer_addr, admission, tasks, tls_info, listener } = client;
+    if let Err(error) = api.access.check_joined() {
+        // The client treats this like any connection failure and tries its next known broker.
+        tracing::debug!(from = %peer_addr, %error, "rejected Kafka connection: the broker has not joined the cluster");
+        return;
+    }
     let shutdown = tasks.token();
     let session =
         Arc::new(KafkaConnectionSession::new(listener, peer_addr, tls_info, admission.connection().clone()));

@@ -48,8 +48,9 @@ impl ConnectionHandler for KafkaServer {
         connection::serve(self.api.clone(), self.settings.clone(), client).boxed()
     }
 
-    fn accepts_connections(&self) -> bool {
-        self.api.access.withdrawal().is_none() && self.api.access.check_joined().is_ok()
+    /// KafkaJS keeps choosing a broker that accepts its connections, even if every request on them fails.
+    fn wait_for_suspension(&self, is_suspended: bool) -> BoxFuture<'_, ()> {
+        self.api.access.wait_for_service_state(move |state| state.serves_clients() != is_suspended).boxed()
     }
 
     fn alpn_protocol(&self) -> &'static str {

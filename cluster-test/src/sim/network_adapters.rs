@@ -2,10 +2,11 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::{ByteStream, Connect};
+use disk::locked;
 use engine::runtime::{BoxStream, Listener, Net};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -17,13 +18,18 @@ use super::firewall::OutboundFirewall;
 #[derive(Debug)]
 pub(super) struct SimNet(pub(super) Arc<OutboundFirewall>);
 
-struct SimListener(TcpListener);
+struct SimListener {
+    address: SocketAddr,
+    /// `None` while the listener is suspended.
+    socket: Mutex<Option<Arc<TcpListener>>>,
+}
 
 impl Net for SimNet {
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
         async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, addr.port())).await?;
-            Ok(Box::new(SimListener(listener)) as Box<dyn Listener>)
+            let (address, socket) = (listener.local_addr()?, Mutex::new(Some(Arc::new(listener))));
+            Ok(Box::new(SimListener { address, socket }) as Box<dyn Listener>)
         }
         .boxed()
     }
@@ -47,14 +53,24 @@ impl Net for SimNet {
 impl Listener for SimListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
-            let (stream, peer_addr) = self.0.accept().await?;
+            let open = locked(&self.socket).clone();
+            let socket = match open {
+                Some(socket) => socket,
+                None => Arc::new(TcpListener::bind(self.address).await?),
+            };
+            *locked(&self.socket) = Some(socket.clone());
+            let (stream, peer_addr) = socket.accept().await?;
             Ok((Box::new(stream) as BoxStream, peer_addr))
         }
         .boxed()
     }
 
+    fn suspend(&self) {
+        *locked(&self.socket) = None;
+    }
+
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        Ok(self.address)
     }
 }
 

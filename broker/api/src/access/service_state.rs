@@ -41,7 +41,8 @@ impl AccessLayer {
         self.wait_for_service_state(|state| !state.serves_clients()).await;
     }
 
-    pub(crate) async fn wait_for_service_state(&self, is_expected: impl Fn(ServiceState) -> bool) {
+    /// Waits until this broker is in an expected state.
+    pub async fn wait_for_service_state(&self, is_expected: impl Fn(ServiceState) -> bool) {
         // The sender is part of this layer's dependencies, so the channel stays open.
         drop(self.service_state.clone().wait_for(|state| is_expected(*state)).await);
     }
@@ -57,7 +58,8 @@ impl AccessLayer {
                 Operation::GetMetadata
                 | Operation::ReadMetrics
                 | Operation::BrokerHealth
-                | Operation::Explain => true,
+                | Operation::Explain
+                | Operation::ExplainAll => true,
                 // A member that cannot leave holds its partitions for the session timeout.
                 Operation::CommitOffsets | Operation::LeaveGroup => self.controller().is_some(),
                 _ => false,

@@ -442,8 +442,10 @@ impl RunningGroup {
     /// Starts a leadership transfer to the replica `to`.
     pub(crate) async fn start_transfer(&self, to: ReplicaId) {
         let term = self.with_metrics(|metrics| metrics.current_term);
-        *locked(&self.last_transfer) =
-            Some(PendingLeadershipTransfer { term, to, started_at: Instant::now() });
+        // The leader has rejected writes since its first attempt, so a retry must not postpone its stepping down.
+        let earlier = locked(&self.last_transfer).filter(|transfer| transfer.term == term);
+        let started_at = earlier.map_or_else(Instant::now, |transfer| transfer.started_at);
+        *locked(&self.last_transfer) = Some(PendingLeadershipTransfer { term, to, started_at });
         drop(self.raft.trigger().transfer_leader(to.0).await);
     }
 

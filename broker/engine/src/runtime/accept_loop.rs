@@ -62,6 +62,12 @@ impl AcceptLoop {
         }
     }
 
+    /// Refuses connections until `resumed` completes or the broker stops.
+    pub async fn suspend_until(&mut self, resumed: impl Future<Output = ()>) {
+        self.listener.suspend();
+        self.stop.run_until_cancelled(resumed).await;
+    }
+
     fn log_error(&mut self, error: &io::Error) {
         if self.last_logged.is_none_or(|logged_at| logged_at.elapsed() >= ERROR_LOG_INTERVAL) {
             self.last_logged = Some(Instant::now());

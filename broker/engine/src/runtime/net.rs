@@ -2,19 +2,23 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
+use disk::locked;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::dns::DnsResolver;
 use super::liveness_checked_stream::LivenessCheckedStream;
 
 /// The DNS resolver. It is shared by all brokers in the process, because they share the system resolver.
 static RESOLVER: LazyLock<DnsResolver> = LazyLock::new(DnsResolver::default);
+
+/// The length of a listener's queue of connections that have not been accepted yet.
+const LISTEN_BACKLOG: u32 = 1024;
 
 /// A two-way byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -30,6 +34,9 @@ pub trait Listener: Send + Sync {
     /// # Cancel safety
     /// Safe: no connection is lost.
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>>;
+
+    /// Refuses connections until the next call of [`Listener::accept`]. A listener that cannot do so lets them wait.
+    fn suspend(&self) {}
 
     /// The actual address, with the port that was assigned if port 0 was requested.
     ///
@@ -85,12 +92,11 @@ pub struct TcpNet;
 
 impl Net for TcpNet {
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
-        async move { Ok(Box::new(TcpListener::bind(addr).await?) as Box<dyn Listener>) }.boxed()
+        async move { SuspendableListener::bind(addr, false) }.boxed()
     }
 
     fn listen_with_quick_acks(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
-        async move { Ok(Box::new(QuickAckListener(TcpListener::bind(addr).await?)) as Box<dyn Listener>) }
-            .boxed()
+        async move { SuspendableListener::bind(addr, true) }.boxed()
     }
 
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
@@ -110,34 +116,74 @@ impl Net for TcpNet {
     }
 }
 
-impl Listener for TcpListener {
-    fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
-        async move {
-            let (stream, peer_addr) = TcpListener::accept(self).await?;
-            Ok((Box::new(LivenessCheckedStream::new(stream)?) as BoxStream, peer_addr))
-        }
-        .boxed()
+/// The listener of [`TcpNet`].
+struct SuspendableListener {
+    address: SocketAddr,
+    has_quick_acks: bool,
+    state: Mutex<ListenerState>,
+}
+
+enum ListenerState {
+    Listening(Arc<TcpListener>),
+    /// The socket reserves the port. If it could not be opened, each accept tries again and reports the error.
+    Suspended(Option<TcpSocket>),
+}
+
+impl SuspendableListener {
+    fn bind(address: SocketAddr, has_quick_acks: bool) -> io::Result<Box<dyn Listener>> {
+        let listener = listen_on(reserve_port(address)?)?;
+        let address = listener.local_addr()?;
+        Ok(Box::new(Self { address, has_quick_acks, state: Mutex::new(ListenerState::Listening(listener)) }))
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        TcpListener::local_addr(self)
+    fn resume(&self) -> io::Result<Arc<TcpListener>> {
+        let mut state = locked(&self.state);
+        let socket = match &mut *state {
+            ListenerState::Listening(listener) => return Ok(listener.clone()),
+            ListenerState::Suspended(socket) => {
+                socket.take().map_or_else(|| reserve_port(self.address), Ok)?
+            }
+        };
+        let listener = listen_on(socket)?;
+        *state = ListenerState::Listening(listener.clone());
+        Ok(listener)
     }
 }
 
-/// The listener of [`Net::listen_with_quick_acks`].
-struct QuickAckListener(TcpListener);
+/// Binds a socket despite earlier connections on the port, and then keeps other processes from doing the same.
+fn reserve_port(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.set_reuseaddr(false)?;
+    Ok(socket)
+}
 
-impl Listener for QuickAckListener {
+fn listen_on(socket: TcpSocket) -> io::Result<Arc<TcpListener>> {
+    socket.set_reuseaddr(true)?;
+    socket.listen(LISTEN_BACKLOG).map(Arc::new)
+}
+
+impl Listener for SuspendableListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
-            let (stream, peer_addr) = TcpListener::accept(&self.0).await?;
-            Ok((Box::new(LivenessCheckedStream::new(stream)?.with_quick_acks()) as BoxStream, peer_addr))
+            let (stream, peer_addr) = self.resume()?.accept().await?;
+            let stream = LivenessCheckedStream::new(stream)?;
+            let stream = if self.has_quick_acks { stream.with_quick_acks() } else { stream };
+            Ok((Box::new(stream) as BoxStream, peer_addr))
         }
         .boxed()
     }
 
+    fn suspend(&self) {
+        let mut state = locked(&self.state);
+        // The previous socket must be closed before the next one is bound.
+        *state = ListenerState::Suspended(None);
+        *state = ListenerState::Suspended(reserve_port(self.address).ok());
+    }
+
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        TcpListener::local_addr(&self.0)
+        Ok(self.address)
     }
 }
 
@@ -148,6 +194,20 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::{Net, TcpNet};
+
+    #[tokio::test]
+    #[cfg(target_os = "linux")]
+    async fn suspended_listener_refuses_connections_and_keeps_its_port() {
+        let address = test_support::free_address();
+        let listener = TcpNet.listen(address).await.unwrap();
+        let connect = async || TcpNet.connect(&address.to_string(), Duration::from_secs(5)).await;
+        for _ in 0..2 {
+            let _open = futures::future::try_join(listener.accept(), connect()).await.unwrap();
+            listener.suspend();
+            assert_eq!(connect().await.err().unwrap().kind(), std::io::ErrorKind::ConnectionRefused);
+            assert_eq!(TcpNet.listen(address).await.err().unwrap().kind(), std::io::ErrorKind::AddrInUse);
+        }
+    }
 
     #[tokio::test]
     async fn loopback_transfers_bytes_and_closed_port_refuses_connections() {

@@ -125,12 +125,10 @@ impl LinkFaultWorkload {
         }))
         .await?;
         ensure!(self.case.largest_majorities().contains(&ready), "the ready brokers are {ready:?}");
-        let withdrawals = self.withdrawals.borrow();
+        let mut withdrawals = self.withdrawals.borrow().clone();
+        withdrawals.sort_unstable();
         let others = Vec::from_iter((1..=self.case.brokers).filter(|broker| !ready.contains(broker)));
-        ensure!(
-            withdrawals.len() == others.len(),
-            "{withdrawals:?} withdrew, instead of {others:?} once each"
-        );
+        ensure!(withdrawals == others, "{withdrawals:?} withdrew, instead of {others:?} once each");
         Ok(())
     }
 

@@ -32,8 +32,8 @@ pub(super) fn add_causes(facts: &Facts, subject: &DiagnosisSubject, findings: &m
     let impact = findings.causes.iter().map(|cause| cause.impact).min().unwrap_or(CauseImpact::Threatens);
     let links = facts.conditions.iter().filter(|condition| condition.is(Code::LinkBroken));
     findings.causes.extend(links.map(|link| {
-        Cause::new(Code::LinkBroken, link.text())
-            .with_impact(impact)
-            .effects(vec!["one of the two brokers sends its clients to the connected majority".to_owned()])
+        Cause::new(Code::LinkBroken, link.text()).with_impact(impact).effects(vec![
+            "until the firewall or route is repaired, one of the two may serve no clients".to_owned(),
+        ])
     }));
 }

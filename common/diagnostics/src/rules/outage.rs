@@ -154,8 +154,7 @@ fn outage_cause(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Option<Ca
             with_down_clause(format!("{text_part} {verb} fewer in-sync replicas than min_insync_replicas")),
         )
     } else if let Some(reason) = &quorum_problem {
-        let effects =
-            vec!["only partitions that already have a leader keep serving reads and writes".to_owned()];
+        let effects = vec!["brokers that cannot reach a majority may reject their clients".to_owned()];
         return Some(
             Cause::new(Code::NoQuorum, reason)
                 .with_since(since)
@@ -202,8 +201,8 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
     let unwritable = impact.unavailable + impact.under_min_isr;
     lines.push(match unwritable {
         0 if impact.unconfirmed > 0 => format!("Writes to {} may be failing: no leader is confirmed.", pluralize(impact.unconfirmed, "partition")),
-0 if facts.undecided.is_some() => {
-            "Reads and writes continue, but topic changes and leader updates are blocked.".to_owned()
+        0 if facts.undecided.is_some() => {
+            "Topic changes and leader updates are blocked, and reads and writes may fail.".to_owned()
         }
         0 => "Reads and writes continue.".to_owned(),
         _ if !single_replica.is_empty() && down.is_empty() && !facts.has_broken_link() => format!(
@@ -234,6 +233,9 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
     let brokers_label = if let [_] = down { "the broker that is down" } else { "the brokers that are down" };
     match replaceable {
         _ if down.is_empty() => {}
+        _ if facts.undecided.is_some() => lines.push(format!(
+            "Restart {brokers_label}. If all brokers are running, check the network: this one may be cut off."
+        )),
         Some(true) => {
             let rebuild_ms = down.iter().filter_map(|id| facts.brokers.get(id)?.replaced_ms).min();
             let when =

@@ -151,7 +151,7 @@ fn infeasible_job_error(
             format!("{}/{} has no leader, so its replicas cannot be moved", topic.name, partition.index),
         )
         .hint(format!(
-            "restart the partition's brokers, recover the partition, or {}",
+            "restart or reconnect the partition's brokers, recover the partition, or {}",
             image.lost_partition_remedy(partition.group)
         ));
     }

@@ -188,7 +188,7 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         rejecting_writes: core.brokers_reporting(|broker| broker.rejects_writes),
         impaired: image.brokers.keys().copied().filter(|id| core.groups.peers().is_impaired(*id)).collect(),
         // Over one-way links, a controller could still commit the fencing of the majority.
-        grace_period_over: state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD
+        is_failure_detection_reliable: state.leader_since.elapsed() >= NEW_LEADER_GRACE_PERIOD
             && core.quorum().lost_for.is_none(),
         last_index: status.last_index.unwrap_or(0),
         matched,
@@ -201,8 +201,8 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         delete_retention_ms: i64::try_from(delete_retention).unwrap_or(i64::MAX),
     };
     let mut actions = reconcile(&view);
-    let grace_period_over = view.grace_period_over;
-    if actions.commands.is_empty() && grace_period_over {
+    let is_failure_detection_reliable = view.is_failure_detection_reliable;
+    if actions.commands.is_empty() && is_failure_detection_reliable {
         actions.commands = state.balance(core, &image);
     }
     if !actions.commands.is_empty() {
@@ -224,7 +224,7 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
         || core.groups.peers().disk_status(core.broker_id()) == DiskStatus::Unreadable;
     if let Some(change) = actions.membership_change {
         change_membership(core, change).await;
-    } else if grace_period_over && !status.membership_changing && must_step_down {
+    } else if is_failure_detection_reliable && !status.membership_changing && must_step_down {
         transfer_leadership(core, PROPOSE_TIMEOUT).await;
     }
 }

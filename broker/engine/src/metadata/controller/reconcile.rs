@@ -47,7 +47,7 @@ pub(crate) struct ObservedClusterState<'a> {
     pub(crate) impaired: BTreeSet<BrokerId>,
     /// Whether this broker has been the leader long enough, and reaches enough voters, for its failure detection to be
     /// reliable.
-    pub(crate) grace_period_over: bool,
+    pub(crate) is_failure_detection_reliable: bool,
     /// The last index of the metadata log, and the last index that each member is known to have replicated.
     pub(crate) last_index: u64,
     pub(crate) matched: BTreeMap<ReplicaId, u64>,
@@ -100,7 +100,9 @@ pub(crate) fn reconcile(view: &ObservedClusterState<'_>) -> ControllerPlan {
     let membership_change = match &view.joint_voters {
         // Complete an unfinished joint consensus. Either a previous leader started it, or this leader timed
         // out waiting for it.
-        Some(voters) if view.grace_period_over => Some(MetadataMembershipChange::SetVoters(voters.clone())),
+        Some(voters) if view.is_failure_detection_reliable => {
+            Some(MetadataMembershipChange::SetVoters(voters.clone()))
+        }
         _ if view.membership_changing => None,
         _ => next_membership_change(view),
     };
@@ -127,7 +129,7 @@ fn update_fencing(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) 
             Some(true) if broker.fenced => {
                 commands.push(Command::UnfenceBroker { broker: id, incarnation, time_ms });
             }
-            Some(false) if !broker.fenced && view.grace_period_over => {
+            Some(false) if !broker.fenced && view.is_failure_detection_reliable => {
                 commands.push(Command::FenceBroker { broker: id, incarnation, time_ms });
             }
             _ => {}
@@ -410,7 +412,7 @@ mod tests {
             low_on_disk: BTreeSet::new(),
             rejecting_writes: BTreeSet::new(),
             impaired: BTreeSet::new(),
-            grace_period_over: true,
+            is_failure_detection_reliable: true,
             last_index: 500,
             matched: all_members(image).map(|member| (member.replica, 490)).collect(),
             membership_changing: false,
@@ -450,7 +452,7 @@ mod tests {
         view.peers.insert(broker, (PeerLiveness::Suspect, Some(incarnation)));
         assert!(reconcile(&view).commands.is_empty());
         view.peers.insert(broker, (PeerLiveness::Dead, Some(incarnation)));
-        view.grace_period_over = false;
+        view.is_failure_detection_reliable = false;
         assert!(reconcile(&view).commands.is_empty());
         cluster.apply_ok(fence);
         let image = cluster.state.image();
@@ -600,9 +602,10 @@ mod tests {
             Some(MetadataMembershipChange::SetVoters(new)),
             "an unfinished change is completed"
         );
-        view.grace_period_over = false;
+        view.is_failure_detection_reliable = false;
         assert_eq!(reconcile(&view).membership_change, None, "the change may still be in progress");
-        (view.membership_changing, view.joint_voters, view.grace_period_over) = (false, None, true);
+        (view.membership_changing, view.joint_voters, view.is_failure_detection_reliable) =
+            (false, None, true);
         view.target_voters = 1;
         assert_eq!(reconcile(&view).membership_change, None);
     }

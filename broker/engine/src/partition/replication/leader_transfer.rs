@@ -185,7 +185,8 @@ fn can_lead(
     let rejects_records = peers
         .hello(target.broker)
         .is_some_and(|hello| hello.rejects_writes || hello.disk_status == DiskStatus::Unreadable);
-    // A broker that has withdrawn may never learn that the target is no longer fenced.
+    // A broker that has withdrawn may never learn that the target is no longer fenced. Even a draining target
+    // serves clients, and passes the leadership on.
     let eligible = image.broker(target.broker).is_some_and(|broker| broker.is_eligible())
         || !peers.service_state(shared.broker).serves_clients();
     let is_voter = status.members.iter().any(|member| member.replica == id && member.is_voter);

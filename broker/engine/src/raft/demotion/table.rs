@@ -13,10 +13,9 @@ use super::report::{PerformanceReport, SlownessEvidence};
 /// The highest supported round trip between brokers.
 pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 
-/// Only every third heartbeat gets a reply, which is enough to keep a sender with no other traffic from
-/// declaring this broker dead. Replying to all of them would make up a third of an idle broker's messages.
-/// With no replies at all, two brokers with a one-way network partition would repeatedly declare each other
-/// dead.
+/// Only every third heartbeat gets a reply. Replying to all of them would make up a third of an idle broker's messages.
+/// The replies are the only proof that an idle outbound connection works, so several must fit into the time after which
+/// a link counts as one-way.
 pub(crate) const HEARTBEATS_PER_REPLY: u32 = 3;
 
 /// The findings of the local broker about itself.

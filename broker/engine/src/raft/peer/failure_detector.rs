@@ -254,9 +254,7 @@ impl FailureDetector {
             peer.restarted_at = peer.hello.is_some().then(Instant::now);
             peer.accepts_slow = None;
             peer.update_pace(Instant::now());
-        } else if peer.liveness == PeerLiveness::Dead {
-            peer.extend_timeout_if_only_slow(self.dead_timeout);
-            peer.unstable_since = Some(Instant::now());
+            peer.liveness = PeerLiveness::Alive;
         }
         // A disk that has just been full may soon be full again.
         if !restarted && peer.hello.as_ref().is_some_and(|old| old.rejects_writes && old.low_on_disk) {
@@ -269,8 +267,13 @@ impl FailureDetector {
         if restarted || peer.hello.as_ref().is_none_or(|old| old.identity_version <= hello.identity_version) {
             peer.hello = Some(hello.clone());
         }
-        peer.liveness = PeerLiveness::Alive;
-        peer.record_contact();
+        // An inbound handshake does not prove that the peer receives anything. Its next frame does.
+        let awaits_frame = peer.liveness == PeerLiveness::Dead
+            && dialed_addr.is_none()
+            && self.detects_one_way_links.load(Ordering::Relaxed);
+        if !awaits_frame {
+            peer.record_contact(self.dead_timeout);
+        }
         let session = peer.session;
         drop(peers);
         if changed {
@@ -287,8 +290,8 @@ impl FailureDetector {
         if peer.session != session {
             return false;
         }
-        peer.record_contact();
-        let revived = std::mem::replace(&mut peer.liveness, PeerLiveness::Alive) != PeerLiveness::Alive;
+        let revived = peer.liveness != PeerLiveness::Alive;
+        peer.record_contact(self.dead_timeout);
         let is_repaired = peer.directions.record_frame(direction);
         if is_repaired {
             peer.unstable_since = Some(Instant::now());
@@ -498,7 +501,11 @@ impl TrackedPeer {
         }
     }
 
-    fn record_contact(&mut self) {
+    fn record_contact(&mut self, dead_timeout: Duration) {
+        if std::mem::replace(&mut self.liveness, PeerLiveness::Alive) == PeerLiveness::Dead {
+            self.extend_timeout_if_only_slow(dead_timeout);
+            self.unstable_since = Some(Instant::now());
+        }
         self.last_contact = Instant::now();
         self.excused_silence = Duration::ZERO;
     }
@@ -596,6 +603,18 @@ mod tests {
             assert_eq!(detector.broken_directions(PEER).outbound, working == Inbound);
             assert_eq!(deliver(&detector, session, &[Inbound, Outbound]).await, PeerLiveness::Alive);
         }
+    }
+
+    #[test]
+    fn inbound_handshake_alone_does_not_revive_a_peer() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.enable_one_way_detection();
+        detector.record_handshake(&hello(1), None).unwrap();
+        detector.on_connection_refused(PEER);
+        let session = detector.record_handshake(&hello(1), None).unwrap();
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Dead);
+        assert!(detector.record_contact(PEER, session, Inbound));
+        assert_eq!(detector.liveness(PEER), PeerLiveness::Alive);
     }
 
     #[test]

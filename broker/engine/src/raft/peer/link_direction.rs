@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A direction is broken once it has been silent for this many failure timeouts while the other one delivered. With
 /// default settings, a silent connection is closed after about the same time.
-const TIMEOUT_FACTOR: u32 = 3;
+pub(crate) const ONE_WAY_TIMEOUTS: u32 = 3;
 
 /// The broker that has opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl OneWayLinkDetector {
     pub(super) fn advance(&mut self, interval: Duration, failure_timeout: Duration) -> bool {
         let previous = self.broken;
         self.silences = self.silences.map(|silence| silence + interval);
-        let [outbound, inbound] = self.silences.map(|silence| silence >= failure_timeout * TIMEOUT_FACTOR);
+        let [outbound, inbound] = self.silences.map(|silence| silence >= failure_timeout * ONE_WAY_TIMEOUTS);
         self.broken.outbound |= outbound;
         self.broken.inbound |= inbound;
         self.broken != previous

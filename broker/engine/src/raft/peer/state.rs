@@ -472,8 +472,7 @@ impl SharedPeerContext {
             self.conflicts.record_peer(broker, has_conflict == 1);
             let has_new_share =
                 self.performance.record_report(broker, PerformanceReport::decode(&mut fields));
-            let has_new_state =
-                self.service.record_report(broker, LinkReport::decode(fields).unwrap_or_default());
+            let has_new_state = self.service.record_report(broker, LinkReport::decode(fields).ok());
             if has_new_share || has_new_state {
                 self.failure_detector.notify_changed();
             }

@@ -44,11 +44,11 @@ pub(super) struct ResponsiveBroker {
 pub(super) enum NetworkPosition {
     /// The best majority excludes the broker, because of one of the broker's own links.
     Excluded,
-    /// The broker has no intact link to a majority of the voters.
+    /// The voters to which the broker has no intact link form a majority.
     CutOff,
-    /// The broker can serve, and a majority also serves without it.
+    /// The broker can serve, but no majority depends on it.
     Redundant,
-    /// The broker can serve, and no majority serves without it.
+    /// The broker can serve, and the best majority does not serve without it.
     Needed,
 }
 
@@ -128,13 +128,17 @@ impl LinkGraph {
                 .get(&self.local)
                 .is_some_and(|local| local.report.broken_links.contains_key(&peer))
         };
-        let is_serving = |peer| self.responsive.get(&peer).is_some_and(|peer| peer.state.serves_clients());
+        // A member that is silent here is heard by the broker that has reported the majority.
+        let is_serving =
+            |peer| self.responsive.get(&peer).is_none_or(|peer| peer.state.withdrawal().is_none());
         // Without a broken link of its own, the broker is excluded only by an outdated report, as after a pause.
         if !is_member(self.local) && self.brokers.iter().any(|peer| is_member(*peer) && is_unlinked(*peer)) {
             NetworkPosition::Excluded
         } else if self.is_quorum(is_unlinked) {
             NetworkPosition::CutOff
-        } else if self.is_quorum(|voter| voter != self.local && is_member(voter) && is_serving(voter)) {
+        } else if best.is_none()
+            || self.is_quorum(|voter| voter != self.local && is_member(voter) && is_serving(voter))
+        {
             NetworkPosition::Redundant
         } else {
             NetworkPosition::Needed

@@ -11,8 +11,11 @@ use super::link_graph::{LinkGraph, NetworkPosition, ResponsiveBroker};
 use super::report::{ConnectedMajority, LinkReport};
 use super::state::{ServiceSignals, ServiceState, WithdrawalCause};
 use super::table::BrokenLink;
-use super::withdrawal_policy::{EXCLUSION_TIMEOUTS, WithdrawalPolicy};
+use super::withdrawal_policy::WithdrawalPolicy;
 use crate::raft::peer::peer_registry::PeerTransportState;
+
+/// A link is reported to operators once it has been broken for this many failure timeouts.
+const LASTING_FAULT_TIMEOUTS: u32 = 2;
 
 /// Evaluates the local broker once per heartbeat. It counts heartbeats instead of time, so that a paused process does not
 /// blame its links. It takes no lock that is held during I/O.
@@ -57,8 +60,10 @@ impl ServiceMonitor {
             let broken = detector.broken_directions(peer);
             report.broken_links.extend(broken.any().then_some((peer, broken)));
             if detector.is_responsive(peer) {
-                let report = peers.service.report(peer).unwrap_or_default();
-                responsive.insert(peer, ResponsiveBroker { state: peers.service_state(peer), report });
+                let report = peers.service.report(peer);
+                // A broker that is still joining reports no links, and must not pass for one whose links are intact.
+                let state = if report.is_some() { peers.service_state(peer) } else { ServiceState::Dead };
+                responsive.insert(peer, ResponsiveBroker { state, report: report.unwrap_or_default() });
             }
         }
         responsive
@@ -91,7 +96,7 @@ impl ServiceMonitor {
             |link| self.broken_for.get(&link).copied().unwrap_or_default() + config.heartbeat_interval;
         self.broken_for = graph.broken_links().into_iter().map(|link| (link, duration(link))).collect();
         let lasting =
-            self.broken_for.iter().filter(|(_, time)| **time >= config.dead_timeout * EXCLUSION_TIMEOUTS);
+            self.broken_for.iter().filter(|(_, time)| **time >= config.dead_timeout * LASTING_FAULT_TIMEOUTS);
         *locked(&self.peers.service.broken_links) = lasting.map(|(link, _)| *link).collect();
     }
 

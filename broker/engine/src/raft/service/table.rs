@@ -36,9 +36,12 @@ impl ServiceTable {
         locked(&self.reports).get(&broker).cloned()
     }
 
-    /// Stores the report in a peer's heartbeat. Returns true if the peer has withdrawn or returned.
-    pub(crate) fn record_report(&self, broker: BrokerId, report: LinkReport) -> bool {
+    /// Stores the report in a peer's heartbeat, if it has one. Returns true if the peer has withdrawn or returned.
+    pub(crate) fn record_report(&self, broker: BrokerId, report: Option<LinkReport>) -> bool {
         let mut reports = locked(&self.reports);
+        let Some(report) = report else {
+            return reports.remove(&broker).is_some_and(|previous| previous.withdrawal.is_some());
+        };
         let stored = reports.entry(broker).or_default();
         let has_changed = stored.withdrawal != report.withdrawal;
         if **stored != report {

@@ -168,9 +168,6 @@ impl InboundSession {
                 self.links.revalidate_peer(self.peer.broker_id).map_err(SessionCloseReason::PeerRejected)?;
                 let timestamp = frame.group;
                 self.links.observe_heartbeat(self.peer.broker_id, &frame.into_body());
-                // A peer that this broker has a link to already receives its heartbeats, so the reply is for
-                // peers without such a link yet. Replying to every heartbeat would double an idle broker's
-                // overhead.
                 if self.heartbeat_count.fetch_add(1, Ordering::Relaxed).is_multiple_of(HEARTBEATS_PER_REPLY) {
                     self.send_response(Frame::reply(
                         FrameKind::Heartbeat,
@@ -296,8 +293,13 @@ impl InboundSession {
                 if !response.granted && response.last_log_id > last {
                     // A candidate whose log is behind cannot win, but this voter might. The leader's broker
                     // being alive proves nothing, because the leader replica may have been lost with its
-                    // disk.
-                    if !summary.is_leader && running.leader_silence().await >= LEADER_SILENCE_TIMEOUT {
+                    // disk. A leader that has withdrawn may reach no successor that serves, but this voter does.
+                    let state = |broker| self.links.service_state(broker);
+                    let has_better_successor = state(self.peer.broker_id).serves_clients()
+                        && summary.leader.is_some_and(|(_, leader)| state(leader).withdrawal().is_some());
+                    if !summary.is_leader
+                        && (has_better_successor || running.leader_silence().await >= LEADER_SILENCE_TIMEOUT)
+                    {
                         self.links.mark_leader_lost(group, summary.term);
                     }
                     self.links.trigger_election(group, ElectionTrigger::NoLeader);

@@ -240,7 +240,11 @@ impl WebSocketGroupMember {
             Err(error) => vec![error],
         };
         self.acks.remove_committed(&pending_offsets);
-        for error in errors {
+        for mut error in errors {
+            // The member rejoins by itself, and the SDKs end a subscription on the other codes of an eviction.
+            if is_evicted(&error) {
+                error.code = ErrorCode::FencedMemberEpoch;
+            }
             drop(self.acks.commit_errors.try_send(error));
         }
         true

@@ -148,10 +148,14 @@ impl Api {
         let local = self.access.deps().groups.peers().local_performance();
         // A broker that has withdrawn reports that instead.
         let demotion = local.demotion.filter(|_| self.access.withdrawal().is_none()).map(|evidence| {
- let remaining = humantime::format_duration(Duration::from_secs(local.remaining_demotion.as_secs().max(1)));
+            let remaining =
+                humantime::format_duration(Duration::from_secs(local.remaining_demotion.as_secs().max(1)));
             HealthCondition::warning(
                 Code::BrokerSlow,
-                format!("the broker is slow and gives up its leaderships: {evidence}; it takes them back in {remaining} at the earliest"),
+                format!(
+                    "the broker is slow and gives up its leaderships: {evidence}; \
+                     it takes them back in {remaining} at the earliest"
+                ),
             )
         });
         let links = local.excessive_round_trip.map(|round_trip| {

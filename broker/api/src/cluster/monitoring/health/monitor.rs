@@ -55,12 +55,12 @@ impl Api {
     /// Requests that were admitted before a withdrawal would wait for the hung disk or the broken link until their
     /// deadlines. A broker without a quorum keeps its connections, because it still serves operators.
     async fn disconnect_clients_on_withdrawal(self) {
-        let is_replaced =
+        let must_disconnect =
             |state: ServiceState| state.withdrawal().is_some_and(|cause| cause != WithdrawalCause::NoQuorum);
         loop {
-            self.access.wait_for_service_state(is_replaced).await;
+            self.access.wait_for_service_state(must_disconnect).await;
             self.access.connections().registry().close_current_after(WITHDRAWAL_GRACE_PERIOD).await;
-            self.access.wait_for_service_state(|state| !is_replaced(state)).await;
+            self.access.wait_for_service_state(|state| !must_disconnect(state)).await;
         }
     }
 
