@@ -87,7 +87,8 @@ impl PendingElection {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct ObservedPeer {
     liveness: PeerLiveness,
-    has_withdrawn: bool,
+    /// How many of the peer and this broker have withdrawn.
+    withdrawn_count: usize,
     process_count: u64,
     link_count: u64,
 }
@@ -157,7 +158,10 @@ impl ElectionScheduler {
         for (broker, health) in self.links.failure_detector.health() {
             let current = ObservedPeer {
                 liveness: health.liveness,
-                has_withdrawn: self.links.service_state(broker).withdrawal().is_some(),
+                withdrawn_count: [broker, self.links.local_id()]
+                    .into_iter()
+                    .filter(|end| self.links.service_state(*end).withdrawal().is_some())
+                    .count(),
                 process_count: health.process_count,
                 link_count: health.link_count,
             };
@@ -172,7 +176,10 @@ impl ElectionScheduler {
                 self.on_broker_lost(broker, restarted);
             }
             // An idle leader may have been replaced by a broker that it cannot reach. The response tells it so.
-            let has_withdrawn = current.has_withdrawn && previous.is_some_and(|b| !b.has_withdrawn);
+            let has_withdrawn = previous.is_some_and(|b| b.withdrawn_count < current.withdrawn_count);
+            if has_withdrawn {
+                self.active.activate_all();
+            }
             let revived = current.liveness != PeerLiveness::Dead
                 && previous.is_some_and(|b| b.liveness == PeerLiveness::Dead);
             if linked || has_withdrawn || revived && health.connected {
@@ -314,17 +321,25 @@ impl ElectionScheduler {
         {
             return false;
         }
-        match summary.leader {
-            None => true,
-            Some((_, broker)) => self.links.is_dead(broker) || self.links.is_leader_lost(group, summary.term),
-        }
+        // A leader that has withdrawn may have a successor that cannot reach this replica, and so never announces itself.
+        summary.leader.is_none_or(|(_, broker)| {
+            self.is_leader_gone(group, summary)
+                || !self.links.service_state(broker).serves_clients()
+                    && self.links.local_state().serves_clients()
+        })
+    }
+
+    fn is_leader_gone(&self, group: u64, summary: &GroupElectionView) -> bool {
+        summary.leader.is_some_and(|(_, broker)| self.links.is_dead(broker))
+            || self.links.is_leader_lost(group, summary.term)
     }
 
     fn schedule_election(&mut self, group: u64, summary: &GroupElectionView) {
         if self.pending.contains_key(&group) {
             return;
         }
-        let old_leader = summary.leader.map(|(replica, _)| replica);
+        let old_leader =
+            summary.leader.filter(|_| self.is_leader_gone(group, summary)).map(|(replica, _)| replica);
         let rank = self.rank(summary, old_leader);
         let is_new_group = summary.term == 0;
         let delay = match (is_new_group, old_leader) {
