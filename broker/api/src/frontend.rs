@@ -45,10 +45,15 @@ pub trait ConnectionHandler: Send + Sync + 'static {
     /// continue.
     fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()>;
 
-    /// Waits until the listener must be suspended, or resumed. A suspended listener refuses connections as if the broker
+    /// Waits until the listener must be suspended. A suspended listener refuses connections as if the broker
     /// were down, which suits a protocol that has no error to send a client to another broker.
-    fn wait_for_suspension(&self, _is_suspended: bool) -> BoxFuture<'_, ()> {
+    fn suspended(&self) -> BoxFuture<'_, ()> {
         std::future::pending().boxed()
+    }
+
+    /// Waits until a suspended listener may accept connections again.
+    fn resumed(&self) -> BoxFuture<'_, ()> {
+        std::future::ready(()).boxed()
     }
 
     /// The ALPN protocol ID to negotiate in the TLS handshake.
@@ -306,8 +311,8 @@ impl ClientAcceptor {
         while !self.tasks.token().is_cancelled() {
             let accepted = tokio::select! {
                 biased;
-                () = self.handler.wait_for_suspension(true) => {
-                    accept_loop.suspend_until(self.handler.wait_for_suspension(false)).await;
+                () = self.handler.suspended() => {
+                    accept_loop.suspend_until(self.handler.resumed()).await;
                     continue;
                 }
                 accepted = accept_loop.next() => accepted,

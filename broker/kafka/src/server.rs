@@ -49,8 +49,12 @@ impl ConnectionHandler for KafkaServer {
     }
 
     /// KafkaJS keeps choosing a broker that accepts its connections, even if every request on them fails.
-    fn wait_for_suspension(&self, is_suspended: bool) -> BoxFuture<'_, ()> {
-        self.api.access.wait_for_service_state(move |state| state.serves_clients() != is_suspended).boxed()
+    fn suspended(&self) -> BoxFuture<'_, ()> {
+        self.api.access.withdrawn()
+    }
+
+    fn resumed(&self) -> BoxFuture<'_, ()> {
+        self.api.access.serving()
     }
 
     fn alpn_protocol(&self) -> &'static str {

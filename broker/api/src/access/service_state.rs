@@ -3,6 +3,7 @@
 use diagnostics::format::format_list;
 use engine::raft::{ServiceState, WithdrawalCause};
 use engine::security::{AclOperation, ResourceKind};
+use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -37,12 +38,16 @@ impl AccessLayer {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn withdrawn(&self) {
-        self.wait_for_service_state(|state| !state.serves_clients()).await;
+    pub fn withdrawn(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait_for_service_state(|state| !state.serves_clients()))
     }
 
-    /// Waits until this broker is in an expected state.
-    pub async fn wait_for_service_state(&self, is_expected: impl Fn(ServiceState) -> bool) {
+    /// Waits until this broker serves clients.
+    pub fn serving(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.wait_for_service_state(ServiceState::serves_clients))
+    }
+
+    pub(crate) async fn wait_for_service_state(&self, is_expected: impl Fn(ServiceState) -> bool) {
         // The sender is part of this layer's dependencies, so the channel stays open.
         drop(self.service_state.clone().wait_for(|state| is_expected(*state)).await);
     }

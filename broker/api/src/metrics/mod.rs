@@ -61,6 +61,7 @@ const ALERTED_CONDITIONS: &[Code] = &[
     Code::DiskFull,
     Code::DiskFailing,
     Code::BrokerSlow,
+    Code::LinkBroken,
     Code::ReplicaFailed,
     Code::RecordsLost,
     Code::ReplicasDiverged,
