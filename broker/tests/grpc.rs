@@ -15,13 +15,13 @@ use wire::record::{Compression, RecordBatchBuilder};
 
 use crate::support::{TEST_TIMEOUT, TestBroker, config, record, start, start_on, start_with};
 
-fn batch(values: &[&str]) -> bytes::Bytes {
+pub fn batch(values: &[&str]) -> bytes::Bytes {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     values.iter().for_each(|value| builder.push(1_700_000_000_000, Some(b"k"), Some(value.as_bytes()), &[]));
     builder.build().expect("batch should encode")
 }
 
-fn produce(topic: &str, partition: Option<u32>, batches: bytes::Bytes) -> pb::ProduceRequest {
+pub fn produce(topic: &str, partition: Option<u32>, batches: bytes::Bytes) -> pb::ProduceRequest {
     let item = pb::PartitionProduce { topic: topic.into(), partition, batches, records: Vec::new() };
     pb::ProduceRequest { partitions: vec![item], ..Default::default() }
 }

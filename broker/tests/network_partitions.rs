@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::grpc::{batch, produce};
 use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
 use crate::log_gaps::{cli, run_cli, run_cli_at};
 use crate::security::{PASSWORD, broker_context, secure_config, wait_for_admin};
@@ -169,6 +170,14 @@ async fn cut_off_broker_ends_its_streams_but_serves_its_committed_records() {
     let (status, problem) =
         send(address, "POST /api/v1/messages", json!({ "topic": "t", "value": "v" })).await;
     assert!(status == 503 && problem.to_string().contains("no majority without brokers"), "{problem}");
+    let requests = tokio_stream::iter([produce("t", Some(0), batch(&["v"]))]);
+    let mut responses = leader.broker().await.produce_stream(requests).await.unwrap().into_inner();
+    let error = responses.next().await.unwrap().unwrap().results.remove(0).error.unwrap();
+    assert_eq!(
+        error.code,
+        wire::error_code::ErrorCode::NoLeader.code(),
+        "the SDK must look for another leader"
+    );
     assert!(get(address, "/api/v1/topics/t/messages?from=earliest").await.1.to_string().contains("first"));
     assert_eq!(get(address, "/api/v1/explain/cluster").await.1["state"], "stopped");
     cluster.heal().await;

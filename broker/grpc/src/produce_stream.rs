@@ -14,6 +14,8 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::convert;
@@ -128,6 +130,10 @@ fn submit(
         };
         let results = match produced {
             Ok(outcomes) => outcomes.into_iter().map(convert::produce::outcome).collect(),
+            // On an open stream, only a routing error makes the Rust SDK look for another leader.
+            Err(error) if error.retriable() && error.definite() && api.access.withdrawal().is_some() => {
+                error_results(partitions, &ApiError { code: ErrorCode::NoLeader, ..error })
+            }
             Err(error) => error_results(partitions, &error),
         };
         (pb::ProduceResponse { correlation_id, results }, size)
@@ -143,10 +149,7 @@ fn submit(
 
 /// Reports a request-level error as a failure of each of the request's partitions, so that the stream can
 /// stay open.
-fn error_results(
-    partitions: Vec<(String, u32)>,
-    error: &wire::api_error::ApiError,
-) -> Vec<pb::ProduceResult> {
+fn error_results(partitions: Vec<(String, u32)>, error: &ApiError) -> Vec<pb::ProduceResult> {
     let partitions = if partitions.is_empty() { vec![(String::new(), 0)] } else { partitions };
     let result = |(topic, partition)| pb::ProduceResult {
         topic,

@@ -177,9 +177,6 @@ impl ElectionScheduler {
             }
             // An idle leader may have been replaced by a broker that it cannot reach. The response tells it so.
             let has_withdrawn = previous.is_some_and(|b| b.withdrawn_count < current.withdrawn_count);
-            if has_withdrawn {
-                self.active.activate_all();
-            }
             let revived = current.liveness != PeerLiveness::Dead
                 && previous.is_some_and(|b| b.liveness == PeerLiveness::Dead);
             if linked || has_withdrawn || revived && health.connected {
@@ -321,25 +318,17 @@ impl ElectionScheduler {
         {
             return false;
         }
-        // A leader that has withdrawn may have a successor that cannot reach this replica, and so never announces itself.
-        summary.leader.is_none_or(|(_, broker)| {
-            self.is_leader_gone(group, summary)
-                || !self.links.service_state(broker).serves_clients()
-                    && self.links.local_state().serves_clients()
-        })
-    }
-
-    fn is_leader_gone(&self, group: u64, summary: &GroupElectionView) -> bool {
-        summary.leader.is_some_and(|(_, broker)| self.links.is_dead(broker))
-            || self.links.is_leader_lost(group, summary.term)
+        match summary.leader {
+            None => true,
+            Some((_, broker)) => self.links.is_dead(broker) || self.links.is_leader_lost(group, summary.term),
+        }
     }
 
     fn schedule_election(&mut self, group: u64, summary: &GroupElectionView) {
         if self.pending.contains_key(&group) {
             return;
         }
-        let old_leader =
-            summary.leader.filter(|_| self.is_leader_gone(group, summary)).map(|(replica, _)| replica);
+        let old_leader = summary.leader.map(|(replica, _)| replica);
         let rank = self.rank(summary, old_leader);
         let is_new_group = summary.term == 0;
         let delay = match (is_new_group, old_leader) {

@@ -164,9 +164,9 @@ pub(super) fn successor_of_demoted(
         return None;
     }
     let to = partition.replica(best_successor(shared, image, partition, status)?)?;
-    (shared.groups.peers().is_suitable_successor(to.broker)
-        && !replica.core().log.damage.is_peer_damaged(to.id))
-    .then_some(to.id)
+    let peers = shared.groups.peers();
+    let is_better = peers.is_suitable_successor(to.broker) || peers.can_relay_leadership(to.broker, status);
+    (is_better && !replica.core().log.damage.is_peer_damaged(to.id)).then_some(to.id)
 }
 
 /// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in

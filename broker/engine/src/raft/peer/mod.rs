@@ -252,6 +252,17 @@ impl Peers {
         }
     }
 
+    /// Returns true if this broker has withdrawn, and a peer has links to more voters of the group. Even if that peer has
+    /// withdrawn too, it can pass the leadership on to a broker that this one does not reach.
+    pub(crate) fn can_relay_leadership(&self, peer: BrokerId, group: &super::RaftGroupStatus) -> bool {
+        let voters = || group.members.iter().filter(|member| member.is_voter).map(|member| member.broker);
+        let unlinked = voters().filter(|voter| self.service_state(*voter) == ServiceState::Dead).count();
+        !self.0.local_state().serves_clients()
+            && self.0.service.report(peer).is_some_and(|report| {
+                voters().filter(|voter| report.broken_links.contains_key(voter)).count() < unlinked
+            })
+    }
+
     /// Returns true if a broker is dead, and not merely because its link works in only one direction.
     pub(crate) fn is_gone(&self, broker: BrokerId) -> bool {
         self.0.is_dead(broker) && !self.0.failure_detector.has_one_way_link(broker)

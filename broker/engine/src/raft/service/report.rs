@@ -28,7 +28,7 @@ pub(crate) const LINK_REPORTS_LEVEL: u32 = 16;
 pub(crate) struct LinkReport {
     pub(crate) withdrawal: Option<WithdrawalCause>,
     pub(super) is_controller: bool,
-    pub(super) broken_links: BTreeMap<BrokerId, BrokenDirections>,
+    pub(crate) broken_links: BTreeMap<BrokerId, BrokenDirections>,
     /// The best majority that includes the broker.
     pub(super) majority: Option<ConnectedMajority>,
 }

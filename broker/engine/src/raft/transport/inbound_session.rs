@@ -293,13 +293,8 @@ impl InboundSession {
                 if !response.granted && response.last_log_id > last {
                     // A candidate whose log is behind cannot win, but this voter might. The leader's broker
                     // being alive proves nothing, because the leader replica may have been lost with its
-                    // disk. A leader that has withdrawn may reach no successor that serves, but this voter does.
-                    let state = |broker| self.links.service_state(broker);
-                    let has_better_successor = state(self.peer.broker_id).serves_clients()
-                        && summary.leader.is_some_and(|(_, leader)| state(leader).withdrawal().is_some());
-                    if !summary.is_leader
-                        && (has_better_successor || running.leader_silence().await >= LEADER_SILENCE_TIMEOUT)
-                    {
+                    // disk.
+                    if !summary.is_leader && running.leader_silence().await >= LEADER_SILENCE_TIMEOUT {
                         self.links.mark_leader_lost(group, summary.term);
                     }
                     self.links.trigger_election(group, ElectionTrigger::NoLeader);
