@@ -6,17 +6,28 @@ use super::format_helpers::format_brokers;
 use crate::context::CommandContext;
 use crate::stderr_messages;
 
-/// Prints a warning if a broker is out of contact. Unlike the list of brokers, the metadata needs no permission.
-pub(super) async fn warn_of_unreached_brokers(context: &CommandContext) {
-    let Ok(client) = context.client() else { return };
-    // No topic has this name, and an empty list would request all topics.
-    let Ok(listed) = client.admin().metadata(vec![".".to_owned()]).await else { return };
-    let fenced = listed.brokers.iter().filter(|broker| broker.state() == pb::BrokerState::Fenced);
-    let ids: Vec<u32> = fenced.map(|broker| broker.id).collect();
-    if !ids.is_empty() {
-        let brokers = format_brokers(&ids);
+/// Runs `change`, and prints a warning if it has succeeded while a broker was out of contact.
+pub(super) async fn with_revocation_warning<T, E>(
+    context: &CommandContext,
+    change: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    // Afterwards, the caller's own credentials may be invalid. The change can also be what reveals a broken link.
+    let earlier = list_fenced_brokers(context).await;
+    let changed = change.await?;
+    let fenced = list_fenced_brokers(context).await.or(earlier).unwrap_or_default();
+    if !fenced.is_empty() {
+        let brokers = format_brokers(&fenced);
         stderr_messages::warn(&[format!(
             "the change may not apply on {brokers} until the connection to the cluster is restored"
         )]);
     }
+    Ok(changed)
+}
+
+/// Reads the metadata, which needs no permission, unlike the list of brokers.
+async fn list_fenced_brokers(context: &CommandContext) -> Option<Vec<u32>> {
+    // No topic has this name, and an empty list would request all topics.
+    let listed = context.client().ok()?.admin().metadata(vec![".".to_owned()]).await.ok()?;
+    let fenced = listed.brokers.iter().filter(|broker| broker.state() == pb::BrokerState::Fenced);
+    Some(fenced.map(|broker| broker.id).collect())
 }

@@ -9,7 +9,7 @@ use wire::pb;
 
 use self::args::{AclCommand, AclOperationArg, AclResourceType, AclSelectorArgs};
 use super::format_helpers::non_empty;
-use super::revocation_warning::warn_of_unreached_brokers;
+use super::revocation_warning::with_revocation_warning;
 use crate::context::CommandContext;
 use crate::error_hints;
 use crate::exit_codes::{CommandFailure, DENIED};
@@ -118,9 +118,7 @@ async fn change_acls(
     remove: bool,
 ) -> Result<Vec<pb::Rule>, CommandFailure> {
     let request = context.log_request("Security/ChangeRules", pb::ChangeRulesRequest { rules, remove });
-    let changed = context.client()?.security().change_rules(request).await?.rules;
-    warn_of_unreached_brokers(context).await;
-    Ok(changed)
+    Ok(with_revocation_warning(context, context.client()?.security().change_rules(request)).await?.rules)
 }
 
 async fn remove(

@@ -10,7 +10,7 @@ use wire::pb;
 
 use self::args::TokenCommand;
 use super::format_helpers::{non_empty, nonzero_time};
-use super::revocation_warning::warn_of_unreached_brokers;
+use super::revocation_warning::with_revocation_warning;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row, kind};
@@ -59,12 +59,11 @@ pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Resu
             stderr_messages::confirm(&format!("delete {}", ids.join(", ")), yes, "")?;
             let delete = async |id: &str| {
                 let request = pb::DeleteKeyRequest { id: id.to_owned() };
-                security.delete_key(context.log_request("Security/DeleteKey", request)).await?;
+                let request = context.log_request("Security/DeleteKey", request);
+                with_revocation_warning(context, security.delete_key(request)).await?;
                 let json = json!({ "id": id, "deleted": true });
                 Ok(Row::from_json_with_cells(&TOKENS, json, [("USER", "deleted".to_owned())]))
             };
-            // Afterwards, the caller's own token may be invalid.
-            warn_of_unreached_brokers(context).await;
             context.show_each(&TOKENS, &ids, delete).await
         }
     }

@@ -8,7 +8,7 @@ use wire::pb;
 
 use self::args::UserCommand;
 use super::format_helpers::nonzero_time;
-use super::revocation_warning::warn_of_unreached_brokers;
+use super::revocation_warning::with_revocation_warning;
 use crate::command::acl::split_principals;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
@@ -48,9 +48,7 @@ pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Resul
             let password = password.read(&name)?;
             context.log_request("Security/ChangePassword", &name);
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
-            // Afterwards, the caller's own password may be invalid.
-            warn_of_unreached_brokers(context).await;
-            context.client()?.security().change_password(request).await?;
+            with_revocation_warning(context, context.client()?.security().change_password(request)).await?;
             stderr_messages::note(&format!(
                 "changed the password of {name}; sessions that used the old password have ended"
             ));
@@ -66,10 +64,9 @@ pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Resul
 async fn put_user(context: &CommandContext, request: pb::PutUserRequest) -> Result<(), CommandFailure> {
     context.log_request("Security/PutUser", &request.name);
     let (name, is_new) = (request.name.clone(), !request.exists);
-    let user = context.client()?.security().put_user(request).await?;
-    if !is_new {
-        warn_of_unreached_brokers(context).await;
-    }
+    let security = context.client()?.security();
+    let change = security.put_user(request);
+    let user = if is_new { change.await? } else { with_revocation_warning(context, change).await? };
     let has_no_roles = is_new && user.roles.is_empty();
     let name = shell_quote(&name).unwrap_or_default();
     let next = format!("next: altair-cli acl add --principal {name} --allow read,write --topic orders");
@@ -98,11 +95,10 @@ async fn delete(context: &CommandContext, names: &[String], yes: bool) -> Result
     let security = context.client()?.security();
     let delete = async |name: &str| {
         let request = pb::DeleteUserRequest { name: name.to_owned() };
-        security.delete_user(context.log_request("Security/DeleteUser", request)).await?;
+        let request = context.log_request("Security/DeleteUser", request);
+        with_revocation_warning(context, security.delete_user(request)).await?;
         let json = json!({ "name": name, "deleted": true });
         Ok(Row::from_json_with_cells(&USERS, json, [("PASSWORD", "deleted".to_owned())]))
     };
-    let result = context.show_each(&USERS, names, delete).await;
-    warn_of_unreached_brokers(context).await;
-    result
+    context.show_each(&USERS, names, delete).await
 }
