@@ -26,7 +26,7 @@ use super::image::MetadataImage;
 use super::replication::pending_leader_requests::ProposeOutcome;
 use super::replication::proposer::propose_local;
 use super::shared_context::SharedMetadataContext;
-use crate::raft::{DiskStatus, PeerLiveness, RaftGroupStatus};
+use crate::raft::{DiskStatus, PeerHealth, PeerLiveness, RaftGroupStatus, WithdrawalCause};
 use crate::runtime::TaskSubject;
 use move_planner_driver::BalancerState;
 use reconcile::{MetadataMembershipChange, ObservedClusterState, reconcile};
@@ -172,17 +172,16 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
     let known = voters.chain(image.brokers.keys().copied());
     state.record_dead(&known.filter(|id| *id != core.broker_id() && is_dead(id)).collect());
     let long_dead = state.dead_for(VOTER_REPLACEMENT_TIMEOUT);
-    let peers = health
-        .into_iter()
-        .map(|(id, health)| (id, (health.liveness, health.hello.map(|hello| hello.directory_id))))
-        .collect();
+    let observe = |(id, health): (BrokerId, PeerHealth)| {
+        (id, (effective_liveness(core, id, &health), health.hello.map(|hello| hello.directory_id)))
+    };
     let matched: BTreeMap<_, _> =
         status.matched.iter().filter_map(|(replica, index)| Some((*replica, (*index)?))).collect();
     let delete_retention = core.config.delete_retention.as_millis();
     let view = ObservedClusterState {
         image: &image,
         me: core.broker_id(),
-        peers,
+        peers: health.into_iter().map(observe).collect(),
         levels: core.supported_levels(),
         low_on_disk: core.brokers_reporting(|broker| broker.low_on_disk),
         rejecting_writes: core.brokers_reporting(|broker| broker.rejects_writes),
@@ -229,6 +228,14 @@ async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerStat
     }
 }
 
+/// A broker that lacks a link to another member is fenced like one that lacks its link to the controller.
+fn effective_liveness(core: &SharedMetadataContext, broker: BrokerId, health: &PeerHealth) -> PeerLiveness {
+    match core.groups.peers().service_state(broker).withdrawal() {
+        Some(WithdrawalCause::BrokenLink) => PeerLiveness::Dead,
+        _ => health.liveness,
+    }
+}
+
 /// Returns the target number of metadata voters: the configured number, raised to `LARGE_CLUSTER_VOTERS` if
 /// the cluster has enough brokers to tolerate two failures.
 fn target_voter_count(configured: u32, image: &MetadataImage) -> u32 {
@@ -258,7 +265,7 @@ async fn transfer_leadership_among(
         .filter(|member| is_candidate(member.broker))
         .map(|member| {
             (
-                !peers.is_demoted(member.broker),
+                !peers.is_demoted_or_worse(member.broker),
                 status.matched.get(&member.replica).copied().flatten(),
                 member.replica,
             )
