@@ -56,8 +56,9 @@ check_simulator_links() {
     simulate --links --nodes 5 --seeds "$ALTAIR_SEED..$((ALTAIR_SEED + 200))"
     return
   fi
-  # Packet loss in one direction, two faults that are detected at different times, and a flapping link.
-  for seed in 184 269 577 $((ALTAIR_SEED % 576)); do simulate --links --nodes 3 --seeds "$(one_seed "$seed")"; done
+  # Packet loss in one direction, two faults that are detected at different times, a flapping link, and a
+  # cut-off broker whose links flap.
+  for seed in 184 269 577 723 $((ALTAIR_SEED % 576)); do simulate --links --nodes 3 --seeds "$(one_seed "$seed")"; done
   # A withdrawn leader that reaches no serving replica, and one that has been replaced without learning of it.
   for seed in 4 7; do simulate --links --nodes 5 --seeds "$(one_seed "$seed")"; done
 }

@@ -60,10 +60,12 @@ impl ServiceMonitor {
             let broken = detector.broken_directions(peer);
             report.broken_links.extend(broken.any().then_some((peer, broken)));
             if detector.is_responsive(peer) {
-                let report = peers.service.report(peer);
+                let report = peers.service.current_report(peer);
                 // A broker that is still joining reports no links, and must not pass for one whose links are intact.
                 let state = if report.is_some() { peers.service_state(peer) } else { ServiceState::Dead };
                 responsive.insert(peer, ResponsiveBroker { state, report: report.unwrap_or_default() });
+            } else {
+                peers.service.record_silence(peer);
             }
         }
         responsive

@@ -29,6 +29,8 @@ pub(crate) struct ServiceTable {
     /// The lasting faults that this broker knows of, also between two peers.
     pub(crate) broken_links: Mutex<BTreeSet<BrokenLink>>,
     reports: Mutex<BTreeMap<BrokerId, Arc<LinkReport>>>,
+    /// The peers that have been silent since their last report.
+    outdated: Mutex<BTreeSet<BrokerId>>,
 }
 
 impl ServiceTable {
@@ -36,9 +38,20 @@ impl ServiceTable {
         locked(&self.reports).get(&broker).cloned()
     }
 
+    /// Like [`ServiceTable::report`], but ignores a report from before a silence. A peer that reconnects is responsive before
+    /// its first heartbeat arrives, and may have withdrawn in the meantime.
+    pub(super) fn current_report(&self, broker: BrokerId) -> Option<Arc<LinkReport>> {
+        self.report(broker).filter(|_| !locked(&self.outdated).contains(&broker))
+    }
+
+    pub(super) fn record_silence(&self, broker: BrokerId) {
+        locked(&self.outdated).insert(broker);
+    }
+
     /// Stores the report in a peer's heartbeat, if it has one. Returns true if the peer has withdrawn or returned.
     pub(crate) fn record_report(&self, broker: BrokerId, report: Option<LinkReport>) -> bool {
         let mut reports = locked(&self.reports);
+        locked(&self.outdated).remove(&broker);
         let Some(report) = report else {
             return reports.remove(&broker).is_some_and(|previous| previous.withdrawal.is_some());
         };
@@ -51,6 +64,6 @@ impl ServiceTable {
     }
 
     pub(crate) fn remove_peer(&self, broker: BrokerId) {
-        locked(&self.reports).remove(&broker);
+        self.record_report(broker, None);
     }
 }
