@@ -61,6 +61,11 @@ impl LeaseToken {
         Self { first, last, ..self.clone() }
     }
 
+    /// The epoch of the leader that issued the lease.
+    pub(crate) fn leader_epoch(&self) -> u64 {
+        (self.number & !wire::lease::LAST_ATTEMPT_FLAG) >> 32
+    }
+
     /// False if the lease shows that this record was not delivered with it.
     pub(crate) fn covers(&self, offset: u64) -> bool {
         self.delivered.is_none_or(|(first, count)| offset >= first && offset - first < count)

@@ -32,9 +32,12 @@ pub(crate) fn apply_settlement(
     let Some(dispatcher) = &mut partition.dispatcher else {
         return SettlementWriteStatus::Finished(Err(not_leader_error()));
     };
-    if !lease.is_issued_by(queue.id, partition.id.topic)
-        || lease.last >= partition.replica.last_stable_offset().0
-    {
+    let is_issued = lease.is_issued_by(queue.id, partition.id.topic);
+    if is_issued && lease.leader_epoch() > u64::from(partition.epoch.0) {
+        // This replica has been replaced as the leader, and has not learned of it yet.
+        return SettlementWriteStatus::Finished(Err(not_leader_error()));
+    }
+    if !is_issued || lease.last >= partition.replica.last_stable_offset().0 {
         return SettlementWriteStatus::Finished(Err(lease_error(lease, LeaseError::Unknown)));
     }
     let settings = &queue.settings;
