@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +18,11 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::grpc::{batch, produce};
 use crate::health::{wait_for, wait_for_condition, wait_until_healthy};
-use crate::log_gaps::{cli, run_cli, run_cli_at};
+use crate::log_gaps::{cli, context, run_cli, run_cli_at};
 use crate::security::{PASSWORD, broker_context, secure_config, wait_for_admin};
 use crate::support::kafka::RawKafkaClient;
 use crate::support::rest::{call, get, http, send};
@@ -185,6 +187,69 @@ async fn cut_off_broker_ends_its_streams_but_serves_its_committed_records() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cut_off_broker_deletes_no_records() {
+    let cluster = FirewalledCluster::start(support::config()).await;
+    let first = &cluster.brokers[0];
+    wait_until_healthy(first).await;
+    cli(first, "topic create t --partitions 1 --replication-factor 1").await;
+    cli(first, "produce t first").await;
+    let leader = get(http(first), "/api/v1/topics/t").await.1["partitions"][0]["leader"].as_u64().unwrap();
+    let index = usize::try_from(leader).unwrap() - 1;
+    cluster.cut_off(index);
+    cluster.wait_for_withdrawal().await;
+
+    let partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
+    let result = cluster.brokers[index].node.api().records.delete_records(&context(), partition, None).await;
+    assert!(result.unwrap_err().message.contains("has withdrawn"));
+    cluster.heal().await;
+    assert_eq!(cli(first, "consume t --from earliest --no-follow -o value").await.0, "first\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn withdrawn_broker_gets_no_new_partitions_although_it_reaches_the_controller() {
+    let cluster = FirewalledCluster::start(support::config()).await;
+    cluster.create_topic().await;
+    let index = cluster.brokers[0].node.metadata().controller().unwrap().0 as usize - 1;
+    cluster.block((index + 1) % 3, (index + 2) % 3);
+    cluster.block((index + 2) % 3, (index + 1) % 3);
+    let (controller, withdrawn) = (&cluster.brokers[index], cluster.wait_for_withdrawal().await);
+    let id = cluster.brokers[withdrawn].node.metadata().broker_id();
+    poll_until(async || controller.node.metadata().image().brokers[&id].fenced, |is_fenced| *is_fenced).await;
+
+    cli(controller, "topic create single --partitions 6 --replication-factor 1").await;
+    let image = controller.node.metadata().image();
+    assert!(
+        image.topic("single").unwrap().partitions.iter().all(|partition| partition.replica_on(id).is_none())
+    );
+    cluster.heal().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_leader_does_not_call_the_lease_of_its_successor_invalid() {
+    let mut config = support::config();
+    // The broker then stays in the state that usually ends when it withdraws.
+    config.cluster.serve_without_quorum = true;
+    let cluster = FirewalledCluster::start(config).await;
+    let index = cluster.create_topic().await;
+    let (former, successor) = (http(&cluster.brokers[index]), http(&cluster.brokers[(index + 1) % 3]));
+    assert_eq!(send(former, "POST /api/v1/queues", json!({ "name": "q", "topics": ["t"] })).await.0, 201);
+    let receive = async |address| {
+        let receive = async || send(address, "POST /api/v1/queues/q/receive", json!({})).await.1;
+        poll_until(receive, |body| body["messages"][0].is_object()).await["messages"][0]["lease"].clone()
+    };
+    receive(former).await;
+    cluster.cut_off(index);
+    let write =
+        async || send(successor, "POST /api/v1/messages", json!({ "topic": "t", "value": "v" })).await;
+    poll_until(write, |(status, _)| *status < 300).await;
+
+    let settlement = json!({ "done": [receive(successor).await] });
+    let (status, problem) = send(former, "POST /api/v1/queues/q/settle", settlement.clone()).await;
+    assert_eq!(status, 503, "{problem}");
+    assert_eq!(send(successor, "POST /api/v1/queues/q/settle", settlement).await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_broker_joins_although_its_first_seed_is_cut_off() {
     let cluster = FirewalledCluster::start(support::config()).await;
     cluster.create_topic().await;
@@ -247,13 +312,13 @@ async fn setting_keeps_a_cut_off_broker_open_to_kafka_clients() {
 async fn deleted_user_has_no_access_through_a_broker_without_a_link_to_the_controller() {
     let cluster = FirewalledCluster::start(secure_config()).await;
     join_all(cluster.brokers.iter().map(wait_for_admin)).await;
-    let bob = api::PutUserRequest {
-        name: "bob".into(),
+    let administrator = |name: &str| api::PutUserRequest {
+        name: name.into(),
         password: Some(api::SecretText(PASSWORD.into())),
         roles: vec!["admin".into()],
         exists: false,
     };
-    cluster.brokers[0].node.api().access.put_user(&broker_context(), bob).await.unwrap();
+    cluster.brokers[0].node.api().access.put_user(&broker_context(), administrator("bob")).await.unwrap();
     let call_as = async |user: &str, index: usize, (line, body): (&str, &str)| {
         let credentials = BASE64_STANDARD.encode(format!("{user}:{PASSWORD}"));
         let headers = format!("authorization: Basic {credentials}\r\ncontent-type: application/json\r\n");
@@ -276,4 +341,23 @@ async fn deleted_user_has_no_access_through_a_broker_without_a_link_to_the_contr
     for request in requests {
         assert!(matches!(call_as("bob", withdrawn, request).await.0, 401 | 503), "{request:?}");
     }
+
+    let address = cluster.brokers[middle].node.addresses().grpc.to_string();
+    let run_as_admin = async |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
+        command.args(["cli", "--addr", &address, "--user", "admin"]).args(line.split(' '));
+        command.env("ALTAIR_PASSWORD", PASSWORD);
+        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap().contains("may not apply"))
+    };
+    cluster.brokers[middle]
+        .node
+        .api()
+        .access
+        .put_user(&broker_context(), administrator("eve"))
+        .await
+        .unwrap();
+    assert_eq!(run_as_admin("user delete bob --yes").await, (false, false), "nothing was revoked");
+    assert_eq!(run_as_admin("acl add --principal eve --allow read --topic t").await, (true, true));
+    assert_eq!(run_as_admin("user delete eve --yes").await, (true, true));
 }

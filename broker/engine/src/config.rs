@@ -98,7 +98,8 @@ section! {
         pub demote_slow_brokers: bool as BoolSetting [AllowedRange::Any] = true;
         /// Keep serving all clients while this broker cannot reach a majority of the metadata voters. Kafka
         /// clients can then read from a lone survivor, but stay with a broker that a
-        /// [network partition](network-partitions.md#without-a-majority) has cut off.
+        /// [network partition](network-partitions.md#without-a-majority) has cut off. The broker still
+        /// withdraws if it hears from a connected majority that excludes it.
         pub serve_without_quorum: bool as BoolSetting [AllowedRange::Any] = false;
     }
 }

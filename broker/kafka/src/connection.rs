@@ -57,7 +57,7 @@ pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerState>, client: A
     let result = tokio::select! {
         biased;
         // Only a closed connection makes every Kafka client ask another broker.
-        () = connection.api.access.withdrawn() => Ok(()),
+        () = connection.api.access.wait_until_withdrawn() => Ok(()),
         result = connection.run(frames, writer, shutdown) => result,
     };
     if let Err(error) = result {

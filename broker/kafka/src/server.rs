@@ -50,11 +50,11 @@ impl ConnectionHandler for KafkaServer {
 
     /// KafkaJS keeps choosing a broker that accepts its connections, even if every request on them fails.
     fn suspended(&self) -> BoxFuture<'_, ()> {
-        self.api.access.withdrawn()
+        self.api.access.wait_until_withdrawn()
     }
 
     fn resumed(&self) -> BoxFuture<'_, ()> {
-        self.api.access.serving()
+        self.api.access.wait_until_serving()
     }
 
     fn alpn_protocol(&self) -> &'static str {

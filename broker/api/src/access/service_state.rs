@@ -38,12 +38,12 @@ impl AccessLayer {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub fn withdrawn(&self) -> BoxFuture<'_, ()> {
+    pub fn wait_until_withdrawn(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.wait_for_service_state(|state| !state.serves_clients()))
     }
 
     /// Waits until this broker serves clients.
-    pub fn serving(&self) -> BoxFuture<'_, ()> {
+    pub fn wait_until_serving(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.wait_for_service_state(ServiceState::serves_clients))
     }
 
@@ -69,8 +69,7 @@ impl AccessLayer {
                 Operation::CommitOffsets | Operation::LeaveGroup => self.controller().is_some(),
                 _ => false,
             },
-            // The broker may be the last one, from which an operator reads records and recovers the cluster.
-            WithdrawalCause::NoQuorum => !is_write_or_group_request(operation),
+            WithdrawalCause::NoQuorum => is_served_without_quorum(operation),
         };
         if is_served { Ok(()) } else { Err(self.withdrawal_error(cause)) }
     }
@@ -113,10 +112,15 @@ impl AccessLayer {
     }
 }
 
-/// Returns true for the operations of producers, group members and queue workers.
-fn is_write_or_group_request(operation: Operation) -> bool {
-    matches!(
-        (operation.permission(), operation.resource()),
-        (AclOperation::Write, _) | (AclOperation::Read, ResourceKind::Group)
-    )
+/// Returns true for the operations with which an operator reads from the last broker and recovers its cluster. The
+/// others are rejected, because the caller's access may have been revoked.
+fn is_served_without_quorum(operation: Operation) -> bool {
+    match operation.permission() {
+        AclOperation::Describe | AclOperation::DescribeConfigs => true,
+        AclOperation::Read => operation.resource() != ResourceKind::Group,
+        _ => matches!(
+            operation,
+            Operation::RecoverCluster | Operation::InspectBroker | Operation::ReadQuarantinedSegment
+        ),
+    }
 }

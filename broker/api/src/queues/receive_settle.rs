@@ -282,7 +282,7 @@ impl QueueLayer {
             // Partition leaders may have changed, or the queue may have been deleted.
             _ = timeout_at(until, images.changed()) => {}
             () = self.access.stopping() => {}
-            () = self.access.withdrawn() => {}
+            () = self.access.wait_until_withdrawn() => {}
         }
     }
 

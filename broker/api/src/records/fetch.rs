@@ -228,7 +228,7 @@ impl RecordsLayer {
                 biased;
                 () = growth => {}
                 () = self.access.stopping() => {}
-                () = self.access.withdrawn(), if !needs_download => {}
+                () = self.access.wait_until_withdrawn(), if !needs_download => {}
                 () = tokio::time::sleep_until(until) => {}
             }
         }

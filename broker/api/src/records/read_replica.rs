@@ -50,7 +50,7 @@ impl RecordsLayer {
                 .leader_of(partition)
                 .is_some_and(|leader| leader != self.access.broker_id && self.is_peer_alive(leader));
             return if has_leader
-                && !self.access.deps().groups.peers().is_demoted(self.access.broker_id)
+                && !self.access.deps().groups.peers().is_demoted_or_worse(self.access.broker_id)
                 && partition.isr.contains(&replica.id())
             {
                 ReadReplicaSelection::Local

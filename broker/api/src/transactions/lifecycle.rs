@@ -295,8 +295,8 @@ impl TransactionLayer {
         self.access.run_admitted(self.access.admit(context, Operation::EndTransaction, &[&id]), async move {
             // Any broker can coordinate, so a producer would otherwise stay with a former coordinator that is slow.
             let peers = self.access.deps().groups.peers();
-            if peers.is_demoted(self.access.broker_id)
-                && self.access.controller().is_some_and(|controller| !peers.is_demoted(controller))
+            if peers.is_demoted_or_worse(self.access.broker_id)
+                && self.access.controller().is_some_and(|controller| !peers.is_demoted_or_worse(controller))
             {
                 return Err(ApiError::new(
                     ErrorCode::NotCoordinator,

@@ -24,7 +24,6 @@ use crate::metadata::replication::pending_leader_requests::{
 };
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse};
 use crate::metadata::shared_context::METADATA_SERVICE;
-use crate::raft::PeerLiveness;
 
 /// Estimated size of one offset in a pending commit, excluding its metadata string.
 const OFFSET_BYTES: usize = 64;
@@ -166,7 +165,7 @@ impl Metadata {
         }
     }
 
-    /// Waits until all live brokers have caught up with the local image, so that a client sees its change on
+    /// Waits until all serving brokers have caught up with the local image, so that a client sees its change on
     /// whichever broker it contacts next. A broker that does not respond in time applies the change later.
     ///
     /// # Cancel safety
@@ -176,7 +175,7 @@ impl Metadata {
         let Ok(body) = MetaRequest::WaitForVersion(image.version).encode() else { return };
         let peers = core.groups.peers();
         let others = image.brokers.values().filter(|broker| {
-            broker.id != core.broker_id() && peers.liveness(broker.id) != PeerLiveness::Dead
+            broker.id != core.broker_id() && peers.service_state(broker.id).serves_clients()
         });
         join_all(
             others.map(|broker| peers.call(broker.id, METADATA_SERVICE, body.clone(), PROPAGATION_TIMEOUT)),

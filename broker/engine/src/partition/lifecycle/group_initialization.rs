@@ -58,7 +58,7 @@ pub(crate) async fn initialize_group(
     local: &DesiredLocalReplica,
 ) {
     let (partition, core) = (&local.partition, replica.core());
-    if shared.groups.peers().is_demoted(shared.broker)
+    if shared.groups.peers().is_demoted_or_worse(shared.broker)
         && partition.initial_members.len() > 1
         && replica.opened_at.elapsed() < DEMOTED_INITIALIZER_DELAY
     {

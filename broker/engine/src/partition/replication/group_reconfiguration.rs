@@ -22,7 +22,7 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::isr_report::{LagMeasurementInputs, activate_changed};
 use super::leader_transfer::{
-    LeaderTransferLimiter, MAX_PROMOTION_LAG, best_successor, must_step_down, successor_of_demoted,
+    LeaderTransferLimiter, MAX_PROMOTION_LAG, best_successor, find_urgent_successor, must_step_down,
     transfer_leadership, transfer_target, transfer_to_target, try_transfer,
 };
 use super::leader_transfer_backoff::LeaderTransferBackoff;
@@ -140,7 +140,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
 }
 
 fn max_concurrent_changes(shared: &PartitionManagerContext) -> usize {
-    let is_demoted = shared.groups.peers().is_demoted(shared.broker);
+    let is_demoted = shared.groups.peers().is_demoted_or_worse(shared.broker);
     if is_demoted { MAX_CONCURRENT_CHANGES_WHILE_DEMOTED } else { MAX_CONCURRENT_CHANGES }
 }
 
@@ -169,10 +169,10 @@ async fn advance_group(
     if partition.removing.is_none() {
         replica.core().log.damage.forget_removal();
     }
-    if !shared.groups.peers().is_demoted(shared.broker) {
+    if !shared.groups.peers().is_demoted_or_worse(shared.broker) {
         locked(limiter).demotion_backoff = LeaderTransferBackoff::default();
     }
-    let urgent_successor = successor_of_demoted(shared, image, partition, &status, replica);
+    let urgent_successor = find_urgent_successor(shared, image, partition, &status, replica);
     if let Some(to) = urgent_successor
         .filter(|_| locked(limiter).demotion_backoff.try_urgent_attempt(replica.group(), Instant::now()))
     {

@@ -152,7 +152,7 @@ pub(crate) fn best_successor(
 
 /// Returns the replica to which a demoted or withdrawn leader transfers its leadership, or `None` if this broker is
 /// neither or no replica would be a better leader.
-pub(super) fn successor_of_demoted(
+pub(super) fn find_urgent_successor(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
     partition: &Partition,
@@ -194,7 +194,7 @@ fn can_lead(
     let is_caught_up =
         matched.is_some_and(|matched| matched + MAX_PROMOTION_LAG >= status.last_index.unwrap_or(0));
     // The metadata of a slow leader may not show yet that a replica has caught up.
-    let is_in_sync = partition.isr.contains(&id) || peers.is_demoted(shared.broker);
+    let is_in_sync = partition.isr.contains(&id) || peers.is_demoted_or_worse(shared.broker);
     alive && !rejects_records && eligible && is_voter && is_caught_up && is_in_sync && !image.is_lost(target)
 }
 
@@ -222,7 +222,7 @@ pub(super) async fn transfer_to_target(
     let ignores_leases = image.feature_level >= LEASE_TRANSFER
         || must_step_down(shared, image, replica)
         || replica.core().log.damage.is_confirmed()
-        || shared.groups.peers().is_demoted(shared.broker);
+        || shared.groups.peers().is_demoted_or_worse(shared.broker);
     let transfer = Box::pin(try_transfer(shared, replica, partition, to, limiter));
     let was_attempted = if ignores_leases {
         transfer.await

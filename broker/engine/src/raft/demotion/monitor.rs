@@ -103,7 +103,7 @@ impl PerformanceMonitor {
             return;
         }
         let (mut report, brokers) = (self.summarize(), members.len() + 1);
-        let successors = members.iter().filter(|broker| !self.peers.is_demoted(**broker));
+        let successors = members.iter().filter(|broker| !self.peers.is_demoted_or_worse(**broker));
         let reports: Vec<_> =
             successors.filter_map(|broker| self.peers.performance.peer(*broker).report).collect();
         let evaluated = PerformanceReport { latencies_us: self.samples[1].latencies_us, ..report };

@@ -227,8 +227,8 @@ impl Peers {
 
     /// Returns true if a broker, which may be this one, is [demoted](ServiceState::Demoted) or in a worse state.
     #[must_use]
-    pub fn is_demoted(&self, broker: BrokerId) -> bool {
-        self.0.is_demoted(broker)
+    pub fn is_demoted_or_worse(&self, broker: BrokerId) -> bool {
+        self.0.is_demoted_or_worse(broker)
     }
 
     /// Returns true if this broker has withdrawn, or is demoted while the group has a majority in a better state.
@@ -237,7 +237,7 @@ impl Peers {
         let voters = || group.members.iter().filter(|member| member.is_voter).map(|member| member.broker);
         match self.0.local_state() {
             ServiceState::Demoted => {
-                voters().filter(|broker| !self.is_demoted(*broker)).count() > voters().count() / 2
+                voters().filter(|broker| !self.is_demoted_or_worse(*broker)).count() > voters().count() / 2
             }
             state => !state.serves_clients(),
         }

@@ -431,7 +431,7 @@ impl SharedPeerContext {
     }
 
     /// Returns true if a broker, which may be this one, is demoted or in a worse state.
-    pub(crate) fn is_demoted(&self, broker: BrokerId) -> bool {
+    pub(crate) fn is_demoted_or_worse(&self, broker: BrokerId) -> bool {
         self.service_state(broker) >= ServiceState::Demoted
     }
 

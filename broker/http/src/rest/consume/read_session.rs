@@ -307,7 +307,7 @@ impl ReadOptions {
         tokio::select! {
             () = tokio::time::sleep(RETRY_BACKOFF) => true,
             () = self.api.access.stopping() => false,
-            () = self.api.access.withdrawn() => false,
+            () = self.api.access.wait_until_withdrawn() => false,
         }
     }
 

@@ -162,7 +162,7 @@ async fn run_socket(mut session: WebSocketSession, stream: BoxStream, stop: Canc
         outcome = session.serve(&mut socket, &mut member_rx) => outcome,
         error = membership_task => socket.report_error(Err(error.into())).await,
         () = stop.cancelled() => Ok(()),
-        () = api.access.withdrawn() => Ok(()),
+        () = api.access.wait_until_withdrawn() => Ok(()),
     };
     // Ignore the error, because it can no longer be reported to the client.
     drop(session.skip_filtered());
