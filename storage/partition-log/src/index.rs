@@ -17,6 +17,8 @@
 //! The first batch is indexed, and after that each batch that starts at least the index interval after the
 //! last indexed one.
 
+use crate::SegmentInfo;
+
 /// Length of an offset index entry in bytes.
 pub(crate) const OFFSET_ENTRY_LEN: usize = 8;
 /// Length of a time index entry in bytes.
@@ -109,6 +111,17 @@ impl SegmentIndex {
     /// Returns the checksums of the offset index and the time index.
     pub(crate) fn checksums(&self) -> (u32, u32) {
         (self.offset_crc, self.time_crc)
+    }
+
+    /// Returns `info` with the fields that describe this index.
+    pub(crate) fn describe(&self, info: &SegmentInfo) -> SegmentInfo {
+        SegmentInfo {
+            max_timestamp: self.max_timestamp,
+            index_entries: u32::try_from(self.len()).unwrap_or(u32::MAX),
+            index_crc: self.offset_crc,
+            time_index_crc: self.time_crc,
+            ..*info
+        }
     }
 
     /// Returns the last entry at or before the relative offset.

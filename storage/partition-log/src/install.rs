@@ -1,7 +1,8 @@
 //! Installs a peer's segments on a lagging or new replica (the log part of a snapshot installation).
 //!
 //! Segments are downloaded into `incoming/`, and each is validated once it is complete, so a download can be
-//! interrupted and resumed. The segments are then moved into place and the log is opened with the peer's
+//! interrupted and resumed. The active segment is [extended](crate::SegmentExtension) in place instead. The segments are
+//! then moved into place and the log is opened with the peer's
 //! state. If the broker dies in between, the previous state may no longer be restorable. With a journal, the
 //! next startup completes the installation. Without one, the replica is treated as corrupt and rebuilt. It
 //! never serves a mix of both states, because [`PartitionLog::open`] validates the files against the state
@@ -17,11 +18,13 @@ use wire::ids::Offset;
 
 use self::journal::{InstallJournal, JOURNAL_FILE};
 use crate::paths::{SUFFIXES, extents_dir, incoming_dir, parse_base_offset, segment_dir, segment_file};
-use crate::recovery::{self, LogRecoveryReport, reseal};
+use crate::recovery::{self, LogRecoveryReport, has_same_content, reseal};
 use crate::segment::{LogDirContext, has_complete_file};
 use crate::segment_data_file::SegmentDataFile;
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
-use crate::{LogConfig, LogError, OpenSegmentCache, PartitionLog, WalBytesReferencedByFile};
+use crate::{
+    LogConfig, LogError, OpenSegmentCache, PartitionLog, WalBytesReferencedByFile, sealed_segment_footer,
+};
 
 /// Index interval, in bytes, for downloaded segments.
 const INDEX_INTERVAL: u32 = 4096;
@@ -43,6 +46,11 @@ impl IncomingSegmentWriter {
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, base: Offset) -> Result<Self, LogError> {
         let dir = incoming_dir(dir);
         disk.create_dir_all(&dir)?;
+        // The footer of a shorter or deleted version must not vouch for the bytes that are written next.
+        let footer = segment_file(&dir, base.0, "sealed");
+        if disk.exists(&footer) && read_incoming_footer(&*disk, &dir, base.0).is_none() {
+            disk.remove(&footer)?;
+        }
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let file = disk.open(&segment_file(&dir, base.0, "log"), options)?;
         Ok(Self {
@@ -75,14 +83,27 @@ impl IncomingSegmentWriter {
         Ok(self.file.write_at(bytes, position)?)
     }
 
+    /// Makes the written bytes durable.
+    ///
+    /// # Errors
+    /// [`LogError::Disk`].
+    pub fn sync(&self) -> Result<(), LogError> {
+        Ok(self.file.sync_data()?)
+    }
+
     /// Validates the complete segment against the peer's `info`, makes it durable and writes its indexes.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] if the segment does not match; the downloaded bytes are then deleted so that
     /// they are downloaded again. [`LogError::Disk`].
-    pub fn finish(self, info: &SegmentInfo) -> Result<(), LogError> {
+    pub fn finish(&self, info: &SegmentInfo) -> Result<(), LogError> {
         if info.base != self.base {
             return Err(LogError::NoSuchRange { segment: info.base });
+        }
+        // An earlier attempt may have finished this segment.
+        let footer = read_incoming_footer(&*self.log_dir.disk, &self.log_dir.dir, self.base.0);
+        if footer.is_some_and(|footer| has_same_content(&footer, info)) {
+            return Ok(());
         }
         let result = reseal(&self.log_dir, info, INDEX_INTERVAL);
         if let Err(LogError::Corrupt { .. }) = &result {
@@ -93,7 +114,7 @@ impl IncomingSegmentWriter {
 }
 
 /// Deletes the downloaded files of the log in `dir` that do not belong to any of the `needed` segments, since
-/// they only waste disk space. Returns the total size of the remaining segment files.
+/// they only waste disk space. Returns the number of their bytes that need not be downloaded again.
 ///
 /// # Errors
 /// [`LogError::Disk`].
@@ -106,14 +127,43 @@ pub fn prune_incoming(disk: &dyn Disk, dir: &Path, needed: &[SegmentInfo]) -> Re
     let mut bytes = 0;
     for file in files {
         // Use binary search: the segments are sorted, and a long log has thousands.
-        let is_needed = |base| needed.binary_search_by_key(&base, |segment| segment.base.0).is_ok();
-        if parse_base_offset(&file.name).is_some_and(is_needed) {
-            bytes += file.len;
-        } else if file.name != JOURNAL_FILE {
-            disk.remove(&incoming.join(&file.name))?;
+        let find = |base| needed.binary_search_by_key(&base, |segment| segment.base.0).ok();
+        let (path, segment) = (incoming.join(&file.name), parse_base_offset(&file.name).and_then(find));
+        match segment.map(|index| &needed[index]) {
+            Some(segment) if file.name.ends_with(".log") => {
+                let len = disk.open(&path, OpenOptions::default())?.len()?;
+                // A longer file is left over from another version of the segment.
+                if len <= segment.len { bytes += len } else { disk.remove(&path)? }
+            }
+            None if file.name != JOURNAL_FILE => disk.remove(&path)?,
+            _ => {}
         }
     }
     Ok(bytes)
+}
+
+/// Deletes what was downloaded for the log in `dir`, except for the finished segments. Other bytes may exist only in the
+/// page cache, if their sync has failed (I3).
+///
+/// # Errors
+/// [`LogError::Disk`].
+pub fn discard_unfinished_incoming(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
+    let incoming = incoming_dir(dir);
+    if !disk.exists(&incoming) {
+        return Ok(());
+    }
+    let mut files = disk.list(&incoming)?;
+    let is_finished = |base| read_incoming_footer(disk, &incoming, base).is_some();
+    files.retain(|file| !parse_base_offset(&file.name).is_some_and(is_finished));
+    files.iter().try_for_each(|file| disk.remove(&incoming.join(&file.name)))?;
+    Ok(disk.sync_dir(&incoming)?)
+}
+
+/// Returns the footer of a downloaded segment, if it covers the whole log file. It is written after that file's sync.
+fn read_incoming_footer(disk: &dyn Disk, incoming: &Path, base: u64) -> Option<SegmentInfo> {
+    let footer = sealed_segment_footer::read(disk, &segment_file(incoming, base, "sealed")).ok()??;
+    let file = disk.open(&segment_file(incoming, base, "log"), OpenOptions::default()).ok()?;
+    (file.len().ok()? == footer.len).then_some(footer)
 }
 
 /// Deletes everything that was downloaded for the log in `dir`.
@@ -230,16 +280,17 @@ impl PeerSegmentInstaller {
             if has_complete_file(disk, &incoming_dir(dir), info)? {
                 downloaded.push(info.base);
             } else if has_complete_file(disk, &segment_dir(dir, info.generation), info)? {
-                local.push((info.base, segment_dir(dir, info.generation)));
+                local.push((info, segment_dir(dir, info.generation)));
             } else if !self.config.opens_with_damage {
                 let what = "the segment was not downloaded and is not present locally";
                 return Err(LogError::Unrestorable { segment: info.base, reason: what });
             }
         }
-        // An unsealed segment may exist only in the page cache.
-        for (base, dir) in local {
-            if !disk.exists(&segment_file(&dir, base.0, "sealed")) {
-                SegmentDataFile::open(disk, &dir, base.0, OpenOptions::default())?.sync_data()?;
+        // An unsealed segment may exist only in the page cache. An abandoned extension leaves an outdated footer.
+        for (info, dir) in local {
+            let footer = sealed_segment_footer::read(&**disk, &segment_file(&dir, info.base.0, "sealed"));
+            if !footer.ok().flatten().is_some_and(|footer| has_same_content(&footer, info)) {
+                SegmentDataFile::open(disk, &dir, info.base.0, OpenOptions::default())?.sync_data()?;
             }
         }
         Ok(downloaded)

@@ -87,7 +87,10 @@ pub use config::{LogConfig, RetentionLimits};
 pub use content_checksum::ContentChecksum;
 pub use error::LogError;
 pub use flush::FlushPlan;
-pub use install::{IncomingSegmentWriter, PeerSegmentInstaller, discard_incoming, prune_incoming};
+pub use install::{
+    IncomingSegmentWriter, PeerSegmentInstaller, discard_incoming, discard_unfinished_incoming,
+    prune_incoming,
+};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use log::{AppendedOffsets, MAX_SMALL_SEGMENTS, PartitionLog};
 pub use open_segment_cache::OpenSegmentCache;
@@ -102,6 +105,7 @@ pub use reader::{
 };
 pub use recovery::LogRecoveryReport;
 pub use remote_segment_list::{MAX_REMOTE_SEGMENTS, RemoteSegment, RemoteSegmentList};
+pub use segment::extension::SegmentExtension;
 pub use segment_append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
 pub use segment_data_file::{WalBatchLocation, open_segment};
 pub use segment_pin::SegmentPin;

@@ -276,14 +276,7 @@ pub(crate) fn reseal(
         file.write_at(bytes, 0)?;
         file.sync_data()?;
     }
-    let (index_crc, time_index_crc) = index.checksums();
-    let info = SegmentInfo {
-        max_timestamp: index.max_timestamp(),
-        index_entries: u32::try_from(index.len()).unwrap_or(u32::MAX),
-        index_crc,
-        time_index_crc,
-        ..*info
-    };
+    let info = index.describe(info);
     sealed_segment_footer::write(&*log_dir.disk, &segment_file(&log_dir.dir, info.base.0, "sealed"), &info)?;
     log_dir.disk.sync_dir(&log_dir.dir)?;
     debug_assert!(load_index(log_dir, &info)?.is_some());
@@ -315,6 +308,6 @@ fn check_segment_files(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<St
     }
 }
 
-fn has_same_content(a: &SegmentInfo, b: &SegmentInfo) -> bool {
+pub(crate) fn has_same_content(a: &SegmentInfo, b: &SegmentInfo) -> bool {
     (a.base, a.next, a.len, a.crc) == (b.base, b.next, b.len, b.crc)
 }

@@ -1,6 +1,8 @@
 //! A log segment, either growing or sealed: its log file and its indexes.
 
 mod damage;
+pub(crate) mod extension;
+mod extension_progress;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,6 +14,7 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked_for_io, saturating_usi
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
+use self::extension_progress::ExtensionProgress;
 use crate::batch_scanner::{BatchScanner, BlockingIoMode, MAX_READ_BYTES, ScanStepOutcome};
 use crate::index::{IndexEntry, OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
 use crate::offset_assigned_batch::OffsetAssignedBatch;
@@ -82,6 +85,7 @@ struct SegmentState {
     crc: u32,
     append_times: Option<AppendTimeRange>,
     kind: SegmentKind,
+    extension: ExtensionProgress,
 }
 
 #[derive(Debug)]
@@ -127,7 +131,14 @@ impl Segment {
             base,
             cache_key,
             usage,
-            state: Mutex::new(SegmentState { next: base, len: 0, crc: 0, append_times: None, kind }),
+            state: Mutex::new(SegmentState {
+                next: base,
+                len: 0,
+                crc: 0,
+                append_times: None,
+                kind,
+                extension: ExtensionProgress::default(),
+            }),
         })
     }
 
@@ -136,8 +147,14 @@ impl Segment {
     pub(crate) fn sealed(log_dir: LogDirContext, info: SegmentInfo, wal_bytes: BTreeMap<u64, u64>) -> Self {
         let cache_key = log_dir.cache.new_key();
         let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
-        let state =
-            Mutex::new(SegmentState { next, len, crc, append_times, kind: SegmentKind::Sealed(info) });
+        let state = Mutex::new(SegmentState {
+            next,
+            len,
+            crc,
+            append_times,
+            kind: SegmentKind::Sealed(info),
+            extension: ExtensionProgress::default(),
+        });
         let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), wal_bytes);
         Self { log_dir, base: info.base.0, cache_key, usage, state }
     }
@@ -169,7 +186,14 @@ impl Segment {
         let growing = file.clone();
         let kind = SegmentKind::Growing { file: growing, index, index_written, writeback_end: info.len };
         let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
-        let state = Mutex::new(SegmentState { next, len, crc, append_times, kind });
+        let state = Mutex::new(SegmentState {
+            next,
+            len,
+            crc,
+            append_times,
+            kind,
+            extension: ExtensionProgress::default(),
+        });
         let cache_key = log_dir.cache.new_key();
         let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), file.wal_bytes());
         Ok((Self { log_dir, base, cache_key, usage, state }, rebuilt))
@@ -377,6 +401,15 @@ impl Segment {
     pub(crate) fn seal(&self) -> Result<(), LogError> {
         if matches!(self.lock().kind, SegmentKind::Sealed(_)) {
             return Ok(());
+        }
+        let extended = match &*self.lock() {
+            SegmentState { kind: SegmentKind::Growing { file, .. }, extension, len, .. } => {
+                extension.has_unverified_bytes().then(|| (file.clone(), *len))
+            }
+            SegmentState { kind: SegmentKind::Sealed(_), .. } => None,
+        };
+        if let Some((file, len)) = extended {
+            file.set_len(len)?;
         }
         self.flush()?;
         let info = self.info();
@@ -622,10 +655,19 @@ pub(crate) fn rebuild_index(
     info: &SegmentInfo,
     interval: u32,
 ) -> Result<SegmentIndex, LogError> {
+    let scan = BatchScanner::new(file, info.base.0, info.base.0, 0, info.len);
+    index_batches(scan, SegmentIndex::default(), 0, info, interval)
+}
+
+/// Reads the rest of a segment, and validates it against `info`. `index` and `crc` cover the bytes before `scan`.
+fn index_batches(
+    mut scan: BatchScanner,
+    mut index: SegmentIndex,
+    mut crc: u32,
+    info: &SegmentInfo,
+    interval: u32,
+) -> Result<SegmentIndex, LogError> {
     let base = info.base.0;
-    let mut scan = BatchScanner::new(file, base, base, 0, info.len);
-    let mut index = SegmentIndex::default();
-    let mut crc = 0;
     loop {
         let position = scan.position();
         match scan.next()? {

@@ -19,14 +19,14 @@ use crate::common::{
     BatchSpec, LogTestHarness, ReferenceLogModel, add_remote, append, read_all, small_config,
 };
 
-fn host(seed: u64) -> LogTestHarness {
+pub(crate) fn host(seed: u64) -> LogTestHarness {
     let config = LogConfig { index_interval_bytes: 4096, ..small_config(0) };
     let host = LogTestHarness::new(FaultyDisk::new(seed), config);
     host.prepare().unwrap();
     host
 }
 
-fn input(n: u32) -> BatchSpec {
+pub(crate) fn input(n: u32) -> BatchSpec {
     BatchSpec { epoch: 1 + n / 10, timestamps: vec![i64::from(n)], value_len: 150 }
 }
 
@@ -34,7 +34,7 @@ fn producer_stamp(n: u32) -> ProducerStamp {
     ProducerStamp { id: ProducerId(5), epoch: 0, first_sequence: n, last_sequence: n }
 }
 
-fn write(log: &mut PartitionLog, numbers: std::ops::Range<u32>) {
+pub(crate) fn write(log: &mut PartitionLog, numbers: std::ops::Range<u32>) {
     for n in numbers {
         let base = log.next_offset();
         assert_eq!(log.producers().check(&producer_stamp(n), None), SequenceCheckResult::Append);
@@ -56,7 +56,7 @@ fn leader() -> (LogTestHarness, PartitionLog, LogStateSnapshot) {
 }
 
 /// Downloads a segment in small chunks up to `end_position`, resuming any partial download.
-fn download(
+pub(crate) fn download(
     from: &PartitionLog,
     to: &LogTestHarness,
     info: &SegmentInfo,
@@ -72,11 +72,11 @@ fn download(
     writer
 }
 
-fn installer(to: &LogTestHarness, state: &LogStateSnapshot) -> PeerSegmentInstaller {
+pub(crate) fn installer(to: &LogTestHarness, state: &LogStateSnapshot) -> PeerSegmentInstaller {
     PeerSegmentInstaller::new(Arc::new(to.disk.clone()), &to.dir, to.config.clone(), state.clone())
 }
 
-fn install(
+pub(crate) fn install(
     to: &LogTestHarness,
     state: &LogStateSnapshot,
 ) -> Result<(PartitionLog, LogRecoveryReport), LogError> {
@@ -186,7 +186,7 @@ fn local_segments_are_durable_after_installation() {
 }
 
 /// Creates a host with a WAL, and a log that has extents in that WAL.
-fn with_extents(seed: u64, config: LogConfig) -> (LogTestHarness, PartitionLog) {
+pub(crate) fn with_extents(seed: u64, config: LogConfig) -> (LogTestHarness, PartitionLog) {
     let host = LogTestHarness::with_wal(FaultyDisk::new(seed), LogConfig { tail_cache_bytes: 0, ..config });
     host.prepare().unwrap();
     let (mut log, _) = host.open().unwrap();
@@ -367,6 +367,26 @@ fn downloads_of_deleted_segments_are_pruned() {
     assert_eq!(kept, (retained.len / 2).next_multiple_of(64));
     let remaining = follower.disk.list(&follower.dir.join("incoming")).unwrap();
     assert_eq!(remaining.len(), 1, "{remaining:?}");
+}
+
+#[test]
+fn only_finished_downloads_survive_a_restart() {
+    let (_, leader, state) = leader();
+    let follower = host(2);
+    drop(follower.open().unwrap());
+    let [finished, grown, partial] = [state.segments[0], state.segments[1], state.segments[2]];
+    download(&leader, &follower, &finished, finished.len).finish(&finished).unwrap();
+    let writer = download(&leader, &follower, &grown, grown.len);
+    writer.finish(&grown).unwrap();
+    writer.write_at(grown.len, b"unsynced").unwrap();
+    drop(download(&leader, &follower, &partial, partial.len));
+    follower.disk.kill();
+    partition_log::discard_unfinished_incoming(&follower.disk, &follower.dir).unwrap();
+    assert_eq!(prune_incoming(&follower.disk, &follower.dir, &state.segments).unwrap(), finished.len);
+    for info in &state.segments {
+        download(&leader, &follower, info, info.len).finish(info).unwrap();
+    }
+    assert_eq!(read_all(&install(&follower, &state).unwrap().0).unwrap(), read_all(&leader).unwrap());
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod model;
 mod producers;
 mod real_files;
 mod resource_exhaustion;
+mod segment_extension;
 mod segment_limit;
 mod tiering;
 mod write_once;
