@@ -251,7 +251,8 @@ section! {
         /// Maximum time that a replica can lag behind its leader and still be in sync.
         pub lag_max_ms: u64 as MillisSetting [AllowedRange::Between(100, HOUR)] = 10 * SECOND;
         /// Rate limit for copying data from other brokers, in bytes per second. Shared by all new and
-        /// recovering replicas on this broker. Compaction is limited to the same rate.
+        /// recovering replicas on this broker. The records that arrive during a copy are
+        /// [exempt](operations.md#followers-that-fall-behind). Compaction is limited to the same rate.
         pub copy_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
     }
 }

@@ -93,7 +93,7 @@ kinds! {
     AtWrite = "at_write",
     /// A broker fails while it truncates or purges its log.
     AtRelease = "at_release",
-    /// A broker fails while it installs a snapshot.
+    /// A broker fails while it downloads or installs a snapshot.
     AtInstall = "at_install",
     /// A broker fails during a leadership transfer.
     AtTransfer = "at_transfer",

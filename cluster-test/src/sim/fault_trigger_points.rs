@@ -30,6 +30,10 @@ pub(super) enum FaultTriggerPoint {
     Checkpointed,
     /// The broker purged its log.
     Purged,
+    /// The broker wrote a range of a snapshot's segment.
+    RangeDownloaded,
+    /// The broker made a snapshot's segment durable.
+    SegmentDownloaded,
     /// The broker started to replace a replica's files with a snapshot.
     InstallingSnapshot,
     /// The broker finished replacing a replica's files with a snapshot.
@@ -75,6 +79,8 @@ impl FaultTriggerPoint {
             InternalBrokerEvent::Voted { .. } => Self::Voted,
             InternalBrokerEvent::BecameLeader { .. } => Self::Elected,
             InternalBrokerEvent::Applied { .. } => Self::Applied,
+            InternalBrokerEvent::RangeDownloaded { .. } => Self::RangeDownloaded,
+            InternalBrokerEvent::SegmentDownloaded { .. } => Self::SegmentDownloaded,
             InternalBrokerEvent::Installing { .. } => Self::InstallingSnapshot,
             InternalBrokerEvent::Installed { .. } => Self::SnapshotInstalled,
             InternalBrokerEvent::TransferStarted { .. } => Self::TransferStarted,

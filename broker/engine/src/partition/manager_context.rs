@@ -21,7 +21,7 @@ use super::replica_map::ReplicaMap;
 use super::replication::isr_lag_calculation;
 use super::replication::isr_lag_calculation::LagLimits;
 use super::replication::manifest_transfer::ManifestTransfer;
-use super::replication::segment_copy_throttle::SegmentCopyThrottle;
+use super::replication::segment_download::CopyResources;
 use super::scrub::broker_state::BrokerScrubState;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
@@ -77,7 +77,7 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) tasks: TaskScope,
     pub(crate) disk_guard: DiskGuard,
     pub(crate) produce_budget: Arc<Semaphore>,
-    pub(crate) copy_throttle: Arc<SegmentCopyThrottle>,
+    pub(crate) copy_resources: Arc<CopyResources>,
     pub(crate) manifest_transfer: Arc<ManifestTransfer>,
     pub(crate) cache: OpenSegmentCache,
     /// Memory budget for caching the newest records of all partitions.
@@ -145,7 +145,7 @@ impl PartitionManagerContext {
             tasks,
             disk_guard: DiskGuard::new(),
             produce_budget: Arc::new(Semaphore::new(broker_bytes)),
-            copy_throttle: Arc::new(SegmentCopyThrottle::new(args.replica.copy_bytes_per_second)),
+            copy_resources: Arc::new(CopyResources::new(args.replica.copy_bytes_per_second)),
             cache: OpenSegmentCache::new(
                 segments.max(SEGMENTS_OPEN_MIN).min(FileDescriptorBudget::current().cached_segments()),
             ),

@@ -69,6 +69,7 @@ pub use remote_log::PendingDownload;
 pub use remote_log::RemoteTopicDescription;
 pub use replica::{Replica, WriteLatencyTotals};
 pub use replica_status::ReplicaStatus;
+pub use replication::catch_up_scheduler::{CatchUpProgress, CatchUpStall};
 pub use replication::leader_balancing_gate::LeaderBalancingGate;
 pub use replication::transfer_notice::{LeaderTransferNotice, LeaderTransferSubscribers};
 pub use replication_health::PartitionHealth;

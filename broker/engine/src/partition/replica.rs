@@ -265,6 +265,13 @@ impl Replica {
         self.core.groups.successor_if_impaired(self.group()).is_some()
     }
 
+    /// Returns the epoch in which this replica last began to transfer its leadership, and when.
+    #[must_use]
+    pub fn last_transfer(&self) -> Option<(LeaderEpoch, Instant)> {
+        let (term, started_at) = self.core.groups.last_transfer(self.group())?;
+        Some((super::leader_epoch::leader_epoch(term), started_at))
+    }
+
     /// Rejects a write to a read-only topic early. The write mode that `apply` checks is authoritative.
     fn check_role(&self, produce: &PartitionProduceRequest) -> Result<(), ApiError> {
         let core = &self.core;

@@ -274,6 +274,11 @@ impl RaftGroups {
         self.running_group(group).ok()?.transfer_target()
     }
 
+    /// See [`RunningGroup::last_transfer`].
+    pub(crate) fn last_transfer(&self, group: RaftGroupId) -> Option<(u64, Instant)> {
+        self.running_group(group).ok()?.last_transfer()
+    }
+
     /// Returns the time in which a majority of a group's voters stores a message and responds.
     pub(crate) fn quorum_response_time(&self, group: RaftGroupId) -> Duration {
         let Ok(running) = self.running_group(group) else { return Duration::ZERO };

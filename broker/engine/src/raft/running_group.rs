@@ -274,6 +274,11 @@ impl RunningGroup {
             .map(|transfer| transfer.to)
     }
 
+    /// Returns the term in which this replica last began to transfer its leadership, and when.
+    pub(crate) fn last_transfer(&self) -> Option<(u64, Instant)> {
+        locked(&self.last_transfer).map(|transfer| (transfer.term, transfer.started_at))
+    }
+
     /// Returns true if the member is a voter in the effective membership.
     pub(crate) fn is_voter(&self, member: u64) -> bool {
         self.with_metrics(|metrics| {
@@ -392,9 +397,11 @@ impl RunningGroup {
     ) -> Result<Vote, String> {
         self.validator.check_snapshot(&offer, |_| None)?;
         // Concurrent transfers would write the same files, and installing one snapshot would remove files
-        // that the other needs. If the leader offers again, the first transfer ends soon, because its range
-        // requests time out or fail when their link closes.
+        // that the other needs. The first transfer ends soon, and the leader repeats this offer.
         let Ok(_guard) = self.snapshot_lock.try_lock() else {
+            if offer.vote.leader_id.term >= self.summary().term {
+                self.snapshots.abandon_receive();
+            }
             return Err("an earlier snapshot is still being received".to_owned());
         };
         let received = self.snapshots.receive(from, offer.meta.clone(), offer.manifest.clone(), puller).await;

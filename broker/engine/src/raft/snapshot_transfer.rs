@@ -71,6 +71,9 @@ pub trait SnapshotExchange: Send + Sync + 'static {
         puller: SnapshotRangeFetcher,
     ) -> BoxFuture<'static, io::Result<TypeErasedValue>>;
 
+    /// On the follower: ends a [`SnapshotExchange::receive`] early, because a newer snapshot has been offered.
+    fn abandon_receive(&self) {}
+
     /// On the leader: reads one range of an offered snapshot, at most [`MAX_RANGE_BYTES`] bytes.
     fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>>;
 }

@@ -98,6 +98,16 @@ pub enum InternalBrokerEvent {
         /// The new high watermark.
         to: u64,
     },
+    /// A replica wrote a range of a peer's segment to its disk.
+    RangeDownloaded {
+        /// The replica.
+        replica: GroupReplicaId,
+    },
+    /// A replica verified a peer's segment and made it durable.
+    SegmentDownloaded {
+        /// The replica.
+        replica: GroupReplicaId,
+    },
     /// A replica started to replace its local files with a peer's snapshot.
     Installing {
         /// The replica.

@@ -53,9 +53,15 @@ impl Nemesis {
             ),
             FaultKind::AtUpload => (&FaultTriggerPoint::TIERED, MAX_SKIPS),
             FaultKind::AtCreate => (&[FaultTriggerPoint::ReplicaCreated], MAX_SKIPS),
-            FaultKind::AtInstall => {
-                (&[FaultTriggerPoint::InstallingSnapshot, FaultTriggerPoint::SnapshotInstalled], 1)
-            }
+            FaultKind::AtInstall => (
+                &[
+                    FaultTriggerPoint::RangeDownloaded,
+                    FaultTriggerPoint::SegmentDownloaded,
+                    FaultTriggerPoint::InstallingSnapshot,
+                    FaultTriggerPoint::SnapshotInstalled,
+                ],
+                1,
+            ),
             _ => (&[FaultTriggerPoint::TransferStarted, FaultTriggerPoint::TransferCompleted], 1),
         };
         let trigger_point = pick(&self.random, trigger_points);

@@ -290,8 +290,6 @@ pub(crate) struct ReplicaLog {
     pub learner_disk_full: LearnerDiskFullTracker,
     /// The segments that other replicas are copying.
     pub snapshot_pins: SnapshotPins,
-    /// The base offset of the last pulled segment that began with local bytes and failed its check. It is pulled whole.
-    pub mismatched_prefix: Mutex<Option<Offset>>,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<ReplicaStateManifest>>>,
     /// Held while the replica's files and checkpoint are updated.
@@ -328,7 +326,6 @@ impl ReplicaLog {
             damage: ReplicaDamage::new(env.repair_requested.clone()),
             rewrite: tokio::sync::Mutex::default(),
             snapshot_pins: SnapshotPins::default(),
-            mismatched_prefix: Mutex::default(),
             divergence: std::sync::OnceLock::new(),
             files: Arc::default(),
             env,

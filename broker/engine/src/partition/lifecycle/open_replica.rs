@@ -78,10 +78,10 @@ pub(crate) async fn open(
         let snapshots = Arc::new(ReplicaSnapshotTransfer::new(
             log.clone(),
             io.clone(),
-            shared.metadata.clone(),
             disk_wait.clone(),
-            shared.copy_throttle.clone(),
+            shared.copy_resources.clone(),
             shared.manifest_transfer.clone(),
+            stop.clone(),
         ));
         let machine = PartitionStateMachine::new(log.clone(), shared.wal.clone(), io, disk_wait.clone());
         match shared.groups.open(open, BoxedStateMachine::new(machine), snapshots).await {
@@ -341,8 +341,13 @@ fn open_log(
     // Syncs the parents up to the data directory, because the shard's directory and `groups` may be new as
     // well.
     disk::create_dir_durably(disk.as_ref(), &identity.dir, 3).map_err(|error| failed(error.into()))?;
-    // Pulled data from before a restart may exist only in the page cache if its sync failed (I3).
-    discard_incoming(disk.as_ref(), &identity.dir).map_err(failed)?;
+    let is_in_sync = env
+        .metadata
+        .image()
+        .group(identity.group)
+        .is_none_or(|(_, partition)| partition.isr.contains(&identity.replica));
+    let discard = if is_in_sync { discard_incoming } else { partition_log::discard_unfinished_incoming };
+    discard(disk.as_ref(), &identity.dir).map_err(failed)?;
     let restored = mark
         .filter(|mark| mark.state_index > 0)
         .map(|mark| load_manifest(disk.as_ref(), &identity.dir, &mark))

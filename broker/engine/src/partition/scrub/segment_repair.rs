@@ -216,7 +216,7 @@ impl ReplicaScrubber<'_> {
                         ranges.has_local_batches |= !batches.is_empty();
                     } else {
                         let bytes = batches.iter().map(|batch| batch.len() as u64).sum();
-                        self.pass.wait(self.shared.copy_throttle.acquire(bytes)).await?;
+                        self.pass.wait(self.shared.copy_resources.throttle.acquire(bytes)).await?;
                         ranges.copied_bytes += bytes;
                         OffsetSpan::push(&mut ranges.copied, from..end);
                     }

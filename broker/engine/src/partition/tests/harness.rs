@@ -54,6 +54,7 @@ pub(super) struct TestBrokerSpec {
     pub(super) reserve: u64,
     /// The highest feature level that the broker announces.
     pub(super) feature_level: u32,
+    pub(super) replication: ReplicationConfig,
 }
 
 pub(super) struct TestBroker {
@@ -186,7 +187,7 @@ pub(super) async fn start_with_store(
         metadata: metadata.clone(),
         broker: BrokerId(spec.id),
         storage,
-        replica: ReplicationConfig::default(),
+        replica: spec.replication.clone(),
         tail_cache_bytes: 0,
         root: spec.root.clone(),
     });
@@ -275,6 +276,7 @@ pub(super) fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<TestBrokerS
             net: Arc::new(TcpNet),
             reserve: 0,
             feature_level: crate::metadata::feature_level::NEWEST,
+            replication: ReplicationConfig::default(),
         })
         .collect()
 }

@@ -53,6 +53,7 @@ async fn start_single_broker(disk: &FaultyDisk) -> TestBroker {
         net: Arc::new(TcpNet),
         reserve: 0,
         feature_level: crate::metadata::feature_level::NEWEST,
+        replication: crate::config::ReplicationConfig::default(),
     };
     let broker = start(&spec).await;
     broker.wait_joined().await;

@@ -56,34 +56,17 @@ impl ClusterWithLaggingBroker {
         let body = PartitionCommand::SetLogStart { time_ms: 0, log_start }.encode();
         let replica = wait_for_leader(&running).await.replica().unwrap();
         replica.core().group.client_write(EntryData::new(body)).await.unwrap();
-        for broker in &running {
-            let replica = broker.replica().unwrap();
-            wait_until("all entries are applied", || {
-                (replica.log_start(), replica.last_stable_offset().0) == (log_start, END)
-            })
-            .await;
-            let deadline = test_deadline();
-            let is_flushed = || {
-                let durable = replica.core().log.durable();
-                durable.is_some_and(|on_disk| {
-                    (on_disk.state.log_start, on_disk.state.next_offset.0) == (log_start, END)
-                })
-            };
-            let purged = || broker.groups.status(replica.group()).and_then(|status| status.purged);
-            while !is_flushed() || purged() < Some(u64::from(BATCHES)) {
-                assert!(Instant::now() < deadline, "the entries were not purged");
-                broker.partitions.flush_now(true).await.unwrap();
-            }
-        }
+        purge_raft_logs(&running, log_start..Offset(END)).await;
         Self { specs, disks, running, lagging }
     }
 
-    /// Starts the lagging broker and checks its records. Returns how many pulled segments failed their check.
-    async fn catch_up(&mut self) -> u64 {
-        let removals = Arc::new(AtomicU64::new(0));
-        let count = removals.clone();
+    /// Starts the lagging broker, and waits until it has caught up. Returns whether it has pulled segment 0 whole.
+    async fn catch_up(&mut self) -> bool {
+        let is_pulled_whole = Arc::new(AtomicBool::new(false));
+        let flag = is_pulled_whole.clone();
         self.disks[self.lagging].set_hook(move |op| {
-            count.fetch_add(u64::from(op.kind == OpKind::Remove && is_pulled_segment(op)), Ordering::SeqCst);
+            let is_first_segment = has_suffix(op, &format!("incoming/{:020}.log", 0));
+            flag.fetch_or(op.kind == OpKind::Write && is_first_segment, Ordering::SeqCst);
             FaultAction::Proceed
         });
         let lagging = start(&self.specs[self.lagging]).await;
@@ -91,14 +74,30 @@ impl ClusterWithLaggingBroker {
             lagging.replica().is_some_and(|replica| replica.last_stable_offset() == Offset(END))
         })
         .await;
-        assert_eq!(values(&read_all(&lagging.replica().unwrap()).await), expected_values(0..END));
         self.running.push(lagging);
-        removals.load(Ordering::SeqCst)
+        is_pulled_whole.load(Ordering::SeqCst)
     }
 
     async fn stop(self) {
         for broker in self.running {
             broker.kill().await;
+        }
+    }
+}
+
+/// Waits until the brokers have the records at `offsets`, and no longer have them as Raft entries.
+async fn purge_raft_logs(brokers: &[TestBroker], offsets: std::ops::Range<Offset>) {
+    for broker in brokers {
+        let replica = broker.replica().unwrap();
+        let log = &replica.core().log;
+        wait_until("all entries are applied", || {
+            (replica.log_start()..replica.last_stable_offset()) == offsets
+        })
+        .await;
+        let (deadline, applied) = (test_deadline(), log.applied_index());
+        while broker.groups.status(replica.group()).and_then(|status| status.purged) < Some(applied) {
+            assert!(Instant::now() < deadline, "the entries were not purged");
+            broker.partitions.flush_now(true).await.unwrap();
         }
     }
 }
@@ -174,9 +173,9 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
     assert!(cluster.disks[index].flip_bit(&dir.join(format!("{:020}.log", 0)), 30_000, 1));
     let source = start(&cluster.specs[index]).await;
 
-    // Each attempt opens the pulled file. A copy that fails its check is removed.
-    let [opens, removals] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
-    let counters = [(OpKind::Open, opens.clone()), (OpKind::Remove, removals.clone())];
+    // After the extension of the local segment has failed its check, each attempt opens a file for the whole segment.
+    let [opens, writes] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
+    let counters = [(OpKind::Open, opens.clone()), (OpKind::Write, writes.clone())];
     cluster.disks[cluster.lagging].set_hook(move |op| {
         for (_, count) in counters.iter().filter(|(kind, _)| op.kind == *kind && is_pulled_segment(op)) {
             count.fetch_add(1, Ordering::SeqCst);
@@ -190,7 +189,7 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
     .await;
     let attempts = opens.load(Ordering::SeqCst);
     wait_until("the follower has retried", || opens.load(Ordering::SeqCst) >= attempts + 3).await;
-    assert_eq!(removals.load(Ordering::SeqCst), 1, "the corrupt segment was transferred again");
+    assert_eq!(writes.load(Ordering::SeqCst), 0, "the corrupt segment was transferred again");
     assert_eq!(lagging.replica().unwrap().last_stable_offset().0, u64::from(BATCH_RECORDS));
 
     cluster.running.push(start(&cluster.specs[intact_plan]).await);
@@ -303,12 +302,13 @@ async fn lagging_replica_pulls_only_the_bytes_that_it_lacks() {
         let disk = &cluster.disks[usize::try_from(source.metadata.broker_id().0 - 1).unwrap()];
         assert!(disk.flip_bit(&first_segment(&source.replica().unwrap()), 100, 1));
     }
-    assert_eq!(cluster.catch_up().await, 0, "the first batch was transferred");
+    assert!(!cluster.catch_up().await, "the local segment was written again");
+    assert_eq!(values(&read_all(&cluster.running[2].replica().unwrap()).await), expected_values(0..END));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lagging_replica_with_corrupt_bytes_pulls_the_whole_segment() {
+async fn corrupt_bytes_of_an_extended_segment_are_repaired_once_they_are_read() {
     let mut cluster = ClusterWithLaggingBroker::new(Offset(0)).await;
     let (spec, disk) = (&cluster.specs[cluster.lagging], cluster.disks[cluster.lagging].clone());
     let image = cluster.running[0].metadata.image();
@@ -317,6 +317,55 @@ async fn lagging_replica_with_corrupt_bytes_pulls_the_whole_segment() {
     let segment =
         data_dir_layout::group_dir(&spec.root, partition.group.0, id.0).join(format!("{:020}.log", 0));
     assert!(disk.flip_bit(&segment, 100, 1));
-    assert!(cluster.catch_up().await <= 1, "the corrupt bytes were used again");
+    cluster.catch_up().await;
+    let replica = cluster.running[2].replica().unwrap();
+    let log = &replica.core().log;
+    let read = || log.reader().read(Offset(0), Offset(END), usize::MAX, false);
+    log.record_read_error(&read().unwrap_err());
+    wait_until("the segment is repaired", || read().is_ok()).await;
+    assert_eq!(values(&read_all(&replica).await), expected_values(0..END));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_that_arrive_during_a_copy_are_exempt_from_its_rate_limit() {
+    let mut cluster = ClusterWithLaggingBroker::new(Offset(0)).await;
+    // At this rate, the records below would take longer than any test waits.
+    cluster.specs[cluster.lagging].replication.copy_bytes_per_second = 64 << 10;
+    let (is_copying, pause) = (Arc::new(AtomicBool::new(false)), Arc::new(tokio::sync::Mutex::new(())));
+    let (paused, copying) = (pause.clone().lock_owned().await, is_copying.clone());
+    cluster.disks[cluster.lagging].set_hook(move |op| {
+        if op.kind == OpKind::Write && is_pulled_segment(op) {
+            copying.store(true, Ordering::SeqCst);
+            drop(pause.blocking_lock());
+        }
+        FaultAction::Proceed
+    });
+    let lagging = start(&cluster.specs[cluster.lagging]).await;
+    wait_until("the copy has begun", || is_copying.load(Ordering::SeqCst)).await;
+    let progress = lagging.partitions.catch_up_progress().unwrap();
+    assert!(
+        progress.replicas == 1 && progress.remaining_bytes > 0 && progress.stall.is_none(),
+        "{progress:?}"
+    );
+    // The installation waits for this lock.
+    let replica = lagging.replica().unwrap();
+    let files = replica.core().log.files.lock().await;
+    drop(paused);
+
+    let mut builder = wire::record::RecordBatchBuilder::new(wire::record::Compression::None);
+    builder.push(1_000, None, Some(&vec![7; 256 << 10]), &[]);
+    let bytes = builder.build().unwrap();
+    let large = (wire::record::BatchHeader::parse(&bytes).unwrap(), bytes);
+    for _ in 0..32 {
+        produce_to_leader(&Vec::from_iter(&cluster.running), large.clone()).await;
+    }
+    let end = wait_for_leader(&cluster.running).await.replica().unwrap().last_stable_offset();
+    purge_raft_logs(&cluster.running, Offset(0)..end).await;
+    drop(files);
+
+    wait_until("the replica has caught up", || replica.last_stable_offset() == end).await;
+    assert_eq!(lagging.partitions.catch_up_progress(), None);
+    cluster.running.push(lagging);
     cluster.stop().await;
 }
