@@ -50,6 +50,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time allowed for transferring the metadata leadership, even if the partitions used up the transfer
 /// timeout.
 const MIN_METADATA_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time for which connections stay open after the transfers, so that clients learn of the new leaders.
+const MAX_REDIRECT_TIME: Duration = Duration::from_secs(2);
 /// Maximum time to wait for in-flight client requests during shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to spend flushing the audit log before the broker restarts itself.
@@ -320,8 +322,11 @@ impl Node {
         if kept > 0 && self.metadata.image().brokers.len() > 1 {
             tracing::warn!(kept, "failed to transfer some partition leaderships");
         }
+        // The successors report to the metadata leader, which may be this broker.
+        drop(tokio::time::timeout_at(deadline, self.api.wait_for_successors()).await);
         let remaining = deadline.saturating_duration_since(Instant::now()).max(MIN_METADATA_TRANSFER_TIMEOUT);
         self.metadata.transfer_leadership(remaining).await;
+        self.api.wait_for_redirected_clients(deadline.min(Instant::now() + MAX_REDIRECT_TIME)).await;
     }
 }
 

@@ -79,3 +79,54 @@ async fn cut_off_leader_makes_producers_refresh_their_metadata() {
     assert_eq!(error, NOT_LEADER_OR_FOLLOWER);
     leader.node.kill();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn producer_that_a_transfer_rejects_finds_the_successor_with_its_next_request() {
+    let mut brokers = cluster_with(3, |_| {}).await;
+    let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
+    assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
+    let context = || RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    let records = batch(&["v"], Compression::None);
+    for is_stop in [false, false, false, true] {
+        crate::health::wait_until_healthy(&brokers[0]).await;
+        let find_leader = async || {
+            let mut client = RawKafkaClient::connect(&brokers[0]).await;
+            let index = usize::try_from(describe_leader(&mut client).await - 1).ok()?;
+            let mut client = RawKafkaClient::connect(&brokers[index]).await;
+            (client.produce("orders", 0, -1, &records).await.0 == 0).then_some(index)
+        };
+        let index = poll_until(find_leader, Option::is_some).await.unwrap();
+        let (mut client, leader) =
+            (RawKafkaClient::connect(&brokers[index]).await, u32::try_from(index).unwrap() + 1);
+        let produce_until_redirected = async {
+            while client.produce("orders", 0, -1, &records).await.0 != NOT_LEADER_OR_FOLLOWER {}
+            describe_leader(&mut client).await
+        };
+        let move_leadership = async {
+            if is_stop {
+                return brokers.remove(index).stop().await;
+            }
+            let to = Some(BrokerId(leader % 3 + 1));
+            let request =
+                TransferLeaderRequest { topic_partition: kafka_server::to_topic_partition("orders", 0), to };
+            let transfer =
+                async || brokers[index].node.api().transfer_leader(&context(), request.clone()).await;
+            poll_until(transfer, Result::is_ok).await.unwrap();
+        };
+        let (successor, ()) =
+            timeout(TEST_TIMEOUT, futures::future::join(produce_until_redirected, move_leadership))
+                .await
+                .unwrap();
+        assert!(successor > 0 && successor.unsigned_abs() != leader, "broker {leader} names {successor}");
+    }
+}
+
+async fn describe_leader(client: &mut RawKafkaClient) -> i32 {
+    let described: metadata::Response =
+        client.call_flexible(METADATA, 9, &metadata::Request::default()).await;
+    described
+        .topics
+        .iter()
+        .find(|topic| topic.name.as_deref() == Some("orders"))
+        .map_or(-1, |topic| topic.partitions[0].leader_id)
+}

@@ -120,6 +120,9 @@ impl RecordsLayer {
             let restricted = (!self.access.is_unrestricted()).then_some(&context);
             let download_until = started + self.access.deps().env.remote_tuning.poll_wait;
             self.long_poll(&request, &mut partitions, &task, until, download_until, restricted).await;
+            for (item, error) in partitions.iter_mut().filter_map(PolledPartition::error_mut) {
+                self.routing.complete_redirect(&item.topic, item.partition, error).await;
+            }
             self.record_fetch(&partitions, started, Some(&context));
             for partition in
                 partitions.iter().filter(|partition| restricted.is_some() && partition.bytes() > 0)

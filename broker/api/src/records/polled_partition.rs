@@ -110,6 +110,10 @@ impl PolledPartition {
         matches!(&self.result, Some(Err(error)) if error.code == ErrorCode::RemoteStorageUnavailable)
     }
 
+    pub(super) fn error_mut(&mut self) -> Option<(&PartitionFetchRequest, &mut ApiError)> {
+        Some((&self.item, self.result.as_mut()?.as_mut().err()?))
+    }
+
     /// The offset after the last record that was read, if there is any.
     pub(super) fn next_offset(&self) -> Option<Offset> {
         Some(BatchHeader::parse(self.fetched()?.batches.last()?).ok()?.next_offset())

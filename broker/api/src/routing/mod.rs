@@ -3,9 +3,12 @@
 pub(crate) mod describe_brokers;
 mod forwarding_budget;
 pub(crate) mod peer_rpc;
+mod planned_redirects;
 pub(crate) mod replica_lookup;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+
+use tokio::time::Instant;
 
 use self::forwarding_budget::ForwardingBudget;
 use crate::access::AccessLayer;
@@ -16,10 +19,12 @@ pub struct RoutingLayer {
     pub(crate) access: AccessLayer,
     /// Limits the bytes forwarded to other brokers on behalf of this broker's clients.
     pub(crate) forwarding_budget: Arc<ForwardingBudget>,
+    /// When a Kafka client was last sent to another leader.
+    last_redirect: Arc<Mutex<Option<Instant>>>,
 }
 
 impl RoutingLayer {
     pub(crate) fn new(access: AccessLayer) -> Self {
-        Self { access, forwarding_budget: Arc::new(ForwardingBudget::new()) }
+        Self { access, forwarding_budget: Arc::new(ForwardingBudget::new()), last_redirect: Arc::default() }
     }
 }

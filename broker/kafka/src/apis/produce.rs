@@ -108,7 +108,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     };
     let mut leaders = LeaderRedirects::default();
     match outcomes {
-        Ok(outcomes) => {
+        Ok(mut outcomes) => {
+            if outcomes.iter().any(|outcome| outcome.result.is_err()) {
+                outcomes = call.api.complete_redirects(outcomes).await;
+            }
             for outcome in &outcomes {
                 leaders.record(&outcome.topic, outcome.result.as_ref().err());
                 builder.record_outcome(&call, outcome);
