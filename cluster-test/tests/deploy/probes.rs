@@ -63,6 +63,20 @@ async fn restarted_broker_is_ready_after_it_has_caught_up_or_timed_out() -> Resu
     })
     .await?;
 
+    eventually("the progress in the cluster's health, a stop check and the metrics", TIMEOUT, || async {
+        let status = client.admin().cluster_status(pb::ClusterStatusRequest {}).await.ok()?;
+        let request = pb::CheckBrokerStopRequest { id: 1, ..Default::default() };
+        let check = client.admin().check_broker_stop(request).await.ok()?;
+        let is_progress =
+            |reason: &String| reason.starts_with("broker 3: catching up on") && reason.contains("/s, about ");
+        let metrics = http_get(http, "/metrics", TIMEOUT).await.ok()?.body;
+        let remaining =
+            metrics.lines().find_map(|line| line.strip_prefix("altair_catch_up_remaining_bytes "))?;
+        (status.reasons.iter().any(is_progress) && check.reasons.iter().any(is_progress) && remaining != "0")
+            .then_some(())
+    })
+    .await?;
+
     let config = std::fs::read_to_string(dir.join("altair.yaml"))?;
     for (old, new) in [(": 59m", ": 1s"), (": 64KiB", ": 64MiB")] {
         cluster.brokers.kill(3).await?;

@@ -112,7 +112,9 @@ causes! {
     WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong or has jumped, so the broker suspends time-based retention.";
     DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
     TaskFailing: "task-failing", Threatens, "A background task, such as compaction, keeps failing.";
+    CatchUpStalled: "catch-up-stalled", Threatens, "A new or lagging replica copies records from its leader, but its lag does not shrink.";
     UnderReplicated: "under-replicated", Threatens, "Replicas on running brokers are not in sync.";
+    CatchingUp: "catching-up", Threatens, "A broker is copying the records that its out-of-sync replicas lack.";
     BrokerNotReady: "broker-not-ready", Threatens, "A broker is starting, joining, draining or stopping.";
     PeerConnection: "peer-connection", Threatens, "A broker cannot reach another running broker, or brokers of another cluster connect to it.";
     BrokerOverloaded: "broker-overloaded", Threatens, "A broker fails to store records, or is near its limit on connections, cache or write-ahead log.";

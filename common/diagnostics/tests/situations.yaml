@@ -786,6 +786,8 @@
 
 - { explain: cluster, expect: from-a-newer-broker, state: stopped, facts: { conditions: [{ kind: from-a-newer-broker, level: unhealthy, scope: new, message: m }] } }
 - { explain: cluster, expect: broker-slow, facts: { conditions: [{ kind: broker-slow, level: degraded, message: m }] } }
+- { explain: cluster, expect: catching-up, facts: { conditions: [{ kind: catching-up, level: degraded, message: m }] } }
+- { explain: cluster, expect: catch-up-stalled, facts: { conditions: [{ kind: catch-up-stalled, level: degraded, message: m }] } }
 - { explain: cluster, expect: links-slow, facts: { conditions: [{ kind: links-slow, level: degraded, message: m }] } }
 - { explain: cluster, expect: listener-missing, facts: { conditions: [{ kind: listener-missing, level: degraded, message: m }] } }
 - { explain: cluster, expect: quarantine-large, facts: { conditions: [{ kind: quarantine-large, level: degraded, message: m }] } }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use diagnostics::Code;
 use engine::metadata::image::MetadataImage;
 use engine::partition::PartitionHealth;
 use engine::raft::PeerLiveness;
@@ -52,10 +53,18 @@ impl Api {
                 .filter(|partition| partition.replica_on(stop.broker).is_some())
                 .flat_map(|partition| partition.brokers())
                 .collect();
-            conditions.retain(|condition| {
-                condition.broker.is_none_or(|id| partners.contains(&BrokerId(id)))
-                    && stop.is_blocked_by(condition)
-            });
+            conditions.retain(|condition| condition.broker.is_none_or(|id| partners.contains(&BrokerId(id))));
+            let is_waiting = obstacles.iter().any(|obstacle| !obstacle.is_permanent);
+            let mut catch_ups: Vec<_> = conditions
+                .extract_if(.., |condition| {
+                    (condition.is(Code::CatchingUp) || condition.is(Code::CatchUpStalled))
+                        && is_waiting
+                        && condition.broker != Some(stop.broker.0)
+                })
+                .collect();
+            redact_conditions(&mut catch_ups, &is_visible);
+            obstacles.extend(catch_ups.iter().map(|condition| temporary(condition.text())));
+            conditions.retain(|condition| stop.is_blocked_by(condition));
             redact_conditions(&mut conditions, &is_visible);
             obstacles.extend(conditions.first().map(|damage| {
                 temporary(format!(

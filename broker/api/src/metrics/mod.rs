@@ -1,5 +1,6 @@
 //! The Prometheus metrics served at `/metrics`: traffic, errors, latency and broker state.
 
+mod catch_up;
 mod crons;
 mod fetch_sessions;
 mod groups;
@@ -117,6 +118,7 @@ pub struct ApiMetrics {
     pub(crate) uptime_seconds: Gauge,
     /// Set by the Kafka frontend.
     pub fetch_sessions: FetchSessionMetrics,
+    pub(crate) catch_up: catch_up::CatchUpMetrics,
     pub(crate) scrub: scrub::ScrubMetrics,
     pub(crate) crons: crons::CronMetrics,
     pub(crate) groups: GroupMetrics,
@@ -169,6 +171,7 @@ impl ApiMetrics {
             raft_apply_lag: Gauge::default(),
             uptime_seconds: Gauge::default(),
             fetch_sessions: FetchSessionMetrics::default(),
+            catch_up: catch_up::CatchUpMetrics::default(),
             scrub: scrub::ScrubMetrics::default(),
             crons: crons::CronMetrics::default(),
             groups: GroupMetrics::default(),
@@ -192,6 +195,7 @@ impl ApiMetrics {
         metrics.register_traffic(registry);
         metrics.register_state(registry);
         metrics.fetch_sessions.register(registry);
+        metrics.catch_up.register(registry);
         metrics.scrub.register(registry);
         metrics.crons.register(registry);
         metrics.groups.register(registry);

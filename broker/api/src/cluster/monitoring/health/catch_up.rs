@@ -83,7 +83,7 @@ impl CatchUpWait {
 }
 
 /// Returns the leader, if there is one, of each partition whose replica on `broker` is out of sync.
-fn leaders_of_lagging_replicas(image: &MetadataImage, broker: BrokerId) -> Vec<Option<BrokerId>> {
+pub(super) fn leaders_of_lagging_replicas(image: &MetadataImage, broker: BrokerId) -> Vec<Option<BrokerId>> {
     let partitions = image.live_topics().flat_map(|topic| &topic.partitions);
     let lagging = partitions.filter(|partition| {
         let mut local = partition.replicas.iter().filter(|replica| replica.broker == broker);

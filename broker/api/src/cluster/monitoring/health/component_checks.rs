@@ -17,6 +17,7 @@ use engine::runtime::TaskSubject;
 use serde_json::json;
 use wire::ids::{BrokerId, RaftGroupId};
 
+use super::catch_up_progress::catch_up_conditions;
 use super::component_status::{ComponentHealth, format_timestamp, with_partition};
 use super::last_minute_checks::LastMinuteCounterDeltas;
 use super::storage_sample::StorageSample;
@@ -207,6 +208,7 @@ impl Api {
             self.access.deps().env.clock.now_ms().saturating_sub(ago)
         });
         let near_limit = self.replica_limit_warning();
+        let progress = self.access.deps().partitions.catch_up_progress();
         let details = json!({
             "logs": logs,
             "replica_limit": self.access.deps().metadata.replica_limit(),
@@ -223,6 +225,11 @@ impl Api {
                     .with_scope(Local)
             })
             .report(failed)
+            .report(
+                progress
+                    .iter()
+                    .flat_map(|progress| catch_up_conditions(progress, &image, self.access.broker_id)),
+            )
     }
 
     fn raft_groups_health(&self) -> ComponentHealth {

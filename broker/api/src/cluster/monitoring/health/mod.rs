@@ -2,6 +2,7 @@
 
 mod broken_links;
 mod catch_up;
+mod catch_up_progress;
 mod certificate_expiry;
 mod clock;
 mod component_checks;
