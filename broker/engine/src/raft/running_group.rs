@@ -32,7 +32,7 @@ use super::leader_claim::LeaderClaim;
 use super::openraft_config::TypeConfig;
 use super::peer::incarnation_check::OldCopyEvidence;
 use super::purge_deadline::PurgeDeadline;
-use super::snapshot_transfer::{SnapshotExchange, SnapshotRangeFetcher};
+use super::snapshot_transfer::{SnapshotExchange, SnapshotRangeFetcher, SnapshotReceiveGuard};
 use super::transport::raft_message_codec::{
     AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
     VoteResponseBody,
@@ -404,6 +404,7 @@ impl RunningGroup {
             }
             return Err("an earlier snapshot is still being received".to_owned());
         };
+        let _receive = SnapshotReceiveGuard(&*self.snapshots);
         let received = self.snapshots.receive(from, offer.meta.clone(), offer.manifest.clone(), puller).await;
         let snapshot = received.map_err(|error| crate::runtime::format_error_chain(&error))?;
         self.validator

@@ -74,8 +74,20 @@ pub trait SnapshotExchange: Send + Sync + 'static {
     /// On the follower: ends a [`SnapshotExchange::receive`] early, because a newer snapshot has been offered.
     fn abandon_receive(&self) {}
 
+    /// On the follower: releases what [`SnapshotExchange::receive`] has kept for the installation, which has ended.
+    fn end_receive(&self) {}
+
     /// On the leader: reads one range of an offered snapshot, at most [`MAX_RANGE_BYTES`] bytes.
     fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>>;
+}
+
+/// Calls [`SnapshotExchange::end_receive`] when it is dropped.
+pub(super) struct SnapshotReceiveGuard<'a>(pub(super) &'a dyn SnapshotExchange);
+
+impl Drop for SnapshotReceiveGuard<'_> {
+    fn drop(&mut self) {
+        self.0.end_receive();
+    }
 }
 
 /// Pulls ranges of one offered snapshot from the broker that offered it; cheap to clone.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use disk::{BlockingIoRunner, Disk};
 use mutant::Mutant;
-use partition_log::{LogConfig, LogError, PartitionLog, PeerSegmentInstaller, discard_incoming};
+use partition_log::{LogConfig, LogError, PartitionLog, PeerSegmentInstaller, SegmentPin, discard_incoming};
 use raft_store::{LogId, LogPosition, ReplicaFlushPosition, Wal, WalError};
 use wire::ids::Offset;
 
@@ -80,6 +80,14 @@ pub(crate) async fn install(
     log.publish_installed(manifest);
     tracing::info!(raft_group = %log.group(), end = %log.last_stable_offset.get(), "installed snapshot");
     Ok(())
+}
+
+/// Keeps the files of the local segments that a snapshot contains or extends. Compaction could otherwise delete them
+/// before the installation.
+pub(crate) fn pin_reused_segments(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> Vec<SegmentPin> {
+    let (reader, mut state) = (log.reader(), manifest.state.clone());
+    reader.assign_local_generations(&mut state);
+    state.segments.iter().filter_map(|segment| reader.pin_segment(segment)).collect()
 }
 
 /// Returns a description of the conflict if a newer snapshot lacks the last local record. Such a snapshot comes

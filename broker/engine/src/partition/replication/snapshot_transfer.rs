@@ -17,7 +17,7 @@ use bytes::Bytes;
 use disk::{BlockingIoRunner, locked};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use partition_log::LogError;
+use partition_log::{LogError, SegmentPin};
 use raft_store::LogPosition;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -50,6 +50,8 @@ pub(crate) struct ReplicaSnapshotTransfer {
     stop: CancellationToken,
     /// The child of `stop` that ends the current download.
     download: Mutex<CancellationToken>,
+    /// The local segments on which the snapshot that is being received relies.
+    reused_segments: Arc<Mutex<Vec<SegmentPin>>>,
     /// Local segments that failed their check, by base offset, with the end of their backoff.
     corrupt: Arc<Mutex<BTreeMap<Offset, Instant>>>,
 }
@@ -71,6 +73,7 @@ impl ReplicaSnapshotTransfer {
             manifests,
             stop,
             download: Mutex::default(),
+            reused_segments: Arc::default(),
             corrupt: Arc::default(),
         }
     }
@@ -130,6 +133,7 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
         };
         *locked(&self.download) = download.abandoned.clone();
         let (log, manifests) = (self.log.clone(), self.manifests.clone());
+        let reused_segments = self.reused_segments.clone();
         async move {
             log.ensure_no_fatal_error()?;
             let manifest = manifests.receive(offer, &download.fetcher).await?;
@@ -144,11 +148,17 @@ impl SnapshotExchange for ReplicaSnapshotTransfer {
             }
             // openraft ignores a snapshot that the replica has already passed.
             if manifest.last_applied > log.lock().applied {
+                let pins = snapshot_install::pin_reused_segments(&log, &manifest);
+                *locked(&reused_segments) = pins;
                 download.run(from, &manifest).await?;
             }
             Ok(TypeErasedValue::new(Arc::new(manifest)))
         }
         .boxed()
+    }
+
+    fn end_receive(&self) {
+        locked(&self.reused_segments).clear();
     }
 
     fn abandon_receive(&self) {

@@ -368,8 +368,8 @@ async fn flush_replica(
     replica: Arc<Replica>,
 ) -> Result<Option<FlushedReplica>, state_file::StateFileError> {
     let log = replica.core().log.clone();
-    // A timeout means that a snapshot is being installed, which writes its own checkpoint. Compaction
-    // releases the lock between steps.
+    // A timeout means that a snapshot is being verified or installed, which ends with its own checkpoint.
+    // Compaction releases the lock between steps.
     let Ok(files_guard) = timeout(FILE_LOCK_TIMEOUT, log.files.clone().lock_owned()).await else {
         return Ok(None);
     };

@@ -423,6 +423,25 @@ async fn replica_that_starts_without_a_segment_copies_it_from_a_later_compaction
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_deletes_no_segment_that_a_snapshot_reuses() {
+    let cluster = Cluster::start().await;
+    cluster.brokers[0].partitions.flush_now(true).await.unwrap();
+    let log = cluster.brokers[0].replica().unwrap().core().log.clone();
+    let manifest = log.durable().unwrap();
+    let pins = crate::partition::replication::snapshot_install::pin_reused_segments(&log, &manifest);
+    let file = cluster.file(0, 30);
+    cluster.compact_twice().await;
+    let survives_cleanup = || {
+        log.reader().remove_replaced(u64::MAX).unwrap();
+        cluster.disks[0].exists(&file)
+    };
+    assert!(survives_cleanup());
+    drop(pins);
+    wait_until("the replaced segment is deleted", || !survives_cleanup()).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn older_version_of_a_compacted_segment_does_not_bring_a_removed_record_back() {
     let cluster = Cluster::start().await;
     let (older, expected) = cluster.compact_twice().await;
