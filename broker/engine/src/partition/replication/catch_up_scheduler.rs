@@ -23,7 +23,7 @@ const CATCH_UP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The period over which the rate is measured. It includes one range even at the lowest rate limit.
 const RATE_WINDOW: Duration = Duration::from_secs(20);
-/// A lag counts as growing after this many follow-up copies in a row that were no smaller than their predecessors.
+/// A lag counts as growing after this many follow-up copies in a row that have not reduced it by a tenth.
 const MAX_GROWING_COPIES: u32 = 3;
 /// Failures belong to one series while they are at most this far apart, which exceeds the timeout of a range.
 const MAX_FAILURE_INTERVAL: Duration = Duration::from_secs(40);
@@ -102,8 +102,8 @@ struct ReplicaCatchUp {
     remaining_bytes: u64,
     /// When the last copy ended; `None` while one is registered.
     idle_since: Option<Instant>,
-    /// The size of the last complete copy.
-    completed_bytes: Option<u64>,
+    /// A follow-up of at most this size shows that the lag shrinks. `None` until the first copy is complete.
+    progress_threshold_bytes: Option<u64>,
     growing_copies: u32,
     /// The failures since the last progress.
     failure: Option<FailureSeries>,
@@ -138,12 +138,12 @@ impl CatchUpScheduler {
         let replica = state.replicas.entry(key).or_insert(ReplicaCatchUp {
             remaining_bytes: 0,
             idle_since: None,
-            completed_bytes: None,
+            progress_threshold_bytes: None,
             growing_copies: 0,
             failure: None,
         });
         (replica.remaining_bytes, replica.idle_since) = (bytes, None);
-        let kind = match replica.completed_bytes {
+        let kind = match replica.progress_threshold_bytes {
             None => CopyKind::First,
             Some(_) if replica.growing_copies < MAX_GROWING_COPIES => CopyKind::FollowUp,
             Some(_) => CopyKind::Outpaced,
@@ -267,9 +267,14 @@ impl ScheduledCopy {
     pub(super) fn record_completion(self) {
         let bytes = self.priority.bytes;
         self.update(|replica| {
-            let has_grown = replica.completed_bytes.is_some_and(|previous| bytes >= previous.max(1));
-            replica.growing_copies = if has_grown { replica.growing_copies + 1 } else { 0 };
-            (replica.remaining_bytes, replica.completed_bytes, replica.failure) = (0, Some(bytes), None);
+            (replica.progress_threshold_bytes, replica.growing_copies) =
+                match replica.progress_threshold_bytes {
+                    // The first copy has a rate limit, so its follow-up can have any size.
+                    None => (Some(u64::MAX), 0),
+                    Some(threshold) if bytes <= threshold => (Some(bytes - bytes / 10), 0),
+                    threshold => (threshold, replica.growing_copies + 1),
+                };
+            (replica.remaining_bytes, replica.failure) = (0, None);
         });
     }
 
@@ -371,7 +376,7 @@ mod tests {
         }
         assert_eq!(stall(), Some(CatchUpStall::Failing("disk full".to_owned())));
         schedule(10).record_completion();
-        let stalls = [90, 80, 80, 85, 90, 20, 10].map(|bytes| {
+        let stalls = [90, 80, 80, 90, 79, 20, 10].map(|bytes| {
             let (copy, stall) = (schedule(bytes), stall());
             copy.record_completion();
             stall
