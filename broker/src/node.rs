@@ -280,6 +280,7 @@ impl Node {
         let remaining = || deadline.saturating_duration_since(Instant::now());
         self.api.warn_if_stop_is_unsafe();
         self.api.access.begin_shutdown();
+        self.groups.peers().decline_leadership();
         self.mirrors.shutdown(timeout / PUSH_DRAIN_DIVISOR).await;
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
         self.transfer_leaderships(TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
@@ -318,11 +319,14 @@ impl Node {
     /// election.
     async fn transfer_leaderships(&self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
+        // The coordinator moves first, because a stopping one rejects joins.
+        let head_start = MIN_METADATA_TRANSFER_TIMEOUT.min(timeout / 2);
+        drop(tokio::time::timeout(head_start, self.metadata.transfer_leadership(timeout)).await);
         let kept = self.partitions.transfer_leaderships(deadline).await;
         if kept > 0 && self.metadata.image().brokers.len() > 1 {
             tracing::warn!(kept, "failed to transfer some partition leaderships");
         }
-        // The successors report to the metadata leader, which may be this broker.
+        // The successors report to the metadata leader, which is still this broker if that transfer has failed.
         drop(tokio::time::timeout_at(deadline, self.api.wait_for_successors()).await);
         let remaining = deadline.saturating_duration_since(Instant::now()).max(MIN_METADATA_TRANSFER_TIMEOUT);
         self.metadata.transfer_leadership(remaining).await;

@@ -308,7 +308,7 @@ impl Api {
         let group = partition.group;
         if to.broker != self.access.broker_id {
             let obstacle = match self.access.deps().groups.peers().service_state(to.broker) {
-                ServiceState::Demoted => Some("is slow"),
+                ServiceState::Demoted => Some("is slow or stopping"),
                 ServiceState::Withdrawn(_) => Some("has withdrawn"),
                 _ => None,
             };

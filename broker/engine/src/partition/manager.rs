@@ -189,7 +189,7 @@ impl PartitionManager {
     }
 
     /// Transfers leadership of all partitions to eligible replicas, until `deadline`. Returns the number of
-    /// partitions that this broker still leads. Used for graceful shutdown and draining.
+    /// partitions that this broker still leads. Used for graceful shutdown.
     pub fn transfer_leaderships(&self, deadline: Instant) -> BoxFuture<'_, usize> {
         self.step_down_all(deadline).boxed()
     }

@@ -380,6 +380,21 @@ async fn produce_below_min_isr_is_rejected_before_append() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopping_broker_gets_no_leadership_back() {
+    let brokers = start_all(&cluster_specs(|| Arc::new(FaultyDisk::without_crashes()))).await;
+    brokers[0].create_topic(1, 3, TopicConfig::default()).await;
+    let group = wait_for_leader(&brokers).await.replica().unwrap().group();
+    let is_candidate =
+        || brokers[1].groups.peers().accepts_leadership(brokers[0].metadata.broker_id(), group);
+    wait_until("the broker accepts leadership", is_candidate).await;
+    brokers[0].groups.peers().decline_leadership();
+    wait_until("the broker declines leadership", || !is_candidate()).await;
+    for broker in brokers {
+        broker.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_returns_to_preferred_replica() {
     let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;

@@ -33,7 +33,7 @@ impl MeasuredResource {
 /// A broker's measurements of itself. The encoding has one little-endian `u32` for each value, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PerformanceReport {
-    /// The percentage of its preferred leaderships that the broker accepts; 0 while it is demoted.
+    /// The percentage of its preferred leaderships that the broker accepts; 0 while it is demoted or stopping.
     pub(super) leadership_percent: u32,
     /// By [`MeasuredResource`]: the delay of timers, the duration of WAL writes, and the median round trip to peers.
     pub(super) latencies_us: [u32; 3],

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use disk::locked;
@@ -68,12 +69,26 @@ impl PeerPerformance {
 #[derive(Debug, Default)]
 pub(crate) struct PerformanceTable {
     local: Mutex<LocalPerformance>,
+    is_stopping: AtomicBool,
     peers: Mutex<BTreeMap<BrokerId, PeerPerformance>>,
 }
 
 impl PerformanceTable {
     pub(crate) fn local(&self) -> LocalPerformance {
         *locked(&self.local)
+    }
+
+    pub(crate) fn mark_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the report for this broker's heartbeats.
+    pub(crate) fn outgoing_report(&self) -> PerformanceReport {
+        let mut report = self.local().report;
+        if self.is_stopping.load(Ordering::Relaxed) {
+            report.leadership_percent = 0;
+        }
+        report
     }
 
     pub(super) fn set_local(&self, local: LocalPerformance) {

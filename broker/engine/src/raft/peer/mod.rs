@@ -283,6 +283,11 @@ impl Peers {
             && percentile < u64::from(self.0.performance.peer(broker).leadership_percent())
     }
 
+    /// Makes the other brokers treat this one as demoted until it restarts, so that they return no leadership to it.
+    pub fn decline_leadership(&self) {
+        self.0.performance.mark_stopping();
+    }
+
     /// Extends the timeout of a request that is forwarded to a leader, which then needs a quorum, by these two round
     /// trips.
     #[must_use]

@@ -383,7 +383,7 @@ impl SharedPeerContext {
             );
         }
         if self.feature_level.load(Ordering::Relaxed) >= DEMOTION_LEVEL {
-            body.push(self.performance.local().report.encode());
+            body.push(self.performance.outgoing_report().encode());
             body.extend(Some(locked(&self.service.local_report).clone()).filter(|report| !report.is_empty()));
         }
         body

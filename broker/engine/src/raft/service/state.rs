@@ -11,7 +11,7 @@ pub enum ServiceState {
     /// The broker has a full or failing disk, or was recently disconnected. It gets no leaderships back, and asks
     /// clients to prefer other brokers.
     Impaired,
-    /// The broker is slow, and transfers its leaderships.
+    /// The broker is slow, and transfers its leaderships. To its peers, a stopping broker also has this state.
     Demoted,
     /// The broker is not ready, is left out of Kafka's metadata, and sends its clients away.
     Withdrawn(WithdrawalCause),
