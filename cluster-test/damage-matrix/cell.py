@@ -51,7 +51,7 @@ class Cell:
             cluster.start(victim, BEHIND)
             cluster.gateway = BEHIND
             was_available = True
-            if self.fixture.name.endswith("behind"):
+            if self.fixture.name.endswith(("behind", "copying")):
                 if self.kind == DIRECTORY:
                     check_conflict(cluster, workload, intact)
                     return "conflict reported"

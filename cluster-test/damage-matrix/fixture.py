@@ -10,7 +10,7 @@ from pathlib import Path
 
 from damage import Target, find_targets
 from harness.cluster import BROKERS
-from harness.wait import UnavailableError, eventually, require
+from harness.wait import UnavailableError, eventually, require, wait_until
 from isolated_cluster import PASSWORD, IsolatedCluster, isolated_cluster
 from workload import TOPICS, WRITTEN_TOPICS, Workload
 
@@ -23,6 +23,9 @@ AWAITED_FILES = [
     "groups/*/*/compacted-*",
     "groups/*/*/log-start.floor",
 ]
+DOWNLOADED_SEGMENTS = f"{FOLLOWER}/groups/*/*/incoming/*.sealed"
+# At the lowest rate limit, copying them takes several seconds.
+MISSED_LARGE_RECORDS = 30
 
 
 @dataclass(frozen=True)
@@ -102,10 +105,32 @@ def build_fixtures(binary: Path, work_dir: Path, variant: str) -> list[Fixture]:
         cluster.send(FOLLOWER, "session", {"user": "admin", "password": PASSWORD})
         cluster.stop(signal.SIGTERM, FOLLOWER)
         save({"follower": FOLLOWER})
+
+        begin_copy(cluster, workload)
+        save({"copying": FOLLOWER})
+        assert any(copies[0].glob(DOWNLOADED_SEGMENTS)), "the copy has finished too soon"
         return [
             Fixture(f"{variant}:{role}", saved[0], state, victim, inspect_copies(cluster, victim, saved))
             for role, (victim, state, saved) in roles.items()
         ]
+
+
+def begin_copy(cluster: IsolatedCluster, workload: Workload) -> None:
+    """Leave the stopped follower behind, and wait until it has downloaded some of the missing segments."""
+    cluster.start(LEADER, BEHIND)
+    eventually(lambda: cluster.require_leader(LEADER, ["orders"]))
+    for _ in range(MISSED_LARGE_RECORDS):
+        workload.write_large_record(cluster)
+    write_and_flush(cluster, workload)
+    # Unlike the leader, the other replica has purged the entries that the follower lacks.
+    cluster.stop(signal.SIGKILL, LEADER)
+    cluster.broker(FOLLOWER).settings["replica.copy_bytes_per_second"] = "64KiB"
+    cluster.start(FOLLOWER)
+    wait_until(
+        "the follower has downloaded a segment",
+        lambda: any(cluster.directory.glob(DOWNLOADED_SEGMENTS)),
+        retry_on=(FileNotFoundError,),
+    )
 
 
 def write_and_flush(cluster: IsolatedCluster, workload: Workload) -> None:

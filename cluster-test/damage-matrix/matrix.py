@@ -53,6 +53,7 @@ def select_cells(options: argparse.Namespace, fixtures: list[Fixture]) -> list[C
         for fixture in fixtures
         for cell_type in ([Cell, RunningCell] if fixture.name.endswith("leader") else [Cell])
         for kind, targets in fixture.targets.items()
+        if not fixture.name.endswith("copying") or kind.startswith(("replica/N.", "replica/incoming/"))
         for damage in sorted({damage for target in targets for damage in target.damages})
     ]
     for pattern in options.cells:

@@ -1,18 +1,19 @@
-"""The faults and operations. To add one, write a context manager and list it in `OPERATIONS`."""
+"""The faults and operations. To add one, write a context manager and list it in one of the `GROUPS`."""
 
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
-from fleet_cluster import FleetCluster
+import planned_operations as planned
+from fleet_cluster import FleetCluster, Measurements, Roles
 from shapes import Shape, list_shapes
 
-Roles = dict[str, int]
-"""The brokers by their roles C, X and Y. `faulty` repeats one of them."""
+Step = Callable[[FleetCluster, Roles], Measurements | None]
 
 FLAP_SECS = 2
 
@@ -23,7 +24,13 @@ class Fault:
 
     name: str
     faulty_role: str
-    inject: Callable[[FleetCluster, Roles], AbstractContextManager[None]]
+    inject: Callable[[FleetCluster, Roles], AbstractContextManager[Measurements | None]]
+    set_up: Step = lambda *_: None
+    """Runs before the measurement."""
+    is_planned: bool = False
+    """A planned operation gets a new cluster, in which no client may report an error."""
+    starts_with_last_release: bool = False
+    needs_altair: bool = False
 
 
 @contextmanager
@@ -76,31 +83,55 @@ def pause_broker(cluster: FleetCluster, roles: Roles) -> Iterator[None]:
 
 
 @contextmanager
-def restart_brokers(order: str, cluster: FleetCluster, roles: Roles) -> Iterator[None]:
-    """Restart the brokers with these roles gracefully, and wait for health after each."""
-    for role in order:
-        cluster.stop(signal.SIGTERM, roles[role])
-        cluster.start(roles[role])
-        cluster.wait_for_health()
-    yield
+def run_steps(steps: list[Step], cluster: FleetCluster, roles: Roles) -> Iterator[Measurements]:
+    """Run a procedure until the leaders have moved back."""
+    started, measurements = time.monotonic(), Measurements()
+    for step in steps:
+        measurements |= step(cluster, roles) or {}
+    cluster.wait_until_balanced()
+    yield measurements | {"duration_secs": round(time.monotonic() - started)}
 
 
+def define_planned(name: str, *steps: Step) -> Fault:
+    """Return a planned operation."""
+    return Fault(name, "X", partial(run_steps, list(steps)), is_planned=True)
+
+
+PLANNED_OPERATIONS = [
+    define_planned("rolling-restart", partial(planned.restart_brokers, "XYC")),
+    replace(
+        define_planned("rolling-upgrade", planned.upgrade_brokers),
+        starts_with_last_release=True,
+        needs_altair=True,
+    ),
+    define_planned("outage", planned.begin_outage, planned.catch_up),
+    define_planned("new-disk", planned.erase_disk, planned.catch_up),
+    define_planned("add-broker", planned.add_broker),
+    replace(define_planned("remove-broker", planned.remove_broker), set_up=planned.add_broker),
+]
+INTERRUPTED_COPIES = [
+    Fault(name, "X", partial(run_steps, [stop, planned.catch_up_with_kills]), needs_altair=True)
+    for name, stop in [
+        ("outage-with-kills", planned.begin_outage),
+        ("new-disk-with-kills", planned.erase_disk),
+    ]
+]
 OPERATIONS = [
     Fault("none", "X", lambda *_: nullcontext()),
     Fault("kill", "X", partial(stop_broker, signal.SIGKILL)),
     Fault("kill-controller", "C", partial(stop_broker, signal.SIGKILL)),
     Fault("pause", "X", pause_broker),
     Fault("pause-controller", "C", pause_broker),
-    Fault("restart", "X", partial(restart_brokers, "X")),
-    Fault("restart-controller", "C", partial(restart_brokers, "C")),
-    Fault("rolling-restart", "X", partial(restart_brokers, "XYC")),
+    Fault("restart", "X", partial(run_steps, [partial(planned.restart_brokers, "X")])),
+    Fault("restart-controller", "C", partial(run_steps, [partial(planned.restart_brokers, "C")])),
     Fault("flapping-link", "X", flap_link),
 ]
+GROUPS = {"operations": OPERATIONS, "planned": PLANNED_OPERATIONS, "interrupted": INTERRUPTED_COPIES}
 
 
 def select_faults(name: str, actions: list[str]) -> list[Fault]:
     """Resolve the name of a fault or a group, or a list of links. A shape yields one fault per action."""
-    if operations := [fault for fault in OPERATIONS if name in (fault.name, "operations")]:
+    if operations := [fault for group in GROUPS for fault in GROUPS[group] if name in (fault.name, group)]:
         return operations
     shapes = [
         shape

@@ -10,14 +10,21 @@ from firewall import GROUP_ID_BASE, Firewall
 from harness.cluster import BROKERS, ROOT, Broker, Cluster, Document
 from harness.kafka.connection import Connection
 from harness.kafka.definitions import load_definitions
-from harness.wait import UnavailableError, eventually, require
+from harness.wait import RETRY_TIMEOUT_SECS, UnavailableError, eventually, require
 
 TARGET_DIR = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 KAFKA_DIR = TARGET_DIR / "kafka"
+ADDED_BROKER = len(BROKERS) + 1
+
+Roles = dict[str, int]
+"""The brokers by their roles C, X and Y. `faulty` repeats one of them."""
+Measurements = dict[str, int]
 
 
 class FleetCluster(Cluster, ABC):
     """Three brokers behind a firewall."""
+
+    COPY_TIMEOUT_SECS = 900
 
     def __init__(self, logs: Path, base_ports: dict[str, int], peer_listeners: list[str]) -> None:
         """Prepare the brokers and the firewall."""
@@ -39,11 +46,23 @@ class FleetCluster(Cluster, ABC):
     def prepare_client(self, name: str, spec: ClientSpec) -> None:
         """Create the resources of a client, while the cluster is healthy."""
 
+    @abstractmethod
+    def add_broker(self) -> None:
+        """Start ADDED_BROKER, and wait until it has its share of the replicas."""
+
+    @abstractmethod
+    def remove_broker(self) -> None:
+        """Move the replicas off ADDED_BROKER, and stop it."""
+
+    @abstractmethod
+    def compare_replicas(self) -> None:
+        """Fail if the replicas of a partition differ."""
+
     def identity_prefix(self, broker: Broker) -> list[str]:
         """Return the start of a command whose connections the firewall attributes to this broker."""
         return ["setpriv", f"--regid={GROUP_ID_BASE + broker.number}", "--clear-groups"]
 
-    def wait_for_health(self) -> None:
+    def wait_for_health(self, timeout_secs: float = RETRY_TIMEOUT_SECS) -> None:
         """Wait until all brokers are alive and all replicas are in sync."""
 
         def attempt() -> None:
@@ -51,7 +70,23 @@ class FleetCluster(Cluster, ABC):
                 raise RuntimeError(f"the brokers {sorted(exited)} have exited")
             self.require_health()
 
-        eventually(attempt, backoff_secs=0.5)
+        eventually(attempt, timeout_secs=timeout_secs, backoff_secs=0.5)
+
+    def wait_until_balanced(self) -> None:
+        """Wait until the cluster is healthy, and every partition has its preferred leader."""
+        self.wait_for_health()
+        eventually(self.require_preferred_leaders, backoff_secs=1)
+
+    def require_preferred_leaders(self) -> None:
+        """Require that the first replica of each partition leads it."""
+        for topic in self.request(self.gateway, "Metadata", 7, Topics=None)["Topics"]:
+            for found in topic["Partitions"]:
+                require(found["LeaderId"] == found["ReplicaNodes"][0], f"{topic['Name']} has {found}")
+
+    def count_written_bytes(self, broker: int) -> int:
+        """Return the bytes that a broker has written to files since its start."""
+        counters = Path(f"/proc/{self.processes[broker].pid}/io").read_text().split()
+        return int(counters[counters.index("write_bytes:") + 1])
 
     def connect(self, broker: int, timeout_secs: float = 10) -> closing[Connection]:
         """Open a Kafka connection."""

@@ -13,9 +13,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
-from altair_cluster import AltairCluster
+from altair_cluster import SMALL_BROKER_SETTINGS, AltairCluster
+from background_load import LOADS
 from clients import KAFKA_LIBRARIES, list_clients
-from faults import OPERATIONS, select_faults
+from faults import GROUPS, Fault, select_faults
 from fleet import Fleet
 from fleet_cluster import TARGET_DIR, FleetCluster
 from harness.cluster import BIN_DIR, BROKERS
@@ -61,6 +62,7 @@ def build_parser() -> argparse.ArgumentParser:
     add("--kafka", action="store_true", help="run the Kafka clients against Apache Kafka")
     add("--binary", type=Path, action="append", help="the broker binary; give three for mixed versions")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of all brokers")
+    add("--load", choices=LOADS, help="add 12 large partitions at 25 MB/s, or 1,000 small ones at 1 MB/s")
     add("--rate", type=float, default=1, help="records per second, client and partition (default: 1)")
     add("--hold-secs", type=float, default=12, help="the minimum duration of a fault (default: 12)")
     add("--late-secs", type=float, default=4, help="when the late clients start (default: 4)")
@@ -88,9 +90,11 @@ def parse_options() -> argparse.Namespace:
         ]
     except (ValueError, re.error) as error:
         parser.error(str(error))
+    options.faults = [fault for fault in options.faults if not (options.kafka and fault.needs_altair)]
     binaries = [binary.resolve() for binary in options.binary or [BIN_DIR / "altair"]]
     options.binaries = binaries * len(BROKERS) if len(binaries) == 1 else binaries
     for is_valid, problem in [
+        (options.faults, "these operations do not run against Kafka"),
         (options.clients, "no client matches; --list shows their names"),
         (len(options.binaries) == len(BROKERS), "give --binary once, or once for each of the three brokers"),
         (all("=" in setting for setting in options.set), "--set needs KEY=VALUE"),
@@ -112,26 +116,37 @@ def print_names() -> None:
     ):
         shapes = [shape for shape in list_shapes() if shape.by_packet == by_packet]
         print(title, *(f"{shape.name:32}{','.join(sorted(shape.links))}" for shape in shapes), sep="\n  ")
-    print("operations:", *(fault.name for fault in OPERATIONS), sep="\n  ")
+    for group, faults in GROUPS.items():
+        print(f"{group}:", *(fault.name for fault in faults), sep="\n  ")
     print("Clients:", *(spec.name for spec in list_clients()), sep="\n  ")
+
+
+def prepare_cluster(options: argparse.Namespace, first_fault: Fault) -> FleetCluster:
+    """Return a cluster that has not started."""
+    logs = Path(tempfile.mkdtemp(prefix="logs-", dir=options.output))
+    settings = dict(setting.split("=", 1) for setting in options.set)
+    if options.kafka:
+        return KafkaCluster(logs, settings)
+    cluster = AltairCluster(
+        logs, options.binaries, settings if options.load else SMALL_BROKER_SETTINGS | settings
+    )
+    if first_fault.starts_with_last_release:
+        cluster.use_last_release()
+    return cluster
 
 
 def run_rounds(options: argparse.Namespace) -> Iterator[RoundResult]:
     """Run all faults. The cluster and the clients are replaced after a slow or failed recovery."""
-    faults, settings = deque(options.faults), dict(setting.split("=", 1) for setting in options.set)
+    faults, load = deque(options.faults), LOADS.get(options.load)
     schedule = Schedule(options.hold_secs, options.late_secs, options.deadline_secs)
     while faults:
-        logs = Path(tempfile.mkdtemp(prefix="logs-", dir=options.output))
-        cluster: FleetCluster = (
-            KafkaCluster(logs, settings) if options.kafka else AltairCluster(logs, options.binaries, settings)
-        )
-        with cluster, ExitStack() as cleanup:
+        with prepare_cluster(options, faults[0]) as cluster, ExitStack() as cleanup:
             eventually(cluster.create_topics)
-            runner = RoundRunner(Fleet(cluster, options.clients, options.rate, cleanup), schedule)
+            runner = RoundRunner(Fleet(cluster, options.clients, options.rate, cleanup), schedule, load)
             while faults:
                 result = runner.run(faults.popleft())
                 yield result
-                if not result.is_reusable:
+                if not result.is_reusable or (faults and faults[0].is_planned):
                     break
 
 

@@ -33,10 +33,13 @@ def format_round(result: RoundResult) -> str:
         "Brokers": result.roles,
         "Leaders": result.leaders,
         "Seconds": result.phase_secs,
+        "Measurements": result.measurements,
     }
     lines = [f"## {result.fault}\n"]
     lines += [
-        f"- {title}: " + ", ".join(f"{k} {v}" for k, v in fact.items()) for title, fact in facts.items()
+        f"- {title}: " + ", ".join(f"{k} {v}" for k, v in fact.items())
+        for title, fact in facts.items()
+        if fact
     ]
     lines += [f"- Logs: {result.logs}\n", format_table(rows)]
     return "\n".join(lines + [f"FAIL {result.fault}: {problem}\n" for problem in result.problems])

@@ -3,15 +3,17 @@
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from subprocess import TimeoutExpired
+from subprocess import SubprocessError
 
 from audit import count_stored_values
+from background_load import BackgroundLoad
 from clients import PARTITIONS, ClientSpec
-from faults import Fault, Roles
+from faults import Fault
 from fleet import Fleet
+from fleet_cluster import Measurements, Roles
 from harness.cluster import BROKERS
 from harness.wait import TIMEOUT_SECS, UnavailableError, eventually, require
 from history import ClientResult, Timeline
@@ -20,6 +22,12 @@ MAX_RECOVERY_SECS_FOR_REUSE = 15
 """Altair doubles its backoff each time that it returns a leadership. Beyond this, a new cluster is faster."""
 MIN_DRAIN_TIMEOUT_SECS = 60
 """Exceeds a lease and a Kafka session, after which a record that seems lost can still be delivered."""
+DISCONNECT_NOTICES = [
+    ("librdkafka", "_TRANSPORT"),
+    ("js-sdk-subscription", "disconnect"),
+    ("go-sdk-subscription", "ALT-7002"),
+]
+"""These clients call an optional callback when a connection closes, and then reconnect by themselves."""
 
 
 @dataclass(frozen=True)
@@ -43,19 +51,28 @@ class RoundResult:
     roles: Roles = field(default_factory=dict)
     leaders: dict[str, list[int]] = field(default_factory=dict)
     phase_secs: dict[str, float] = field(default_factory=dict)
+    measurements: Measurements = field(default_factory=dict)
     clients: dict[str, ClientResult] = field(default_factory=dict)
     stuck: dict[str, list[int]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
     is_reusable: bool = False
     """Whether the cluster and the clients can be used for another round."""
 
+    def list_clients_with_errors(self) -> list[str]:
+        """Return the clients that have reported anything other than the end of a connection."""
+        return [
+            name
+            for name, client in self.clients.items()
+            if client.errors.keys() - {kind for prefix, kind in DISCONNECT_NOTICES if name.startswith(prefix)}
+        ]
+
 
 class RoundRunner:
     """Runs consecutive rounds on one cluster."""
 
-    def __init__(self, fleet: Fleet, schedule: Schedule) -> None:
+    def __init__(self, fleet: Fleet, schedule: Schedule, load: BackgroundLoad | None) -> None:
         """Use a fleet that has no clients yet."""
-        self.fleet, self.cluster, self.schedule = fleet, fleet.cluster, schedule
+        self.fleet, self.cluster, self.schedule, self.load = fleet, fleet.cluster, schedule, load
         self._round = self._generation = 0
         self._stored: Counter[str] = Counter()
 
@@ -65,19 +82,28 @@ class RoundRunner:
         result = RoundResult(fault.name, str(self.cluster.logs))
         try:
             with self._phase("prepare", result):
+                if self.load:
+                    self.load.fill(self.cluster)
                 eventually(lambda: self._prepare(fault, result), backoff_secs=0.5)
-            injected_at = time.monotonic()
-            with self._phase("fault", result), fault.inject(self.cluster, result.roles):
-                self._hold(result)
-                healed_at = time.monotonic()
-            with self._phase("recover", result):
-                has_recovered_quickly = self._recover(result)
+                fault.set_up(self.cluster, result.roles)
+            with self.load.running(self.cluster, result.measurements) if self.load else nullcontext():
+                injected_at = time.monotonic()
+                with self._phase("fault", result), fault.inject(self.cluster, result.roles) as measurements:
+                    result.measurements |= measurements or {}
+                    self._hold(result)
+                    healed_at = time.monotonic()
+                with self._phase("recover", result):
+                    has_recovered_quickly = not fault.is_planned and self._recover(result)
             with self._phase("drain", result):
                 cutoff, has_drained = self._drain(result)
             with self._phase("audit", result):
                 self._audit(Timeline(injected_at, healed_at, cutoff, time.monotonic()), result)
-            result.is_reusable = has_recovered_quickly and has_drained
-        except (UnavailableError, RuntimeError, OSError, TimeoutExpired) as error:
+                if fault.is_planned or self.load:
+                    self.cluster.compare_replicas()
+            if fault.is_planned and (names := result.list_clients_with_errors()):
+                result.problems.append(f"errors in a planned operation: {', '.join(names)}")
+            result.is_reusable = has_recovered_quickly and has_drained and not self.load
+        except (UnavailableError, RuntimeError, OSError, SubprocessError) as error:
             result.problems.append(f"in the phase {list(result.phase_secs)[-1]}: {error}")
         return result
 

@@ -9,12 +9,15 @@
 //
 // With -cutoff, which is for clusters with a faulty broker, it first prints "started" when the warm-up begins,
 // and does not check the record counts.
+//
+// With -operation, which is for restarts and reassignments, the measurement lasts until standard input is closed.
 package main
 
 import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"log"
 	"net"
 	"os"
@@ -49,6 +52,7 @@ var (
 	replay      = flag.Int64("replay", 0, "if positive, fill the topic to this many records, and measure reading it repeatedly")
 	backlog     = flag.String("drain", "", "measure while a consumer reads all of this topic, and ignore -for")
 	cutoff      = flag.Duration("cutoff", 0, "if positive, the longest wait for outstanding records after the measurement")
+	operation   = flag.Bool("operation", false, "measure until standard input ends, at most -for, with the default metadata backoff")
 	retention   = flag.Bool("expect-deletion", false, "fail unless retention deletes records during the load")
 )
 
@@ -64,6 +68,7 @@ type report struct {
 	Seconds      float64 `json:"seconds"`
 	P50          float64 `json:"p50_ms"`
 	P99          float64 `json:"p99_ms"`
+	Max          float64 `json:"max_ms"`
 	DrainedBytes int64   `json:"drained_bytes"`
 	// Incomplete counts the records that were outstanding at the cutoff. If any were, the latencies are lower bounds.
 	Incomplete int `json:"incomplete"`
@@ -114,9 +119,14 @@ func main() {
 		return
 	}
 	var drainedBytes int64
-	if *backlog == "" {
+	switch {
+	case *operation:
+		_, err := io.Copy(io.Discard, os.Stdin)
+		check("reading standard input", err)
+		load.stopAt.Store(new(time.Now()))
+	case *backlog == "":
 		time.Sleep(*duration)
-	} else {
+	default:
 		drainedBytes = drain(listOffsets(admin, *backlog))
 		load.stopAt.Store(new(time.Now()))
 	}
@@ -139,8 +149,11 @@ func printReport(result report) {
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {
-	// By default, the client waits for seconds before it looks for the leaders of a new topic again.
-	options = append(options, kgo.SeedBrokers(strings.Split(*brokers, ",")...), kgo.MetadataMinAge(retryBackoff))
+	options = append(options, kgo.SeedBrokers(strings.Split(*brokers, ",")...))
+	if !*operation {
+		// By default, the client waits for seconds before it looks for the leaders of a new topic again.
+		options = append(options, kgo.MetadataMinAge(retryBackoff))
+	}
 	// Its own source address lets a packet filter tell this client from the brokers.
 	dialer := net.Dialer{Timeout: leaderTimeout, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	client, err := kgo.NewClient(append(options, kgo.Dialer(dialer.DialContext))...)

@@ -196,5 +196,5 @@ func (w *workload) summarize(records int64, seconds float64) report {
 	percentileMs := func(percent int) float64 {
 		return w.latencies[(len(w.latencies)-1)*percent/100].Seconds() * 1000
 	}
-	return report{Records: records, Seconds: seconds, P50: percentileMs(50), P99: percentileMs(99)}
+	return report{Records: records, Seconds: seconds, P50: percentileMs(50), P99: percentileMs(99), Max: percentileMs(100)}
 }
