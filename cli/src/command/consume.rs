@@ -78,7 +78,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
         context,
         args,
         consumer,
-        printer: RecordPrinter::new(context, args, fetch_client),
+        printer: RecordPrinter::new(context, args, fetch_client.clone()),
         is_recreated,
         notices,
     };
@@ -86,7 +86,9 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
         if args.follow {
             reader.follow(&client).await
         } else {
-            let plan = ResolvedOffsetRanges::resolve((&client, context.timeout()), args).await?;
+            // An unreachable cluster is reported quickly, but an election gets the whole timeout.
+            offset_ranges::selected_partitions(&client, args).await?;
+            let plan = ResolvedOffsetRanges::resolve((&fetch_client, context.timeout()), args).await?;
             reader.read(plan).await
         }
     };

@@ -83,6 +83,28 @@ async fn partition_recovers_from_its_last_replica_and_fences_the_lost_one() -> R
     cluster.wait_healthy(&client).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consume_waits_for_a_leader_until_its_timeout() -> Result<()> {
+    let mut cluster = TestCluster::start(3).await?;
+    let client = cluster.client().await?;
+    cluster.create_topic(&client, "orders", 1, 2).await?;
+    produce_records(&client, "orders").await?;
+    let leader = cluster.wait_for_leader(&client, "orders", 0, None).await?;
+    cluster.brokers.kill(leader).await?;
+
+    let addresses = cluster.brokers.bootstrap().join(",");
+    let patient = run(altair_cli(), ["consume", "orders", "--timeout=60s", "--addr", &addresses], None);
+    let (output, restarted) = tokio::join!(patient, async {
+        expect_cli(&cluster, "consume orders --timeout=5s", 6, "could not be read").await?;
+        cluster.restart(leader).await
+    });
+    restarted?;
+    let output = output?;
+    let records = String::from_utf8_lossy(&output.stdout).matches("value-").count();
+    ensure!(output.status.success() && records == RECORDS_PER_WRITE, "{output:?}");
+    Ok(())
+}
+
 /// Commits offsets in `orders/0`. The group `ahead` looks as if it had consumed records that the partition has lost.
 async fn commit_offsets_around_the_end(client: &Client) -> Result<()> {
     for (group, offset) in [("behind", RECORDS_PER_WRITE - 50), ("ahead", RECORDS_PER_WRITE + 50)] {
