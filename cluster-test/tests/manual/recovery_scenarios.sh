@@ -222,11 +222,17 @@ scenario_lost_records() {
   expect_recovered 0 1499 1501 2999
 }
 
+# The command skips the offset only on the brokers that it reaches. If that is one, the others outvote it later.
+skip_on_two_brokers() {
+  cli cluster scrub --topic orders --partition 0 --skip-lost 1500-1500 --force || true
+  prints 'skipped: broker 1' cli cluster scrub --status && prints 'skipped: broker 3' cli cluster scrub --status
+}
+
 scenario_differing_replicas() {
   write_batches_and_stop
   corrupt_record r1500 1 3
   start 1 3
-  eventually prints skipped cli cluster scrub --topic orders --partition 0 --skip-lost 1500-1500 --force
+  eventually skip_on_two_brokers
   start 2
   eventually prints diverged cli cluster scrub
   follow replicas-that-differ 1
