@@ -590,7 +590,39 @@ test("the API page sends requests, and shows responses and event streams as text
   await page.getByRole("button", { name: "Stop" }).click();
 });
 
-test("every page fits a phone screen and passes the accessibility checks", testOptions, async () => {
+const auditedPaths = [
+  "",
+  "topics",
+  "topics/phone",
+  "topics/phone/0/0",
+  "deleted-topics",
+  "mirrors",
+  "messages",
+  "messages?topic=phone&open=0@0",
+  "messages?topic=phone&find=nothing",
+  "groups",
+  "groups/phones",
+  "queues",
+  "queues/phone",
+  "push",
+  "dead-letters",
+  "dead-letters/phone.dlq",
+  "scheduled",
+  "schemas",
+  "schemas/phone-value",
+  "schemas/phone-value?compare=1",
+  "schemas?id=1",
+  "brokers",
+  "brokers/1",
+  "security",
+  "api",
+  "api/post_messages",
+  "nowhere",
+];
+// Each page gets four audits, which are slow on a busy machine.
+const auditOptions = { ...testOptions, timeout: auditedPaths.length * 20_000 };
+
+test("every page fits a phone screen and passes the accessibility checks", auditOptions, async () => {
   await post("/topics", { name: "a-name-that-is-much-too-long-for-any-phone.".repeat(5), partitions: 1 });
   await post("/topics", { name: "phone", partitions: 30, labels: { team: "shop" } });
   await post("/topics", { name: "phone.dlq", partitions: 1 });
@@ -604,35 +636,7 @@ test("every page fits a phone screen and passes the accessibility checks", testO
   const axe = await readFile(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
   await page.goto(broker.address);
   await page.evaluate(axe);
-  for (const path of [
-    "",
-    "topics",
-    "topics/phone",
-    "topics/phone/0/0",
-    "deleted-topics",
-    "mirrors",
-    "messages",
-    "messages?topic=phone&open=0@0",
-    "messages?topic=phone&find=nothing",
-    "groups",
-    "groups/phones",
-    "queues",
-    "queues/phone",
-    "push",
-    "dead-letters",
-    "dead-letters/phone.dlq",
-    "scheduled",
-    "schemas",
-    "schemas/phone-value",
-    "schemas/phone-value?compare=1",
-    "schemas?id=1",
-    "brokers",
-    "brokers/1",
-    "security",
-    "api",
-    "api/post_messages",
-    "nowhere",
-  ]) {
+  for (const path of auditedPaths) {
     await page.evaluate((route) => {
       document.querySelector("main .page")?.remove();
       location.hash = `#/${route}`;
