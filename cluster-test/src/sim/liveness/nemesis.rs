@@ -79,8 +79,8 @@ impl LastingFaultNemesis {
     fn set_active(&mut self, world: &World, is_active: bool) {
         let has_changed = std::mem::replace(&mut self.is_active, is_active) != is_active;
         for victim in self.victims.iter().map(|id| world.machine(*id)) {
-            if is_active && self.fault == LastingFault::UnreadableDisk {
-                // The broker may report damage, and may exit after each restart.
+            if (is_active || has_changed) && self.fault == LastingFault::UnreadableDisk {
+                // The broker may report damage, and may exit after each restart, including one in the fault's last step.
                 victim.state().disk_faulted = true;
                 world.monitor.on_disk_corrupted(victim.id);
             }
