@@ -75,7 +75,7 @@ func (c *Client) openQueue(ctx context.Context, name string, o WorkOptions) (*qu
 		if ctx.Err() != nil || !errors.As(err, &noToken) && !(errors.As(err, &failure) && failure.Retriable) {
 			return nil, err
 		}
-		if attempt == 1 {
+		if attempt == c.brokers.count() {
 			o.OnError(err)
 		}
 		if err := sleep(ctx, retryDelay(err, attempt, maxWorkerBackoff)); err != nil {

@@ -40,7 +40,7 @@ type WorkOptions struct {
 	Prefetch int
 	// Decode sets DecodedKey and DecodedValue of messages that were written with a registered schema.
 	Decode bool
-	// OnError is called for errors that do not stop the worker, such as a failed handler or an unreachable broker. It
+	// OnError is called for errors that do not stop the worker, such as a failed handler or an unreachable cluster. It
 	// runs on the goroutine that called Work, and must not block. The default logs a warning with [log/slog].
 	OnError func(error)
 }

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"runtime"
 	"runtime/pprof"
 	"strings"
@@ -31,6 +34,7 @@ func TestWork(t *testing.T) {
 		"a redelivered key waits for its old handler":        testRedeliveredKey,
 		"outcomes are batched and retried":                   testSettlementRetry,
 		"only permanent errors end a worker":                 testWorkerErrors,
+		"a successful failover is no error":                  testSilentFailover,
 		"the wrong kind of group names the right method":     testModeHints,
 		"a result after the time limit is ignored":           testLateResult,
 		"a message names its queue":                          testQueueList,
@@ -273,6 +277,21 @@ func testWorkerErrors(t *testing.T, client *altair.Client, broker string) {
 	next(t, worker.calls).result <- nil
 	must(t, client.Request(testContext(t), "DELETE", "/queues/doomed", nil, nil))
 	wantError(t, worker.wait(), altair.ErrUnknownGroup)
+}
+
+func testSilentFailover(t *testing.T, client *altair.Client, broker string) {
+	queue := createQueue(t, client, "failover", nil)
+	queue.produce("a")
+	target, err := url.Parse(broker)
+	must(t, err)
+	dead, proxy := "http://"+testcluster.FreeAddresses(t, 1)[0], httptest.NewServer(httputil.NewSingleHostReverseProxy(target))
+	worker := startWorker(t, altair.New(dead, proxy.URL, broker), altair.WorkOptions{Queue: queue.name}, nil)
+	next(t, worker.calls).result <- nil
+	queue.waitForStatus(queueStatus{})
+	proxy.Close()
+	queue.produce("b")
+	next(t, worker.calls).result <- nil
+	wantEqual(t, len(worker.reported), 0)
 }
 
 func testModeHints(t *testing.T, client *altair.Client, _ string) {

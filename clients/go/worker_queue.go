@@ -111,7 +111,8 @@ func (w *worker) finishReceive(result receiveResult) {
 	q.receiving.finish(result.err, time.Minute)
 	if result.err != nil && !isTransient(result.err) {
 		w.fail(result.err)
-	} else if q.receiving.failures == 1 {
+	} else if q.receiving.failures == q.client.brokers.count() {
+		// An outage is reported once, and only if a failover does not help.
 		w.OnError(result.err)
 	}
 	w.updateIsolation(result)
