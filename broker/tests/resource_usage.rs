@@ -1,9 +1,10 @@
-//! Tests the budget of file descriptors, and the accounting of memory.
+//! Tests the budgets of file descriptors and of the write-ahead log, and the accounting of memory.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use broker::config::StorageMode;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -11,9 +12,11 @@ use tonic::transport::Endpoint;
 use wire::pb;
 use wire::pb::admin_client::AdminClient;
 use wire::pb::broker_client::BrokerClient;
+use wire::record::Compression;
 
 use crate::queues::webhooks::MockWebhookEndpoint;
 use crate::serve::{BrokerProcess, serve_command, spawn_broker};
+use crate::support::kafka::{RawKafkaClient, batch};
 use crate::support::{self, poll_until, rest};
 
 /// Returns the broker, and its gRPC, HTTP and Kafka addresses.
@@ -135,5 +138,20 @@ async fn memory_of_a_topic_is_reported_and_freed_with_it() {
     poll_until(use_topic, |used| used.iter().zip(&unused).all(|(used, unused)| used > unused)).await;
     assert!(rest::call(http, "DELETE /api/v1/topics/table", "", "").await.0 < 300);
     poll_until(usage, |used| *used == unused).await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn smallest_wal_limit_works_with_the_default_file_size() {
+    let mut config = support::config();
+    let storage = &mut config.storage;
+    (storage.mode, storage.wal_outstanding_max, storage.wal_pool_files) = (StorageMode::Disk, 128 << 20, 1);
+    let broker = support::start_with(config).await;
+    broker.topic("t", 1).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
+    let records = batch(&[&"x".repeat(500_000)], Compression::None);
+    for offset in 0..150 {
+        assert_eq!(client.produce("t", 0, -1, &records).await, (0, offset));
+    }
     broker.stop().await;
 }

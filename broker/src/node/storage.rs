@@ -228,11 +228,14 @@ fn wal_config(config: &BrokerConfig, probe: &BrokerEventReporter) -> WalConfig {
         }
         StorageMode::Memory => (MEMORY_WAL_FILE_BYTES, MEMORY_WAL_POOL_FILES),
     };
+    let reserved_bytes = WAL_RESERVE_BYTES.min(storage.wal_outstanding_max / 2);
+    // Only a full file can be released, so producers must be able to fill one and to continue in the next.
+    let max_file_mib = ((storage.wal_outstanding_max - reserved_bytes) / 2) >> 20;
     WalConfig {
-        file_bytes,
+        file_bytes: file_bytes.min(max_file_mib << 20),
         pool_files,
         max_outstanding_bytes: storage.wal_outstanding_max,
-        reserved_bytes: WAL_RESERVE_BYTES.min(storage.wal_outstanding_max / 2),
+        reserved_bytes,
         max_write_bytes: MAX_WAL_WRITE_BYTES,
         fsync: storage.fsync,
         disk_reserve: FreeSpaceReserve {
