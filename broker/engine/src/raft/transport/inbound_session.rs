@@ -345,8 +345,11 @@ struct QueuedAppend {
     append: AppendRequestBody,
 }
 
+/// The start of the rejection of a request for a replica that has been replaced. All releases send this text.
+pub(super) const WRONG_REPLICA_PREFIX: &str = "this broker hosts replica";
+
 fn wrong_replica_reason(group: u64, replica_id: u64, target: u64) -> String {
-    format!("this broker hosts replica {replica_id} of raft group {group}, not replica {target}")
+    format!("{WRONG_REPLICA_PREFIX} {replica_id} of raft group {group}, not replica {target}")
 }
 
 /// An item from a group's append stream: the group ID, the stream ID, and a response (`None` at the end of

@@ -32,6 +32,7 @@ use super::super::snapshot_transfer::SnapshotExchange;
 use super::super::type_erased_value::TypeErasedValue;
 use super::connection::TrafficClass;
 use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
+use super::inbound_session::WRONG_REPLICA_PREFIX;
 use super::outbound_link::{OutboundPeerLink, window_units};
 use super::outbound_queue::PeerCallResult;
 use super::raft_message_codec::{
@@ -313,8 +314,9 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             response = transfer => response,
         };
-        // A broker that is down is reported as such.
-        if self.links.is_alive(self.broker) {
+        // A broker that is down is reported as such. The replica on a lost disk stays a member until it has been rebuilt.
+        let is_replaced = matches!(&response, Err(PeerRpcError::Rejected(reason)) if reason.starts_with(WRONG_REPLICA_PREFIX));
+        if self.links.is_alive(self.broker) && !is_replaced {
             let result = response.as_ref().map_err(|error| format!("broker {}: {error}", self.broker));
             self.links.tasks.failures().record_slow(
                 "sending a snapshot",
