@@ -31,8 +31,18 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
 
     let topic = json!({"name": "orders", "partitions": 1, "replication_factor": 3});
     assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
-    let mut consumer = SessionConsumer::new(RawKafkaClient::connect(&brokers[0]).await);
-    let leader = fetch_in_current_epoch(&brokers[0], &mut consumer).await;
+    crate::health::wait_until_healthy(&brokers[0]).await;
+    let leader = describe_leader(&mut RawKafkaClient::connect(&brokers[0]).await).await;
+    let index = usize::try_from(leader - 1).unwrap();
+    let mut sessions = Vec::new();
+    // The former leader redirects its consumers, and the broker that stays a follower fences them.
+    for (broker, error) in
+        [(&brokers[index], NOT_LEADER_OR_FOLLOWER), (&brokers[(index + 2) % 3], FENCED_LEADER_EPOCH)]
+    {
+        let mut consumer = SessionConsumer::new(RawKafkaClient::connect(broker).await);
+        fetch_in_current_epoch(broker, &mut consumer).await;
+        sessions.push((broker, consumer, error));
+    }
     let to = Some(BrokerId(leader.unsigned_abs() % 3 + 1));
     let request =
         TransferLeaderRequest { topic_partition: kafka_server::to_topic_partition("orders", 0), to };
@@ -42,13 +52,15 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
     )
     .await
     .unwrap();
-    let changed = poll_until(async || consumer.fetch(&[]).await, |changed| !changed.is_empty()).await;
-    assert_eq!(changed[0].error_code, FENCED_LEADER_EPOCH);
-    fetch_in_current_epoch(&brokers[0], &mut consumer).await;
+    for (broker, mut consumer, error) in sessions {
+        let changed = poll_until(async || consumer.fetch(&[]).await, |changed| !changed.is_empty()).await;
+        assert_eq!(changed[0].error_code, error);
+        fetch_in_current_epoch(broker, &mut consumer).await;
+    }
 }
 
-/// Refreshes the consumer's leader epoch until a fetch succeeds, and returns the leader.
-async fn fetch_in_current_epoch(broker: &TestBroker, consumer: &mut SessionConsumer) -> i32 {
+/// Refreshes the consumer's leader epoch until a fetch succeeds.
+async fn fetch_in_current_epoch(broker: &TestBroker, consumer: &mut SessionConsumer) {
     let mut client = RawKafkaClient::connect(broker).await;
     let attempt = async || {
         let described: metadata::Response =
@@ -57,7 +69,7 @@ async fn fetch_in_current_epoch(broker: &TestBroker, consumer: &mut SessionConsu
         consumer.leader_epoch = partition.leader_epoch;
         (partition.leader_id, consumer.fetch(&[(0, 0)]).await.iter().all(|data| data.error_code == 0))
     };
-    poll_until(attempt, |(leader, has_succeeded)| *leader > 0 && *has_succeeded).await.0
+    poll_until(attempt, |(leader, has_succeeded)| *leader > 0 && *has_succeeded).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -39,10 +39,9 @@ impl RoutingLayer {
             deps.metadata.image().topic(topic).and_then(|topic| deps.partitions.get(topic.id, index));
         let Some(replica) = replica else { return };
         *locked(&self.last_redirect) = Some(Instant::now());
-        let Some(redirect) = Box::pin(self.wait_for_successor(&replica)).await else { return };
-        match error.code {
-            ErrorCode::FencedLeaderEpoch => error.leader = redirect.leader,
-            _ => *error = redirect,
+        // Also replaces `FencedLeaderEpoch`, after which franz-go ignores the named leader.
+        if let Some(redirect) = Box::pin(self.wait_for_successor(&replica)).await {
+            *error = redirect;
         }
     }
 
