@@ -264,7 +264,6 @@ impl Node {
     /// Stops accepting requests and waits for in-flight ones to complete. Used before the broker restarts
     /// itself.
     pub async fn drain_requests(&self) {
-        self.api.access.begin_shutdown();
         self.close_frontends(DRAIN_TIMEOUT).await;
         // Flush the audit log so that it records who requested the restart. Entries that cannot be written
         // yet are written after the next start.
@@ -272,6 +271,7 @@ impl Node {
     }
 
     async fn close_frontends(&self, timeout: Duration) {
+        self.api.access.begin_shutdown();
         join_all(self.frontends.iter().map(|frontend| frontend.shutdown(timeout))).await;
     }
 
@@ -279,7 +279,6 @@ impl Node {
         let deadline = Instant::now() + timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         self.api.warn_if_stop_is_unsafe();
-        self.api.access.begin_shutdown();
         self.groups.peers().decline_leadership();
         self.mirrors.shutdown(timeout / PUSH_DRAIN_DIVISOR).await;
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
@@ -319,7 +318,7 @@ impl Node {
     /// election.
     async fn transfer_leaderships(&self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
-        // The coordinator moves first, because a stopping one rejects joins.
+        // The coordinator moves first, so that its members have found the next one when the connections close.
         let head_start = MIN_METADATA_TRANSFER_TIMEOUT.min(timeout / 2);
         drop(tokio::time::timeout(head_start, self.metadata.transfer_leadership(timeout)).await);
         let kept = self.partitions.transfer_leaderships(deadline).await;

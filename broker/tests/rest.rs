@@ -930,8 +930,25 @@ async fn websocket_protocol_violation_is_reported_in_close_frame() {
     broker.stop().await;
 }
 
-/// While a broker transfers its leaderships before shutdown, it keeps processing WebSocket frames such as
-/// acknowledgements.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn websocket_receives_records_while_its_broker_transfers_leaderships() {
+    let mut brokers = cluster(3).await;
+    let topic = json!({"name": "t", "partitions": 3, "replication_factor": 3});
+    assert_eq!(send(http(&brokers[0]), "POST /api/v1/topics", topic).await.0, 201);
+    crate::health::wait_until_healthy(&brokers[0]).await;
+    let stopping = brokers.remove(2);
+    let (mut websocket, api) = (open_socket(http(&stopping), "topic=t").await, stopping.node.api().clone());
+    next_frame_with(&mut websocket, "caught_up").await;
+    // The shutdown pauses until it is polled again.
+    let mut shutdown = stopping.node.shutdown(TEST_TIMEOUT);
+    assert!(futures::poll!(&mut shutdown).is_pending());
+    assert_eq!(api.readiness().unwrap_err(), "the broker is stopping");
+    send(http(&brokers[0]), "POST /api/v1/messages", json!({"topic": "t", "value": "v"})).await;
+    assert_eq!(next_frame_with(&mut websocket, "message").await["message"]["value"], "v");
+    shutdown.await;
+}
+
+/// Until a stopping broker closes a WebSocket, it keeps processing frames such as acknowledgements.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn websocket_frames_are_processed_during_graceful_shutdown() {
     let broker = start().await;

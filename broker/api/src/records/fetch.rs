@@ -30,8 +30,6 @@ use crate::{Operation, PartitionRoutingScope, RequestContext};
 /// An error of remote storage shortens the wait to this time. If it ended the wait, consumers would retry in a tight
 /// loop for the whole outage.
 const REMOTE_ERROR_WAIT: Duration = Duration::from_millis(500);
-/// The longest wait on a stopping broker. Without any, idle consumers would repeat their fetches in a busy loop.
-const STOPPING_WAIT: Duration = Duration::from_millis(50);
 
 impl RecordsLayer {
     /// Reads committed records. Returns one result per item, in request order. An error in any partition ends
@@ -205,14 +203,10 @@ impl RecordsLayer {
             if partitions.iter().any(PolledPartition::has_remote_error) {
                 until = until.min(Instant::now() + REMOTE_ERROR_WAIT);
             }
-            let is_stopping = self.access.is_stopping();
-            if is_stopping {
-                until = until.min(Instant::now() + STOPPING_WAIT);
-            }
-            let needs_download =
-                bytes == 0 && !is_stopping && partitions.iter().any(PolledPartition::is_downloading);
+            let needs_download = bytes == 0 && partitions.iter().any(PolledPartition::is_downloading);
             let until = if needs_download { until.max(download_until) } else { until };
-            if can_respond(request, partitions, bytes) || Instant::now() >= until {
+            if can_respond(request, partitions, bytes) || Instant::now() >= until || self.access.is_stopping()
+            {
                 break;
             }
             if partitions.iter().any(PolledPartition::has_more_to_scan) {
@@ -236,7 +230,7 @@ impl RecordsLayer {
             tokio::select! {
                 biased;
                 () = growth => {}
-                () = self.access.stopping(), if !is_stopping => {}
+                () = self.access.stopping() => {}
                 () = self.access.wait_until_withdrawn(), if !needs_download => {}
                 () = tokio::time::sleep_until(until) => {}
             }

@@ -221,11 +221,18 @@ impl PartitionManager {
         tokio::time::timeout(timeout, futures::future::join_all(prepared)).await.unwrap_or_default()
     }
 
-    /// Returns the leader replicas, except those of deleted topics, which need no leader.
-    fn active_leaders(&self) -> Vec<Arc<Replica>> {
+    /// Returns the leader replicas, except those of deleted topics, which need no leader. Those with queues come first,
+    /// because a stopping broker has already ended its webhook deliveries.
+    pub(super) fn active_leaders(&self) -> Vec<Arc<Replica>> {
         let is_needed =
             |replica: &Arc<Replica>| replica.is_leader() && !replica.core().deleted.load(Ordering::Relaxed);
-        self.all().into_iter().filter(is_needed).collect()
+        let mut leaders = Vec::from_iter(self.all().into_iter().filter(is_needed));
+        let (image, mut lacks_queue) = (self.0.metadata.image(), BTreeMap::new());
+        leaders.sort_by_cached_key(|replica| {
+            let topic = replica.topic_partition().topic;
+            *lacks_queue.entry(topic).or_insert_with(|| image.queues_reading(&[topic]).is_empty())
+        });
+        leaders
     }
 
     /// Returns the progress of the replicas that copy segments from their leaders, if there are any.

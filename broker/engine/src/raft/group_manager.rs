@@ -319,6 +319,23 @@ impl RaftGroups {
         if renewed { Ok(()) } else { Err(RaftGroupError::Timeout(group)) }
     }
 
+    /// Returns true if, within `timeout`, a follower responds to a new request and has every entry that this leader has now.
+    pub(crate) async fn probe_follower(
+        &self,
+        group: RaftGroupId,
+        follower: ReplicaId,
+        timeout: Duration,
+    ) -> bool {
+        let Ok(running) = self.running_group(group) else { return false };
+        let (started_at, last_index) = (Instant::now(), running.status().last_index);
+        running.send_heartbeat().await;
+        wait_for(&running, timeout, || {
+            running.acked_within(follower.0, started_at.elapsed())
+                && running.status().matched.get(&follower).is_some_and(|matched| *matched >= last_index)
+        })
+        .await
+    }
+
     /// Transfers leadership to a live voter that is nearly caught up. If the transfer gets stuck, the other
     /// live voters are asked to take over instead, because a partition leader that waits for a dead successor
     /// rejects writes forever.

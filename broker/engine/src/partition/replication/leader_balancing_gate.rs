@@ -1,4 +1,5 @@
-//! Postpones a partition's return to its preferred leader while the transfer would end the leases of queue workers.
+//! Postpones a partition's return to its preferred leader while the transfer would end the leases of queue workers, or
+//! while that replica responds slowly.
 //!
 //! All other transfers, as for a shutdown or a demotion, ignore the gate.
 
@@ -12,6 +13,11 @@ use wire::ids::LeaderEpoch;
 
 /// A busy queue always has leases, so leader balancing ignores them after this time.
 const MAX_POSTPONEMENT: Duration = Duration::from_secs(30);
+/// The time that the preferred replica first gets to respond. A partition accepts no writes during a transfer, which takes
+/// a few such round trips.
+const INITIAL_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The timeout grows by the postponement divided by this number, because a distant replica is never faster.
+const PROBE_TIMEOUT_DIVISOR: u32 = 20;
 
 /// Lets queues postpone the leader balancing of one replica. No caller ever waits for another.
 #[derive(Debug, Default)]
@@ -47,6 +53,13 @@ impl LeaderBalancingGate {
         Some(transfer.await)
     }
 
+    /// Returns how quickly the preferred replica must respond before a transfer, or `None` if that has waited long enough.
+    pub(super) fn probe_timeout(&self, epoch: LeaderEpoch) -> Option<Duration> {
+        let postponement = self.record_postponement(epoch);
+        (postponement < MAX_POSTPONEMENT)
+            .then(|| INITIAL_PROBE_TIMEOUT + postponement / PROBE_TIMEOUT_DIVISOR)
+    }
+
     /// Returns the time since the first postponement in this epoch.
     fn record_postponement(&self, epoch: LeaderEpoch) -> Duration {
         let mut since = locked(&self.postponed_since);
@@ -66,6 +79,16 @@ mod tests {
 
     async fn transfers(gate: &LeaderBalancingGate, epoch: u32) -> bool {
         gate.try_run(LeaderEpoch(epoch), async {}).await.is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_replica_gets_more_time_and_finally_needs_no_probe() {
+        let gate = LeaderBalancingGate::default();
+        for expected_ms in [Some(100), Some(600), Some(1100), None] {
+            assert_eq!(gate.probe_timeout(LeaderEpoch(1)), expected_ms.map(Duration::from_millis));
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+        assert_eq!(gate.probe_timeout(LeaderEpoch(2)), Some(INITIAL_PROBE_TIMEOUT));
     }
 
     #[tokio::test(start_paused = true)]

@@ -210,7 +210,7 @@ pub(crate) async fn step_down(shared: &PartitionManagerContext, replica: &Replic
     }
 }
 
-/// Transfers leadership to the result of [`transfer_target`]. Queues can postpone a transfer that only balances leaders.
+/// Transfers leadership to the result of [`transfer_target`]. A transfer that only balances leaders can be postponed.
 pub(super) async fn transfer_to_target(
     shared: &PartitionManagerContext,
     image: &MetadataImage,
@@ -219,12 +219,18 @@ pub(super) async fn transfer_to_target(
     to: ReplicaId,
     limiter: &Mutex<LeaderTransferLimiter>,
 ) {
-    let ignores_leases = image.feature_level >= LEASE_TRANSFER
-        || must_step_down(shared, image, replica)
+    let is_urgent = must_step_down(shared, image, replica)
         || replica.core().log.damage.is_confirmed()
         || shared.groups.peers().is_demoted_or_worse(shared.broker);
-    let transfer = Box::pin(try_transfer(shared, replica, partition, to, limiter));
-    let was_attempted = if ignores_leases {
+    let transfer = Box::pin(async {
+        let has_slot = locked(limiter).try_acquire(replica.group());
+        let is_due = has_slot && (is_urgent || responds_quickly(shared, replica, to).await);
+        if is_due {
+            transfer_leadership(shared, replica, partition, to).await;
+        }
+        is_due
+    });
+    let was_attempted = if is_urgent || image.feature_level >= LEASE_TRANSFER {
         transfer.await
     } else {
         replica.balancing_gate.try_run(replica.leader_epoch(), transfer).await.unwrap_or(false)
@@ -234,19 +240,24 @@ pub(super) async fn transfer_to_target(
     }
 }
 
-/// Transfers leadership of one group if the rate limit allows it. Returns false if the group has to wait.
+/// A replica on a broker that has just started can be in sync, and yet not be open, or be seconds behind.
+async fn responds_quickly(shared: &PartitionManagerContext, replica: &Replica, follower: ReplicaId) -> bool {
+    let Some(timeout) = replica.balancing_gate.probe_timeout(replica.leader_epoch()) else { return true };
+    shared.groups.probe_follower(replica.group(), follower, timeout).await
+}
+
+/// Transfers leadership of one group if the rate limit allows it.
 pub(super) async fn try_transfer(
     shared: &PartitionManagerContext,
     replica: &Replica,
     partition: &Partition,
     to: ReplicaId,
     limiter: &Mutex<LeaderTransferLimiter>,
-) -> bool {
+) {
     let acquired = locked(limiter).try_acquire(replica.group());
     if acquired {
         transfer_leadership(shared, replica, partition, to).await;
     }
-    acquired
 }
 
 /// Transfers the leadership of one group.

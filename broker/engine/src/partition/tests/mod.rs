@@ -7,6 +7,7 @@ mod delayed_apply;
 mod harness;
 mod initial_offset;
 mod key_index_lag;
+mod leader_transfers;
 mod lost_disk;
 mod lost_majority;
 mod resource_exhaustion;
@@ -374,45 +375,6 @@ async fn produce_below_min_isr_is_rejected_before_append() {
     })
     .await;
     drop(replica);
-    for broker in brokers {
-        broker.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopping_broker_gets_no_leadership_back() {
-    let brokers = start_all(&cluster_specs(|| Arc::new(FaultyDisk::without_crashes()))).await;
-    brokers[0].create_topic(1, 3, TopicConfig::default()).await;
-    let group = wait_for_leader(&brokers).await.replica().unwrap().group();
-    let is_candidate =
-        || brokers[1].groups.peers().accepts_leadership(brokers[0].metadata.broker_id(), group);
-    wait_until("the broker accepts leadership", is_candidate).await;
-    brokers[0].groups.peers().decline_leadership();
-    wait_until("the broker declines leadership", || !is_candidate()).await;
-    for broker in brokers {
-        broker.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_returns_to_preferred_replica() {
-    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
-    let mut brokers = start_all(&specs).await;
-    brokers[0].create_topic(1, 3, TopicConfig::default()).await;
-    produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch(0, 1, Some((7, 0)))).await;
-    let group = wait_for_leader(&brokers).await.replica().unwrap().group();
-    let image = brokers[0].metadata.image();
-    let (_, partition) = image.group(group).unwrap();
-    let preferred = partition.replica(partition.preferred).unwrap().broker;
-    let offline = brokers.iter().position(|broker| broker.metadata.broker_id() == preferred).unwrap();
-    wait_until("the preferred replica leads", || brokers[offline].is_leader()).await;
-    brokers.remove(offline).kill().await;
-    wait_for_leader(&brokers).await;
-    let restarted = start(&specs[offline]).await;
-    restarted.wait_joined().await;
-    wait_until("the preferred replica leads again", || restarted.is_leader()).await;
-    brokers.push(restarted);
-    produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch(1, 1, Some((7, 1)))).await;
     for broker in brokers {
         broker.stop().await;
     }

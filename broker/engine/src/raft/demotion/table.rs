@@ -82,10 +82,14 @@ impl PerformanceTable {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// Returns the report for this broker's heartbeats.
     pub(crate) fn outgoing_report(&self) -> PerformanceReport {
         let mut report = self.local().report;
-        if self.is_stopping.load(Ordering::Relaxed) {
+        if self.is_stopping() {
             report.leadership_percent = 0;
         }
         report

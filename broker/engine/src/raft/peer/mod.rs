@@ -288,6 +288,12 @@ impl Peers {
         self.0.performance.mark_stopping();
     }
 
+    /// Returns true after [`Peers::decline_leadership`].
+    #[must_use]
+    pub fn declines_leadership(&self) -> bool {
+        self.0.performance.is_stopping()
+    }
+
     /// Extends the timeout of a request that is forwarded to a leader, which then needs a quorum, by these two round
     /// trips.
     #[must_use]

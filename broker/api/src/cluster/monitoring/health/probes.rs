@@ -41,7 +41,7 @@ impl Api {
 
     /// Checks whether this broker itself can serve requests.
     pub(crate) fn check_serving(&self) -> Result<(), String> {
-        if self.access.is_stopping() {
+        if self.access.is_stopping() || self.access.deps().groups.peers().declines_leadership() {
             return Err("the broker is stopping".to_owned());
         }
         self.startup()?;
