@@ -56,5 +56,6 @@ class BackgroundLoad:
 
 LOADS = {
     "large": BackgroundLoad(partitions=12, stored_bytes=5 << 30, records_per_second=25_000),
-    "small": BackgroundLoad(partitions=1000, stored_bytes=10 << 20, records_per_second=1000),
+    "small": BackgroundLoad(partitions=1000, stored_bytes=10 << 20, records_per_second=200),
+    "small-busy": BackgroundLoad(partitions=1000, stored_bytes=10 << 20, records_per_second=1000),
 }

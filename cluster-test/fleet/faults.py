@@ -26,9 +26,11 @@ class Fault:
     faulty_role: str
     inject: Callable[[FleetCluster, Roles], AbstractContextManager[Measurements | None]]
     set_up: Step = lambda *_: None
-    """Runs before the measurement."""
+    """Prepares a new cluster for the measurement."""
     is_planned: bool = False
-    """A planned operation gets a new cluster, in which no client may report an error."""
+    """No client may report an error in a planned operation."""
+    follows: str = ""
+    """The planned operation whose cluster it can continue to use, because that has added little data."""
     starts_with_last_release: bool = False
     needs_altair: bool = False
 
@@ -92,22 +94,26 @@ def run_steps(steps: list[Step], cluster: FleetCluster, roles: Roles) -> Iterato
     yield measurements | {"duration_secs": round(time.monotonic() - started)}
 
 
-def define_planned(name: str, *steps: Step) -> Fault:
+def define_planned(name: str, *steps: Step, follows: str = "") -> Fault:
     """Return a planned operation."""
-    return Fault(name, "X", partial(run_steps, list(steps)), is_planned=True)
+    return Fault(name, "X", partial(run_steps, list(steps)), is_planned=True, follows=follows)
 
 
 PLANNED_OPERATIONS = [
-    define_planned("rolling-restart", partial(planned.restart_brokers, "XYC")),
     replace(
         define_planned("rolling-upgrade", planned.upgrade_brokers),
         starts_with_last_release=True,
         needs_altair=True,
     ),
-    define_planned("outage", planned.begin_outage, planned.catch_up),
+    define_planned("baseline", planned.do_nothing, follows="rolling-upgrade"),
+    define_planned("rolling-restart", partial(planned.restart_brokers, "XYC"), follows="baseline"),
+    define_planned("outage", planned.begin_outage, planned.catch_up, follows="rolling-restart"),
     define_planned("new-disk", planned.erase_disk, planned.catch_up),
     define_planned("add-broker", planned.add_broker),
-    replace(define_planned("remove-broker", planned.remove_broker), set_up=planned.add_broker),
+    replace(
+        define_planned("remove-broker", planned.remove_broker, follows="add-broker"),
+        set_up=planned.add_broker,
+    ),
 ]
 INTERRUPTED_COPIES = [
     Fault(name, "X", partial(run_steps, [stop, planned.catch_up_with_kills]), needs_altair=True)

@@ -59,10 +59,11 @@ def build_parser() -> argparse.ArgumentParser:
     add("--action", choices=["drop", "reject", "both"], default="drop", help="for packets (default: drop)")
     add("--clients", default="", metavar="REGEX", help="run only the clients whose names match")
     add("--no-late", action="store_true", help="start no clients during the fault")
+    add("--no-scrub", action="store_true", help="do not compare the replicas after planned operations")
     add("--kafka", action="store_true", help="run the Kafka clients against Apache Kafka")
     add("--binary", type=Path, action="append", help="the broker binary; give three for mixed versions")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of all brokers")
-    add("--load", choices=LOADS, help="add 12 large partitions at 25 MB/s, or 1,000 small ones at 1 MB/s")
+    add("--load", choices=LOADS, help="add 12 large partitions or 1,000 small ones, with writes")
     add("--rate", type=float, default=1, help="records per second, client and partition (default: 1)")
     add("--hold-secs", type=float, default=12, help="the minimum duration of a fault (default: 12)")
     add("--late-secs", type=float, default=4, help="when the late clients start (default: 4)")
@@ -144,9 +145,14 @@ def run_rounds(options: argparse.Namespace) -> Iterator[RoundResult]:
             eventually(cluster.create_topics)
             runner = RoundRunner(Fleet(cluster, options.clients, options.rate, cleanup), schedule, load)
             while faults:
-                result = runner.run(faults.popleft())
+                fault = faults.popleft()
+                needs_scrub = fault.is_planned or load is not None
+                is_last = not faults or (
+                    (needs_scrub or faults[0].is_planned) and faults[0].follows != fault.name
+                )
+                result = runner.run(fault, compares_replicas=needs_scrub and is_last and not options.no_scrub)
                 yield result
-                if not result.is_reusable or (faults and faults[0].is_planned):
+                if is_last or not result.is_reusable:
                     break
 
 

@@ -8,6 +8,12 @@ from altair_cluster import AltairCluster
 from fleet_cluster import FleetCluster, Measurements, Roles
 
 OUTAGE_SECS = 60
+BASELINE_SECS = 15
+
+
+def do_nothing(*_: object) -> None:
+    """Let the clients run, to measure their usual waits."""
+    time.sleep(BASELINE_SECS)
 
 
 def restart_brokers(order: str, cluster: FleetCluster, roles: Roles) -> None:

@@ -13,7 +13,7 @@ from background_load import BackgroundLoad
 from clients import PARTITIONS, ClientSpec
 from faults import Fault
 from fleet import Fleet
-from fleet_cluster import Measurements, Roles
+from fleet_cluster import ADDED_BROKER, Measurements, Roles
 from harness.cluster import BROKERS
 from harness.wait import TIMEOUT_SECS, UnavailableError, eventually, require
 from history import ClientResult, Timeline
@@ -76,16 +76,17 @@ class RoundRunner:
         self._round = self._generation = 0
         self._stored: Counter[str] = Counter()
 
-    def run(self, fault: Fault) -> RoundResult:
+    def run(self, fault: Fault, *, compares_replicas: bool) -> RoundResult:
         """Inject and heal a fault, and check the clients and the stored records."""
         self._round += 1
         result = RoundResult(fault.name, str(self.cluster.logs))
         try:
             with self._phase("prepare", result):
-                if self.load:
+                if self.load and self._round == 1:
                     self.load.fill(self.cluster)
+                if self._round == 1:
+                    fault.set_up(self.cluster, result.roles)
                 eventually(lambda: self._prepare(fault, result), backoff_secs=0.5)
-                fault.set_up(self.cluster, result.roles)
             with self.load.running(self.cluster, result.measurements) if self.load else nullcontext():
                 injected_at = time.monotonic()
                 with self._phase("fault", result), fault.inject(self.cluster, result.roles) as measurements:
@@ -93,19 +94,26 @@ class RoundRunner:
                     self._hold(result)
                     healed_at = time.monotonic()
                 with self._phase("recover", result):
-                    has_recovered_quickly = not fault.is_planned and self._recover(result)
+                    has_recovered_quickly = fault.is_planned or self._recover(result)
             with self._phase("drain", result):
                 cutoff, has_drained = self._drain(result)
             with self._phase("audit", result):
                 self._audit(Timeline(injected_at, healed_at, cutoff, time.monotonic()), result)
-                if fault.is_planned or self.load:
+                if compares_replicas:
                     self.cluster.compare_replicas()
-            if fault.is_planned and (names := result.list_clients_with_errors()):
-                result.problems.append(f"errors in a planned operation: {', '.join(names)}")
-            result.is_reusable = has_recovered_quickly and has_drained and not self.load
+            if fault.is_planned:
+                self._check_planned_operation(result)
+            result.is_reusable = has_recovered_quickly and has_drained
         except (UnavailableError, RuntimeError, OSError, SubprocessError) as error:
             result.problems.append(f"in the phase {list(result.phase_secs)[-1]}: {error}")
         return result
+
+    def _check_planned_operation(self, result: RoundResult) -> None:
+        if names := result.list_clients_with_errors():
+            result.problems.append(f"errors in a planned operation: {', '.join(names)}")
+        for broker in self.cluster.brokers:
+            if "a background task keeps failing" in self.cluster.log(broker.number):
+                result.problems.append(f"broker {broker.number} has reported a failing task")
 
     @contextmanager
     def _phase(self, name: str, result: RoundResult) -> Iterator[None]:
@@ -120,11 +128,13 @@ class RoundRunner:
         for name, client in list(self.fleet.clients.items()):
             if not client.spec.is_reused:
                 self.fleet.stop(name)
-        result.leaders, controller = self.cluster.require_spread_leaders(), self.cluster.find_controller()
+        has_grown = ADDED_BROKER in self.cluster.processes
+        result.leaders = self.cluster.find_leaders() if has_grown else self.cluster.require_spread_leaders()
+        controller = self.cluster.find_controller()
         # Taking turns slows the growth of each broker's backoff.
         x, y = sorted(set(BROKERS) - {controller}, reverse=self._round % 2 == 0)
         result.roles = {"C": controller, "X": x, "Y": y}
-        result.roles["faulty"] = result.roles[fault.faulty_role]
+        result.roles["faulty"] = ADDED_BROKER if has_grown else result.roles[fault.faulty_role]
         self._generation += 1
         for spec in self.fleet.specs:
             if self._name_client(spec) not in self.fleet.clients:
@@ -141,7 +151,8 @@ class RoundRunner:
 
     def _start_client(self, spec: ClientSpec, result: RoundResult) -> None:
         faulty = result.roles["faulty"]
-        partitions = [result.leaders[spec.topic].index(faulty)] if spec.is_pinned else PARTITIONS
+        leaders = result.leaders[spec.topic]
+        partitions = [leaders.index(faulty)] if spec.is_pinned and faulty in leaders else PARTITIONS
         self.fleet.start(self._name_client(spec), spec, faulty, partitions)
 
     def _wait_for_progress(self, timeout_secs: float) -> dict[str, list[int]]:
