@@ -145,14 +145,13 @@ async fn measure_replica_memory(entries: u64) -> Result<f64> {
     let client = cluster.client().await?;
     let producer = client.producer(ProducerConfig { linger_ms: 0, ..ProducerConfig::default() })?;
     let mut rss_bytes = [0.0; 2];
-    // The first topic fills the buffers that all replicas share.
-    for ((topic, partitions), rss) in
-        [("first", 5), ("second", USED_REPLICAS)].into_iter().zip(&mut rss_bytes)
-    {
-        cluster.create_topic(&client, topic, partitions, 1).await?;
+    // The first topic fills the buffers and thread heaps that all replicas share. Those grow with the load, so it has the
+    // same size as the second.
+    for (topic, rss) in ["first", "second"].into_iter().zip(&mut rss_bytes) {
+        cluster.create_topic(&client, topic, USED_REPLICAS, 1).await?;
         for _ in 0..entries {
             let mut deliveries = Vec::new();
-            for partition in 0..partitions {
+            for partition in 0..USED_REPLICAS {
                 let record = ProducerRecord::new(topic, Bytes::from_static(b"x")).partition(partition);
                 deliveries.push(producer.send(record).await?);
             }
