@@ -110,10 +110,7 @@ PLANNED_OPERATIONS = [
     define_planned("outage", planned.begin_outage, planned.catch_up, follows="rolling-restart"),
     define_planned("new-disk", planned.erase_disk, planned.catch_up),
     define_planned("add-broker", planned.add_broker),
-    replace(
-        define_planned("remove-broker", planned.remove_broker, follows="add-broker"),
-        set_up=planned.add_broker,
-    ),
+    replace(define_planned("remove-broker", planned.remove_broker), set_up=planned.add_broker),
 ]
 INTERRUPTED_COPIES = [
     Fault(name, "X", partial(run_steps, [stop, planned.catch_up_with_kills]), needs_altair=True)

@@ -3,12 +3,15 @@
 import shutil
 import signal
 import time
+from contextlib import suppress
+from subprocess import TimeoutExpired
 
 from altair_cluster import AltairCluster
 from fleet_cluster import FleetCluster, Measurements, Roles
 
 OUTAGE_SECS = 60
 BASELINE_SECS = 15
+OLD_RELEASE_STOP_SECS = 3
 
 
 def do_nothing(*_: object) -> None:
@@ -25,11 +28,16 @@ def restart_brokers(order: str, cluster: FleetCluster, roles: Roles) -> None:
 
 
 def upgrade_brokers(cluster: FleetCluster, roles: Roles) -> None:
-    """Restart each broker with the new binary, and finalize the upgrade."""
+    """Follow docs/upgrading.md, which ends a slow stop of an older release with a second signal."""
     assert isinstance(cluster, AltairCluster)
-    for broker in cluster.brokers:
-        broker.binary = cluster.binary
-    restart_brokers("XYC", cluster, roles)
+    for broker in (roles[role] for role in "XYC"):
+        cluster.processes[broker].terminate()
+        with suppress(TimeoutExpired):
+            cluster.processes[broker].wait(OLD_RELEASE_STOP_SECS)
+        cluster.stop(signal.SIGTERM, broker)
+        cluster.broker(broker).binary = cluster.binary
+        cluster.start(broker)
+        cluster.wait_for_health()
     cluster.administer("cluster", "upgrade", "finalize")
 
 
