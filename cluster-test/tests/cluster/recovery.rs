@@ -66,16 +66,16 @@ async fn partition_recovers_from_its_last_replica_and_fences_the_lost_one() -> R
     assert_record_count(&cluster, "orders", RECORDS_PER_WRITE).await?;
     produce_records(&client, "orders").await?;
 
+    let shards = std::fs::read_dir(cluster.brokers.dir(lost)?.join("data/groups"))?;
+    let mut replicas = shards.flatten().filter_map(|shard| std::fs::read_dir(shard.path()).ok()).flatten();
+    let fenced = replicas.next().context("the lost broker has no replica")??.path();
     cluster.restart(lost).await?;
     let partition =
         cluster.describe_partition(&client, "orders", 0).await.context("failed to describe the partition")?;
     ensure!(partition.leader != Some(lost), "the lost replica became leader again: {partition:?}");
-    let groups = cluster.brokers.dir(lost)?.join("data/groups");
+    // The partition's new replica can be placed on the same broker.
     eventually("the files of the fenced replica to be deleted", TIMEOUT, || async {
-        let shards = std::fs::read_dir(&groups).ok()?;
-        let files =
-            shards.flatten().filter_map(|shard| std::fs::read_dir(shard.path()).ok()).flatten().count();
-        (files == 0).then_some(())
+        (!fenced.exists()).then_some(())
     })
     .await?;
     produce_records(&client, "orders").await?;
