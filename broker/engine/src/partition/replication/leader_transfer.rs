@@ -243,6 +243,7 @@ pub(super) async fn transfer_to_target(
 /// A replica on a broker that has just started can be in sync, and yet not be open, or be seconds behind.
 async fn responds_quickly(shared: &PartitionManagerContext, replica: &Replica, follower: ReplicaId) -> bool {
     let Some(timeout) = replica.balancing_gate.probe_timeout(replica.leader_epoch()) else { return true };
+    let timeout = timeout + shared.groups.quorum_response_time(replica.group());
     shared.groups.probe_follower(replica.group(), follower, timeout).await
 }
 
