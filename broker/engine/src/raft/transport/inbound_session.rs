@@ -345,7 +345,7 @@ struct QueuedAppend {
     append: AppendRequestBody,
 }
 
-/// The start of the rejection of a request for a replica that has been replaced. All releases send this text.
+/// The start of the rejection of a request for a replica that has been replaced. Other versions compare this text.
 pub(super) const WRONG_REPLICA_PREFIX: &str = "this broker hosts replica";
 
 fn wrong_replica_reason(group: u64, replica_id: u64, target: u64) -> String {
