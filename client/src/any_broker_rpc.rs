@@ -136,17 +136,13 @@ impl ClientCore {
                         let coordinator = self.coordinator().filter(|_| {
                             preferred == FirstBrokerPreference::Coordinator && attempt_index == 0
                         });
-                        let (address, response) =
-                            self.call_hedged(timeouts.attempt, coordinator, call).await?;
-                        if !matches!(policy, RetryCondition::Always) || !self.metadata.should_avoid(&address)
-                        {
-                            return Ok(response);
+                        let first = self.call_hedged(timeouts.attempt, coordinator, call).await?;
+                        if !matches!(policy, RetryCondition::Always) {
+                            return Ok(first.1);
                         }
-                        // The broker may be cut off, and its response outdated. Another broker now comes first.
-                        Ok(self
-                            .call_hedged(timeouts.attempt, None, call)
-                            .await
-                            .map_or(response, |(_, other)| other))
+                        // An impaired broker may be cut off, and its response outdated.
+                        let query = || self.call_hedged(timeouts.attempt, None, call);
+                        Ok(self.metadata.repeat_while_impaired(first, query).await.1)
                     }
                     RetryCondition::Deduplicated | RetryCondition::IfDefinite => {
                         let address = self.metadata.find_live_broker().await.map_err(not_sent_failure)?;

@@ -385,12 +385,23 @@ impl MetadataCache {
     /// Returns the address of a broker that has just responded to a probe. Used for requests whose response
     /// must not be lost.
     pub(crate) async fn find_live_broker(&self) -> Result<String, CallFailure> {
-        let (address, _) = self.request_metadata(vec![NO_TOPIC.to_owned()]).await?;
-        if !self.should_avoid(&address) {
-            return Ok(address);
+        let probe = || self.request_metadata(vec![NO_TOPIC.to_owned()]);
+        Ok(self.repeat_while_impaired(probe().await?, probe).await.0)
+    }
+
+    /// Repeats a query while an impaired broker has given the latest response. Each response may be the first to reveal
+    /// an impairment, in which case another broker comes first next time.
+    pub(crate) async fn repeat_while_impaired<T, Query: Future<Output = Result<(String, T), CallFailure>>>(
+        &self,
+        mut latest: (String, T),
+        query: impl Fn() -> Query,
+    ) -> (String, T) {
+        let mut avoided = Vec::new();
+        while self.should_avoid(&latest.0) && !avoided.contains(&latest.0) {
+            let Ok(next) = query().await else { break };
+            avoided.push(std::mem::replace(&mut latest, next).0);
         }
-        // The probe may just have revealed the impairment, in which case another broker now comes first.
-        Ok(self.request_metadata(vec![NO_TOPIC.to_owned()]).await.map_or(address, |(other, _)| other))
+        latest
     }
 
     /// Returns true if a broker is impaired, and another one is neither impaired nor failing.

@@ -24,6 +24,19 @@ async fn unresponsive_broker_delays_first_calls_but_fails_none() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn change_goes_to_an_impaired_broker_only_if_all_are_impaired() {
+    for (seed, impaired_count) in (0..10).zip([4, 5].into_iter().cycle()) {
+        let cluster = FakeCluster::start(5, "t", 1);
+        let config = altair_client::ClientConfig { random_seed: Some(seed), ..cluster.config() };
+        let client = Client::connect(config).await.unwrap();
+        cluster.state.lock().unwrap().impaired = (1..=impaired_count).collect();
+        client.admin().finalize_upgrade(pb::FinalizeUpgradeRequest::default()).await.unwrap();
+        let broker = cluster.state.lock().unwrap().finalizing_broker;
+        assert!(broker == 5 || impaired_count == 5, "seed {seed}: broker {broker}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_reachable_bootstrap_address_is_enough() {
     let cluster = FakeCluster::start(3, "t", 1);
     cluster.kill(1);

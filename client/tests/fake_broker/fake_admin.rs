@@ -13,6 +13,7 @@ const MAX_FEATURE_LEVEL: u32 = 2;
 /// The `Admin` service of one fake broker.
 #[derive(Debug, Clone)]
 pub(crate) struct FakeAdminService {
+    pub(crate) id: u32,
     pub(crate) state: SharedFakeClusterState,
 }
 
@@ -44,6 +45,7 @@ impl pb::admin_server::Admin for FakeAdminService {
         &self,
         _request: Request<pb::FinalizeUpgradeRequest>,
     ) -> Result<Response<pb::FinalizeUpgradeResponse>, Status> {
+        self.state.lock().unwrap().finalizing_broker = self.id;
         let before = std::mem::replace(&mut self.state.lock().unwrap().feature_level, MAX_FEATURE_LEVEL);
         if before != MAX_FEATURE_LEVEL {
             // Delay the response to the request that actually raises the feature level.

@@ -152,6 +152,10 @@ pub(crate) struct FakeClusterState {
     generations: BTreeMap<String, u64>,
     /// Simulates older brokers, whose fetch and offset responses omit the topic id.
     pub(crate) is_legacy: bool,
+    /// The brokers whose metadata responses say that they are impaired.
+    pub(crate) impaired: BTreeSet<u32>,
+    /// The broker that received the most recent request to finalize an upgrade.
+    pub(crate) finalizing_broker: u32,
 }
 
 impl FakeClusterState {
@@ -251,7 +255,7 @@ impl FakeCluster {
                 .max_decoding_message_size(16 << 20)
                 .max_encoding_message_size(16 << 20);
             let groups = FakeGroupsService { id, group: Arc::clone(&group) };
-            let admin = FakeAdminService { state: Arc::clone(&state) };
+            let admin = FakeAdminService { id, state: Arc::clone(&state) };
             servers.spawn(async move {
                 let _result = tonic::transport::Server::builder()
                     .add_service(service)
@@ -595,13 +599,17 @@ impl pb::broker_server::Broker for FakeBroker {
         });
         let topics = topics.collect();
         let broker = |id| pb::BrokerInfo { id, grpc_address: address(id), ..Default::default() };
-        Ok(Response::new(pb::GetMetadataResponse {
+        let mut response = Response::new(pb::GetMetadataResponse {
             cluster_id: "fake".into(),
             version: state.version,
             brokers: (1..=state.brokers).map(broker).collect(),
             topics,
             ..Default::default()
-        }))
+        });
+        if state.impaired.contains(&self.id) {
+            response.metadata_mut().insert(wire::headers::IMPAIRED_BROKER, "true".parse().unwrap());
+        }
+        Ok(response)
     }
 
     async fn init_producer(
