@@ -7,6 +7,7 @@
     reason = "a panic in a test helper fails the calling test"
 )]
 
+mod broker_removal;
 mod combinations;
 mod command_line;
 mod dev;

@@ -42,6 +42,17 @@ impl AccessLayer {
         Box::pin(self.wait_for_service_state(|state| !state.serves_clients()))
     }
 
+    /// Waits until an operator starts to remove this broker. A removal that is already running does not count, so that a
+    /// client without another broker can stay until the end.
+    pub fn wait_for_start_of_removal(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let mut images = self.deps().metadata.watch_topology();
+            for is_leaving in [false, true] {
+                drop(images.wait_for(|image| image.is_leaving(self.broker_id) == is_leaving).await);
+            }
+        })
+    }
+
     /// Waits until this broker serves clients.
     pub fn wait_until_serving(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.wait_for_service_state(ServiceState::serves_clients))

@@ -163,6 +163,8 @@ async fn run_socket(mut session: WebSocketSession, stream: BoxStream, stop: Canc
         error = membership_task => socket.report_error(Err(error.into())).await,
         () = stop.cancelled() => Ok(()),
         () = api.access.wait_until_withdrawn() => Ok(()),
+        // A removed broker can no longer take its members out of their groups.
+        () = api.access.wait_for_start_of_removal(), if membership.is_some() => Ok(()),
     };
     // Ignore the error, because it can no longer be reported to the client.
     drop(session.skip_filtered());

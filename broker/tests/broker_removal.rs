@@ -1,0 +1,32 @@
+//! Tests what the clients of a broker see while it is removed from its cluster.
+
+use futures::StreamExt as _;
+use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::health::wait_until_healthy;
+use crate::log_gaps::cli;
+use crate::support::rest::{cluster_with, get, http, send};
+use crate::support::{TEST_TIMEOUT, poll_until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscription_leaves_its_group_before_its_broker_is_removed() {
+    let brokers = cluster_with(4, |config| config.groups.session_timeout_ms = 300_000).await;
+    let (staying, leaving) = (http(&brokers[0]), http(&brokers[3]));
+    wait_until_healthy(&brokers[0]).await;
+    let topic = json!({"name": "t", "partitions": 4, "replication_factor": 3});
+    assert_eq!(send(leaving, "POST /api/v1/topics", topic).await.0, 201);
+    let (url, stream) =
+        (format!("ws://{leaving}/ws/v1/consume?topic=t&group=g"), TcpStream::connect(leaving).await);
+    let (socket, _) = tokio_tungstenite::client_async(url, stream.unwrap()).await.unwrap();
+    let count_members =
+        async || get(staying, "/api/v1/groups/g").await.1["members"].as_array().map_or(0, Vec::len);
+    poll_until(count_members, |count| *count == 1).await;
+    wait_until_healthy(&brokers[0]).await;
+
+    cli(&brokers[0], "broker remove 4 --yes").await;
+    timeout(TEST_TIMEOUT, socket.count()).await.unwrap();
+    poll_until(count_members, |count| *count == 0).await;
+    brokers.into_iter().for_each(|broker| broker.node.kill());
+}
