@@ -1,6 +1,7 @@
 //! How Kafka clients observe the leaders of a cluster with three brokers.
 
 use api::{RequestContext, TransferLeaderRequest};
+use bytes::Buf as _;
 use kafka_server::apis::metadata;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -8,7 +9,9 @@ use wire::ids::BrokerId;
 use wire::record::Compression;
 
 use super::fetch_sessions::SessionConsumer;
-use crate::support::kafka::{METADATA, RawKafkaClient, batch};
+use crate::support::kafka::{
+    METADATA, OFFSET_FOR_LEADER_EPOCH, RawKafkaClient, batch, fenced_epoch_end_body,
+};
 use crate::support::rest::{cluster_with, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, poll_until};
 
@@ -55,8 +58,25 @@ async fn any_broker_describes_the_quorum_and_a_new_leader_fences_idle_sessions()
     for (broker, mut consumer, error) in sessions {
         let changed = poll_until(async || consumer.fetch(&[]).await, |changed| !changed.is_empty()).await;
         assert_eq!(changed[0].error_code, error);
+        let old_epoch = consumer.leader_epoch;
         fetch_in_current_epoch(broker, &mut consumer).await;
+        // The leader's response is relayed only to a consumer that has missed a leader change of this topic.
+        assert_eq!(request_epoch_end(broker, old_epoch, old_epoch).await, (0, 0));
+        for current_epoch in [-1, 0, consumer.leader_epoch] {
+            assert_eq!(
+                request_epoch_end(broker, current_epoch, old_epoch).await,
+                (NOT_LEADER_OR_FOLLOWER, -1)
+            );
+        }
     }
+}
+
+/// Returns the error code and the end offset.
+async fn request_epoch_end(broker: &TestBroker, current_epoch: i32, epoch: i32) -> (i16, i64) {
+    let body = fenced_epoch_end_body("orders", current_epoch, epoch);
+    let response = RawKafkaClient::connect(broker).await.call(OFFSET_FOR_LEADER_EPOCH, 2, &body).await;
+    let tail = |len: usize| &response[response.len() - len..];
+    (tail(2 + 4 + 4 + 8).get_i16(), tail(8).get_i64())
 }
 
 /// Refreshes the consumer's leader epoch until a fetch succeeds.

@@ -149,12 +149,17 @@ impl RawKafkaClient {
 
 /// Encodes the body of an OffsetForLeaderEpoch request, which a consumer uses to detect log truncation.
 pub fn epoch_end_body(topic: &str, epoch: i32) -> Vec<u8> {
+    fenced_epoch_end_body(topic, -1, epoch)
+}
+
+/// Like [`epoch_end_body`], with the leader epoch that the consumer takes for the current one.
+pub fn fenced_epoch_end_body(topic: &str, current_epoch: i32, epoch: i32) -> Vec<u8> {
     let mut body = BytesMut::new();
     body.put_i32(1);
     body.put_slice(&encode_string(topic));
     body.put_i32(1);
     body.put_i32(0);
-    body.put_i32(-1);
+    body.put_i32(current_epoch);
     body.put_i32(epoch);
     body.to_vec()
 }

@@ -92,6 +92,7 @@ fn register(handlers: &mut PeerHandlers<Api>) {
     handlers.nest(topics::remote_location::register, |api| api.topics.clone());
     handlers.nest(topics::quarantined_segments::register, |api| api.topics.clone());
     handlers.nest(records::key_listing::rpc::register, |api| api.records.clone());
+    handlers.nest(records::epoch_end::register, |api| api.records.clone());
     handlers.nest(records::rpc::register, |api| api.records.clone());
     handlers.nest(groups::offset_range_rpc::register, |api| api.groups.clone());
     handlers.nest(queues::rpc::register, |api| api.queues.clone());
@@ -143,6 +144,7 @@ mod tests {
             "77 Bulk CopyAcksRequest",
             "78 Bulk WorkerReceiveRequest",
             "79 Bulk ListQueueJobsRequest",
+            "80 Bulk ForwardedEpochQuery",
         ];
         let handlers = PeerHandlers::new(register);
         let rows = handlers.methods().map(|(number, connection, request)| {

@@ -55,7 +55,13 @@ impl RoutingLayer {
                 (hint.broker != self.access.broker_id).then(|| redirect_to_leader(image, topic, partition))
             })
         };
-        self.wait_for_image(started_at + MAX_HOLD_TIME, find).await?
+        // Raft knows the successor before the metadata does.
+        let from_raft = || {
+            let names_successor =
+                |error: &ApiError| error.leader.as_ref().is_some_and(|hint| hint.epoch > old_epoch);
+            (!replica.is_leader()).then(|| replica.not_leader_error()).filter(names_successor)
+        };
+        self.wait_for_image(started_at + MAX_HOLD_TIME, find).await.unwrap_or_else(from_raft)
     }
 }
 
