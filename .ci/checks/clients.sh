@@ -75,6 +75,17 @@ check_python() {
   ALTAIR=$bin/altair python -m pytest --quiet "$@"
 }
 
+define sdk-benchmark quick 'The benchmark of the SDKs runs'
+check_sdk_benchmark() {
+  require node npm go
+  use_binaries
+  ALTAIR_BINARIES=$bin cluster-test/benchmark sdks --no-peers --brokers 1 --runs 1 --secs 0.1 --backlog 20
+  cd cluster-test/sdk-benchmark || exit
+  npm run --silent --prefix javascript check
+  test -z "$(gofmt -l go | tee -a /dev/stderr)"
+  go vet -C go .
+}
+
 define openapi quick 'Generated REST requests cause no 500 and no undocumented response'
 check_openapi() {
   use_binaries
