@@ -397,9 +397,16 @@ impl Replica {
     }
 
     /// Like [`Replica::wait_readable`], with an explicit isolation level. The future does not keep the replica
-    /// open, and also completes when the replica is dropped.
+    /// open, and also completes when the replica is closed, even if another task still holds it.
     pub fn watch_readable(&self, offset: Offset, isolation: Isolation) -> BoxFuture<'static, ()> {
-        self.watermark_for(isolation).watch_past(offset)
+        let (readable, stop) = (self.watermark_for(isolation).watch_past(offset), self.core().stop.clone());
+        // The replicas of a stopping broker can still be found, so a caller would repeat its read without a pause.
+        if stop.is_cancelled() {
+            return readable;
+        }
+        Box::pin(async move {
+            stop.run_until_cancelled(readable).await;
+        })
     }
 
     /// Validates an offset beyond this replica's high watermark. The offset is out of range only if a quorum

@@ -39,7 +39,7 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset};
 
-use super::{Acks, DiskSpaceState, OffsetSpec, PartitionProduceRequest};
+use super::{Acks, DiskSpaceState, Isolation, OffsetSpec, PartitionProduceRequest};
 use crate::metadata::command::Command;
 use crate::metadata::topic::config::TopicConfig;
 use crate::runtime::TcpNet;
@@ -214,6 +214,21 @@ async fn nearly_full_disk_rejects_produce_but_serves_reads() {
     assert_eq!(replica.fetch(Offset(0), 1).await.unwrap().batches.len(), 1);
     broker.partitions.disk_guard().set(DiskSpaceState::Ample);
     produce(&replica, batch(1, 1, None), Acks::All).await.unwrap();
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_a_replica_wakes_its_waiting_fetches() {
+    let broker = start_with_topic(&FaultyDisk::without_crashes()).await;
+    let replica = broker.replica().unwrap();
+    let mut readable = replica.watch_readable(Offset(0), Isolation::Committed);
+    assert!(futures::poll!(&mut readable).is_pending());
+    let time_ms = replica.core().now_ms();
+    for command in [Command::DeleteTopic { id: TOPIC, time_ms }, Command::PurgeTopic { id: TOPIC }] {
+        broker.metadata.propose(command, TEST_TIMEOUT).await.unwrap();
+    }
+    tokio::time::timeout(TEST_TIMEOUT, readable).await.unwrap();
+    drop(replica);
     broker.stop().await;
 }
 
